@@ -491,8 +491,4 @@ fn the_blocking_face_has_the_same_kinds() {
     assert_eq!(election.leader().unwrap().unwrap().claim, Some(term.claim()));
     assert!(election.changes().next().unwrap().unwrap().is_some());
     assert_eq!(term.fence().token, term.token());
-
-    client.shutdown();
-    let leaders: Vec<_> = election.changes().collect();
-    assert!(matches!(leaders[..], [Err(_)]), "an error is the last: {leaders:?}");
 }

@@ -123,9 +123,9 @@ impl Election {
         block_on(self.inner.leader())
     }
 
-    /// The leader now, then each later one. An error is the last; see [`crate::Election::changes`].
+    /// The leader now, then each later one, without an end; see [`crate::Election::changes`].
     pub fn changes(&self) -> LeaderChanges {
-        LeaderChanges { inner: self.inner.changes(), has_failed: false }
+        LeaderChanges { inner: self.inner.changes() }
     }
 }
 
@@ -133,8 +133,6 @@ impl Election {
 #[derive(Clone, Debug)]
 pub struct LeaderChanges {
     inner: crate::LeaderChanges,
-    /// Waiting mends none of its errors. So a loop that only logs them must not go on.
-    has_failed: bool,
 }
 
 impl Iterator for LeaderChanges {
@@ -142,11 +140,6 @@ impl Iterator for LeaderChanges {
 
     /// See [`crate::LeaderChanges::next`].
     fn next(&mut self) -> Option<Self::Item> {
-        if self.has_failed {
-            return None;
-        }
-        let leader = block_on(self.inner.next());
-        self.has_failed = leader.is_err();
-        Some(leader)
+        Some(block_on(self.inner.next()))
     }
 }
