@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import pickle
 import threading
 import time
-from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -79,23 +79,16 @@ def test_a_generator_cannot_be_decorated(locks: Locks, name: str) -> None:
             yield 1
 
 
-def test_a_function_whose_work_comes_after_its_call_is_an_error(locks: Locks, name: str) -> None:
-    runs: list[int] = []
+def test_work_that_comes_after_a_decorated_call_gets_one_warning(
+    locks: Locks, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    rows = locks.lock(name)(lambda: (row for row in (1, 2)))
+    task = locks.lock(name)(lambda: asyncio.sleep(0, "done"))
 
-    async def task() -> None:
-        runs.append(1)
+    for _ in range(2):
+        assert (list(rows()), asyncio.run(task())) == ([1, 2], "done")
 
-    def steps() -> Iterator[None]:
-        runs.append(1)
-        yield
-
-    def hide(work: Callable[[], object]) -> Callable[[], object]:
-        return lambda: work()
-
-    for work in (hide(task), hide(steps)):
-        with pytest.raises(TypeError, match="without the lock"):
-            locks.lock(name)(work)()
-    assert not runs
+    assert caplog.text.count("runs without the lock") == 2
 
 
 def test_threads_share_one_lock_object_and_one_at_a_time_works(locks: Locks, name: str) -> None:
@@ -243,10 +236,31 @@ def test_a_store_that_is_down_is_a_connection_error() -> None:
     assert isinstance(caught.value, Unavailable)
 
 
-@pytest.mark.parametrize("url", ["nonsense", ""])
-def test_a_url_that_is_wrong_is_a_value_error(url: str) -> None:
-    with pytest.raises(ValueError, match="URL"), leasehold_lock.connect(url).lock("a"):
+def test_a_url_that_is_wrong_is_a_value_error() -> None:
+    with pytest.raises(ValueError, match="URL"), leasehold_lock.connect("nonsense").lock("a"):
         pass
+
+
+def test_empty_settings_mean_the_defaults(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    url = f"sqlite:{tmp_path}/locks.db"
+    monkeypatch.setenv("LEASEHOLD_URL", url)
+
+    with leasehold_lock.connect("", fallback="").lock(name), pytest.raises(Busy):
+        leasehold_lock.connect(url).lock(name, timeout=0).__enter__()
+
+    assert not caplog.text
+
+
+def test_an_empty_url_without_a_default_gets_a_warning(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.delenv("LEASEHOLD_URL", raising=False)
+
+    leasehold_lock.connect("")
+
+    assert "may exclude no other host" in caplog.text
 
 
 @pytest.mark.parametrize("url", ["sqlite:locks.db", "SQLite:locks.db", " sqlite:locks.db\n"])

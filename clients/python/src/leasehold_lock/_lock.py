@@ -6,7 +6,7 @@ import asyncio
 import functools
 import inspect
 import threading
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar, cast
 
@@ -158,14 +158,18 @@ class Lock:
 
             return cast(Callable[P, R], locked_task)
 
+        has_warned = False
+
         @functools.wraps(work)
         def locked(*args: P.args, **kwargs: P.kwargs) -> R:
+            nonlocal has_warned
             with self:
                 result = work(*args, **kwargs)
-            if inspect.iscoroutine(result) or inspect.isgenerator(result):
-                result.close()
-                # Another decorator may hide that the function is asynchronous.
-                raise TypeError(f"{result!r} would run without the lock: decorate its own function")
+            # Another decorator may hide that the function is asynchronous. This is no error, since
+            # a function may also do its work, and return a generator of the results.
+            if not has_warned and isinstance(result, Coroutine | Generator | AsyncGenerator):
+                has_warned = True
+                protocol.log.warning("%r runs without the lock: take the lock inside of it", result)
             return result
 
         return locked

@@ -20,7 +20,7 @@ from ._claims import LockInfo
 from ._election import Election
 from ._errors import Busy, InvalidRequest, LockError, NoAgent
 from ._lock import Lock
-from ._protocol import ANSWER_LIMIT, Answer, Message, Terms, answer_limit, log_capacities
+from ._protocol import ANSWER_LIMIT, Answer, Message, Terms, answer_limit, log, log_capacities
 from ._tasks import AsyncHeld, LoopConnection, OnEvent
 
 MOST_IDLE = 16
@@ -233,17 +233,16 @@ def connect(
     default: LEASEHOLD_AGENT, or else an agent of this process. Nothing is connected before the
     first lock.
     """
-    # The agent refuses an empty text: a setting is missing, and the lock would be in another store.
-    if url is None:
-        url = os.environ.get("LEASEHOLD_URL") or None
-    if fallback is None:
-        fallback = os.environ.get("LEASEHOLD_FALLBACK") or None
-    hello: Message = {"url": url and _whole(url), "label": label or None}
+    url = url or os.environ.get("LEASEHOLD_URL") or url
+    if url == "":
+        log.warning("the URL of the store is empty, so locks may exclude no other host")
+    fallback = fallback or os.environ.get("LEASEHOLD_FALLBACK")
+    hello: Message = {"url": url and _whole(url), "label": label}
     hello |= {"no_fallback": True} if fallback == "none" else {"fallback": fallback}
     agent = agent or os.environ.get("LEASEHOLD_AGENT")
     return _again(
         agent and os.path.abspath(agent),
-        {"version": 1, **{key: value for key, value in hello.items() if value is not None}},
+        {"version": 1, **{key: value for key, value in hello.items() if value}},
     )
 
 

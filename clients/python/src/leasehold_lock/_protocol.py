@@ -32,7 +32,7 @@ Answer = tuple[float, Message]
 _OF_RW_LOCK = 1 << 16
 """The permits of a read-write lock."""
 
-_log = logging.getLogger("leasehold_lock")
+log = logging.getLogger("leasehold_lock")
 
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
@@ -59,7 +59,7 @@ class Terms(TypedDict, total=False):
     lock_delay: float
     """After a loss, or the end of this process, others wait for so much longer. Default: 0."""
     silence: float
-    """The lock ends if it was not checked for so long, and for one ttl. Default: no limit."""
+    """The lock ends if it was not checked for so long, once `left` is 0. Default: no limit."""
     replicas: int
     """How many replicas of a Redis server must have the lock. Default: 0."""
     fsync: bool
@@ -139,9 +139,9 @@ def log_capacities(answer: Message) -> None:
     for news in answer.get("capacities", ()):
         name, in_use, wanted = news["name"], news["in_use"], news["wanted"]
         if _OF_RW_LOCK in (in_use, wanted):
-            _log.warning("%r is in use as another kind of lock: take another name", name)
+            log.warning("%r is in use as another kind of lock: take another name", name)
         else:
-            _log.warning(
+            log.warning(
                 "%r is in use with %d permits, not %d, and this process follows; "
                 "to change it, call resize(%r, %d)",
                 *(name, in_use, wanted, name, wanted),
