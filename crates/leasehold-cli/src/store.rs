@@ -193,20 +193,23 @@ impl Store {
 
     /// Returns a number that is equal for equal stores, and reveals no password.
     pub fn fingerprint(&self) -> String {
-        let bare = usual(&text::without_user(&absolute(&self.url)));
-        // FNV-1a gives the same result in every version of this program, unlike the standard
-        // library's hashes.
-        let hash = bare.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-        });
-        format!("{hash:016x}")
+        hashed(&usual(&text::without_user(&absolute(&self.url))))
     }
 
-    /// Returns what else decides where the locks are: the same URL can name several stores.
+    /// Returns such a number for the user and the variables that lead one URL to several stores.
     pub fn place(&self) -> String {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-        database_of_user(&self.url) + &led_by(&self.url, variable)
+        hashed(&(database_of_user(&self.url) + &led_by(&self.url, variable)))
     }
+}
+
+/// FNV-1a gives the same result in every version of this program, unlike the standard library's
+/// hashes.
+fn hashed(text: &str) -> String {
+    let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    });
+    format!("{hash:016x}")
 }
 
 /// Warns when a lock is granted that excludes no other process.
@@ -458,6 +461,7 @@ mod tests {
         assert_ne!(place("postgres://one:p@h"), place("postgres://other:p@h"));
         assert_ne!(place("postgres://one@h/?schema=x"), place("postgres://h/?schema=x&user=other"));
         assert_eq!(place("postgres://one@h/app"), place("postgres://other@h/app"));
+        assert!(!place("postgres://one@h").contains("one"), "the command gets this text");
     }
 
     #[test]
