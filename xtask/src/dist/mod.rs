@@ -45,8 +45,10 @@ pub fn run(root: &Path) -> io::Result<bool> {
         write_sums(&files)?;
         fs::create_dir_all(image.join(image_name))?;
         fs::copy(program, image.join(image_name).join("leasehold"))?;
+        write_sum(&image.join(image_name), "leasehold")?;
     }
     fs::write(image.join("Containerfile"), CONTAINERFILE)?;
+    write_sum(&image, "Containerfile")?;
     Ok(true)
 }
 
@@ -188,16 +190,21 @@ fn platforms(processor: &str) -> String {
     systems.map(|system| format!("{system}_{processor}")).join(".")
 }
 
-/// Writes the SHA-256 of each file beside it, for `sha256sum --check`.
+/// Writes the sum of each archive and wheel.
 fn write_sums(folder: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         if name.ends_with(".tar.gz") || name.ends_with(".whl") {
-            let sum = Command::new("sha256sum").arg(&name).current_dir(folder).output()?.stdout;
-            fs::write(folder.join(format!("{name}.sha256")), sum)?;
+            write_sum(folder, &name)?;
         }
     }
     Ok(())
+}
+
+/// Writes the SHA-256 of a file beside it, for `sha256sum --check`.
+fn write_sum(folder: &Path, name: &str) -> io::Result<()> {
+    let sum = fs::File::create(folder.join(format!("{name}.sha256")))?;
+    succeed(Command::new("sha256sum").arg(name).current_dir(folder).stdout(sum))
 }
 
 #[cfg(test)]
@@ -219,6 +226,18 @@ mod tests {
             String::from_utf8_lossy(&listed).lines().map(str::to_owned).collect();
         files.sort();
         assert_eq!(files, ["leasehold-1/", "leasehold-1/leasehold", "leasehold-1/man/"]);
+    }
+
+    #[test]
+    fn a_sum_names_its_file_and_a_missing_file_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("a.whl"), "").unwrap();
+
+        write_sums(dir.path()).unwrap();
+
+        let sum = fs::read_to_string(dir.path().join("a.whl.sha256")).unwrap();
+        assert!(sum.starts_with("e3b0c442") && sum.ends_with("  a.whl\n"), "{sum}");
+        assert!(write_sum(dir.path(), "missing").is_err());
     }
 
     #[test]
