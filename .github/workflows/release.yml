@@ -29,6 +29,8 @@ jobs:
       - name: Allow user namespaces, in which some tests hide a part of the system
         run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
       - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt
+      - name: Install micromamba, which brings actionlint and the servers for buckets and Kubernetes
+        uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
 
   linux:
@@ -44,6 +46,9 @@ jobs:
           mkdir files
           find target/dist -maxdepth 2 -name '*.tar.gz*' -exec mv {} files ';'
           find target/dist -maxdepth 2 -name '*.whl*' -exec mv {} files ';'
+          cd files
+          tar -czf leasehold-image.tar.gz -C ../target/dist image
+          sha256sum leasehold-image.tar.gz > leasehold-image.tar.gz.sha256
       - uses: actions/upload-artifact@v4
         with:
           name: linux
@@ -102,7 +107,7 @@ jobs:
   # Each of these can be run again by itself, if its service was down.
   crates:
     needs: [test, linux, macos]
-    if: github.ref_type == 'tag'
+    if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     environment: release
     permissions:
@@ -125,7 +130,7 @@ jobs:
 
   wheels:
     needs: [test, linux, macos]
-    if: github.ref_type == 'tag'
+    if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     environment: release
     permissions:
@@ -143,7 +148,7 @@ jobs:
 
   files:
     needs: [test, linux, macos]
-    if: github.ref_type == 'tag'
+    if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     permissions:
       contents: write
