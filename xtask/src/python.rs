@@ -96,6 +96,16 @@ pub fn for_other_system(root: &Path, verb: &str) -> io::Result<Command> {
     Ok(build)
 }
 
+/// Returns the folder of zig, with the C libraries that it links.
+///
+/// # Errors
+/// Errors of its installation.
+pub fn zig(root: &Path) -> io::Result<PathBuf> {
+    let mut python = Command::new(install(root, "zig", BUILD_TOOLS)?.join("python"));
+    let printed = python.args(["-c", "import ziglang; print(ziglang.__path__[0])"]).output()?;
+    Ok(String::from_utf8_lossy(&printed.stdout).trim_end().into())
+}
+
 /// Puts the package and a program into a wheel for these platforms, in `folder`.
 ///
 /// # Errors

@@ -42,10 +42,23 @@ pub fn collect(root: &Path) -> io::Result<String> {
         }
     }
     let entry = |(text, users): (String, BTreeSet<String>)| {
-        let users = users.into_iter().collect::<Vec<String>>().join(", ");
-        format!("{users}:\n\n{}\n\n{}\n\n", text.trim(), "-".repeat(80))
+        section(&users.into_iter().collect::<Vec<String>>().join(", "), &text)
     };
     Ok(users.into_iter().map(entry).collect())
+}
+
+/// Returns the licences of the C libraries in a static program. `zig` is the folder of that compiler.
+///
+/// # Errors
+/// Errors of the file system.
+pub fn of_system(zig: &Path) -> io::Result<String> {
+    let files = [("musl", "lib/libc/musl/COPYRIGHT"), ("libunwind", "lib/libunwind/LICENSE.TXT")];
+    let read = |(name, file)| Ok(section(name, &fs::read_to_string(zig.join(file))?));
+    files.into_iter().map(read).collect()
+}
+
+fn section(libraries: &str, text: &str) -> String {
+    format!("{libraries}:\n\n{}\n\n{}\n\n", text.trim(), "-".repeat(80))
 }
 
 fn printed(root: &Path, arguments: &[&str]) -> io::Result<String> {

@@ -47,6 +47,7 @@ pub fn run(root: &Path) -> io::Result<bool> {
         fs::copy(program, image.join(image_name).join("leasehold"))?;
         write_sum(&image.join(image_name), "leasehold")?;
     }
+    write_licences(root, &image)?;
     fs::write(image.join("Containerfile"), CONTAINERFILE)?;
     write_sum(&image, "Containerfile")?;
     Ok(true)
@@ -164,10 +165,16 @@ fn write_documents(root: &Path, program: &Path, folder: &Path) -> io::Result<()>
     let manual = folder.join("man");
     fs::create_dir(&manual)?;
     succeed(Command::new(program).arg("man").arg(manual))?;
+    write_licences(root, folder)
+}
+
+/// Writes the licences of the program and of its libraries into `folder`.
+fn write_licences(root: &Path, folder: &Path) -> io::Result<()> {
     for licence in ["LICENSE-APACHE", "LICENSE-MIT"] {
         fs::copy(root.join(licence), folder.join(licence))?;
     }
-    fs::write(folder.join(LICENCES), licences::collect(root)?)
+    let text = licences::collect(root)? + &licences::of_system(&python::zig(root)?)?;
+    fs::write(folder.join(LICENCES), text)
 }
 
 fn archive_name(processor: &str) -> String {
