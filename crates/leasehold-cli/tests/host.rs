@@ -83,6 +83,41 @@ fn without_proc_a_command_runs_if_the_store_is_a_server() {
     assert!(err(&refused).contains("on Linux it does in /proc"), "{refused:?}");
 }
 
+/// Runs `leasehold` with these words on a host where `folder` is empty.
+fn without(folder: &str, place: &Place, words: &str) -> Output {
+    let run = format!("mount -t tmpfs none {folder} && $LEASEHOLD {words}");
+    script(place, &format!("unshare --map-root-user --mount bash -c '{run}'"))
+}
+
+#[test]
+fn without_proc_the_doctor_says_that_a_local_file_cannot_work() {
+    let output = without("/proc", &Place::new(), "doctor 2>&1");
+
+    assert_ne!(code(&output), 0, "{output:?}");
+    assert!(out(&output).contains("on Linux it does in /proc"), "{output:?}");
+}
+
+#[test]
+fn without_a_list_of_hosts_localhost_is_this_host() {
+    let place = Place::new();
+    let server = Server::start(&place, &[]);
+    let url = server.url().replace("127.0.0.1", "localhost");
+
+    let output = without("/etc", &place, &format!("run a --wait 20s --url {url} -- echo ran"));
+
+    assert_eq!((code(&output), out(&output).as_str()), (0, "ran\n"), "{output:?}");
+}
+
+#[test]
+fn without_devices_the_missing_one_is_named() {
+    for words in ["agent --detach", "bench --verify"] {
+        let output = without("/dev", &Place::new(), words);
+
+        assert_eq!(code(&output), 69, "{output:?}");
+        assert!(err(&output).contains("/dev/null"), "{output:?}");
+    }
+}
+
 /// Returns `leasehold` with these words, as a user that cannot signal user 1234. `None` if only root
 /// can start processes of that user, and this is not root.
 fn leasehold_beside_others(place: &Place, words: &[&str]) -> Option<Command> {

@@ -9,7 +9,8 @@ use std::error::Error;
 use std::future::Future;
 use std::io;
 use std::iter::successors;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::net::{TcpStream, lookup_host};
@@ -37,6 +38,10 @@ pub(crate) async fn tcp(world: &World, host: &str, port: u16) -> io::Result<TcpS
 /// # Errors
 /// Not found for an unknown host. That tells it from a server that is down.
 pub(crate) async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    // In an empty directory tree, musl would wait for a name server.
+    if host.eq_ignore_ascii_case("localhost") && !Path::new("/etc/hosts").exists() {
+        return Ok(vec![(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()]);
+    }
     let found = lookup_host((host, port)).await;
     Ok(found.map_err(|error| io::Error::new(io::ErrorKind::NotFound, error))?.collect())
 }

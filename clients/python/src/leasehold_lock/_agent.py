@@ -97,6 +97,8 @@ def _start() -> str | bytes:
         try:
             started = subprocess.run(command, stdin=listener.fileno(), stdout=subprocess.DEVNULL)
         except FileNotFoundError as error:
+            if error.filename == os.devnull:
+                raise NoAgent(f"the agent cannot start without {os.devnull}") from error
             raise NoAgent(f"{HOW_TO_INSTALL} (there is no {program})") from error
         if started.returncode != 0:
             raise NoAgent(

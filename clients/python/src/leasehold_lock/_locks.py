@@ -137,10 +137,10 @@ class Locks:
 
     def _acquire(self, name: str, request: Message) -> Held:
         while True:
-            try:
-                connection, is_new = self._idle.pop(), False
-            except IndexError:
-                connection, is_new = self._connection(), True
+            idle = None
+            with suppress(IndexError):
+                idle = self._idle.pop()
+            connection, is_new = idle or self._connection(), idle is None
             try:
                 grant = connection.ask("acquire", answer_limit(request), request)
             except BaseException as error:

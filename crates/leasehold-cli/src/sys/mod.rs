@@ -58,6 +58,15 @@ pub fn own_program() -> PathBuf {
     std::env::current_exe().unwrap_or_else(|_| called())
 }
 
+/// Opens the device that has no input and drops all output.
+///
+/// # Errors
+/// Errors of the operating system, with the name of the device: a small container may lack it.
+pub fn null() -> io::Result<File> {
+    let opened = File::options().read(true).write(true).open("/dev/null");
+    opened.map_err(|error| io::Error::new(error.kind(), format!("/dev/null: {error}")))
+}
+
 /// Takes over the descriptor that the parent process left open for this one. Programs that are
 /// started later do not inherit it.
 ///
@@ -145,7 +154,10 @@ pub fn group() -> Option<Pid> {
 /// Errors of the operating system.
 pub fn adopt_orphans() -> io::Result<()> {
     #[cfg(target_os = "linux")]
-    rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
+    rustix::process::set_child_subreaper(Some(rustix::process::getpid())).map_err(|error| {
+        let why = "without it the command could outlive the lock, and some emulators lack it";
+        io::Error::other(format!("PR_SET_CHILD_SUBREAPER: {error}; {why}"))
+    })?;
     Ok(())
 }
 

@@ -14,6 +14,7 @@ use crate::args::Agent;
 use crate::exit::{self, Code};
 use crate::stderr::print_message;
 use crate::store::{Fault, Store};
+use crate::sys;
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::process::{Resource, Rlimit, getppid, getrlimit, setrlimit};
 use server::{AgentServer, HostSocket};
@@ -57,8 +58,9 @@ pub fn agent(args: Agent) -> Result<Code, Fault> {
 )]
 fn detach() -> io::Result<Code> {
     let words = std::env::args_os().skip(1).filter(|word| word != "--detach");
-    let mut command = Command::new(std::env::current_exe()?);
-    command.args(words).stdin(Stdio::inherit()).stdout(Stdio::null()).stderr(Stdio::null());
+    // By its own path, the agent has the program's name in lists of processes. That needs /proc.
+    let mut command = Command::new(std::env::current_exe().unwrap_or_else(|_| sys::own_program()));
+    command.args(words).stdin(Stdio::inherit()).stdout(sys::null()?).stderr(sys::null()?);
     command.process_group(0).spawn()?;
     Ok(exit::OK)
 }

@@ -8,7 +8,7 @@ use crate::sys;
 use nix::sys::signal::SigSet;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io;
-use std::process::{Child, Stdio};
+use std::process::Child;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixStream;
@@ -138,10 +138,11 @@ impl Drop for BuyerProcess {
 
 fn spawn(setup: &BuyerSetup) -> io::Result<(Child, UnixStream)> {
     let mask = SigSet::thread_get_mask()?;
+    let (input, output) = (sys::null()?, sys::null()?);
     child_process::start(HIDDEN, setup, |command| {
         // The buyers end with this program, even if it is killed.
         sys::before_exec(command, mask, || {});
-        command.stdin(Stdio::null()).stdout(Stdio::null());
+        command.stdin(input).stdout(output);
     })
 }
 

@@ -66,14 +66,16 @@ enum Setback {
     Failed(Error),
 }
 
+/// The error on a host whose leases cannot be told from those before a reboot.
+pub(super) fn unknown_boot(error: std::io::Error) -> Error {
+    let why = "the system does not say which boot this is; on Linux it does in /proc";
+    Error::unsupported(why).caused_by(error)
+}
+
 impl Store {
     /// Opens the database, or makes it.
     pub(super) fn open(config: Config, world: World, about: &ClientInfo) -> Result<Store, Error> {
-        let unknown = |error| {
-            let why = "the system does not say which boot this is; on Linux it does in /proc";
-            Error::unsupported(why).caused_by(error)
-        };
-        let boot = world::boot().map_err(unknown)?;
+        let boot = world::boot().map_err(unknown_boot)?;
         let about = serde_json::to_string(about).expect("strings and a number are always JSON");
         let mut store = Store {
             config,

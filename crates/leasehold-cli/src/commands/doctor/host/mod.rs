@@ -151,7 +151,7 @@ fn processes() -> Finding {
         );
     }
     Finding::warning(id, "leasehold run cannot end all that its command starts", missing.join(", "))
-        .means("locks of the library work; but what a command of `leasehold run` left in the background may outlive the lease: two may do its work")
+        .means("what a command of `leasehold run` left in the background may outlive the lease: two may do its work")
         .remedy("mount | grep '^proc'    # /proc must be mounted, and the kernel needs CONFIG_PROC_CHILDREN")
 }
 

@@ -4,10 +4,11 @@ mod content;
 mod files;
 
 use super::config::Config;
+use super::store::unknown_boot;
 use super::worker::NAME;
 use crate::error::Error;
 use crate::finding::Finding;
-use crate::world::World;
+use crate::world::{World, boot};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -18,12 +19,13 @@ const LIMIT: Duration = Duration::from_secs(15);
 ///
 /// # Errors
 /// Config, if the URL is not understood; permission, if the file cannot be inspected; unavailable,
-/// if its file system does not answer.
+/// if its file system does not answer; unsupported, if this host cannot have such locks.
 pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
     let config = Config::parse(url).map_err(|error| error.on(NAME))?;
     let path = config.path.display().to_string();
     let (url, world) = (url.to_owned(), world.clone());
     let checked = within(LIMIT, move || {
+        boot().map_err(unknown_boot)?;
         let mut findings = files::checks(&config, &url)?;
         findings.extend(content::checks(&config.path, &world));
         Ok(findings)
