@@ -19,6 +19,13 @@ SECONDS = 2.0
 ROUNDS = 5
 
 
+@pytest.fixture(autouse=True)
+def shipped_program(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Measure the program that users get: the debug build of the other tests is far slower."""
+    if program := os.environ.get("LEASEHOLD_SHIPPED_PROGRAM"):
+        monkeypatch.setenv("LEASEHOLD_PROGRAM", program)
+
+
 def measure(workload: str, library: str, url: str, processes: int = 1, **more: str) -> list[int]:
     """Run a workload in some processes at once. Return how many locks each of them got."""
     environment = {**os.environ, **more}

@@ -83,7 +83,11 @@ fn program(root: &Path, processor: &str) -> PathBuf {
     tree::target(root).join(target(processor)).join("dist/leasehold")
 }
 
-fn build(root: &Path, processor: &str) -> io::Result<()> {
+/// Builds the shipped program for a processor, and returns its path.
+///
+/// # Errors
+/// Errors of the tools, and a program that is too large.
+pub fn build(root: &Path, processor: &str) -> io::Result<PathBuf> {
     let target = target(processor);
     let mut build = with_target(root, "zigbuild", &target)?;
     if must_build_library(&target)? {
@@ -98,7 +102,7 @@ fn build(root: &Path, processor: &str) -> io::Result<()> {
         let most = PROGRAM_MAX / 1_000_000;
         return Err(io::Error::other(format!("the program has more than {most} MB")));
     }
-    Ok(())
+    Ok(program(root, processor))
 }
 
 /// Type-checks the program for macOS, where no test of ours runs.

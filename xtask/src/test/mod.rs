@@ -313,6 +313,7 @@ impl Runner<'_> {
         command.args(["-m", "pytest", "--color=no"]).current_dir(self.root.join(python::PACKAGE));
         if self.long {
             command.args(["-m", "long or not long"]);
+            command.env("LEASEHOLD_SHIPPED_PROGRAM", dist::build(self.root, env::consts::ARCH)?);
         }
         command.env("TMPDIR", self.place).env("LEASEHOLD_PROGRAM", program);
         command.env("PYTHONDONTWRITEBYTECODE", "1");

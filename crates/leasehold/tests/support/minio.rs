@@ -2,9 +2,8 @@
 
 use super::process::{Folder, Process, text_of, wait_until};
 use rustix::process::Signal;
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::process::Command;
+use std::net::TcpListener;
+use std::process::{Command, Output};
 
 /// A server that ends when this is dropped. Its bucket is `locks`.
 pub struct MinioServer {
@@ -62,30 +61,29 @@ impl MinioServer {
         });
     }
 
+    /// MinIO calls itself healthy while it still refuses requests with 503.
     fn is_ready(&self) -> bool {
-        let Ok(mut socket) = TcpStream::connect(("127.0.0.1", self.port)) else { return false };
-        let mut answer = String::new();
-        let request =
-            "GET /minio/health/ready HTTP/1.1\r\nHost: minio\r\nConnection: close\r\n\r\n";
-        socket.write_all(request.as_bytes()).is_ok()
-            && socket.read_to_string(&mut answer).is_ok()
-            && answer.contains(" 200 OK")
+        self.request("", &[]).status.success()
     }
 
     /// Sends a request about an object of the bucket. Returns its content.
     fn call(&self, object: &str, options: &[&str]) -> String {
+        let output = self.request(object, options);
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert!(output.status.success(), "{options:?} {object}: {text}");
+        text
+    }
+
+    fn request(&self, object: &str, options: &[&str]) -> Output {
         let url = format!("http://127.0.0.1:{}/locks/{object}", self.port);
-        let output = Command::new("curl")
+        Command::new("curl")
             .args(["--silent", "--fail-with-body", "--aws-sigv4", "aws:amz:us-east-1:s3"])
             .args(["--user", "leasehold:right-secret", "--header", "Content-Type: text/plain"])
             .args(["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"])
             .args(options)
             .arg(url)
             .output()
-            .unwrap();
-        let text = String::from_utf8(output.stdout).unwrap();
-        assert!(output.status.success(), "{options:?} {object}: {text}");
-        text
+            .unwrap()
     }
 
     pub fn get(&self, object: &str) -> String {
