@@ -88,9 +88,9 @@ impl OuterRun {
     /// Finds the outer run that holds `name` in `store`, if its keeper is an ancestor of this
     /// process.
     pub fn find(name: &str, store: &Store) -> Option<OuterRun> {
-        let fingerprint = store.fingerprint();
+        let fingerprints = [store.fingerprint(), store.literal_fingerprint()];
         let is_in_store = |held: &OuterLock| {
-            held.store.split('/').next() == Some(&*fingerprint)
+            fingerprints.iter().any(|known| held.store.split('/').next() == Some(known))
                 && held.place.as_ref().is_none_or(|place| *place == store.place())
         };
         let held =

@@ -196,6 +196,11 @@ impl Store {
         hashed(&usual(&text::without_user(&absolute(&self.url))))
     }
 
+    /// Returns the fingerprint that `f572e2c` gives this store: that of the URL as it is spelled.
+    pub fn literal_fingerprint(&self) -> String {
+        hashed(&text::without_user(&absolute(&self.url)))
+    }
+
     /// Returns such a number for the user and the variables that lead one URL to several stores.
     pub fn place(&self) -> String {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());

@@ -48,6 +48,22 @@ fn both_kinds_take_turns_on_postgres() {
     take_turns(&Place::new(), &PostgresServer::start().url());
 }
 
+#[test]
+#[ignore = "needs the last release: cargo xtask test --long --only mixed_fleet"]
+fn a_run_inside_one_of_the_other_kind_joins_it() {
+    let place = Place::new();
+    let server = Server::start(&place, &[]);
+    let (old, new) = (&*std::env::var(LAST_RELEASE).unwrap(), env!("CARGO_BIN_EXE_leasehold"));
+
+    for (outer, inner, url) in [(old, new, server.url()), (new, old, server.url() + "/0")] {
+        let mut run = Command::new(outer);
+        run.args(["run", "a", "--", inner, "run", "a", "--wait", "0s", "--", "echo", "joined"]);
+        let output = run.env("LEASEHOLD_URL", url).output().unwrap();
+
+        assert_eq!(output.stdout, b"joined\n", "{output:?}");
+    }
+}
+
 fn take_turns(place: &Place, url: &str) {
     let old = std::env::var(LAST_RELEASE).expect("`cargo xtask test --long` sets it");
     std::fs::write(place.path("count"), "0").unwrap();
