@@ -55,7 +55,8 @@ pub fn text_files(root: &Path) -> std::io::Result<Vec<TextFile>> {
         for entry in fs::read_dir(folder)? {
             let path = entry?.path();
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            if SKIPPED.contains(&name.as_str()) {
+            // A link gives a package the files of another folder, which are found there.
+            if SKIPPED.contains(&name.as_str()) || (path.is_symlink() && path.is_dir()) {
                 continue;
             }
             if path.is_dir() {

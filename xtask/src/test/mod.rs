@@ -149,7 +149,8 @@ impl Runner<'_> {
             How::Python => self.run_python(report)?,
             How::Docs => (note(group, docs::check_all(self.root, self.place)?, report), Vec::new()),
             How::Install => {
-                (note(group, install::check_all(self.root, self.place)?, report), Vec::new())
+                let checks = install::check_all(self.root, self.place, self.long)?;
+                (note(group, checks, report), Vec::new())
             }
             How::Macos => {
                 let wrong = (!dist::check_for_macos(self.root)?).then(|| "see above".to_owned());

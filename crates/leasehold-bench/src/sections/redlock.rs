@@ -1,9 +1,9 @@
 //! One lock on several servers: far away, with failed servers, and against the published algorithm.
 
-#[path = "../../../leasehold/tests/support/crowd.rs"]
+#[path = "../../support/crowd.rs"]
 #[allow(dead_code, reason = "the tests use more of it")]
 mod clients;
-#[path = "../../../leasehold/tests/support/proxy.rs"]
+#[path = "../../support/proxy.rs"]
 #[allow(dead_code)]
 mod proxy;
 

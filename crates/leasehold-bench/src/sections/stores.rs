@@ -1,18 +1,18 @@
 //! The lock on other stores, against the store's own lock.
 
-#[path = "../../../leasehold/tests/support/etcd_server.rs"]
+#[path = "../../support/etcd_server.rs"]
 #[allow(dead_code)]
 mod etcd_server;
-#[path = "../../../leasehold/tests/support/mysql_server.rs"]
+#[path = "../../support/mysql_server.rs"]
 #[allow(dead_code)]
 mod mysql_server;
-#[path = "../../../leasehold/tests/support/postgres_server.rs"]
+#[path = "../../support/postgres_server.rs"]
 #[allow(dead_code)]
 mod postgres_server;
-#[path = "../../../leasehold/tests/support/process.rs"]
+#[path = "../../support/process.rs"]
 #[allow(dead_code)]
 mod process;
-#[path = "../../../leasehold/tests/support/zookeeper_server.rs"]
+#[path = "../../support/zookeeper_server.rs"]
 #[allow(dead_code)]
 mod zookeeper_server;
 

@@ -18,17 +18,20 @@ const WAYS: [(&str, &str); 3] = [
     ("cargo add --git", include_str!("library.sh")),
 ];
 
+/// The way into a registry. It builds everything once more, so only `--long` tries it.
+const PACKAGES: (&str, &str) = ("cargo package", include_str!("packages.sh"));
+
 /// Tries every way in `place`. The wheel gets the debug program, which was built already.
 ///
 /// # Errors
 /// Errors of the file system, and of packing the wheel.
-pub fn check_all(root: &Path, place: &Path) -> io::Result<Vec<Check>> {
+pub fn check_all(root: &Path, place: &Path, long: bool) -> io::Result<Vec<Check>> {
     let place = place.join("install");
     let target = tree::target(root);
     let platform = format!("linux_{}", std::env::consts::ARCH);
     python::pack(root, &target.join("debug/leasehold"), &platform, &place.join("wheels"))?;
     let mut checks = Vec::new();
-    for (way, script) in WAYS {
+    for (way, script) in WAYS.into_iter().chain(long.then_some(PACKAGES)) {
         let folder = place.join(way.replace(' ', "-"));
         fs::create_dir_all(&folder)?;
         let mut command = Command::new("bash");
