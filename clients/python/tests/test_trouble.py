@@ -103,7 +103,7 @@ def test_a_child_that_is_forked_while_the_agent_starts_keeps_no_socket_of_it(
     program.write_text(f"""#!/bin/sh
         touch {begun}
         until [ -e {forked} ]; do sleep 0.01; done
-        exec {leasehold_lock._agent.find_program()} "$@"
+        exec {leasehold_lock._program.find_program()} "$@"
     """)
     program.chmod(0o700)
     child = start(
@@ -136,7 +136,7 @@ def test_a_signal_handler_may_take_a_lock_while_the_agent_starts(
     program = tmp_path / "leasehold"
     program.write_text(f"""#!/bin/sh
         [ -e {program}.begun ] || {{ touch {program}.begun; kill -USR1 $PPID; sleep 0.5; }}
-        exec {leasehold_lock._agent.find_program()} "$@"
+        exec {leasehold_lock._program.find_program()} "$@"
     """)
     program.chmod(0o700)
     child = start(
@@ -569,7 +569,7 @@ def test_the_program_is_found_beside_the_package(start: Start, tmp_path: Path) -
     packages = tmp_path / "lib/python3/site-packages"
     shutil.copytree(Path(leasehold_lock.__file__).parent, packages / "leasehold_lock")
     (tmp_path / "bin").mkdir()
-    os.symlink(leasehold_lock._agent.find_program(), tmp_path / "bin/leasehold")
+    os.symlink(leasehold_lock._program.find_program(), tmp_path / "bin/leasehold")
     environment = {"LEASEHOLD_PROGRAM": "", "PATH": "/nowhere", "PYTHONPATH": str(packages)}
     child = start('with locks.lock("a"): say("in")', **environment)
     child.says("in")

@@ -3,23 +3,16 @@
 from __future__ import annotations
 
 import os
-import shutil
 import socket
 import struct
 import subprocess
 import sys
-import sysconfig
 import tempfile
 import threading
 import weakref
-from pathlib import Path
 
 from ._errors import NoAgent
-
-HOW_TO_INSTALL = (
-    "the program `leasehold` is not installed: install leasehold-lock from its wheel, "
-    "which has it, put it into the PATH, or name it in LEASEHOLD_PROGRAM"
-)
+from ._program import HOW_TO_INSTALL, find_program
 
 _HAS_ABSTRACT_SOCKETS = sys.platform == "linux"
 
@@ -59,24 +52,6 @@ class Agent:
     def after_fork(self) -> None:
         """Forget a lock that another thread of the parent may have held."""
         self._starting = threading.RLock()
-
-
-def find_program() -> str:
-    """Return the path of `leasehold`: from the environment, this package, or the PATH."""
-    named = os.environ.get("LEASEHOLD_PROGRAM")
-    if named:
-        return named
-    packages = Path(__file__).parents[1]
-    # With `pip install`, also with --user or --prefix, then with --target, then an editable one.
-    folders = [packages / "../../../bin", packages / "bin", Path(sysconfig.get_path("scripts"))]
-    for folder in folders:
-        program = Path(folder, "leasehold")
-        if os.access(program, os.X_OK) and program.is_file():
-            return str(program)
-    found = shutil.which("leasehold")
-    if found is None:
-        raise NoAgent(HOW_TO_INSTALL)
-    return found
 
 
 def _start() -> str | bytes:
