@@ -145,6 +145,9 @@ async fn connect_and_wait(
     let client = connect(request, Some(observer)).await?;
     let lock = lock(request, &client)?;
     *connected.borrow_mut() = Some(client.clone());
+    if let Some(warning) = client.lock_warning(request.name).filter(|_| !request.quiet) {
+        print_message(format_args!("warning: {warning}"));
+    }
     if request.reopens {
         client.reopen(request.name).await?;
     }

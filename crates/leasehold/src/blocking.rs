@@ -183,6 +183,11 @@ impl Client {
         self.inner.warnings()
     }
 
+    /// A warning about the lock `name`; see [`crate::Client::lock_warning`].
+    pub fn lock_warning(&self, name: impl AsRef<str>) -> Option<String> {
+        self.inner.lock_warning(name)
+    }
+
     /// Takes `name` away from its holders; see [`crate::Client::revoke`].
     ///
     /// # Errors

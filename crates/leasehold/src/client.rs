@@ -204,6 +204,12 @@ impl Client {
         self.session.driver().engine().warnings()
     }
 
+    /// A warning about the lock `name`, if its name has a surprising effect in this store: in
+    /// Kubernetes, that it does not use the Lease of that name. Sends no request.
+    pub fn lock_warning(&self, name: impl AsRef<str>) -> Option<String> {
+        self.session.driver().engine().lock_warning(&ResourceName::new(name.as_ref()).ok()?)
+    }
+
     /// Revokes the holds of `name`, as an operator. Returns how many there were.
     ///
     /// Each holder is notified that it lost the hold, and the next grant waits for its release or

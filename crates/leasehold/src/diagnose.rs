@@ -120,7 +120,8 @@ async fn measure(url: &str, id: &'static str) -> Result<Finding, Error> {
     let client = connect(url).await?;
     let lock = client.mutex(own_name())?;
     let mut times = Vec::new();
-    for _ in 0..20 {
+    // A store that allows one write per second would take most of a minute for all rounds.
+    while times.len() < 20 && times.iter().sum::<Duration>() < Duration::from_secs(5) {
         let begun = world::boottime();
         if let Some(guard) = lock.try_acquire().await? {
             guard.release().await?;

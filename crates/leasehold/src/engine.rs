@@ -124,6 +124,12 @@ pub trait Engine: Send + Sync + fmt::Debug {
         Vec::new()
     }
 
+    /// A warning for the user of this lock, if its name has a surprising effect in this store.
+    fn lock_warning(&self, resource: &ResourceName) -> Option<String> {
+        let _ = resource;
+        None
+    }
+
     /// Applies a request to the store's [access record](leasehold_core::access), atomically. For a
     /// store that decides whether it or a faster one is in use; all others refuse.
     fn access(&self, request: AccessRequest, deadline: Instant) -> Answer<AccessReply> {

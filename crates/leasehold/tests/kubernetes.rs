@@ -102,6 +102,30 @@ async fn the_lease_of_another_election_is_respected_and_taken_over_when_it_ends(
     assert_eq!(spec(&space, "controller")["holderIdentity"], serde_json::Value::Null);
 }
 
+#[tokio::test]
+async fn a_name_that_ends_like_a_hash_gets_a_warning_and_its_literal_lease_on_request() {
+    let (space, name) = (Namespace::create(), "operator-0123456789abcdef");
+    let lease = serde_json::json!({
+        "metadata": { "name": name },
+        "spec": { "holderIdentity": "pod-7_uuid", "leaseDurationSeconds": 3600 },
+    });
+    space.leases("POST", "", &lease.to_string());
+    let with = async |option: &str| Client::connect(&(space.url() + option)).await.unwrap();
+    let (default, hashed) = (with("").await, with("&lease_names=hashed").await);
+    let literal = with("&lease_names=literal").await;
+
+    let _guard = default.mutex(name).unwrap().acquire().await.unwrap();
+
+    assert!(default.lock_warning(name).unwrap().contains("lease_names=literal"));
+    assert_eq!([default.lock_warning("a:b"), default.lock_warning("operator")], [None, None]);
+    assert_eq!([hashed.lock_warning(name), literal.lock_warning(name)], [None, None]);
+    assert!(hashed.inspect(name).await.unwrap().holders[0].claim.is_some());
+    assert!(literal.mutex(name).unwrap().try_acquire().await.unwrap().is_none());
+    space.leases("PATCH", &format!("/{name}"), r#"{"spec":{"holderIdentity":null}}"#);
+    let _guard = literal.mutex(name).unwrap().acquire().await.unwrap();
+    assert!(spec(&space, name)["holderIdentity"].is_string());
+}
+
 /// Counts how often a waiter was told to wait on.
 #[derive(Default)]
 struct Refusals(AtomicU32);

@@ -5,10 +5,11 @@ mod support;
 
 use leasehold::{Client, ErrorKind, GuardState};
 use std::time::{Duration, Instant};
+use support::fake_bucket::{Contents, FakeBucket, status};
 use support::minio::MinioServer;
 use support::proxy::Proxy;
 use support::scenes::{self, TTL, acquire, refused};
-use support::web::answer_all;
+use support::web::{WebRequest, WebResponse, answer_all};
 
 async fn connect(server: &MinioServer) -> Client {
     Client::connect(&server.url()).await.unwrap()
@@ -67,6 +68,142 @@ async fn a_store_that_ignores_conditions_is_refused_by_the_first_client() {
     );
     let old = answer_all("404 Not Found", "501 Not Implemented");
     assert_eq!(refused(&server.url_at(old, "")).await.0, ErrorKind::Unsupported);
+}
+
+/// Connects, then acquires, renews and releases a lock, and checks that it is free.
+async fn use_a_lock(url: &str, name: &str) {
+    let client = Client::connect(url).await.unwrap();
+    let guard = client.mutex(name).unwrap().acquire().await.unwrap();
+    let claim = guard.detach().await.unwrap().claim;
+    client.claimed(name, claim).unwrap().release().await.unwrap();
+    assert!(client.inspect(name).await.unwrap().holders.is_empty());
+}
+
+/// Google Cloud Storage and Cloudflare R2 have this limit.
+#[tokio::test]
+async fn first_clients_connect_together_to_a_store_with_one_write_per_second_and_object() {
+    let bucket = FakeBucket::start();
+    bucket.set_quirk(|contents, request| match contents.objects.get(&request.path) {
+        Some(old) if request.method == "PUT" && old.written.elapsed().as_secs() < 1 => status(429),
+        _ => contents.execute(request),
+    });
+    let url = bucket.url();
+
+    let clients = ["a", "b", "c", "d", "e", "f"].map(|name| use_a_lock(&url, name));
+
+    futures_util::future::join_all(clients).await;
+}
+
+fn refuse_quoted_etags(contents: &mut Contents, request: &WebRequest) -> WebResponse {
+    let is_quoted = request.headers.get("if-match").is_some_and(|tag| tag.starts_with('"'));
+    if is_quoted { status(412) } else { contents.execute(request) }
+}
+
+/// Some versions of Ceph do.
+#[tokio::test]
+async fn locks_work_on_a_store_that_refuses_quoted_etags_also_after_an_earlier_version() {
+    let bucket = FakeBucket::start();
+    bucket.set_quirk(refuse_quoted_etags);
+    bucket.put_old_marker();
+
+    use_a_lock(&bucket.url(), "a").await;
+
+    bucket.set_quirk(|contents, request| match request.path.ends_with(".trial") {
+        true => status(400),
+        false => refuse_quoted_etags(contents, request),
+    });
+    use_a_lock(&bucket.url(), "a").await;
+}
+
+#[tokio::test]
+async fn unquoted_etags_are_not_used_on_a_store_that_ignores_them() {
+    let bucket = FakeBucket::start();
+    bucket.set_quirk(|contents, request| match request.headers.get("if-match") {
+        Some(tag) if !tag.starts_with('"') => ("200 OK\r\nETag: \"1\"".into(), String::new()),
+        _ => refuse_quoted_etags(contents, request),
+    });
+
+    let (kind, message) = refused(&bucket.url()).await;
+
+    assert!(kind == ErrorKind::Unsupported && message.contains("two processes"), "{message}");
+}
+
+#[tokio::test]
+async fn a_store_that_never_replaces_an_object_is_refused_by_the_first_client() {
+    let bucket = FakeBucket::start();
+    bucket.set_quirk(|contents, request| match contents.objects.get(&request.path) {
+        Some(_) if request.method == "PUT" => status(409),
+        _ => contents.execute(request),
+    });
+
+    let (kind, message) = refused(&bucket.url()).await;
+
+    assert!(kind == ErrorKind::Unsupported && message.contains("never be renewed"), "{message}");
+}
+
+#[tokio::test]
+async fn locks_work_under_a_policy_that_allows_only_conditional_writes() {
+    let bucket = FakeBucket::start();
+    bucket.set_quirk(|contents, request| {
+        let has_condition = request.headers.keys().any(|name| name.starts_with("if-"));
+        if request.method == "GET" || has_condition {
+            contents.execute(request)
+        } else {
+            status(403)
+        }
+    });
+
+    use_a_lock(&bucket.url(), "a").await;
+}
+
+#[tokio::test]
+async fn a_read_only_user_lists_a_prefix_that_an_earlier_version_has_probed() {
+    let bucket = FakeBucket::start();
+    bucket.put_old_marker();
+    bucket.set_quirk(|contents, request| match &*request.method {
+        "GET" => contents.execute(request),
+        _ => status(403),
+    });
+
+    let client = Client::connect(&bucket.url()).await.unwrap();
+
+    assert!(client.list().await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn an_error_after_a_completed_write_does_not_leave_the_lock_held() {
+    for code in [500, 502, 503, 504] {
+        let bucket = FakeBucket::start();
+        let client = Client::connect(&bucket.url()).await.unwrap();
+        let mut error = Some(status(code));
+        bucket.set_quirk(move |contents, request| {
+            let response = contents.execute(request);
+            error.take_if(|_| request.method == "PUT").unwrap_or(response)
+        });
+
+        let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(3600));
+        assert!(lock.try_acquire().await.unwrap_err().outcome_unknown(), "{code}");
+
+        scenes::until("the lock stays held", async || client.list().await.unwrap().is_empty())
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn list_fails_if_a_lock_cannot_be_read() {
+    let bucket = FakeBucket::start();
+    let client = Client::connect(&bucket.url()).await.unwrap();
+    let _guard = client.mutex("a").unwrap().acquire().await.unwrap();
+    assert_eq!(client.list().await.unwrap().len(), 1);
+
+    for code in [400, 403, 409, 429, 500, 503] {
+        bucket.set_quirk(move |contents, request| match request.path.ends_with("/a") {
+            true => status(code),
+            false => contents.execute(request),
+        });
+
+        assert!(client.list().await.is_err(), "{code}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

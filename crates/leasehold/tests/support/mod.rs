@@ -11,6 +11,8 @@ pub mod crowd;
 pub mod etcd;
 #[cfg(any(feature = "etcd", feature = "kubernetes"))]
 pub mod etcd_server;
+#[cfg(feature = "objects")]
+pub mod fake_bucket;
 pub mod fallback;
 #[cfg(feature = "kubernetes")]
 pub mod kube_server;

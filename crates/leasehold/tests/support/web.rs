@@ -1,41 +1,65 @@
-//! A web server that gives every request the same answer.
+//! A small HTTP server for tests.
 
+use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
 use std::thread;
 
-/// Starts one for the rest of this process. Returns its port. A `GET` gets `to_get`, all else
-/// `to_others`: each a status, and headers if there are any.
+/// A request. The names of its headers are in lower case.
+pub struct WebRequest {
+    pub method: String,
+    /// With the query.
+    pub path: String,
+    pub headers: HashMap<String, String>,
+    pub body: String,
+}
+
+/// A status with optional header lines behind it, and a body.
+pub type WebResponse = (String, String);
+
+/// Starts a server that gives a `GET` the answer `to_get`, and all other requests `to_others`: each
+/// a status, and headers if there are any. Returns its port.
 pub fn answer_all(to_get: &'static str, to_others: &'static str) -> u16 {
+    answer_with(move |request| {
+        let head = if request.method == "GET" { to_get } else { to_others };
+        (head.to_owned(), String::new())
+    })
+}
+
+/// Starts a server for the rest of this process. Returns its port.
+pub fn answer_with(answer: impl Fn(&WebRequest) -> WebResponse + Send + Sync + 'static) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = listener.local_addr().unwrap().port();
+    let (port, answer) = (listener.local_addr().unwrap().port(), Arc::new(answer));
     thread::spawn(move || {
         for client in listener.incoming() {
+            let answer = Arc::clone(&answer);
             // A client may go away at any time.
-            thread::spawn(move || serve(&client.unwrap(), to_get, to_others));
+            thread::spawn(move || serve(&client.unwrap(), &*answer));
         }
     });
     port
 }
 
-fn serve(mut client: &TcpStream, to_get: &str, to_others: &str) -> Option<()> {
+fn serve(mut client: &TcpStream, answer: &impl Fn(&WebRequest) -> WebResponse) -> Option<()> {
     let mut requests = BufReader::new(client);
     loop {
-        let (mut first, mut length) = (String::new(), 0);
-        requests.read_line(&mut first).ok().filter(|read| *read > 0)?;
-        loop {
-            let mut line = String::new();
-            requests.read_line(&mut line).ok()?;
-            let line = line.trim_end().to_lowercase();
-            if line.is_empty() {
-                break;
-            }
-            if let Some(given) = line.strip_prefix("content-length:") {
-                length = given.trim().parse().ok()?;
-            }
-        }
-        requests.read_exact(&mut vec![0; length]).ok()?;
-        let answer = if first.starts_with("GET") { to_get } else { to_others };
-        write!(client, "HTTP/1.1 {answer}\r\nContent-Length: 0\r\n\r\n").ok()?;
+        let (head, body) = answer(&read_request(&mut requests)?);
+        let response = format!("HTTP/1.1 {head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        client.write_all(response.as_bytes()).ok()?;
     }
+}
+
+fn read_request(requests: &mut BufReader<&TcpStream>) -> Option<WebRequest> {
+    let mut lines = requests.lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+    let first = lines.next()?;
+    let header = |line: String| {
+        line.split_once(':').map(|(name, value)| (name.to_lowercase(), value.trim().to_owned()))
+    };
+    let headers: HashMap<String, String> = lines.filter_map(header).collect();
+    let length = headers.get("content-length").map_or(Some(0), |length| length.parse().ok())?;
+    let mut body = String::new();
+    requests.take(length).read_to_string(&mut body).ok()?;
+    let mut words = first.split(' ').map(str::to_owned);
+    Some(WebRequest { method: words.next()?, path: words.next()?, headers, body })
 }

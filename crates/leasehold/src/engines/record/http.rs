@@ -74,6 +74,10 @@ impl Http {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn world(&self) -> &World {
+        &self.world
+    }
+
     /// The client for the next request.
     ///
     /// # Errors
@@ -81,7 +85,7 @@ impl Http {
     pub(super) fn client(&self) -> Result<Client, Error> {
         let state = self.state();
         if self.world.now() < state.pause_end {
-            return Err(too_many_requests());
+            return Err(Error::unavailable(format!("the server {TOO_MANY_REQUESTS}")));
         }
         Ok(state.client.clone())
     }
@@ -191,9 +195,18 @@ pub(super) fn is_throttled(status: StatusCode) -> bool {
     matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE)
 }
 
-/// The error of a request that was refused like that.
-pub(super) fn too_many_requests() -> Error {
-    Error::unavailable("the server has too many requests, and asks for a pause")
+const TOO_MANY_REQUESTS: &str = "has too many requests, and asks for a pause";
+
+/// The error of a request that was refused like that. Only 429 proves that the request was not
+/// executed: a gateway answers 503 also if it loses the server's response.
+pub(super) fn throttled(status: StatusCode) -> Error {
+    let error = Error::unavailable(format!("the server {TOO_MANY_REQUESTS}"));
+    if status == StatusCode::TOO_MANY_REQUESTS { error } else { error.maybe_done() }
+}
+
+/// True if a request was certainly not executed, because there are too many.
+pub(super) fn is_rate_limit(error: &Error) -> bool {
+    !error.outcome_unknown() && error.to_string().ends_with(TOO_MANY_REQUESTS)
 }
 
 /// The error of a request to `place` that got no answer.

@@ -218,6 +218,10 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         self.shared.locks.store.warnings()
     }
 
+    fn lock_warning(&self, resource: &ResourceName) -> Option<String> {
+        self.shared.locks.store.lock_warning(resource)
+    }
+
     fn access(&self, request: AccessRequest, deadline: Instant) -> Answer<AccessReply> {
         if !S::DECIDES {
             return cannot_decide(S::NAME);

@@ -6,13 +6,7 @@ const LONGEST: usize = 253;
 /// How a store spells the name of a lock: as it is if that is a host name in small letters, as
 /// Kubernetes asks for. Otherwise what can be read of it, and a hash of the whole.
 pub(super) fn spelled(name: &str) -> String {
-    let is_spelled = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    let is_label = |label: &str| {
-        label.starts_with(is_spelled)
-            && label.ends_with(is_spelled)
-            && label.chars().all(|c| is_spelled(c) || c == '-')
-    };
-    if name.len() <= LONGEST && name.split('.').all(is_label) && !has_hash(name) {
+    if is_host_name(name) && !has_hash(name) {
         return name.to_owned();
     }
     let mut readable = String::new();
@@ -29,6 +23,26 @@ pub(super) fn spelled(name: &str) -> String {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
     format!("{readable}-{hash:016x}")
+}
+
+/// True if a store could spell the name, but it gets a hash so that it cannot collide with the
+/// spelling of another name.
+#[cfg(feature = "kubernetes")]
+pub(super) fn is_reserved(name: &str) -> bool {
+    is_host_name(name) && has_hash(name)
+}
+
+fn is_host_name(name: &str) -> bool {
+    let is_label = |label: &str| {
+        label.starts_with(is_spelled)
+            && label.ends_with(is_spelled)
+            && label.chars().all(|c| is_spelled(c) || c == '-')
+    };
+    name.len() <= LONGEST && name.split('.').all(is_label)
+}
+
+fn is_spelled(c: char) -> bool {
+    c.is_ascii_lowercase() || c.is_ascii_digit()
 }
 
 /// True if a name ends like those that this module makes.

@@ -64,6 +64,11 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// See [`Engine::lock_warning`](crate::engine::Engine::lock_warning).
+    fn lock_warning(&self, _: &ResourceName) -> Option<String> {
+        None
+    }
+
     /// True if the store delivers notifications. Otherwise waiters find their grants by their next
     /// request.
     fn notifies(&self) -> bool;

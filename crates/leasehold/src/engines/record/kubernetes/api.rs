@@ -58,6 +58,10 @@ impl Api {
         let text = response.bytes().await.map_err(lost)?;
         let answer: Value = serde_json::from_slice(&text).unwrap_or_default();
         match status {
+            // An empty result would read as a free lock.
+            _ if status.is_success() && !answer.is_object() => {
+                Err(Error::unknown_answer("the server's response is not JSON").at(self.place()))
+            }
             _ if status.is_success() => Ok(ApiReply::Done(answer)),
             StatusCode::NOT_FOUND => Ok(ApiReply::Missing),
             StatusCode::CONFLICT => Ok(ApiReply::Conflict),
@@ -119,7 +123,7 @@ impl Api {
             StatusCode::FORBIDDEN => Error::permission(format!(
                 "this user may not do that with leases in the namespace {namespace:?}: it needs the verbs get, list, watch, create, patch and delete"
             )),
-            _ if http::is_throttled(status) => http::too_many_requests(),
+            _ if http::is_throttled(status) => http::throttled(status),
             _ if status.is_server_error() => {
                 Error::unavailable(format!("the server answered with status {status}")).maybe_done()
             }

@@ -20,6 +20,17 @@ pub(super) struct Address {
     pub(super) namespace: String,
     context: Option<String>,
     kubeconfig: Option<String>,
+    /// `None` if the URL does not say: then they are hashed, with a warning.
+    pub(super) lease_names: Option<LeaseNames>,
+}
+
+/// Which lease a lock has if its name ends in `-` and 16 hexadecimal digits, as hashed names do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LeaseNames {
+    /// One with a hash behind the name, as in all earlier versions.
+    Hashed,
+    /// The one of exactly this name, which another program may use too.
+    Literal,
 }
 
 /// An API server, and who this client is to it.
@@ -37,17 +48,23 @@ pub(super) struct Cluster {
 /// # Errors
 /// Config, for a URL that cannot be read.
 pub(super) fn read(url: &str) -> Result<Address, Error> {
-    let own = StoreUrl::split(url, &["context", "kubeconfig"])?;
+    let own = StoreUrl::split(url, &["context", "kubeconfig", "lease_names"])?;
     let is_label =
         own.hosts.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
     if !is_label || own.login().is_some() || !own.path.trim_matches('/').is_empty() {
         let why = "the URL names no namespace: write kubernetes://NAMESPACE; the server and the user are those of kubectl";
         return Err(Error::config(why));
     }
-    own.refuse_others("context and kubeconfig")?;
+    own.refuse_others("context, kubeconfig and lease_names")?;
+    let lease_names = match own.get("lease_names").map(str::to_ascii_lowercase).as_deref() {
+        None => None,
+        Some("hashed") => Some(LeaseNames::Hashed),
+        Some("literal") => Some(LeaseNames::Literal),
+        Some(_) => return Err(Error::config("the option lease_names is literal or hashed")),
+    };
     let option = |name| own.get(name).map(str::to_owned);
     let (context, kubeconfig) = (option("context"), option("kubeconfig"));
-    Ok(Address { namespace: own.hosts.clone(), context, kubeconfig })
+    Ok(Address { namespace: own.hosts.clone(), context, kubeconfig, lease_names })
 }
 
 impl Cluster {

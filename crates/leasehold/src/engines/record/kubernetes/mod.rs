@@ -17,13 +17,13 @@ mod watch;
 use super::RecordEngine;
 use super::http;
 use super::leases::{self, Leases};
-use super::spelling::spelled;
+use super::spelling::{is_reserved, spelled};
 use super::store::{Change, Claims, RecordStore, Stored, Write};
 use crate::engine::{Context, Engine};
 use crate::error::Error;
 use crate::world::World;
 use api::{Api, ApiReply};
-use cluster::Cluster;
+use cluster::{Cluster, LeaseNames};
 use lease::{LABEL, Lease, version, with_record, without_record};
 use leasehold_core::table::Tokens;
 use leasehold_core::{Blocker, Instant, ResourceName};
@@ -34,8 +34,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use watch::Followed;
 
-/// Connects to the cluster that kubectl would use: `kubernetes://NAMESPACE`, also `?context=NAME` and
-/// `?kubeconfig=FILE`. In a pod, its service account is enough.
+/// Connects to the cluster that kubectl would use: `kubernetes://NAMESPACE`, also `?context=NAME`,
+/// `?kubeconfig=FILE` and `?lease_names=literal`. In a pod, its service account is enough.
 ///
 /// # Errors
 /// Config for the URL, the kubeconfig and a namespace that does not exist, permission for the user
@@ -45,9 +45,11 @@ use watch::Followed;
 /// If the future is dropped, its request ends within 10 s.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     let failed = |error: Error| error.on(Kubernetes::NAME);
-    let cluster = cluster::read(url).and_then(|address| Cluster::find(&address)).map_err(failed)?;
+    let address = cluster::read(url).map_err(failed)?;
+    let cluster = Cluster::find(&address).map_err(failed)?;
     let shared = Arc::new(Namespace {
         api: Api::new(cluster, &context.world).map_err(failed)?,
+        lease_names: address.lease_names,
         world: context.world.clone(),
         measured: Leases::default(),
         known: Mutex::default(),
@@ -89,6 +91,7 @@ struct Kubernetes {
 
 struct Namespace {
     api: Api,
+    lease_names: Option<LeaseNames>,
     world: World,
     measured: Leases,
     /// The leases that this client has read or written.
@@ -103,6 +106,13 @@ const MOST_KNOWN: usize = 10_000;
 const TOKENS: u64 = Tokens::PER_WRITE as u64;
 
 impl Namespace {
+    /// The name of a lock's lease.
+    fn lease_name(&self, name: &ResourceName) -> String {
+        let name = name.as_str();
+        let is_literal = self.lease_names == Some(LeaseNames::Literal) && is_reserved(name);
+        if is_literal { name.to_owned() } else { spelled(name) }
+    }
+
     fn known(&self) -> MutexGuard<'_, HashMap<ResourceName, Lease>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -142,7 +152,7 @@ impl Namespace {
     }
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
-        let path = self.api.leases(&format!("/{}", spelled(name.as_str())));
+        let path = self.api.leases(&format!("/{}", self.lease_name(name)));
         let lease = match self.api.call(Method::GET, &path, None).await? {
             ApiReply::Done(lease) => Lease::read(&lease),
             ApiReply::Missing | ApiReply::Conflict => None,
@@ -158,7 +168,7 @@ impl Namespace {
     /// Writes a record into the lease that this client knows, or into a new one. `None` if another
     /// client was faster.
     async fn write(&self, name: &ResourceName, text: &str) -> Result<Option<u64>, Error> {
-        let (known, object) = (self.known().get(name).cloned(), spelled(name.as_str()));
+        let (known, object) = (self.known().get(name).cloned(), self.lease_name(name));
         let path = self.api.leases(&format!("/{object}"));
         let fields = || with_record(name, text, known.as_ref(), self.api.http.micros());
         let Some(before) = &known else {
@@ -210,6 +220,15 @@ impl RecordStore for Kubernetes {
     const SWEEPS: Option<Duration> = Some(Duration::from_secs(60));
     const LONGEST_BEAT: Duration = Duration::from_secs(10);
 
+    fn lock_warning(&self, name: &ResourceName) -> Option<String> {
+        (self.shared.lease_names.is_none() && is_reserved(name.as_str())).then(|| {
+            let lease = self.shared.lease_name(name);
+            format!(
+                "the lock {name} uses the Lease {lease}, so it does not exclude a program that uses the Lease {name}: add lease_names=literal to the URL of every client to share that Lease, or lease_names=hashed to silence this warning"
+            )
+        })
+    }
+
     fn notifies(&self) -> bool {
         false
     }
@@ -243,7 +262,8 @@ impl RecordStore for Kubernetes {
         let (shared, selector) = (&self.shared, LABEL.replace('/', "%2F"));
         let path = shared.api.leases(&format!("?labelSelector={selector}"));
         let ApiReply::Done(found) = shared.api.call(Method::GET, &path, None).await? else {
-            return Ok(Vec::new());
+            // Even a namespace that does not exist has an empty list.
+            return Err(Error::unavailable("the server does not serve the API of leases"));
         };
         let now = leases::now(&shared.world);
         let mut records = Vec::new();

@@ -1,7 +1,6 @@
 //! Follows the leases for which this client waits. The server tells each change at once.
 
 use super::super::leases;
-use super::super::spelling::spelled;
 use super::super::store::Stored;
 use super::Namespace;
 use super::lease::Lease;
@@ -60,7 +59,7 @@ impl Namespace {
             if let Some(Ok(stored)) = loaded {
                 self.note(&name, stored);
             }
-            let lease = spelled(name.as_str());
+            let lease = self.lease_name(&name);
             let path =
                 format!("?watch=true&timeoutSeconds=240&fieldSelector=metadata.name%3D{lease}");
             let path = self.api.leases(&path);

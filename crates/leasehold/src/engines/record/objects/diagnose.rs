@@ -1,7 +1,7 @@
 //! The checks of a bucket.
 
+use super::Objects;
 use super::config::Bucket;
-use super::{Objects, try_conditions};
 use crate::engines::record::store::RecordStore;
 use crate::error::Error;
 use crate::finding::Finding;
@@ -18,7 +18,7 @@ const WORRYING: Duration = Duration::from_secs(60);
 pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
     let failed = |error: Error| error.on(Objects::NAME);
     let bucket = Bucket::new(url, world).map_err(failed)?;
-    try_conditions(&*bucket.store, &bucket.folder).await.map_err(failed)?;
+    bucket.probe(world).run().await.map_err(failed)?;
     let conditions = Finding::ok(
         "objects.conditions",
         "two processes cannot both take a lock",

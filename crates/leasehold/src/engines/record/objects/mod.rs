@@ -11,6 +11,7 @@
 mod config;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
+mod probe;
 mod profile;
 mod transport;
 
@@ -20,10 +21,10 @@ use super::leases::{self, Leases};
 use super::spelling::spelled;
 use super::store::{Change, Claims, Pace, RecordStore, Stored, Write};
 use crate::engine::{Context, Engine};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::world::World;
 use config::Bucket;
-use futures_util::future::{join_all, ready};
+use futures_util::future::{ready, try_join_all};
 use futures_util::{StreamExt, TryStreamExt};
 use leasehold_core::ResourceName;
 use leasehold_core::table::Tokens;
@@ -31,10 +32,11 @@ use object_store::path::Path;
 use object_store::{
     Error as StoreError, GetOptions, GetResult, ObjectMeta, ObjectStore, PutMode, UpdateVersion,
 };
+use probe::{EtagForm, Probe};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use transport::{explain, without_conditions};
+use transport::explain;
 
 /// Connects to the bucket at `url`: `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or
 /// `az://CONTAINER/PREFIX?account=NAME`, with `?endpoint=URL` for another server.
@@ -47,11 +49,10 @@ use transport::{explain, without_conditions};
 /// If the future is dropped, its requests end within 10 s.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     let failed = |error: Error| error.on(Objects::NAME);
-    let objects = Objects::new(Bucket::new(url, &context.world).map_err(failed)?, &context.world);
-    let (bucket, folder) = (Arc::clone(&objects.store), objects.folder.clone());
-    http::open(&context.world, async move { check(&*bucket, &folder).await })
-        .await
-        .map_err(failed)?;
+    let bucket = Bucket::new(url, &context.world).map_err(failed)?;
+    let probe = bucket.probe(&context.world);
+    let etags = http::open(&context.world, async move { probe.result().await }).await;
+    let objects = Objects::new(bucket, etags.map_err(failed)?, &context.world);
     let claims = Claims::new(context.events.clone());
     Ok(RecordEngine::start(objects, &context, claims))
 }
@@ -69,6 +70,7 @@ struct Objects {
     /// Has one object for each lock.
     folder: Path,
     http: Arc<Http>,
+    etags: EtagForm,
     world: World,
     leases: Leases,
     versions: Mutex<HashMap<ResourceName, Version>>,
@@ -96,9 +98,6 @@ const TOKENS: u64 = Tokens::PER_WRITE as u64;
 /// The length of the first line.
 const HEAD: usize = 34;
 
-/// Says that the store has passed [`try_conditions`]. No lock has this name.
-const CHECKED: &str = ".checked";
-
 /// What an object says: the number of its write, the name of its lock, and its record.
 fn content(text: &str) -> Option<(u64, &str, &str)> {
     let (head, rest) = text.split_at_checked(HEAD)?;
@@ -107,43 +106,16 @@ fn content(text: &str) -> Option<(u64, &str, &str)> {
     Some((write, name, record))
 }
 
-/// Fails if the bucket cannot keep locks. The first client of a folder tries that out; the others
-/// find its result.
-async fn check(store: &dyn ObjectStore, folder: &Path) -> Result<(), Error> {
-    match store.get_opts(&folder.clone().join(CHECKED), GetOptions::default()).await {
-        Ok(_) => Ok(()),
-        Err(StoreError::NotFound { .. }) => try_conditions(store, folder).await,
-        Err(error) => Err(explain(error)),
+impl Bucket {
+    fn probe(&self, world: &World) -> Probe {
+        Probe { store: Arc::clone(&self.store), folder: self.folder.clone(), world: world.clone() }
     }
-}
-
-/// Asks the store to replace an object that another client has changed. It must refuse.
-///
-/// # Errors
-/// Unsupported, if it does not.
-async fn try_conditions(store: &dyn ObjectStore, folder: &Path) -> Result<(), Error> {
-    let (trial, passed) = (folder.clone().join(".trial"), folder.clone().join(CHECKED));
-    let other = UpdateVersion { e_tag: Some("\"0\"".to_owned()), version: Some("1".to_owned()) };
-    let put = async |path: &Path, text: &'static str, mode: PutMode| {
-        store.put_opts(path, text.into(), mode.into()).await
-    };
-    let text = "This store is asked to replace this file. It must refuse.\n";
-    put(&trial, text, PutMode::Overwrite).await.map_err(explain)?;
-    for mode in [PutMode::Create, PutMode::Update(other)] {
-        match put(&trial, "Two clients could hold one lock.\n", mode).await {
-            Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => {}
-            Ok(_) => return Err(without_conditions()),
-            Err(error) => return Err(explain(error)),
-        }
-    }
-    let note = "This store replaces an object only if no other client has changed it.\n";
-    put(&passed, note, PutMode::Overwrite).await.map(drop).map_err(explain)
 }
 
 impl Objects {
-    fn new(Bucket { store, folder, http }: Bucket, world: &World) -> Objects {
+    fn new(Bucket { store, folder, http }: Bucket, etags: EtagForm, world: &World) -> Objects {
         let (leases, versions) = (Leases::default(), Mutex::default());
-        Objects { store, folder, http, world: world.clone(), leases, versions }
+        Objects { store, folder, http, etags, world: world.clone(), leases, versions }
     }
 
     fn path(&self, name: &str) -> Path {
@@ -176,7 +148,7 @@ impl Objects {
         if !text.is_empty() {
             content += &format!("{name}\n{text}");
         }
-        let mode = known.map_or(PutMode::Create, |known| PutMode::Update(known.tag));
+        let mode = known.map_or(PutMode::Create, |known| self.etags.replacing(known.tag));
         match self.store.put_opts(&self.path(name.as_str()), content.into(), mode.into()).await {
             Ok(put) => {
                 let (tag, is_free) = (put.into(), text.is_empty());
@@ -187,6 +159,22 @@ impl Objects {
             Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => Ok(None),
             Err(error) => Err(explain(error)),
         }
+    }
+
+    /// Reads an object of a listing. `None` if it has been deleted since, or is not a lock.
+    async fn listed(&self, path: &Path) -> Result<Option<(String, Stored)>, Error> {
+        let found = match self.store.get_opts(path, GetOptions::default()).await {
+            Err(StoreError::NotFound { .. }) => return Ok(None),
+            found => found.map_err(explain)?,
+        };
+        let object = match read(found).await {
+            Err(error) if error.kind() == ErrorKind::Config => return Ok(None),
+            object => object?,
+        };
+        // The copy of an object is not a lock.
+        let name = ResourceName::new(&object.name).ok();
+        let name = name.filter(|name| self.path(name.as_str()) == *path);
+        Ok(name.map(|name| (name.as_str().to_owned(), self.stored(&name, object))))
     }
 
     /// What an object says about this lock.
@@ -299,16 +287,8 @@ impl RecordStore for Objects {
             let page: Vec<ObjectMeta> = found.take(PAGE).try_collect().await.map_err(explain)?;
             let Some(end) = page.last() else { return Ok(Vec::new()) };
             last = end.location.clone();
-            let objects = page.iter().map(|meta| async {
-                // It may be gone, or may be no lock.
-                let found = self.store.get_opts(&meta.location, GetOptions::default()).await;
-                let object = read(found.ok()?).await.ok()?;
-                let name = ResourceName::new(&object.name).ok()?;
-                // The copy of an object is no lock.
-                let is_own = self.path(name.as_str()) == meta.location;
-                is_own.then(|| (name.as_str().to_owned(), self.stored(&name, object)))
-            });
-            let records: Vec<_> = join_all(objects).await.into_iter().flatten().collect();
+            let objects = try_join_all(page.iter().map(|meta| self.listed(&meta.location))).await?;
+            let records: Vec<_> = objects.into_iter().flatten().collect();
             if !records.is_empty() {
                 return Ok(records);
             }

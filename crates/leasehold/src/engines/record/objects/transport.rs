@@ -7,13 +7,14 @@ use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
-use reqwest::StatusCode;
+use reqwest::{Method, StatusCode};
 use std::error::Error as StdError;
 use std::future::Future;
 use std::io;
 use std::iter::successors;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Sends requests over the connections of one client.
 #[derive(Clone, Debug)]
@@ -35,14 +36,30 @@ impl HttpService for Transport {
         Self: 'b,
     {
         Box::pin(async move {
-            let answer = self.answer(request).await;
+            let answer = self.answer_within_rate(request).await;
             // `explain` finds this error again.
             answer.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))
         })
     }
 }
 
+/// Google Cloud Storage and Cloudflare R2 allow one write to an object in this time.
+const WRITE_INTERVAL: Duration = Duration::from_millis(1050);
+
 impl Transport {
+    /// Sends a request. A write that is refused with 429 was not executed, and is sent once more:
+    /// otherwise the release of a lock that was held for less than a second would always fail.
+    async fn answer_within_rate(&self, request: HttpRequest) -> Result<HttpResponse, Error> {
+        let repetition = (request.method() == Method::PUT).then(|| request.clone());
+        match (self.answer(request).await, repetition) {
+            (Err(error), Some(request)) if http::is_rate_limit(&error) => {
+                self.0.world().sleep(WRITE_INTERVAL).await;
+                self.answer(request).await
+            }
+            (answer, _) => answer,
+        }
+    }
+
     async fn answer(&self, request: HttpRequest) -> Result<HttpResponse, Error> {
         let place = request.uri().authority().map(ToString::to_string).unwrap_or_default();
         let gives_credentials =
@@ -111,7 +128,7 @@ fn refusal(status: StatusCode, body: &str) -> Option<Error> {
     } else if status == StatusCode::NOT_IMPLEMENTED {
         without_conditions()
     } else if http::is_throttled(status) || has(&["SlowDown"]) {
-        http::too_many_requests()
+        http::throttled(status)
     } else {
         let error = match status {
             StatusCode::NOT_FOUND | StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => {

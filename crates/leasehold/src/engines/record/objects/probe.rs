@@ -1,0 +1,193 @@
+//! Tests that a store has conditional writes, and finds the form of ETag that it accepts.
+//!
+//! The first client of a prefix runs the probe and stores the result in a marker object. Other
+//! clients may probe at the same time, and a store may allow only one write per second and object.
+
+use super::transport::{explain, without_conditions};
+use crate::error::{Error, ErrorKind};
+use crate::world::World;
+use futures_util::future::select;
+use object_store::path::Path;
+use object_store::{Error as StoreError, GetOptions, ObjectStore, PutMode, UpdateVersion};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How a store wants the ETag in `If-Match`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EtagForm {
+    /// Exactly as the store sent it, which is normally in quotes.
+    Verbatim,
+    /// Without quotes: some versions of Ceph, and services built on it, match no other form.
+    Unquoted,
+}
+
+impl EtagForm {
+    /// In the order in which the probe tries them.
+    const ALL: [EtagForm; 2] = [EtagForm::Verbatim, EtagForm::Unquoted];
+
+    /// The mode of a write that replaces this version and no other.
+    pub(super) fn replacing(self, mut version: UpdateVersion) -> PutMode {
+        if self == EtagForm::Unquoted {
+            version.e_tag = version.e_tag.map(|tag| tag.trim_matches('"').to_owned());
+        }
+        PutMode::Update(version)
+    }
+
+    /// The content of the marker. Earlier versions only look whether the marker exists.
+    fn marker(self) -> &'static str {
+        match self {
+            EtagForm::Verbatim => "This store has conditional writes.\nIf-Match: verbatim\n",
+            EtagForm::Unquoted => "This store has conditional writes.\nIf-Match: unquoted\n",
+        }
+    }
+}
+
+/// The name of the marker object. No lock has this name.
+const MARKER: &str = ".checked";
+
+/// The name of the object that the probe writes.
+const TRIAL: &str = ".trial";
+
+/// How often a step is tried before its failure counts.
+const ATTEMPTS: usize = 3;
+
+/// The probe of one folder.
+pub(super) struct Probe {
+    pub(super) store: Arc<dyn ObjectStore>,
+    pub(super) folder: Path,
+    pub(super) world: World,
+}
+
+impl Probe {
+    /// Returns the stored result, or runs the probe if there is none.
+    ///
+    /// # Errors
+    /// Those of [`Probe::run`].
+    pub(super) async fn result(&self) -> Result<EtagForm, Error> {
+        let marker = self.read(MARKER).await?;
+        if let Some(form) = marker.as_ref().and_then(form_in) {
+            return Ok(form);
+        }
+        let probed =
+            select(pin!(self.run()), pin!(self.result_of_another_client())).await.factor_first().0;
+        match probed {
+            // The marker is that of an earlier version, and this user may only read.
+            Err(error) if marker.is_some() && error.kind() == ErrorKind::Permission => {
+                Ok(EtagForm::Verbatim)
+            }
+            probed => probed,
+        }
+    }
+
+    async fn result_of_another_client(&self) -> Result<EtagForm, Error> {
+        loop {
+            self.world.sleep(Duration::from_millis(500)).await;
+            // The probe of this client meets the same errors, and reports them.
+            if let Some(form) = self.read(MARKER).await.ok().flatten().as_ref().and_then(form_in) {
+                return Ok(form);
+            }
+        }
+    }
+
+    /// Tests that the store refuses wrong conditions and accepts a right one. Stores the result.
+    ///
+    /// # Errors
+    /// Unsupported if it does not, and the errors of the requests.
+    pub(super) async fn run(&self) -> Result<EtagForm, Error> {
+        if self.accepts(PutMode::Create).await? && self.accepts(PutMode::Create).await? {
+            return Err(without_conditions());
+        }
+        for form in EtagForm::ALL {
+            let wrong = UpdateVersion { e_tag: Some("\"0\"".into()), version: Some("1".into()) };
+            if self.accepts(form.replacing(wrong)).await? {
+                return Err(without_conditions());
+            }
+            if self.accepts_current_version(form).await? {
+                // If this fails, the next client runs the probe again.
+                let _ = self.store_result(form).await;
+                return Ok(form);
+            }
+        }
+        Err(Error::unsupported(
+            "the server refuses a conditional write to an unchanged object, so a lock could never be renewed or released: use a bucket with conditional writes and without a retention policy",
+        ))
+    }
+
+    /// False if the store keeps refusing to replace an object that no other client has changed. A
+    /// single refusal proves nothing: S3 may refuse both of two concurrent writes.
+    async fn accepts_current_version(&self, form: EtagForm) -> Result<bool, Error> {
+        let version = async || match self.read(TRIAL).await? {
+            Some((version, _)) => Ok(version),
+            None => {
+                Err(Error::unavailable("the server does not find an object that it has stored"))
+            }
+        };
+        let (mut current, mut refusals) = (version().await?, 0);
+        while refusals < ATTEMPTS {
+            if self.accepts(form.replacing(current.clone())).await? {
+                return Ok(true);
+            }
+            self.pause(Duration::from_millis(100)).await;
+            let before = std::mem::replace(&mut current, version().await?);
+            refusals = if current == before { refusals + 1 } else { 0 };
+        }
+        Ok(false)
+    }
+
+    /// Writes the trial object. False if the store refuses the condition.
+    async fn accepts(&self, mode: PutMode) -> Result<bool, Error> {
+        let mut attempts = 1;
+        loop {
+            // An ETag may be a hash of the content, and must change with each write.
+            let text =
+                format!("Leasehold tests conditional writes: {:016x}\n", self.world.random());
+            match self.write(TRIAL, text, mode.clone()).await {
+                Err(error) if error.kind() == ErrorKind::Unavailable && attempts < ATTEMPTS => {}
+                written => return written,
+            }
+            attempts += 1;
+            self.pause(Duration::from_secs(1)).await;
+        }
+    }
+
+    /// Writes the marker with a condition, since a bucket policy may allow no other writes.
+    async fn store_result(&self, form: EtagForm) -> Result<bool, Error> {
+        let mode = match self.read(MARKER).await? {
+            Some(marker) if form_in(&marker) == Some(form) => return Ok(true),
+            Some((version, _)) => form.replacing(version),
+            None => PutMode::Create,
+        };
+        self.write(MARKER, form.marker().to_owned(), mode).await
+    }
+
+    async fn write(&self, name: &str, text: String, mode: PutMode) -> Result<bool, Error> {
+        match self.store.put_opts(&self.folder.clone().join(name), text.into(), mode.into()).await {
+            Ok(_) => Ok(true),
+            Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => Ok(false),
+            Err(error) => Err(explain(error)),
+        }
+    }
+
+    /// The version and the content of an object; `None` if it does not exist.
+    async fn read(&self, name: &str) -> Result<Option<(UpdateVersion, Vec<u8>)>, Error> {
+        let path = self.folder.clone().join(name);
+        let found = match self.store.get_opts(&path, GetOptions::default()).await {
+            Err(StoreError::NotFound { .. }) => return Ok(None),
+            found => found.map_err(explain)?,
+        };
+        let (e_tag, version) = (found.meta.e_tag.clone(), found.meta.version.clone());
+        Ok(Some((UpdateVersion { e_tag, version }, found.bytes().await.map_err(explain)?.into())))
+    }
+
+    /// Sleeps for a random part of `longest`, so that concurrent probes spread out.
+    async fn pause(&self, longest: Duration) {
+        self.world.sleep(longest / 1000 * (self.world.random() % 1000) as u32).await;
+    }
+}
+
+/// The result in a marker. `None` for the marker of an earlier version, whose probe never tested
+/// that a right condition is accepted.
+fn form_in((_, content): &(UpdateVersion, Vec<u8>)) -> Option<EtagForm> {
+    EtagForm::ALL.into_iter().find(|form| content.starts_with(form.marker().as_bytes()))
+}

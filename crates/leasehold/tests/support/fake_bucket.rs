@@ -1,0 +1,117 @@
+//! An in-memory S3 bucket with the quirks of services that cannot run locally.
+
+use super::process::Folder;
+use super::web::{WebRequest, WebResponse, answer_with};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+/// Decides how a request is answered. It may pass the request on to [`Contents::execute`].
+type Quirk = Box<dyn FnMut(&mut Contents, &WebRequest) -> WebResponse + Send>;
+
+pub struct FakeBucket {
+    state: Arc<Mutex<(Contents, Quirk)>>,
+    port: u16,
+    folder: Folder,
+}
+
+/// The objects, by the path of their URL.
+#[derive(Default)]
+pub struct Contents {
+    pub objects: BTreeMap<String, FakeObject>,
+    writes: u64,
+}
+
+pub struct FakeObject {
+    pub body: String,
+    /// Without quotes.
+    pub etag: String,
+    pub written: Instant,
+}
+
+impl FakeBucket {
+    pub fn start() -> FakeBucket {
+        let quirk: Quirk = Box::new(Contents::execute);
+        let state = Arc::new(Mutex::new((Contents::default(), quirk)));
+        let shared = Arc::clone(&state);
+        let port = answer_with(move |request| {
+            let (contents, quirk) = &mut *shared.lock().unwrap();
+            quirk(contents, request)
+        });
+        let folder = Folder::new();
+        let credentials = "[default]\naws_access_key_id = k\naws_secret_access_key = s\n";
+        std::fs::write(folder.join("credentials"), credentials).unwrap();
+        FakeBucket { state, port, folder }
+    }
+
+    pub fn set_quirk(
+        &self,
+        quirk: impl FnMut(&mut Contents, &WebRequest) -> WebResponse + Send + 'static,
+    ) {
+        self.state.lock().unwrap().1 = Box::new(quirk);
+    }
+
+    /// Writes the marker that the probe of the release `bebb3f0` leaves.
+    pub fn put_old_marker(&self) {
+        let note = "This store replaces an object only if no other client has changed it.\n";
+        self.state.lock().unwrap().0.put("/locks/leasehold/.checked", note);
+    }
+
+    pub fn url(&self) -> String {
+        let (port, credentials) = (self.port, self.folder.join("credentials"));
+        let credentials = credentials.display();
+        format!("s3://locks?endpoint=http://127.0.0.1:{port}&region=x&credentials={credentials}")
+    }
+}
+
+impl Contents {
+    /// Answers as S3 does. It accepts an ETag with or without quotes.
+    pub fn execute(&mut self, request: &WebRequest) -> WebResponse {
+        let (old, header) = (self.objects.get(&request.path), |name| request.headers.get(name));
+        if request.path.contains("list-type") {
+            return self.list(&request.path);
+        }
+        if request.method == "GET" {
+            return old.map_or(status(404), |old| (old.head(), old.body.clone()));
+        }
+        let differs = |tag: &String| old.is_none_or(|old| old.etag != tag.trim_matches('"'));
+        if header("if-none-match").is_some() && old.is_some()
+            || header("if-match").is_some_and(differs)
+        {
+            return status(412);
+        }
+        self.put(&request.path, &request.body);
+        (self.objects[&request.path].head(), String::new())
+    }
+
+    fn put(&mut self, path: &str, body: &str) {
+        self.writes += 1;
+        let (body, etag) = (body.to_owned(), format!("e{}", self.writes));
+        self.objects.insert(path.to_owned(), FakeObject { body, etag, written: Instant::now() });
+    }
+
+    fn list(&self, query: &str) -> WebResponse {
+        let after = query.split(['?', '&']).find_map(|part| part.strip_prefix("start-after="));
+        let after = after.unwrap_or_default().replace("%2F", "/");
+        let keys = self.objects.iter().map(|(path, object)| (&path["/locks/".len()..], object));
+        let rows = keys.filter(|(key, _)| *key > after.as_str()).map(|(key, object)| {
+            let (size, time) = (object.body.len(), "2026-01-01T00:00:00Z");
+            format!("<Contents><Key>{key}</Key><Size>{size}</Size><LastModified>{time}</LastModified></Contents>")
+        });
+        let rows: String = rows.collect();
+        ("200 OK".to_owned(), format!("<ListBucketResult>{rows}</ListBucketResult>"))
+    }
+}
+
+impl FakeObject {
+    /// The clock of this store stands still, so clients measure every lease themselves.
+    fn head(&self) -> String {
+        let time = "Thu, 01 Jan 2026 00:00:00 GMT";
+        format!("200 OK\r\nETag: \"{}\"\r\nDate: {time}\r\nLast-Modified: {time}", self.etag)
+    }
+}
+
+/// A response without a body.
+pub fn status(code: u16) -> WebResponse {
+    (format!("{code} -"), String::new())
+}
