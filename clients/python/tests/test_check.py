@@ -1,45 +1,181 @@
-"""The safety of the client: `clients/check.py` with a thread, and with a task of asyncio."""
+"""The conformance suite: this package passes it, and each scene catches its broken clients."""
 
 from __future__ import annotations
 
+import subprocess
 import sys
 from collections.abc import Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-import check
+from conformance.controls import CONTROLS, Control, reference
+from conformance.runner import Outcome, Run, run_all, variants
+from conformance.scenes import SCENES
+from conformance.stage import AGENTS, KINDS, TTLS, Program, Variant
 
-HOLDER = [sys.executable, str(Path(__file__).with_name("holder.py"))]
-KINDS = {"thread": HOLDER, "task": [*HOLDER, "--async"]}
+TESTS = Path(__file__).parent
+CHECK = [sys.executable, str(TESTS.parents[1] / "check.py")]
+HOLDER = [sys.executable, str(TESTS / "holder.py")]
+DRIVER = [sys.executable, str(TESTS / "driver.py")]
 
-Results = dict[tuple[check.Check, str], Future[None]]
+DRIVERS = {
+    "sync": Program(DRIVER),
+    "async": Program([*DRIVER, "--async"]),
+}
+
+ONE_DEADLINE = f"""
+import leasehold_lock, runpy
+def check(held):
+    if not held.left: raise leasehold_lock.Lost("expired")
+leasehold_lock.Held.check = check
+runpy.run_path({HOLDER[1]!r})
+"""
+"""A holder whose client never learns a second deadline."""
+
+COMMANDS = {
+    "sync": [*CHECK, "--", *HOLDER],
+    "async": [*CHECK, "--", *HOLDER, "--async"],
+    "one deadline": [*CHECK, "--", sys.executable, "-c", ONE_DEADLINE],
+}
+
+Case = tuple[str, str, Variant]
+"""A driver's name or a bug of the reference client, a scene, and a variant."""
 
 
-def run(scenario: check.Check, kind: str) -> None:
-    with check.bench(KINDS[kind]) as bench:
-        scenario(bench)
+def run_cases(cases: list[Case]) -> dict[Case, Outcome]:
+    unique = list(dict.fromkeys(cases))
+    runs = [
+        Run(SCENES[scene], variant, DRIVERS.get(client) or reference(*client.split()))
+        for client, scene, variant in unique
+    ]
+    return dict(zip(unique, run_all(runs), strict=True))
+
+
+def cases_of(client: str, scene: str, *, full: bool = False) -> list[Case]:
+    return [(client, scene, variant) for variant in variants(SCENES[scene], full=full)]
+
+
+def control_cases(control: Control, *, full: bool = False) -> list[Case]:
+    """Return pairs of cases: with the bug, and without. By default one pair, at the shorter TTL."""
+    fitting = [
+        variant
+        for variant in variants(SCENES[control.scene], full=full)
+        if control.ttl in (None, variant.ttl)
+    ]
+    chosen = fitting if full else fitting[-1:]
+    return [(bug, control.scene, variant) for variant in chosen for bug in (control.bug, "")]
+
+
+def assert_passed(outcomes: dict[Case, Outcome], cases: list[Case]) -> None:
+    for case in cases:
+        # An asyncio hold always refreshes by itself.
+        is_skipped = case[:2] == ("async", "silent_hold_expires")
+        assert outcomes[case].verdict == ("skipped" if is_skipped else "ok"), (case, outcomes[case])
+
+
+def assert_caught(outcomes: dict[Case, Outcome], control: Control, cases: list[Case]) -> None:
+    assert cases
+    assert_passed(outcomes, cases[1::2])
+    for case in cases[::2]:
+        assert outcomes[case].verdict == "FAILED", case
+        assert control.reason in outcomes[case].why, case
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _bytecode(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Compile the package once for all drivers, outside of the checkout."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPYCACHEPREFIX", str(tmp_path_factory.mktemp("bytecode")))
+        patch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)
+        yield
 
 
 @pytest.fixture(scope="module")
-def results() -> Iterator[Results]:
-    """Begin all checks. They mostly wait, so some of them run at once."""
-    with ThreadPoolExecutor(4) as pool:
+def commands() -> Iterator[dict[str, subprocess.Popen[str]]]:
+    """Start `check.py` with each holder."""
+    with ExitStack() as stack:
         yield {
-            (each, kind): pool.submit(run, each, kind) for each in check.CHECKS for kind in KINDS
+            name: stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
+            for name, command in COMMANDS.items()
         }
 
 
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("scenario", check.CHECKS, ids=lambda scenario: scenario.__name__)
-def test_the_client_keeps_the_rules(results: Results, scenario: check.Check, kind: str) -> None:
-    results[scenario, kind].result()
+@pytest.fixture(scope="module")
+def outcomes(commands: object) -> dict[Case, Outcome]:
+    """Run all default cases, beside `commands`. They mostly wait, so they run together."""
+    cases = [case for control in CONTROLS for case in control_cases(control)]
+    return run_cases(cases)
+
+
+@pytest.mark.parametrize("control", CONTROLS, ids=lambda each: f"{each.scene}-{each.bug}")
+def test_a_broken_client_is_caught(outcomes: dict[Case, Outcome], control: Control) -> None:
+    assert_caught(outcomes, control, control_cases(control))
+
+
+def test_each_scene_has_a_control() -> None:
+    assert {control.scene for control in CONTROLS} == set(SCENES)
+
+
+@pytest.mark.parametrize("rule", range(1, 12))
+def test_each_rule_is_checked_for_each_kind_agent_and_ttl(rule: int) -> None:
+    used = [each for scene in SCENES.values() if scene.rule == rule for each in variants(scene)]
+    assert {variant.kind for variant in used} == set(KINDS)
+    assert {variant.agent for variant in used} == set(AGENTS)
+    assert {variant.ttl for variant in used} == set(TTLS)
+
+
+@pytest.mark.parametrize("holder", ["sync", "async"])
+def test_a_holder_passes_the_basic_checks(
+    commands: dict[str, subprocess.Popen[str]], holder: str
+) -> None:
+    assert commands[holder].communicate()[0].splitlines() == [
+        "one_at_a_time: ok",
+        "killed: ok",
+        "stopped: ok",
+        "agent_stopped: ok",
+        "agent_killed: ok",
+        "store_stopped: ok",
+        "6 passed, 0 failed",
+    ]
+    assert commands[holder].returncode == 0
+
+
+def test_a_holder_that_never_learns_a_second_deadline_fails(
+    commands: dict[str, subprocess.Popen[str]],
+) -> None:
+    assert commands["one deadline"].communicate()[0].startswith("one_at_a_time: FAILED: ")
+    assert commands["one deadline"].returncode == 1
+
+
+def test_what_a_driver_cannot_do_is_reported_as_skipped() -> None:
+    scenes = ["--scene", "silent_hold_expires", "--scene", "released_hold_is_not_held"]
+    command = [*CHECK, "--driver", *scenes, "--", *DRIVER, "--async"]
+    lines = subprocess.check_output(command, text=True).splitlines()
+    assert lines[0].endswith(": skipped: the driver cannot do silence")
+    assert lines[-1] == "3 passed, 0 failed, 3 skipped"
+
+
+@pytest.mark.parametrize(
+    ("code", "why"), [("pass", "the process has exited"), ("print('hi')", "unexpected output")]
+)
+def test_a_program_that_is_no_driver_fails(code: str, why: str) -> None:
+    run = Run(SCENES["connects_lazily"], Variant(), Program([sys.executable, "-c", code]))
+    [outcome] = run_all([run])
+    assert outcome.verdict == "FAILED"
+    assert why in outcome.why
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("scenario", check.CHECKS, ids=lambda scenario: scenario.__name__)
-def test_the_client_keeps_the_rules_twenty_times(scenario: check.Check, kind: str) -> None:
-    for _ in range(20):
-        run(scenario, kind)
+def test_a_broken_client_is_caught_in_every_variant() -> None:
+    cases = {control: control_cases(control, full=True) for control in CONTROLS}
+    outcomes = run_cases([case for each in cases.values() for case in each])
+    for control in CONTROLS:
+        assert_caught(outcomes, control, cases[control])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("holder", ["sync", "async"])
+def test_the_client_keeps_the_rules_twenty_times(holder: str) -> None:
+    subprocess.run([*CHECK, "--runs", "20", *COMMANDS[holder][len(CHECK) :]], check=True)

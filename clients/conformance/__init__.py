@@ -1,0 +1,1 @@
+"""The conformance suite for clients of `leasehold agent`. See README.md in this directory."""

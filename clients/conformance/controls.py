@@ -1,0 +1,77 @@
+"""The negative controls: for each scene, bugs of `reference.py` that the scene must catch."""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+from .stage import Program
+
+
+@dataclass(frozen=True)
+class Control:
+    """A scene must fail the reference client with this bug, and for this reason."""
+
+    scene: str
+    bug: str
+    reason: str
+    """A part of the failure message."""
+    ttl: str | None = None
+    """The TTL at which the bug shows, unless it does at both."""
+
+
+def reference(*bugs: str) -> Program:
+    """Return the reference driver with these bugs switched on."""
+    return Program([sys.executable, "-IS", str(Path(__file__).with_name("reference.py")), *bugs])
+
+
+_OVERLAP = "two held the lock at once"
+_STILL_HELD = "while another process held the lock, check gave 'held'"
+_ENTERED = "while another process held the lock, acquire gave 'held'"
+_LOST = "a healthy lock was lost"
+_LEAKED = "the lock of a cancelled wait was not free"
+
+CONTROLS = [
+    Control("deadline_comes_from_the_agent", "deadline_is_the_ttl", _OVERLAP, "default"),
+    Control("deadline_counts_from_the_request", "grant_counts_from_answer", "after acquire is"),
+    Control("deadline_counts_from_the_request", "check_counts_from_answer", "after check is"),
+    Control("lock_outlasts_its_ttl", "never_refreshes", _LOST),
+    Control("lock_outlasts_its_ttl", "refreshes_once", _LOST, "short"),
+    Control("lock_is_kept_after_a_wait", "refreshes_by_ttl", _LOST, "default"),
+    Control("silent_hold_expires", "refreshes_despite_silence", "refreshed a hold with `silence`"),
+    Control("expired_grant_is_not_used", "uses_stale_grant", _ENTERED),
+    Control("stale_grant_is_refreshed", "uses_stale_grant", "started with no time left"),
+    Control("second_wait_keeps_the_timeout", "timeout_starts_again", "waited 6.0 s again"),
+    Control("holder_is_stopped", "never_loses", _STILL_HELD),
+    Control("agent_is_frozen", "silence_means_held", _STILL_HELD),
+    Control("store_is_frozen", "check_renews_the_ttl", _OVERLAP),
+    Control("accessors_read_the_clock", "left_ignores_the_clock", "time left past its deadline"),
+    Control("loss_is_signalled_at_the_deadline", "waits_for_the_answer", "no loss was signalled"),
+    Control("paused_client_asks_once", "waits_for_the_answer", "no loss was signalled"),
+    Control("paused_client_asks_once", "gives_up_after_pause", "gave up without asking"),
+    Control("released_hold_is_not_held", "release_keeps_deadline", "released hold has time left"),
+    Control("late_answer_after_release", "late_answer_revives", "released hold has time left"),
+    Control("late_answer_after_loss", "late_answer_revives", "lost hold has time left", "default"),
+    Control("holders_take_turns", "never_waits", _ENTERED),
+    Control("holder_is_killed", "child_inherits_connection", "killed process was not free"),
+    Control("garbage_collection_keeps_the_lock", "finalizer_releases", "collection released"),
+    Control("release_names_one_hold", "releases_latest", "another hold"),
+    Control("forked_child_has_its_own_connection", "child_holds", "holds its parent's lock"),
+    Control("forked_child_has_its_own_connection", "child_releases", "another hold"),
+    Control("bad_request_harms_no_other", "error_closes_connection", "another hold"),
+    Control("cancelled_wait_harms_no_other", "cancel_closes_connection", "another hold"),
+    Control("cancellation_races_the_grant", "cancel_sends_no_release", _LEAKED, "default"),
+    Control("connects_lazily", "connects_eagerly", "connected before its first lock"),
+    Control("first_lock_waits_for_the_store", "needs_the_store", "acquire gave 'unavailable'"),
+    Control("agent_is_killed", "never_loses", _STILL_HELD),
+    Control("dead_agent_is_noticed", "ignores_end_of_connection", "dead agent was not lost"),
+    Control("dead_agent_is_replaced", "never_reconnects", "after the agent died, acquire gave"),
+    Control("dead_agent_is_replaced", "old_id_on_new_connection", "another hold"),
+    Control("closing_leaves_no_false_hold", "close_keeps_holds", "has time left", "default"),
+    Control("busy_is_its_own_result", "busy_is_unavailable", "'unavailable', not 'busy'"),
+    Control("unavailable_is_its_own_result", "unavailable_is_busy", "not 'unavailable'"),
+    Control("loss_has_a_reason", "loss_without_reason", "gave no reason"),
+    Control("release_reports_an_unnoticed_loss", "release_hides_loss", "'released', not 'lost'"),
+    Control("loss_does_not_mask_an_exception", "loss_masks_exception", "exception became 'lost'"),
+]

@@ -1,0 +1,380 @@
+"""A small client and its driver, with bugs that can be switched on: `reference.py [BUG …]`.
+
+Without a bug it passes every scene. Each `bug(…)` marks a mistake that a real client could make.
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+import socket
+import subprocess
+import sys
+import threading
+import time
+import warnings
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+Message = dict[str, Any]
+
+bug = frozenset(sys.argv[1:]).__contains__
+
+
+def now() -> float:
+    """Return the seconds of a clock that includes suspend."""
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+
+
+def spawn(work: Callable[..., object], *arguments: object) -> None:
+    """Run a function in a new thread."""
+    threading.Thread(target=work, args=arguments, daemon=True).start()
+
+
+class Refusal(Exception):
+    """A result other than success. The arguments are its name and its reason."""
+
+
+class Request:
+    """A request to the agent. `on_answer` runs in the reader thread, before `done` is set."""
+
+    def __init__(self, number: int, on_answer: Callable[[Request], None] | None) -> None:
+        self.id, self.sent, self.on_answer = number, now(), on_answer
+        self.answer: Message = {"error": "unavailable", "message": "the agent is gone"}
+        self.done = threading.Event()
+
+
+class Connection:
+    """The one connection of a process, to a shared agent or to its own."""
+
+    def __init__(self) -> None:
+        self.pid, self.is_open = os.getpid(), True
+        self.holds: dict[int, Hold] = {}
+        self._asked: dict[int, Request] = {}
+        self._last, self._writing = 0, threading.Lock()
+        if path := os.environ.get("LEASEHOLD_AGENT"):
+            self._socket = socket.socket(socket.AF_UNIX)
+            self._socket.connect(path)
+        else:
+            self._socket, theirs = socket.socketpair()
+            command = [os.environ.get("LEASEHOLD_PROGRAM", "leasehold"), "agent"]
+            with theirs:
+                ends = theirs.fileno()
+                self._agent = subprocess.Popen(command, stdin=ends, stdout=ends, process_group=0)
+        if bug("child_inherits_connection"):
+            self._child = subprocess.Popen(["sleep", "100"], stdin=self._socket.fileno())
+        spawn(self._read)
+
+    def ask(
+        self, verb: str, fields: Message, on_answer: Callable[[Request], None] | None = None
+    ) -> Request:
+        """Send a request."""
+        with self._writing:
+            self._last += 1
+            request = self._asked[self._last] = Request(self._last, on_answer)
+            with suppress(OSError):  # the reader notices it too
+                line = json.dumps({"id": request.id, "do": verb, **fields})
+                self._socket.sendall(line.encode() + b"\n")
+            if not self.is_open:
+                request.done.set()
+        return request
+
+    def _read(self) -> None:
+        with suppress(OSError):
+            for line in self._socket.makefile("rb"):
+                message = json.loads(line)
+                if hold := self.holds.get(message.get("lost")):
+                    hold.lose(message["why"])
+                elif request := self._asked.pop(message.get("id"), None):
+                    request.answer = message
+                    if request.on_answer:
+                        request.on_answer(request)
+                    request.done.set()
+        self.close(keep_holds=bug("ignores_end_of_connection") or bug("close_keeps_holds"))
+
+    def close(self, *, keep_holds: bool = False) -> None:
+        """Mark the holds as lost, and then close the connection."""
+        self.is_open = False
+        for hold in [] if keep_holds else list(self.holds.values()):
+            hold.lose("the connection to the agent has ended")
+        with suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
+        with self._writing:
+            for request in list(self._asked.values()):
+                request.done.set()
+
+
+class Hold:
+    """A granted lock. It is held until its deadline, unless `reason` says why it is over."""
+
+    def __init__(self, client: Client, connection: Connection, grant: Request, ttl: float) -> None:
+        self.id, self.token = grant.id, grant.answer.get("token", "0")
+        self.reason: str | None = None
+        self.mutex = threading.RLock()
+        self._client, self._own_connection, self._ttl = client, connection, ttl
+        self._on_lost: Callable[[str], None] = lambda _: None
+        self._over = threading.Event()
+        self._span = ttl if bug("deadline_is_the_ttl") else grant.answer.get("for_ms", 1e4) / 1000
+        self._deadline = (now() if bug("grant_counts_from_answer") else grant.sent) + self._span
+        connection.holds[self.id] = self
+        if not connection.is_open:
+            self.lose("the connection to the agent has ended")
+
+    def left(self) -> float:
+        """Return the seconds for which the lock is certainly held."""
+        if os.getpid() != self._own_connection.pid and not bug("child_holds"):
+            return 0.0
+        if bug("left_ignores_the_clock") or bug("never_loses"):
+            return 0.0 if self.reason else float(self._span)
+        return max(self._deadline - now(), 0.0)
+
+    def _ask(self, verb: str) -> Request:
+        connection = self._own_connection
+        if bug("old_id_on_new_connection"):
+            connection = self._client.connection or connection
+        return connection.ask(verb, {"hold": self.id}, self._note if verb == "check" else None)
+
+    def _note(self, check: Request) -> None:
+        span = check.answer.get("for_ms", 0) / 1000
+        if not span:
+            return self.lose("the agent no longer holds the lock")
+        with self.mutex:
+            if not self.reason or bug("late_answer_revives"):
+                start = now() if bug("check_counts_from_answer") else check.sent
+                self._deadline = start + (self._ttl if bug("check_renews_the_ttl") else span)
+        return None
+
+    def _end(self, reason: str) -> bool:
+        """Make the hold final, and return whether it was not final before."""
+        with self.mutex:
+            is_first, self.reason = not self.reason, self.reason or reason
+            if not (reason == "released" and bug("release_keeps_deadline")):
+                self._deadline = 0.0
+            self._own_connection.holds.pop(self.id, None)
+            self._over.set()
+            return is_first
+
+    def lose(self, reason: str) -> None:
+        """Mark the hold as lost, and signal it."""
+        if not bug("never_loses") and self._end(reason):
+            self._on_lost(reason)
+
+    def _confirm(self, limit: float | None) -> None:
+        """Ask the agent. Without an answer in `limit` seconds, the last deadline decides."""
+        if not self._ask("check").done.wait(limit) and bug("silence_means_held"):
+            self._deadline = now() + self._ttl
+        if not self.left():
+            self.lose("the deadline has passed")
+
+    def check(self) -> None:
+        """Raise unless the lock is held."""
+        if not self.reason:
+            self._confirm(2.0)
+        if self.reason:
+            raise Refusal("lost", "" if bug("loss_without_reason") else self.reason)
+
+    def refresh(self, on_lost: Callable[[str], None]) -> None:
+        """Learn new deadlines until the hold is over, and signal a loss."""
+        self._on_lost, checks = on_lost, 0
+        while not self._over.wait(self._until_refresh(checks)):
+            if not self.left() and (bug("gives_up_after_pause") or bug("refreshes_by_ttl")):
+                self.lose("the deadline has passed")
+            else:
+                self._confirm(None if bug("waits_for_the_answer") else self.left() or 0.2)
+            checks += 1
+
+    def _until_refresh(self, checks: int) -> float | None:
+        if bug("never_refreshes") or (bug("refreshes_once") and checks):
+            return None
+        if bug("refreshes_by_ttl"):
+            return min(self._ttl / 3, self.left() + 0.01)
+        return max(self.left() / 3, 0.01)
+
+    def release(self) -> None:
+        """Release the lock. Raise if it was lost before."""
+        if os.getpid() != self._own_connection.pid:
+            if bug("child_releases"):
+                self._own_connection.ask("release", {"hold": self.id})
+            return
+        left, was_held = self.left(), self._end("released")
+        request = self._ask("release")
+        if was_held and request.done.wait(10):
+            was_held = request.answer.get("for_ms", left) > 0
+        if not was_held and not bug("release_hides_loss"):
+            raise Refusal("lost", self.reason if self.reason != "released" else "it had expired")
+
+
+class Client:
+    """Acquires locks in one store."""
+
+    def __init__(self, url: str) -> None:
+        self.connection: Connection | None = None
+        self._url, self._connecting = url, threading.Lock()
+        if bug("connects_eagerly"):
+            self._connect()
+
+    def _connect(self) -> Connection:
+        with self._connecting:
+            known = self.connection
+            if known and known.pid == os.getpid() and (known.is_open or bug("never_reconnects")):
+                return known
+            try:
+                connection = Connection()
+            except OSError as error:
+                raise Refusal("unavailable", str(error)) from error
+            hello = connection.ask("hello", {"version": 1, "url": self._url})
+            hello.done.wait()
+            if "error" in hello.answer:
+                connection.close()
+                raise Refusal("unavailable", hello.answer["message"])
+            self.connection = connection
+            return connection
+
+    def acquire(self, fields: Message, cancelled: threading.Event) -> Hold:
+        """Wait for a lock. `fields` are those of the agent's `acquire`."""
+        if len(fields["name"]) > 512 or not fields["name"].isprintable():
+            raise Refusal("invalid", "the agent might be unable to read this name")
+        give_up = now() + fields.get("wait_ms", float("inf")) / 1000
+        while True:
+            if "wait_ms" in fields and not bug("timeout_starts_again"):
+                fields = fields | {"wait_ms": int(max(give_up - now(), 0) * 1000)}
+            try:
+                hold = self._attempt(fields, cancelled)
+            except Refusal as refusal:
+                if refusal.args[0] != "unavailable" or now() > give_up:
+                    raise
+                if bug("needs_the_store") or bug("never_reconnects"):
+                    raise
+                time.sleep(0.5)
+                continue
+            if not hold.left() and not bug("uses_stale_grant"):
+                with suppress(Refusal):
+                    hold.check()
+            if hold.left() or bug("uses_stale_grant"):
+                return hold
+            with suppress(Refusal):
+                hold.release()
+
+    def _attempt(self, fields: Message, cancelled: threading.Event) -> Hold:
+        connection = self._connect()
+        request = connection.ask("acquire", fields | ({"wait_ms": 0} if bug("never_waits") else {}))
+        while not request.done.wait(0.1):
+            if cancelled.is_set():
+                if bug("cancel_closes_connection"):
+                    connection.close()
+                elif not bug("cancel_sends_no_release"):
+                    connection.ask("release", {"hold": request.id})
+                raise Refusal("cancelled", "")
+        if error := request.answer.get("error"):
+            if bug("error_closes_connection"):
+                connection.close()
+            raise Refusal("invalid" if error == "config" else error, request.answer["message"])
+        if "busy" in request.answer and not bug("never_waits"):
+            raise Refusal("unavailable" if bug("busy_is_unavailable") else "busy", "")
+        return Hold(self, connection, request, fields.get("ttl_ms", 30_000) / 1000)
+
+
+class Driver:
+    """Performs the suite's commands, each in its own thread."""
+
+    def __init__(self) -> None:
+        self._holds: dict[int, Hold] = {}
+        self._cancelled: dict[int, threading.Event] = {}
+
+    def perform(self, command: Message) -> None:
+        """Perform a command, and print its answer."""
+        try:
+            answer = getattr(self, f"_{command['do']}")(command) or {"result": "ok"}
+        except Refusal as refusal:
+            result, reason = refusal.args
+            is_hidden = result == "unavailable" and bug("unavailable_is_busy")
+            answer = {"result": "busy" if is_hidden else result, "reason": reason}
+        say(id=command["id"], **answer)
+
+    def _connect(self, command: Message) -> None:
+        self._url = command["url"]
+        self._client = Client(self._url)
+
+    def _acquire(self, command: Message) -> Message:
+        number = command["id"]
+        fields = {key: command[key] for key in command if key == "name" or key.endswith("_ms")}
+        if command["kind"] == "semaphore":
+            fields["permits"] = [1, command["capacity"]]
+        client = Client(self._url) if command.get("forget") else self._client
+        hold = client.acquire(fields, self._cancelled.setdefault(number, threading.Event()))
+        answer = {"result": "held", "token": hold.token, **status(hold)}
+        if command.get("forget"):
+            gc.collect()
+            if bug("finalizer_releases"):
+                hold.release()
+            return answer
+        self._holds[number] = hold
+        if command.get("signal") or bug("refreshes_despite_silence"):
+            spawn(hold.refresh, lambda reason: say(lost=number))
+        return answer
+
+    def _status(self, command: Message) -> Message:
+        hold = self._holds[command["hold"]]
+        with hold.mutex:
+            time.sleep(command.get("block_ms", 0) / 1000)
+            return {"result": "ok", **status(hold)}
+
+    def _check(self, command: Message) -> Message:
+        hold = self._holds[command["hold"]]
+        hold.check()
+        return {"result": "held", **status(hold)}
+
+    def _release(self, command: Message) -> Message:
+        hold = self._holds[max(self._holds) if bug("releases_latest") else command["hold"]]
+        try:
+            hold.release()
+        except Refusal:
+            if not command.get("throw") or bug("loss_masks_exception"):
+                raise
+        return {"result": "thrown" if command.get("throw") else "released"}
+
+    def _cancel(self, command: Message) -> None:
+        self._cancelled[command["hold"]].set()
+
+    def _close(self, _: Message) -> None:
+        if self._client.connection:
+            self._client.connection.close(keep_holds=bug("close_keeps_holds"))
+
+    def _fork(self, command: Message) -> Message:
+        reading, writing = os.pipe()
+        if child := os.fork():
+            os.close(writing)
+            os.waitpid(child, 0)
+            return dict(json.loads(os.read(reading, 4096)))
+        try:
+            hold = self._holds[command["hold"]]
+            answer = {"inherited_ms": hold.left() * 1000}
+            hold.release()
+            answer |= self._acquire({"id": 0, **command["acquire"]})
+            os.write(writing, json.dumps(answer).encode())
+        finally:
+            os._exit(0)
+
+
+def status(hold: Hold) -> Message:
+    """Return the time, and then the time left."""
+    return {"at": time.time(), "left_ms": hold.left() * 1000}
+
+
+def say(**message: object) -> None:
+    """Print a line in one write."""
+    os.write(1, json.dumps(message).encode() + b"\n")
+
+
+def main() -> None:
+    """Perform commands until the input ends."""
+    warnings.filterwarnings("ignore", "This process .* is multi-threaded")
+    driver = Driver()
+    for line in sys.stdin:
+        spawn(driver.perform, json.loads(line))
+
+
+if __name__ == "__main__":
+    main()

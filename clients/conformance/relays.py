@@ -1,0 +1,162 @@
+"""Relays that put the order of events under a scene's control."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from asyncio import StreamReader, StreamWriter
+from collections.abc import Coroutine
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from .processes import LONGEST_LINE
+from .verdicts import Message
+
+
+class Relay:
+    """A server that forwards each connection to another server."""
+
+    def __init__(self) -> None:
+        self.connections = 0
+        self._server: asyncio.Server | None = None
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def _accept(self, reader: StreamReader, writer: StreamWriter) -> None:
+        self.connections += 1
+        task = asyncio.create_task(self._serve(reader, writer))
+        task.add_done_callback(lambda _: writer.close())
+        self._tasks.add(task)
+
+    async def _serve(self, reader: StreamReader, writer: StreamWriter) -> None:
+        raise NotImplementedError
+
+    async def close(self) -> None:
+        """Stop listening, and close all connections."""
+        if self._server:
+            self._server.close()
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+
+async def _both_ways(upstream: StreamWriter, *directions: Coroutine[None, None, None]) -> None:
+    """Forward until either side closes."""
+    tasks = [asyncio.create_task(direction) for direction in directions]
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        upstream.close()
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+class StoreGate(Relay):
+    """Sits between the client's agent and the store, so that the store fails for one run only."""
+
+    def __init__(self, port: int) -> None:
+        super().__init__()
+        self.is_down = False
+        """While true, new connections are closed at once."""
+        self.is_frozen = False
+        """Once true, nothing more is forwarded."""
+        self._port = port
+
+    async def listen(self) -> int:
+        """Start listening, and return the port."""
+        self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
+        return int(self._server.sockets[0].getsockname()[1])
+
+    async def _serve(self, reader: StreamReader, writer: StreamWriter) -> None:
+        if not self.is_down:
+            replies, store = await asyncio.open_connection("127.0.0.1", self._port)
+            await _both_ways(store, self._copy(reader, store), self._copy(replies, writer))
+
+    async def _copy(self, reader: StreamReader, writer: StreamWriter) -> None:
+        while data := await reader.read(1 << 16):
+            if not self.is_frozen:
+                writer.write(data)
+
+
+@dataclass
+class Exchange:
+    """A request of the client, and the agent's answer once there is one."""
+
+    request: Message
+    seen: float
+    """When the tap read the request. The client sent it earlier."""
+    answer: Message | None = None
+
+
+class Tap(Relay):
+    """Sits between the client and its agent. Records requests, and delays or shortens answers."""
+
+    def __init__(self, agent: Path) -> None:
+        super().__init__()
+        self.most_left: float | None = None
+        """If set, no answer promises more seconds than this. An agent may always promise less."""
+        self._agent = agent
+        self._exchanges: list[Exchange] = []
+        self._verbs: tuple[str, ...] = ()
+        self._withheld: list[tuple[StreamWriter, bytes]] = []
+
+    async def listen(self, path: Path) -> None:
+        """Start listening at `path`."""
+        self._server = await asyncio.start_unix_server(self._accept, path, limit=LONGEST_LINE)
+
+    def withhold(self, *verbs: str) -> None:
+        """Keep back the answers to these requests. The verb `lost` stands for unasked messages."""
+        self._verbs = verbs
+
+    def resume(self) -> None:
+        """Deliver what was kept back, and everything that follows."""
+        for writer, line in self._withheld:
+            writer.write(line)
+        self._verbs, self._withheld = (), []
+
+    def withheld(self) -> int:
+        """Return how many messages are kept back."""
+        return len(self._withheld)
+
+    def exchanges(self, verb: str) -> list[Exchange]:
+        """Return the requests with this verb, oldest first."""
+        return [each for each in self._exchanges if each.request.get("do") == verb]
+
+    def promised(self) -> float:
+        """Return the latest deadline that the answers so far allow."""
+        answered = [(each.seen, each.answer) for each in self._exchanges if each.answer]
+        return float(max(seen + answer.get("for_ms", 0) / 1000 for seen, answer in answered))
+
+    async def _serve(self, reader: StreamReader, writer: StreamWriter) -> None:
+        answers, agent = await asyncio.open_unix_connection(self._agent, limit=LONGEST_LINE)
+        asked: dict[int, Exchange] = {}
+        requests = self._requests(reader, agent, asked)
+        await _both_ways(agent, requests, self._answers(answers, writer, asked))
+
+    async def _requests(
+        self, reader: StreamReader, writer: StreamWriter, asked: dict[int, Exchange]
+    ) -> None:
+        while line := await reader.readline():
+            with suppress(ValueError, KeyError, TypeError):  # the agent refuses such a line
+                exchange = Exchange(json.loads(line), time.time())
+                asked[exchange.request["id"]] = exchange
+                self._exchanges.append(exchange)
+            writer.write(line)
+
+    async def _answers(
+        self, reader: StreamReader, writer: StreamWriter, asked: dict[int, Exchange]
+    ) -> None:
+        while line := await reader.readline():
+            answer, verb = json.loads(line), "lost"
+            if exchange := asked.get(answer.get("id")):
+                exchange.answer, verb = answer, exchange.request.get("do", "")
+                if self.most_left is not None and "for_ms" in answer:
+                    most = time.time() - exchange.seen + self.most_left
+                    answer["for_ms"] = min(answer["for_ms"], int(most * 1000))
+                    line = json.dumps(answer).encode() + b"\n"
+            if verb in self._verbs:
+                self._withheld.append((writer, line))
+            else:
+                writer.write(line)

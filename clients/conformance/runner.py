@@ -1,0 +1,116 @@
+"""Chooses the variants of each scene, and runs them concurrently."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import tempfile
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+from . import processes
+from .channel import Channel
+from .scenes import SCENES, Scene
+from .stage import AGENTS, KINDS, TTLS, Program, Shared, Stage, Variant
+from .verdicts import Failed, Skipped, within
+
+MOST_STARTING = 2
+"""How many runs start their processes at once. Starting is what costs CPU time."""
+
+MOST_RUNNING = 64
+"""How many runs are in progress at once. They mostly wait."""
+
+
+@dataclass(frozen=True)
+class Run:
+    """One scene in one variant, for one program."""
+
+    scene: Scene
+    variant: Variant
+    program: Program
+
+    def __str__(self) -> str:
+        return f"{self.scene.name}[{self.variant}]"
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """The verdict of a run."""
+
+    verdict: str
+    """`ok`, `skipped` or `FAILED`."""
+    why: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.verdict}: {self.why}" if self.why else self.verdict
+
+
+def variants(scene: Scene, *, full: bool = False) -> list[Variant]:
+    """Return all variants of a scene, or three in which each kind, agent and TTL occurs."""
+    agents = ["socket"] if "tap" in scene.needs else AGENTS
+    ttls = ["default"] if "default_ttl" in scene.needs else list(TTLS)
+    if full:
+        return list(itertools.starmap(Variant, itertools.product(KINDS, agents, ttls)))
+    shift = list(SCENES).index(scene.name)  # so that neighbouring scenes cover other combinations
+    return [
+        Variant(KINDS[(shift + n) % 3], agents[(shift + n) % len(agents)], ttl)
+        for n, ttl in enumerate([ttls[0], ttls[-1], ttls[-1]])
+    ]
+
+
+def run_all(
+    runs: Sequence[Run],
+    report: Callable[[Run, Outcome], None] = lambda *_: None,
+    most_running: int = MOST_RUNNING,
+) -> list[Outcome]:
+    """Return the outcomes of `runs`, and pass each to `report`, in the order of `runs`."""
+    return asyncio.run(_run_all(runs, report, most_running))
+
+
+async def _run_all(
+    runs: Sequence[Run], report: Callable[[Run, Outcome], None], most_running: int
+) -> list[Outcome]:
+    running, starting = asyncio.Semaphore(most_running), asyncio.Semaphore(MOST_STARTING)
+
+    async def perform(run: Run) -> Outcome:
+        async with running:
+            return await _perform(run, shared, starting)
+
+    async with AsyncExitStack() as stack:
+        shared = await _start_shared(stack)
+        group = await stack.enter_async_context(asyncio.TaskGroup())
+        slow_first = sorted(range(len(runs)), key=lambda n: runs[n].variant.ttl != "default")
+        tasks = {n: group.create_task(perform(runs[n])) for n in slow_first}
+        for n, run in enumerate(runs):
+            report(run, await tasks[n])
+    return [tasks[n].result() for n in range(len(runs))]
+
+
+async def _start_shared(stack: AsyncExitStack) -> Shared:
+    place = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="leasehold-")))
+    port = await processes.start_redis(place, stack)
+    await processes.start_agent(place / "rival", stack)
+    agent = Channel(*await asyncio.open_unix_connection(place / "rival"))
+    stack.push_async_callback(agent.close)
+    hello = agent.ask("hello", version=1, url=f"redis://127.0.0.1:{port}")
+    if "version" not in await within(hello, "the agent did not answer"):
+        raise RuntimeError(f"the agent refused the suite: {hello.result()}")
+    return Shared(place, port, agent)
+
+
+async def _perform(run: Run, shared: Shared, starting: asyncio.Semaphore) -> Outcome:
+    async with AsyncExitStack() as stack:
+        stage = Stage(shared, run.program, run.variant, stack)
+        try:
+            async with starting:
+                await stage.start(run.scene.needs)
+            await run.scene.play(stage)
+        except Skipped as skipped:
+            return Outcome("skipped", str(skipped))
+        except Failed as failed:
+            return Outcome("FAILED", str(failed))
+        except (KeyError, TypeError, ValueError) as error:
+            return Outcome("FAILED", f"an answer has a missing or invalid field: {error!r}")
+        return Outcome("ok")

@@ -1,0 +1,504 @@
+"""The list of scenes, by rule. docs/agent.md has the rules, and `controls.py` the broken clients.
+
+A verdict follows from the order of events or from timestamps. A pause in a scene only gives a
+broken client time to show its bug: if the machine is slow, a correct client still passes.
+"""
+
+# ruff: noqa: D401 (the docstring of a scene describes a situation)
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+from .driver import Hold, describe, require
+from .holder import Holder
+from .processes import FREEZE, KILL, THAW, send
+from .stage import Stage
+from .verdicts import CLOCK_ERROR, LIMIT, Message, expect, until, within
+
+Play = Callable[[Stage], Awaitable[None]]
+
+SHORTENED = 3.0
+"""The seconds to which the tap cuts a deadline, where a scene must wait for it to pass."""
+
+
+@dataclass(frozen=True)
+class Scene:
+    """A situation in which a client must keep a rule."""
+
+    name: str
+    rule: int
+    play: Play
+    needs: tuple[str, ...]
+    """Features of the driver, `tap` (which implies a socket), `gate` and `default_ttl`."""
+
+
+SCENES: dict[str, Scene] = {}
+
+
+def scene(rule: int, *needs: str) -> Callable[[Play], Play]:
+    """Add a function to the list of scenes."""
+
+    def add(play: Play) -> Play:
+        SCENES[play.__name__] = Scene(play.__name__, rule, play, needs)
+        return play
+
+    return add
+
+
+@scene(1)
+async def deadline_comes_from_the_agent(stage: Stage) -> None:
+    """The first deadline is shorter than the TTL, here because of `max_hold`."""
+    hold = await stage.acquire(max_hold_ms=2000)
+    await stage.passes_on(hold, stage.rival.request(stage.name))
+
+
+@scene(1, "tap")
+async def deadline_counts_from_the_request(stage: Stage) -> None:
+    """A delayed answer to `acquire` or `check` does not extend the deadline."""
+
+    async def delay_the_answer() -> None:
+        await until(stage.tap.withheld, "the client sent no request")
+        await asyncio.sleep(0.1)  # a client may stop waiting for a check after 200 ms
+        stage.tap.resume()
+
+    def compare(verb: str) -> None:
+        excess = hold.deadline - stage.tap.promised()
+        expect(excess < CLOCK_ERROR, f"the deadline after {verb} is {excess:.3f} s too late")
+
+    stage.tap.withhold("acquire")
+    hold = stage.request()
+    await delay_the_answer()
+    await hold.granted()
+    await hold.left()
+    compare("acquire")
+    for _ in range(3):
+        stage.tap.withhold("check")
+        await asyncio.gather(hold.check(), delay_the_answer())
+        await hold.left()
+        compare("check")
+
+
+@scene(2)
+async def lock_outlasts_its_ttl(stage: Stage) -> None:
+    """The client learns new deadlines, both by itself and from the user's checks."""
+    holds = [await stage.holder(signal=True), await stage.holder(stage.other_name)]
+    await asyncio.gather(*(hold.keep(stage.ttl + 4) for hold in holds))
+    for hold in holds:
+        require(await hold.release(), "released", "release")
+
+
+@scene(2, "signal")
+async def lock_is_kept_after_a_wait(stage: Stage) -> None:
+    """A hand-off has a short first deadline, whatever the TTL."""
+    await stage.rival.acquire(stage.name)
+    hold = stage.request(signal=True)
+    await stage.queued(hold)
+    await stage.rival.release()
+    await hold.granted()
+    await hold.keep(min(stage.ttl, 8))
+    require(await hold.release(), "released", "release")
+
+
+@scene(2, "silence")
+async def silent_hold_expires(stage: Stage) -> None:
+    """With `silence`, a hold that the user does not check is not refreshed."""
+    hold = await stage.acquire(silence_ms=1000)
+    latest = time.time() + stage.ttl + CLOCK_ERROR
+    successor = stage.rival.request(stage.name)
+    while await hold.left():
+        expect(hold.deadline < latest, "the client refreshed a hold with `silence` by itself")
+        await asyncio.sleep(0.5)
+    await within(successor, "the silent hold was not released")
+    await stage.passes_on(hold, successor)
+
+
+@scene(3)
+async def expired_grant_is_not_used(stage: Stage) -> None:
+    """A waiter is stopped until its grant has come and gone. It must queue again."""
+    await stage.rival.acquire(stage.name)
+    hold = stage.request()
+    await stage.queued(hold)
+    send(hold.pid, FREEZE)
+    await stage.rival.release()
+    await within(stage.rival.request(stage.name), "the lock did not pass on", stage.ttl + LIMIT)
+    send(hold.pid, THAW)
+    await stage.queued(hold)
+    await stage.rival.release()
+    await hold.granted()
+    require(await hold.check(), "held", "check")
+
+
+@scene(3, "tap")
+async def stale_grant_is_refreshed(stage: Stage) -> None:
+    """A grant arrives after its deadline, but the agent still has the lock."""
+    stage.tap.most_left = 0.2
+    stage.tap.withhold("acquire")
+    hold = stage.request()
+    await until(stage.tap.withheld, "the client sent no acquire")
+    await asyncio.sleep(0.3)
+    stage.tap.most_left = None
+    stage.tap.resume()
+    expect((await hold.granted())["left_ms"] > 0, "user code started with no time left")
+
+
+@scene(3, "tap")
+async def second_wait_keeps_the_timeout(stage: Stage) -> None:
+    """After an expired grant, the client waits only for the rest of the caller's timeout."""
+    timeout = 6.0
+    stage.tap.withhold("acquire", "lost")
+    hold = stage.request(wait_ms=int(timeout * 1000), max_hold_ms=1000)
+    await until(stage.tap.withheld, "the client sent no acquire")
+    await stage.rival.acquire(stage.name)
+    rest = max(stage.tap.exchanges("acquire")[0].seen + timeout - time.time(), 0)
+    stage.tap.resume()
+    require(await hold.result(), "busy", "while another process held the lock, acquire")
+    for again in stage.tap.exchanges("acquire")[1:]:
+        wait = again.request.get("wait_ms", 0) / 1000
+        expect(wait < rest + CLOCK_ERROR, f"it waited {wait:.1f} s again, with {rest:.1f} s left")
+
+
+@scene(4)
+async def holder_is_stopped(stage: Stage) -> None:
+    """A holder that was stopped for longer than its TTL knows that it has lost the lock."""
+    hold = await stage.holder()
+    send(hold.pid, FREEZE)
+    successor = stage.rival.request(stage.name)
+    await within(successor, "the lock did not pass on", stage.ttl + LIMIT)
+    send(hold.pid, THAW)
+    await stage.passes_on(hold, successor)
+
+
+@scene(4)
+async def agent_is_frozen(stage: Stage) -> None:
+    """The hold ends before another process gets the lock, although the agent says nothing."""
+    hold = await stage.holder(signal=True)
+    await stage.signal_agent(FREEZE)
+    await stage.passes_on(hold, stage.rival.request(stage.name))
+
+
+@scene(4, "gate")
+async def store_is_frozen(stage: Stage) -> None:
+    """The hold ends before another process gets the lock, while the agent promises ever less."""
+    hold = await stage.holder(signal=True)
+    stage.store.is_frozen = True
+    await stage.passes_on(hold, stage.rival.request(stage.name))
+
+
+@scene(4)
+async def accessors_read_the_clock(stage: Stage) -> None:
+    """Code that blocks past the deadline sees "not held" before any timer has run."""
+    hold = await stage.acquire()
+    await stage.signal_agent(FREEZE)
+    expect(not await hold.left(block=stage.ttl + 0.5), "the hold has time left past its deadline")
+
+
+@scene(4, "signal")
+async def loss_is_signalled_at_the_deadline(stage: Stage) -> None:
+    """The client does not wait for the answer of a frozen agent."""
+    hold = await stage.acquire(signal=True)
+    await stage.signal_agent(FREEZE)
+    await hold.expire(stage.ttl + LIMIT)
+    await hold.promptly(lambda: hold.is_signalled, "no loss was signalled at the deadline")
+
+
+@scene(4, "signal", "tap")
+async def paused_client_asks_once(stage: Stage) -> None:
+    """After a pause past the deadline, the client sends a check but does not wait long for it."""
+    stage.tap.most_left = SHORTENED
+    # On a slow machine, the client may send its check before the pause, which proves nothing.
+    for attempt in range(3):
+        if await _pause(stage, f"{stage.name}-{attempt}"):
+            return
+
+
+async def _pause(stage: Stage, name: str) -> bool:
+    """Pause a holder past its deadline. Return whether the pause kept it from sending a check."""
+
+    def checks() -> int:
+        return len(stage.tap.exchanges("check"))
+
+    before = checks()
+    hold = await stage.acquire(name, signal=True)
+    stage.tap.withhold("check")
+    send(hold.pid, FREEZE)
+    await asyncio.sleep(SHORTENED + 0.5)
+    was_prevented = checks() == before
+    send(hold.pid, THAW)
+    await hold.promptly(lambda: hold.is_signalled, "no loss was signalled after the pause")
+    await hold.promptly(lambda: checks() > before, "the client gave up without asking")
+    stage.tap.resume()
+    return was_prevented
+
+
+@scene(5)
+async def released_hold_is_not_held(stage: Stage) -> None:
+    """A released hold stays released, also while the same client holds the lock again."""
+    first = await stage.acquire()
+    require(await first.release(), "released", "release")
+    await stage.acquire()
+    await _is_over(first, "a released hold")
+
+
+@scene(5, "tap")
+async def late_answer_after_release(stage: Stage) -> None:
+    """The answer to a check arrives during the release, or after it."""
+    for patience in (0.05, 2.0):
+        hold = await stage.acquire()
+        stage.tap.withhold("check")
+        check = asyncio.ensure_future(hold.check())
+        await until(stage.tap.withheld, "the client sent no check")
+        release = asyncio.ensure_future(hold.release())
+        await asyncio.wait([release], timeout=patience)
+        stage.tap.resume()
+        await asyncio.gather(check, release)
+        await _is_over(hold, "a released hold")
+
+
+@scene(5, "tap")
+async def late_answer_after_loss(stage: Stage) -> None:
+    """The answer to a check arrives after the client has reported the loss."""
+    stage.tap.most_left = SHORTENED
+    hold = await stage.acquire()
+    stage.tap.most_left = None
+    stage.tap.withhold("check")
+    early = asyncio.ensure_future(hold.check())
+    await hold.expire(stage.ttl + LIMIT)
+    await early
+    require(await hold.check(), "lost", "past the deadline, an unanswered check")
+    stage.tap.resume()
+    await _is_over(hold, "a lost hold")
+
+
+async def _is_over(hold: Hold, subject: str) -> None:
+    for _ in range(3):
+        expect(not await hold.left(), f"{subject} has time left")
+        await asyncio.sleep(0.1)
+    require(await hold.check(), "lost", f"the check of {subject}")
+    expect(not await hold.left(), f"{subject} has time left")
+
+
+@scene(6)
+async def holders_take_turns(stage: Stage) -> None:
+    """Eight waiters get the lock in turn, with rising tokens."""
+    tokens = [int((await stage.rival.acquire(stage.name))["token"])]
+    inside: set[Hold | Holder] = set()
+
+    async def use(hold: Hold | Holder) -> None:
+        tokens.append(int((await hold.granted(2 * LIMIT))["token"]))
+        inside.add(hold)
+        expect(len(inside) <= stage.capacity, f"{len(inside)} held the lock at once")
+        await asyncio.sleep(0.05)
+        inside.remove(hold)
+        require(await hold.release(), "released", "release")
+
+    holds = [await stage.contender() for _ in range(8)]
+    await stage.queued(holds[0])
+    await stage.rival.release()
+    await asyncio.gather(*map(use, holds))
+    tokens.append(int((await stage.rival.acquire(stage.name))["token"]))
+    # The holders of a semaphore may report their grants in any order.
+    ordered = tokens if stage.capacity == 1 else [tokens[0], *sorted(tokens[1:-1]), tokens[-1]]
+    expect(ordered == sorted(set(tokens)), f"the tokens do not rise: {tokens}")
+
+
+@scene(6, "default_ttl")
+async def holder_is_killed(stage: Stage) -> None:
+    """After `kill -9`, the lock is free before its lease can have expired."""
+    hold = await stage.holder()
+    successor = stage.rival.request(stage.name)
+    send(hold.pid, KILL)
+    await within(successor, "the lock of a killed process was not free", stage.ttl / 2)
+
+
+@scene(6, "gc")
+async def garbage_collection_keeps_the_lock(stage: Stage) -> None:
+    """The user drops every reference to a hold and to its client."""
+    await stage.acquire(forget=True)
+    await stage.acquire(stage.other_name)
+    expect(not await stage.rival.gets(stage.name, 2), "garbage collection released the lock")
+
+
+@scene(7)
+async def release_names_one_hold(stage: Stage) -> None:
+    """A lost hold is released after the same lock object was used to acquire another."""
+    first = await _revoked(stage)
+    second = stage.request()
+    await second.granted(stage.ttl + LIMIT)
+    answer = await first.release()
+    await stage.unharmed(second, "the release of a lost hold")
+    require(answer, "lost", "the release of a lost hold")
+    require(await second.release(), "released", "release")
+
+
+async def _revoked(stage: Stage) -> Hold:
+    """Return a hold whose client knows that it was revoked."""
+    hold = await stage.acquire()
+    await stage.rival.revoke(stage.name)
+    await until(lambda: _is_lost(hold), "a revoked hold was not lost", stage.ttl + LIMIT)
+    return hold
+
+
+async def _is_lost(hold: Hold) -> bool:
+    return bool((await hold.check())["result"] == "lost")
+
+
+@scene(8, "fork")
+async def forked_child_has_its_own_connection(stage: Stage) -> None:
+    """A child that was forked without hooks neither holds nor releases its parent's lock."""
+    spare = await stage.acquire(stage.other_name)
+    hold = await stage.acquire()
+    await spare.release()  # this leaves an idle connection in a client that pools them
+    child = await stage.driver.ask("fork", hold=hold.id, acquire=stage.options(stage.other_name))
+    require(child, "held", "in a forked child, acquire")
+    expect(not child["inherited_ms"], "a forked child holds its parent's lock")
+    await stage.rival.acquire(stage.other_name, "the lock of a child that has exited was not free")
+    await stage.unharmed(hold, "a forked child")
+
+
+@scene(9)
+async def bad_request_harms_no_other(stage: Stage) -> None:
+    """Invalid requests fail alone, including those that the agent cannot parse."""
+    hold = await stage.acquire()
+    await stage.rival.acquire(stage.other_name)
+    waiter = stage.request(stage.other_name)
+    await stage.queued(waiter)
+    bad: list[Message] = [{"name": ""}, {"ttl_ms": 1}, {"name": "x" * (1 << 20)}]
+    answers = [await stage.request(**fields).result() for fields in bad]
+    # A language whose strings cannot contain half a surrogate pair may lock another name.
+    await stage.request(f"{stage.name}\ud800").result()
+    await stage.unharmed(hold, "a bad request")
+    for answer in answers:
+        require(answer, "invalid", "a bad request")
+    await stage.rival.release()
+    await waiter.granted()
+
+
+@scene(9, "cancel")
+async def cancelled_wait_harms_no_other(stage: Stage) -> None:
+    """Cancelling a wait leaves the queue, and leaves other holds alone."""
+    hold = await stage.acquire()
+    await stage.rival.acquire(stage.other_name)
+    waiter = stage.request(stage.other_name, cancellable=True)
+    await stage.queued(waiter)
+    await stage.driver.ask("cancel", hold=waiter.id)
+    require(await waiter.result(), "cancelled", "a cancelled acquire")
+    await stage.unharmed(hold, "a cancelled wait")
+    await stage.rival.release()
+    await stage.rival.acquire(stage.other_name, "the lock of a cancelled wait was not free")
+
+
+@scene(9, "cancel", "tap")
+async def cancellation_races_the_grant(stage: Stage) -> None:
+    """A wait is cancelled while its grant is in flight."""
+    stage.tap.withhold("acquire")
+    waiter = stage.request(cancellable=True)
+    await until(stage.tap.withheld, "the client sent no acquire")
+    await stage.driver.ask("cancel", hold=waiter.id)
+    await asyncio.wait([waiter.answer], timeout=2)
+    stage.tap.resume()
+    if (await waiter.result())["result"] == "held":
+        await waiter.release()
+    await stage.rival.acquire(stage.name, "the lock of a cancelled wait was not free")
+
+
+@scene(10, "gate")
+async def connects_lazily(stage: Stage) -> None:
+    """Creating a client starts no agent and does not touch the store."""
+    await asyncio.sleep(0.5)
+    is_eager = stage.store.connections or await stage.own_agents()
+    expect(not is_eager, "the client connected before its first lock")
+    await stage.acquire()
+
+
+@scene(10, "gate")
+async def first_lock_waits_for_the_store(stage: Stage) -> None:
+    """The store is down at the first lock, and recovers within the caller's timeout."""
+    stage.store.is_down = True
+    hold = stage.request(wait_ms=120_000)
+    await until(lambda: stage.store.connections or hold.answer.done(), "the client did not connect")
+    await asyncio.wait([hold.answer], timeout=3)
+    stage.store.is_down = False
+    require(await hold.result(), "held", "with a store that recovered in time, acquire")
+
+
+@scene(10)
+async def agent_is_killed(stage: Stage) -> None:
+    """The hold ends before another process gets the lock."""
+    hold = await stage.holder(signal=True)
+    await stage.signal_agent(KILL)
+    await stage.passes_on(hold, stage.rival.request(stage.name))
+
+
+@scene(10, "default_ttl")
+async def dead_agent_is_noticed(stage: Stage) -> None:
+    """The holds of a dead agent are lost when the connection ends, long before their deadline."""
+    hold = await stage.acquire()
+    await stage.signal_agent(KILL)
+    await until(lambda: _is_lost(hold), "the hold of a dead agent was not lost", stage.ttl / 2)
+
+
+@scene(10)
+async def dead_agent_is_replaced(stage: Stage) -> None:
+    """The next lock uses a new agent, to which the ids of old holds mean other locks."""
+    old = await stage.acquire()
+    await stage.signal_agent(KILL)
+    await until(lambda: _is_lost(old), "the hold of a dead agent was not lost", stage.ttl + LIMIT)
+    await stage.start_agent()
+    new = stage.request(stage.other_name, wait_ms=int(LIMIT * 1000))
+    require(await new.result(2 * LIMIT), "held", "after the agent died, acquire")
+    require(await old.check(), "lost", "the check of a dead agent's hold")
+    await old.release()
+    await stage.unharmed(new, "the release of a dead agent's hold")
+
+
+@scene(10, "close")
+async def closing_leaves_no_false_hold(stage: Stage) -> None:
+    """Closing a client either keeps a lock or marks it as lost."""
+    hold = await stage.acquire()
+    await stage.driver.ask("close")
+    if await stage.rival.gets(stage.name, 5):
+        await _is_over(hold, "a hold that was released by closing the client")
+
+
+@scene(11)
+async def busy_is_its_own_result(stage: Stage) -> None:
+    """A lock that another process holds is reported as busy."""
+    await stage.acquire(stage.other_name)  # so that connecting takes none of the timeout
+    await stage.rival.acquire(stage.name)
+    for wait_ms in (0, 2000):
+        require(await stage.request(wait_ms=wait_ms).result(), "busy", "acquiring a held lock")
+
+
+@scene(11, "gate")
+async def unavailable_is_its_own_result(stage: Stage) -> None:
+    """A store that stays down is not reported as a busy lock."""
+    stage.store.is_down = True
+    require(await stage.request(wait_ms=1000).result(), "unavailable", "without a store, acquire")
+
+
+@scene(11)
+async def loss_has_a_reason(stage: Stage) -> None:
+    """Both the check and the release of a lost hold report the loss, and say why."""
+    hold = await _revoked(stage)
+    for verb, answer in {"check": await hold.check(), "release": await hold.release()}.items():
+        require(answer, "lost", f"the {verb} of a lost hold")
+        expect(answer.get("reason"), f"the {verb} of a lost hold gave no reason")
+
+
+@scene(11)
+async def release_reports_an_unnoticed_loss(stage: Stage) -> None:
+    """The user never checks, and learns from the release that another process had the lock."""
+    hold = await stage.acquire(max_hold_ms=1000)
+    await stage.rival.acquire(stage.name)
+    require(await hold.release(), "lost", "the release of a lost hold")
+
+
+@scene(11, "exceptions")
+async def loss_does_not_mask_an_exception(stage: Stage) -> None:
+    """The user's own exception leaves the block, although the lock was lost."""
+    answer = await (await _revoked(stage)).release(throw=True)
+    expect(answer["result"] == "thrown", f"the user's exception became {describe(answer)}")

@@ -1,0 +1,179 @@
+"""What a scene works with: one client, its agent, a rival, and the faults that it can inject."""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from asyncio.subprocess import Process
+from collections.abc import Sequence
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from . import processes
+from .channel import Channel
+from .driver import Driver, Hold, describe
+from .holder import Holder
+from .relays import StoreGate, Tap
+from .rival import Rival
+from .verdicts import CLOCK_ERROR, LIMIT, Message, Skipped, expect, until
+
+KINDS = ("mutex", "semaphore", "election")
+AGENTS = ("own", "socket")
+TTLS = {"default": 30.0, "short": 4.0}
+
+
+@dataclass(frozen=True)
+class Variant:
+    """The kind of lock, the way to reach the agent, and the TTL with which a scene runs."""
+
+    kind: str = "mutex"
+    agent: str = "socket"
+    ttl: str = "short"
+
+    def __str__(self) -> str:
+        return f"{self.kind},{self.agent},{self.ttl}"
+
+
+@dataclass(frozen=True)
+class Program:
+    """The command that starts a driver or a holder."""
+
+    command: Sequence[str]
+    is_holder: bool = False
+
+
+@dataclass(frozen=True)
+class Shared:
+    """What all runs share: a directory, the store's port, and the connection of the rivals."""
+
+    place: Path
+    port: int
+    agent: Channel
+
+
+class Stage:
+    """The processes of one run of one scene. Closing `stack` stops them."""
+
+    driver: Driver
+
+    def __init__(
+        self, shared: Shared, program: Program, variant: Variant, stack: AsyncExitStack
+    ) -> None:
+        self.name = uuid.uuid4().hex[:12]
+        self.other_name = f"{self.name}-other"
+        self.ttl = TTLS[variant.ttl]
+        self.capacity = 2 if variant.kind == "semaphore" else 1
+        self.rival = Rival(shared.agent, self.capacity)
+        self.store = StoreGate(shared.port)
+        self._socket = shared.place / self.name
+        self.tap = Tap(self._socket)
+        self._program, self._variant, self._stack = program, variant, stack
+        self._url = f"redis://127.0.0.1:{shared.port}"
+        self._environment = processes.environment(**{processes.MARK: self.name})
+        self._agent: Process | None = None
+
+    async def start(self, needs: Sequence[str]) -> None:
+        """Start the relays that the scene needs, the agent and the driver."""
+        self._stack.push_async_callback(self.rival.release)
+        if "gate" in needs:
+            self._stack.push_async_callback(self.store.close)
+            self._url = f"redis://127.0.0.1:{await self.store.listen()}"
+        if self._variant.agent == "socket":
+            await self.start_agent()
+            self._environment["LEASEHOLD_AGENT"] = str(self._socket)
+        if "tap" in needs:
+            self._stack.push_async_callback(self.tap.close)
+            await self.tap.listen(path := self._socket.with_suffix(".tap"))
+            self._environment["LEASEHOLD_AGENT"] = str(path)
+        if not self._program.is_holder:
+            await self._start_driver(needs)
+
+    async def _start_driver(self, needs: Sequence[str]) -> None:
+        process = await processes.start(self._program.command, self._environment, self._stack)
+        self.driver = Driver(process)
+        self._stack.push_async_callback(self.driver.channel.close)
+        self._stack.push_async_callback(self._kill_own_agents)
+        await self.driver.connect(self._url)
+        if missing := [need for need in needs if need in self.driver.cannot]:
+            raise Skipped(f"the driver cannot do {', '.join(missing)}")
+
+    async def _kill_own_agents(self) -> None:
+        if self._variant.agent == "own":
+            processes.send(self.driver.pid, processes.FREEZE)  # or it might start another
+            with suppress(Skipped):  # without /proc, the agent exits with its last connection
+                await self.signal_agent(processes.KILL)
+
+    async def start_agent(self) -> None:
+        """Start the agent at the socket, unless the client starts its own."""
+        if self._variant.agent == "socket":
+            self._agent = await processes.start_agent(self._socket, self._stack)
+
+    async def own_agents(self) -> list[int]:
+        """Return the agents that the client has started."""
+        return [] if self._agent else await processes.own_agents(self.name)
+
+    async def signal_agent(self, number: int) -> None:
+        """Send a signal to the client's agent. After a kill, wait until the agent is gone."""
+        for pid in [self._agent.pid] if self._agent else await self.own_agents():
+            processes.send(pid, number)
+        if number == processes.KILL and self._agent:
+            await self._agent.wait()
+
+    def options(self, name: str | None = None) -> Message:
+        """Return the fields of an `acquire` for this variant."""
+        fields: Message = {"name": self.name if name is None else name, "kind": self._variant.kind}
+        if self.capacity > 1:
+            fields["capacity"] = self.capacity
+        if self._variant.ttl != "default":
+            fields["ttl_ms"] = int(self.ttl * 1000)
+        return fields
+
+    def request(self, name: str | None = None, **options: object) -> Hold:
+        """Let the driver begin to acquire a lock."""
+        return Hold(self.driver, self.options(name) | options)
+
+    async def acquire(self, name: str | None = None, **options: object) -> Hold:
+        """Let the driver acquire a lock, and wait for the grant."""
+        hold = self.request(name, **options)
+        await hold.granted()
+        return hold
+
+    async def contender(self, name: str | None = None, *, signal: bool = False) -> Hold | Holder:
+        """Begin to acquire a lock, in a way that both drivers and holder programs support."""
+        if not self._program.is_holder:
+            signals = signal and "signal" not in self.driver.cannot
+            return self.request(name, signal=True) if signals else self.request(name)
+        command = [*self._program.command, self._url, name or self.name, str(self.ttl)]
+        process = await processes.start(command, self._environment, self._stack)
+        return Holder(process, name or self.name)
+
+    async def holder(self, name: str | None = None, *, signal: bool = False) -> Hold | Holder:
+        """Return a `contender` that has been granted the lock."""
+        hold = await self.contender(name, signal=signal)
+        await hold.granted()
+        return hold
+
+    async def queued(self, hold: Hold | Holder) -> None:
+        """Wait until the client queues for a lock that the rival holds."""
+
+        async def waits() -> bool:
+            if hold.answer.done():
+                result = describe(hold.answer.result())
+                expect(False, f"while another process held the lock, acquire gave {result}")
+            return await self.rival.waiters(hold.name) > 0
+
+        await until(waits, "the client did not queue")
+
+    async def passes_on(self, hold: Hold | Holder, successor: asyncio.Future[Message]) -> None:
+        """Require that the client's claims end before `successor` is granted the lock."""
+        deadline = await hold.last_deadline(successor, self.ttl + LIMIT)
+        expect(successor.done() and "token" in successor.result(), "the lock did not pass on")
+        overlap = deadline - successor.result()["read"]
+        expect(overlap < CLOCK_ERROR, f"two held the lock at once, for {overlap:.3f} s")
+
+    async def unharmed(self, hold: Hold, event: str) -> None:
+        """Require that a hold has survived `event`, both in the store and in the client."""
+        expect(not await self.rival.gets(hold.name), f"{event} released another hold")
+        answer = await hold.check()
+        expect(answer["result"] == "held", f"after {event}, another hold is {describe(answer)}")

@@ -1,0 +1,54 @@
+"""How a scene fails or is skipped, and how long it waits."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
+
+LIMIT = 30.0
+"""Seconds to wait for something that normally takes milliseconds."""
+
+CLOCK_ERROR = 0.02
+"""Seconds by which two timestamps may disagree, since some runtimes have coarse clocks."""
+
+Message = dict[str, Any]
+T = TypeVar("T")
+
+
+class Failed(Exception):
+    """The client breaks a rule."""
+
+
+class Skipped(Exception):
+    """The driver or the operating system cannot run this scene."""
+
+
+def expect(condition: object, otherwise: str) -> None:
+    """Fail the scene with the message `otherwise` unless `condition` is true."""
+    if not condition:
+        raise Failed(otherwise)
+
+
+async def within(future: asyncio.Future[T], otherwise: str, limit: float = LIMIT) -> T:
+    """Return the result of `future`, or fail the scene after `limit` seconds."""
+    await asyncio.wait([future], timeout=limit)
+    expect(future.done(), f"{otherwise} within {limit:.0f} s")
+    return future.result()
+
+
+async def until(
+    condition: Callable[[], Awaitable[object] | object], otherwise: str, limit: float = LIMIT
+) -> None:
+    """Poll `condition` until it is true, or fail the scene after `limit` seconds."""
+    clock = asyncio.get_running_loop().time
+    give_up = clock() + limit
+    pause = 0.01
+    while True:
+        is_last = clock() > give_up
+        result = condition()
+        if await result if isinstance(result, Awaitable) else result:
+            return
+        expect(not is_last, f"{otherwise} within {limit:.0f} s")
+        await asyncio.sleep(pause)
+        pause = min(pause * 2, 0.2)

@@ -1,0 +1,309 @@
+"""The conformance driver of this package: `driver.py [--async]`.
+
+clients/conformance/README.md describes the commands. Each hold is a `with` or `async with` block.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import gc
+import json
+import os
+import queue
+import signal
+import sys
+import threading
+import time
+import traceback
+import warnings
+from collections.abc import Callable, Generator
+from contextlib import AsyncExitStack, ExitStack, suppress
+from typing import Any
+
+register_at_fork = os.register_at_fork
+
+
+def ignore_hooks_of_the_package(**hooks: Callable[[], object]) -> None:
+    """Make `os.fork` look to the package like the fork of uWSGI, which runs no hooks."""
+    if not sys._getframe(1).f_globals["__name__"].startswith("leasehold_lock"):
+        register_at_fork(**hooks)
+
+
+os.register_at_fork = ignore_hooks_of_the_package  # type: ignore[assignment]
+
+import leasehold_lock  # noqa: E402
+from leasehold_lock import AsyncHeld, Held, Lock, Locks  # noqa: E402
+
+Message = dict[str, Any]
+
+OPTIONS = {
+    "ttl_ms": "ttl",
+    "wait_ms": "timeout",
+    "max_hold_ms": "max_hold",
+    "silence_ms": "silence",
+}
+
+
+class Thrown(Exception):
+    """The user's own exception."""
+
+
+class Interrupted(BaseException):
+    """What a signal handler raises to cancel a wait, like `KeyboardInterrupt`."""
+
+
+RESULTS: dict[type[BaseException], str] = {
+    leasehold_lock.Busy: "busy",
+    leasehold_lock.Lost: "lost",
+    leasehold_lock.Unavailable: "unavailable",
+    leasehold_lock.InvalidRequest: "invalid",
+    Thrown: "thrown",
+    Interrupted: "cancelled",
+    asyncio.CancelledError: "cancelled",
+}
+
+
+def say(**message: object) -> None:
+    os.write(1, json.dumps(message).encode() + b"\n")
+
+
+def failure(error: BaseException) -> Message:
+    for kind, result in RESULTS.items():
+        if isinstance(error, kind):
+            return {"result": result, "reason": getattr(error, "reason", None)}
+    traceback.print_exception(error)
+    return {"result": "error", "message": repr(error)}
+
+
+def status(held: Held | AsyncHeld, result: str = "held", block_ms: int = 0) -> Message:
+    if block_ms:
+        ctypes.PyDLL(None).usleep(block_ms * 1000)  # keeps the GIL, so no other thread runs
+    at = time.time()
+    return {"result": result, "token": str(held.token), "at": at, "left_ms": held.left * 1000}
+
+
+def new_lock(locks: Locks, command: Message) -> Lock:
+    name = command["name"]
+    terms: Any = {term: command[key] / 1000 for key, term in OPTIONS.items() if key in command}
+    if command["kind"] == "semaphore":
+        return locks.semaphore(name, command["capacity"], **terms)
+    if command["kind"] == "election":
+        return locks.election(name, **terms).lead()
+    return locks.lock(name, **terms)
+
+
+def in_child(work: Callable[[], Message]) -> Message:
+    """Run `work` in a forked child, which exits without releasing anything."""
+    reading, writing = os.pipe()
+    if child := os.fork():
+        os.close(writing)
+        os.waitpid(child, 0)
+        return dict(json.loads(os.read(reading, 4096)))
+    try:
+        try:
+            answer = work()
+        except BaseException as error:
+            answer = failure(error)
+        os.write(writing, json.dumps(answer).encode())
+    finally:
+        os._exit(0)
+
+
+class Driver:
+    """What both drivers share."""
+
+    cannot: tuple[str, ...] = ()
+
+    def __init__(self) -> None:
+        self.objects: dict[str, Lock] = {}
+
+    def lock(self, command: Message) -> Lock:
+        if command.get("forget"):
+            return new_lock(leasehold_lock.connect(self.url), command)
+        key = repr([command.get(field) for field in ("name", "kind", "capacity", *OPTIONS)])
+        if key not in self.objects:
+            self.objects[key] = new_lock(self.locks, command)
+        return self.objects[key]
+
+    def connect(self, command: Message) -> Message:
+        self.url: str = command["url"]
+        self.locks: Locks = leasehold_lock.connect(self.url)
+        return {"result": "ok", "cannot": self.cannot}
+
+    def close(self, _: Message) -> Message:
+        self.locks.close()
+        return {"result": "ok"}
+
+
+class Threads(Driver):
+    """Each command runs in a new thread, so a block ends in another thread than it began."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.holds: dict[int, Held] = {}
+        self.blocks: dict[int, Generator[Held, None, None]] = {}
+
+    def serve(self) -> None:
+        """Perform cancellable commands in the main thread, the only one that signals interrupt."""
+        cancellable: queue.SimpleQueue[Message] = queue.SimpleQueue()
+
+        def read() -> None:
+            for command in map(json.loads, sys.stdin):
+                if command.get("cancellable"):
+                    cancellable.put(command)
+                else:
+                    threading.Thread(target=self.perform, args=[command], daemon=True).start()
+            os._exit(0)
+
+        def interrupt(*_: object) -> None:
+            raise Interrupted
+
+        signal.signal(signal.SIGUSR1, interrupt)
+        threading.Thread(target=read, daemon=True).start()
+        while True:
+            self.perform(cancellable.get())
+
+    def perform(self, command: Message) -> None:
+        try:
+            answer = getattr(self, command["do"])(command)
+        except BaseException as error:
+            answer = failure(error)
+        if command.get("forget"):
+            gc.collect()
+        say(id=command["id"], **answer)
+
+    def acquire(self, command: Message) -> Message:
+        def block() -> Generator[Held, None, None]:
+            with self.lock(command) as held:
+                yield held
+
+        if command.get("forget"):
+            return status(ExitStack().enter_context(self.lock(command)))
+        number = command["id"]
+        self.blocks[number] = block()
+        held = self.holds[number] = next(self.blocks[number])
+        if command.get("signal"):
+            held.on_lost(lambda _: say(lost=number))  # type: ignore[attr-defined, unused-ignore]
+        return status(held)
+
+    def status(self, command: Message) -> Message:
+        return status(self.holds[command["hold"]], "ok", command.get("block_ms", 0))
+
+    def check(self, command: Message) -> Message:
+        self.holds[command["hold"]].check()
+        return status(self.holds[command["hold"]])
+
+    def release(self, command: Message) -> Message:
+        block = self.blocks[command["hold"]]
+        with suppress(StopIteration):
+            block.throw(Thrown()) if command.get("throw") else next(block)
+        return {"result": "released"}
+
+    def cancel(self, _: Message) -> Message:
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
+        return {"result": "ok"}
+
+    def fork(self, command: Message) -> Message:
+        def child() -> Message:
+            inherited = self.holds[command["hold"]].left * 1000
+            with suppress(leasehold_lock.Lost):
+                self.release(command)
+            return self.acquire({"id": 0, **command["acquire"]}) | {"inherited_ms": inherited}
+
+        return in_child(child)
+
+
+class Tasks(Driver):
+    """Each command runs in a new task. A block waits for `release`, also after its cancellation."""
+
+    cannot = ("silence",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.holds: dict[int, AsyncHeld] = {}
+        self.blocks: dict[int, asyncio.Task[None]] = {}
+        self.entered: dict[int, Lock] = {}
+        self.endings: dict[int, asyncio.Queue[Message]] = {}
+
+    async def serve(self) -> None:
+        lines = asyncio.StreamReader(limit=1 << 22)
+        protocol = asyncio.StreamReaderProtocol(lines)
+        await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, sys.stdin)
+        async with asyncio.TaskGroup() as commands:
+            while line := await lines.readline():
+                commands.create_task(self.perform(json.loads(line)))
+            os._exit(0)
+
+    async def perform(self, command: Message) -> None:
+        try:
+            answer = getattr(self, command["do"])(command)
+            answer = await answer if asyncio.iscoroutine(answer) else answer
+        except BaseException as error:
+            answer = failure(error)
+        if command.get("forget"):
+            gc.collect()
+        say(id=command["id"], **answer)
+
+    async def acquire(self, command: Message) -> Message:
+        if command.get("forget"):
+            return status(await AsyncExitStack().enter_async_context(self.lock(command)))
+        entered: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
+        block = self.blocks[command["id"]] = asyncio.create_task(self.block(command, entered))
+        either: list[asyncio.Future[Any]] = [entered, block]
+        await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
+        if not entered.done():
+            await block
+        return entered.result()
+
+    async def block(self, command: Message, entered: asyncio.Future[Message]) -> None:
+        number = command["id"]
+        ending = self.endings[number] = asyncio.Queue()
+        lock = self.entered[number] = self.lock(command)
+        async with lock as held:
+            self.holds[number] = held
+            entered.set_result(status(held))
+            try:
+                release = await ending.get()
+            except asyncio.CancelledError:
+                say(lost=number)
+                release = await ending.get()
+                if not release.get("throw"):
+                    raise
+            if release.get("throw"):
+                raise Thrown
+
+    def status(self, command: Message) -> Message:
+        return status(self.holds[command["hold"]], "ok", command.get("block_ms", 0))
+
+    async def check(self, command: Message) -> Message:
+        await self.holds[command["hold"]].check()
+        return status(self.holds[command["hold"]])
+
+    async def release(self, command: Message) -> Message:
+        self.endings[command["hold"]].put_nowait(command)
+        await self.blocks[command["hold"]]
+        return {"result": "released"}
+
+    def cancel(self, command: Message) -> Message:
+        self.blocks[command["hold"]].cancel()
+        return {"result": "ok"}
+
+    def fork(self, command: Message) -> Message:
+        async def child() -> Message:
+            # The parent's tasks do not run here, so this one leaves the inherited block.
+            inherited = self.holds[command["hold"]].left * 1000
+            with suppress(leasehold_lock.Lost):
+                await self.entered[command["hold"]].__aexit__(None, None, None)
+            answer = status(await self.lock(command["acquire"]).__aenter__())
+            return answer | {"inherited_ms": inherited}
+
+        return in_child(lambda: asyncio.new_event_loop().run_until_complete(child()))
+
+
+if __name__ == "__main__":
+    warnings.filterwarnings("ignore", "This process .* is multi-threaded")
+    if "--async" in sys.argv:
+        asyncio.run(Tasks().serve())
+    else:
+        Threads().serve()
