@@ -31,6 +31,9 @@ const COUNT: &str = "n=$(wc -l < numbers); sleep 0.02; echo $((n + 1)) >> number
 const COUNTER: &str =
     r#"until test -e enough; do "$LEASEHOLD" run counter --ttl 2s -q -- sh -c "$COUNT"; done"#;
 
+/// Runs until the test says that it is enough.
+const UNTIL_ENOUGH: &str = "until test -e enough; do sleep 0.05; done";
+
 /// Eight processes count under one lock, while `disturb` harms the server.
 fn counts(url: &str, disturb: impl FnOnce()) {
     let place = Place::new();
@@ -49,7 +52,8 @@ fn counts(url: &str, disturb: impl FnOnce()) {
     until("more numbers after the trouble", || (counted() > before + 5).then_some(()));
     std::fs::write(place.path("enough"), "").unwrap();
     for mut counter in counters {
-        assert_eq!(counter.end().code(), Some(0));
+        // On a slow machine, a lease of 2 s can expire at any time.
+        assert!(matches!(counter.end().code(), Some(0 | 70)));
     }
     let numbers = place.read("numbers");
     let exact: Vec<String> = (1..=counted()).map(|number| number.to_string()).collect();
@@ -114,7 +118,7 @@ fn a_host_whose_clock_is_wrong_takes_turns_in_a_cluster() {
     };
     let mut held = place.start_command(
         "held",
-        leasehold(&["run", "a", "--ttl", "2s", "--", "sh", "-c", "touch up; sleep 4"]),
+        leasehold(&["run", "a", "--", "sh", "-c", &format!("touch up; {UNTIL_ENOUGH}")]),
     );
     until("the command", || place.path("up").exists().then_some(()));
     for _ in 0..3 {
@@ -122,6 +126,7 @@ fn a_host_whose_clock_is_wrong_takes_turns_in_a_cluster() {
         // On a busy machine the server may not answer in that time.
         assert!(matches!(code, Some(69 | 75)), "{code:?} {told}");
     }
+    std::fs::write(place.path("enough"), "").unwrap();
     assert_eq!(held.end().code(), Some(0));
     assert_eq!(an_hour_ahead(&url, &["run", "a", "--", "true"]).0, Some(0));
 }
@@ -176,9 +181,11 @@ fn the_manifests_do_what_they_say() {
         let (manifest, mut words) = command_of(document, kind);
         server.apply("default", &manifest);
         // The others wait for so long, in case that the first one dies.
-        words.iter_mut().filter(|word| *word == "5m").for_each(|word| *word = "1s".to_owned());
+        words.iter_mut().filter(|word| *word == "5m").for_each(|word| *word = "8s".to_owned());
         let place = with_programs(&[program]);
-        std::fs::write(place.path(program), "#!/bin/sh\necho run >> runs; sleep 1\n").unwrap();
+        let work = if kind == "CronJob" { "" } else { UNTIL_ENOUGH };
+        std::fs::write(place.path(program), format!("#!/bin/sh\necho run >> runs; {work}\n"))
+            .unwrap();
         let start = |replica: usize| {
             let mut command = Command::new(place.path(&words[0]));
             command.args(&words[1..]).current_dir(place.path("")).env("LEASEHOLD_URL", &url);
@@ -189,8 +196,12 @@ fn the_manifests_do_what_they_say() {
             replicas.iter_mut().for_each(|replica| assert_eq!(replica.end().code(), Some(0)));
             assert_eq!(place.read("runs"), "run\n", "one of the clusters runs the job");
         } else {
-            until("the first worker", || (place.read("runs") == "run\n").then_some(()));
-            until("the next worker", || (place.read("runs") == "run\nrun\n").then_some(()));
+            until("the first worker", || place.read("runs").contains("run").then_some(()));
+            sleep(Duration::from_secs(1));
+            assert_eq!(place.read("runs"), "run\n", "one of the replicas works");
+            std::fs::write(place.path("enough"), "").unwrap();
+            replicas.iter_mut().for_each(|replica| assert_eq!(replica.end().code(), Some(0)));
+            assert_eq!(place.read("runs"), "run\n".repeat(3), "the others take over");
         }
     }
 }

@@ -32,12 +32,6 @@ const AT_ONCE: &str = "4";
 const BUSY: [&str; 8] =
     ["chaos", "cross_process", "faults", "figures", "kinds", "page", "redlock_speed", "rivals"];
 
-/// If no more tests of a group fail, each is run once more by itself.
-const CHANCES: usize = 3;
-
-/// What the names of tests have that count holders. If one of them fails once, that is a fault.
-const DECISIVE: [&str; 3] = ["exclusion", "never", "no_two"];
-
 /// Suites that send thousands of requests, on stores where each takes milliseconds: for `--long`.
 const SLOW: [&str; 4] = [
     "kubernetes::differential",
@@ -179,25 +173,23 @@ impl Runner<'_> {
         let mut command = self.cargo_test(group, filters, server)?;
         let (outcome, mut left) = processes::run(&mut command, self.group_max(), self.place, true)?;
         let mut tally = Tally::of_cargo(&outcome.lines);
-        let failures = report::failures(&outcome.lines);
-        let is_decisive = |name: &&str| DECISIVE.iter().any(|word| name.contains(word));
-        let has_chance = !self.long
-            && !BUSY.contains(&group.name.as_str())
-            && failures.len() <= CHANCES
-            && !failures.iter().any(is_decisive);
-        for failed in failures {
+        for failed in report::failures(&outcome.lines) {
+            if !report::lacked_only_a_server(&outcome.lines, failed) {
+                report.remarks.push(format!("{}: {failed} failed", group.name));
+                continue;
+            }
             let mut alone = self.cargo_test(group, filters, server)?;
             alone.args(["--exact", failed]);
-            let passes = has_chance && {
-                let (again, more) = processes::run(&mut alone, self.group_max(), self.place, true)?;
-                left.extend(more);
-                again.success() && Tally::of_cargo(&again.lines).passed == 1
-            };
+            let (again, more) = processes::run(&mut alone, self.group_max(), self.place, true)?;
+            left.extend(more);
+            report.retries += 1;
+            let passes = again.success() && Tally::of_cargo(&again.lines).passed > 0;
             if passes {
                 (tally.passed, tally.failed) = (tally.passed + 1, tally.failed - 1);
             }
-            let how = if passes { "failed beside others and passed by itself" } else { "failed" };
-            report.remarks.push(format!("{}: {failed} {how}", group.name));
+            let how = if passes { "passed" } else { "failed" };
+            let group = &group.name;
+            report.remarks.push(format!("{group}: {failed} {how} after its server did not start"));
         }
         if outcome.status.is_none() {
             report.remarks.push(format!(

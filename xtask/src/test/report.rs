@@ -55,6 +55,27 @@ pub fn failures(lines: &[String]) -> Vec<&str> {
         .collect()
 }
 
+/// How the message of a fixture begins whose server did not start.
+const NO_SERVER: &str = "server did not start: ";
+
+/// True if `test` failed only because a fixture reported that its server did not start. No other
+/// failure may be retried: an assertion that fails once has found a fault.
+pub fn lacked_only_a_server(lines: &[String], test: &str) -> bool {
+    let heading = format!("---- {test} stdout ----");
+    let is_end = |line: &&String| line.starts_with("---- ") || *line == "failures:";
+    let lacked = |start: usize| {
+        let output: Vec<&String> = lines[start + 1..].iter().take_while(|it| !is_end(it)).collect();
+        let mut panics =
+            output.windows(2).filter(|pair| pair[0].contains(" panicked at ")).peekable();
+        panics.peek().is_some()
+            && panics.all(|pair| pair[0].contains("support/") && pair[1].starts_with(NO_SERVER))
+    };
+    // Tests of several programs may have the same name.
+    let outputs: Vec<usize> = (0..lines.len()).filter(|at| lines[*at] == heading).collect();
+    let failed = failures(lines).iter().filter(|name| **name == test).count();
+    outputs.len() == failed && outputs.into_iter().all(lacked)
+}
+
 /// Returns the number before `word`.
 fn before(line: &str, word: &str) -> u64 {
     let count = line.split(word).next().and_then(|text| text.rsplit(' ').next());
@@ -75,6 +96,8 @@ pub struct Report {
     pub rows: Vec<Row>,
     /// Problems besides failed tests, one line each.
     pub remarks: Vec<String>,
+    /// How many tests were run again because their server did not start.
+    pub retries: u64,
 }
 
 impl Report {
@@ -109,7 +132,8 @@ impl fmt::Display for Report {
         let sum = self.sum();
         let took: Duration = self.rows.iter().map(|row| row.took).sum();
         writeln!(f, "{:.0} s beside building", took.as_secs_f64())?;
-        write!(f, "{} passed, {} failed", sum.passed, sum.failed)
+        write!(f, "{} passed, {} failed, ", sum.passed, sum.failed)?;
+        write!(f, "{} retried because a server did not start", self.retries)
     }
 }
 
@@ -133,6 +157,27 @@ mod tests {
     }
 
     #[test]
+    fn a_test_is_retried_only_if_a_fixture_alone_failed_for_lack_of_its_server() {
+        let fixture =
+            "thread 'a' panicked at tests/support/process.rs:1:1:\nserver did not start: etcd";
+        let assertion = "thread 'a' panicked at tests/kinds.rs:1:1:\nassertion failed: held <= 3";
+        let imitation = "thread 'a' panicked at tests/kinds.rs:1:1:\nserver did not start: etcd";
+        let is_retried = |outputs: &[&str]| {
+            let of_one = |output| format!("test a ... FAILED\n---- a stdout ----\n{output}\n");
+            let text: String = outputs.iter().map(of_one).collect();
+            let text = format!("{text}---- b stdout ----\n{assertion}\nfailures:");
+            lacked_only_a_server(&text.lines().map(String::from).collect::<Vec<_>>(), "a")
+        };
+
+        assert!(is_retried(&[fixture]));
+        let both = format!("{assertion}\n{fixture}");
+        for outputs in [&[assertion][..], &[imitation], &[&both], &[fixture, assertion], &["Error"]]
+        {
+            assert!(!is_retried(outputs), "{outputs:?}");
+        }
+    }
+
+    #[test]
     fn the_closing_line_of_pytest_is_read() {
         let tally = |line: &str| Tally::of_pytest(&["== FAILURES ==".into(), line.into()]);
 
@@ -143,16 +188,20 @@ mod tests {
     }
 
     #[test]
-    fn the_last_line_has_the_two_sums() {
+    fn the_last_line_counts_passes_failures_and_retries() {
         let row =
             |group: &str, tally| Row { group: group.into(), tally, took: Duration::from_secs(2) };
         let report = Report {
             rows: vec![row("units", Tally::PASSED), row("faults", Tally::FAILED)],
             remarks: vec!["left: 7".into()],
+            retries: 2,
         };
 
         let text = report.to_string();
-        assert_eq!(text.lines().last(), Some("1 passed, 1 failed"));
+        assert_eq!(
+            text.lines().last(),
+            Some("1 passed, 1 failed, 2 retried because a server did not start")
+        );
         assert!(text.contains("left: 7"));
     }
 }

@@ -27,13 +27,17 @@ impl Server {
                 return server;
             }
         }
-        panic!("redis-server did not start: {}", place.read("server.out"));
+        panic!("server did not start: redis-server: {}", place.read("server.out"));
     }
 
     /// Starts the server again on its port, with its data on disk.
     pub fn restart(&mut self, place: &Place) {
         self.process = spawn(place, self.port, &self.options);
-        assert!(self.is_up(), "redis-server did not start again: {}", place.read("server.out"));
+        assert!(
+            self.is_up(),
+            "server did not start: redis-server, again: {}",
+            place.read("server.out")
+        );
     }
 
     /// Kills the server, as a crash would.

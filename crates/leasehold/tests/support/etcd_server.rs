@@ -84,7 +84,7 @@ impl EtcdServer {
     }
 
     fn wait(&self) {
-        wait_until("etcd did not start", || {
+        wait_until("server did not start: etcd", || {
             assert!(
                 self.process.as_ref().unwrap().is_running(),
                 "etcd ended: {}",

@@ -88,7 +88,7 @@ impl KubeServer {
             ["kube-apiserver"].into_iter().chain(options.iter().map(String::as_str)).collect();
         let log = self.folder.join("log");
         self.process = Some(Process::start(&log, &command));
-        wait_until("the API server did not start", || {
+        wait_until("server did not start: kube-apiserver", || {
             let process = self.process.as_ref().unwrap();
             assert!(process.is_running(), "the API server ended: {}", text_of(&log));
             self.call("admin", "GET", "/readyz", "").is_ok()

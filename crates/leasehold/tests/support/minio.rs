@@ -55,7 +55,7 @@ impl MinioServer {
         ];
         let log = self.folder.join("log");
         self.process = Some(Process::start(&log, &command));
-        wait_until("MinIO did not start", || {
+        wait_until("server did not start: MinIO", || {
             assert!(self.process.as_ref().unwrap().is_running(), "MinIO ended: {}", text_of(&log));
             self.is_ready()
         });

@@ -73,7 +73,7 @@ impl MysqlServer {
         let (log, command) =
             (self.folder.join("log"), self.command.iter().map(String::as_str).collect::<Vec<_>>());
         let process = self.process.insert(Process::start(&log, &command));
-        wait_until("mariadbd did not start", || {
+        wait_until("server did not start: mariadbd", || {
             assert!(process.is_running(), "mariadbd ended: {}", text_of(&log));
             client(self.port, "SELECT 1").output().unwrap().status.success()
         });

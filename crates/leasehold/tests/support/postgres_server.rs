@@ -58,7 +58,7 @@ impl PostgresServer {
         let log = self.folder.join("log");
         self.process =
             Some(Process::start(&log, &words.iter().map(String::as_str).collect::<Vec<_>>()));
-        wait_until("postgres did not start", || {
+        wait_until("server did not start: postgres", || {
             let ready = Command::new(program("pg_isready"))
                 .args(["-q", "-h", "127.0.0.1", "-p", &self.port.to_string()])
                 .status();
@@ -160,7 +160,7 @@ impl Pooler {
             .map(|word| word.to_str().unwrap());
         let words: Vec<&str> = words.chain([file.to_str().unwrap()]).collect();
         let process = Process::start(&folder.join("log"), &words);
-        wait_until("pgbouncer did not start", || {
+        wait_until("server did not start: pgbouncer", || {
             std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()
         });
         Pooler { _process: process, port, _folder: folder }

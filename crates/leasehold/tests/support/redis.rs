@@ -78,7 +78,7 @@ impl RedisServer {
                 return server;
             }
         }
-        panic!("{program} did not start with {options:?}");
+        panic!("server did not start: {program} with {options:?}");
     }
 
     /// Kills it, as a crash would.
@@ -90,7 +90,7 @@ impl RedisServer {
     /// Starts it again on its port, with its data from the disk.
     pub fn restart(&mut self) {
         self.process = spawn(&program(), self.port, &self.dir, &self.options);
-        assert!(self.is_up(), "redis-server did not start again");
+        assert!(self.is_up(), "server did not start: redis-server, again");
     }
 
     fn is_up(&mut self) -> bool {

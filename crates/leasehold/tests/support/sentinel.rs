@@ -169,7 +169,7 @@ impl Sentinel {
                 sleep(Duration::from_millis(5));
             }
         }
-        panic!("the sentinel did not start");
+        panic!("server did not start: a sentinel");
     }
 
     pub fn query<T: redis::FromRedisValue>(&self, words: &[&str]) -> redis::RedisResult<T> {

@@ -74,7 +74,7 @@ impl ZookeeperServer {
     }
 
     fn wait(&self) {
-        wait_until("ZooKeeper did not start", || {
+        wait_until("server did not start: ZooKeeper", || {
             assert!(
                 self.process.as_ref().unwrap().is_running(),
                 "ZooKeeper ended: {}",
