@@ -251,6 +251,11 @@ impl Lock {
         Lock { inner: self.inner.lock_delay(lock_delay) }
     }
 
+    /// See [`crate::Lock::label`].
+    pub fn label(self, label: impl AsRef<str>) -> Lock {
+        Lock { inner: self.inner.label(label) }
+    }
+
     /// See [`crate::Lock::policy`].
     pub fn policy(self, policy: HoldPolicy) -> Lock {
         Lock { inner: self.inner.policy(policy) }
@@ -376,6 +381,14 @@ impl Guard {
     /// Those of [`crate::Guard::downgrade`].
     pub fn downgrade(&self) -> Result<(), Error> {
         block_on(self.inner.downgrade())
+    }
+
+    /// See [`crate::Guard::set_min_hold`].
+    ///
+    /// # Errors
+    /// Those of [`crate::Guard::set_min_hold`].
+    pub fn set_min_hold(&self, min_hold: Duration) -> Result<(), Error> {
+        self.inner.set_min_hold(min_hold)
     }
 
     /// Gives the hold back; see [`crate::Guard::release`].

@@ -1,6 +1,8 @@
 //! The contract of an engine: [`Engine::send`] takes requests, events bring the replies.
 
 mod events;
+#[allow(dead_code, reason = "each store uses a part of it, and a build may have none")]
+pub(crate) mod labels;
 mod requester;
 
 pub(crate) use events::DeliverAfter;

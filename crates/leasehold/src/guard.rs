@@ -6,7 +6,7 @@ use crate::fence::Fence;
 use crate::outcome::{GuardState, LostWhy, Released};
 use crate::session::Hold;
 use futures_util::future::{Either, select};
-use leasehold_core::{ClaimId, Instant, ResourceName, Token};
+use leasehold_core::{ClaimId, HoldPolicy, Instant, ResourceName, Token};
 use std::fmt;
 use std::future::Future;
 use std::pin::pin;
@@ -248,6 +248,19 @@ impl Guard {
     /// The store may still execute it.
     pub async fn downgrade(&self) -> Result<(), Error> {
         self.hold.driver().downgrade(&self.hold.active).await
+    }
+
+    /// Replaces this hold's [`min_hold`](crate::Lock::min_hold): after a release, the lock stays in
+    /// cooldown until `min_hold` from now. Zero cancels the cooldown. Sends no request.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) for more than 24 h.
+    pub fn set_min_hold(&self, min_hold: Duration) -> Result<(), Error> {
+        let mut policy = HoldPolicy::default();
+        policy.min_hold = min_hold;
+        policy.check().map_err(|error| Error::from(error).about(self.resource()))?;
+        self.hold.driver().set_min_hold(&self.hold.active, min_hold);
+        Ok(())
     }
 
     /// Releases the hold and returns the result. While other clones of the guard exist, the hold

@@ -39,6 +39,9 @@ macro_rules! every_kind {
                 let most = if stringify!($store) == "objects" { SOON } else { MIN_HOLD * 20 };
                 the_rate_is_limited_and_reached(&one, &two, most).await;
                 only_one_holds_alone([&one, &two], &Alone::ALL).await;
+                each_claim_shows_its_label(&one, &two, one.mutex("labelled").unwrap()).await;
+                each_claim_shows_its_label(&one, &two, one.rw_lock("rw").unwrap().write()).await;
+                a_hold_changes_its_minimum(&one, &two).await;
             });
         })*
     };
@@ -75,12 +78,54 @@ fn redlock_has_the_kinds_with_one_holder_and_refuses_the_others() {
         assert!(refused.iter().all(|error| error.kind() == ErrorKind::Unsupported), "{refused:?}");
         let ways = [Alone::Mutex, Alone::SemaphoreOfOne, Alone::SetOfOne, Alone::Leader];
         only_one_holds_alone([&one, &two], &ways).await;
+        each_claim_shows_its_label(&one, &two, one.mutex("labelled").unwrap()).await;
+        a_hold_changes_its_minimum(&one, &two).await;
     });
 }
 
 async fn connect(store: &dyn Store) -> Client {
     let engine = |context: Context| async { Ok(store.connect(context).await) };
     Client::builder().connect_with(engine).await.unwrap()
+}
+
+/// `lock` is a lock of `own` that has one holder at a time.
+async fn each_claim_shows_its_label(own: &Client, other: &Client, lock: Lock) {
+    let holder_shows = async |label: Option<&str>| {
+        let shown = async |client: &Client| {
+            let seen = client.inspect(lock.resource()).await.ok()?;
+            Some(seen.holders.first()?.about.clone()?.label)
+        };
+        for client in [own, other] {
+            let settles = async {
+                while shown(client).await != Some(label.map(String::from)) {
+                    sleep(Duration::from_millis(50)).await;
+                }
+            };
+            timeout(SOON, settles).await.unwrap_or_else(|_| panic!("{label:?} is not shown"));
+        }
+    };
+    let first = lock.clone().label("order \"1\"\n").acquire().await.unwrap();
+    let second = lock.clone().label("订单 2");
+    let second = tokio::spawn(async move { second.acquire().await.unwrap() });
+
+    holder_shows(Some("order \"1\"\n")).await;
+    drop(first);
+    let second = second.await.unwrap();
+    holder_shows(Some("订单 2")).await;
+    drop(second);
+}
+
+async fn a_hold_changes_its_minimum(one: &Client, two: &Client) {
+    let hour = Duration::from_secs(3600);
+    let guard = one.mutex("minimum").unwrap().min_hold(hour).acquire().await.unwrap();
+    guard.set_min_hold(Duration::ZERO).unwrap();
+    drop(guard);
+
+    let guard = timeout(SOON, two.mutex("minimum").unwrap().acquire()).await.unwrap().unwrap();
+    assert_eq!(guard.set_min_hold(hour * 25).unwrap_err().kind(), ErrorKind::Config);
+    guard.set_min_hold(hour).unwrap();
+    guard.release().await.unwrap();
+    assert!(one.mutex("minimum").unwrap().try_acquire().await.unwrap().is_none());
 }
 
 async fn permits_are_shared(one: &Client, two: &Client) {

@@ -54,10 +54,24 @@ impl Ending {
 }
 
 impl<E: RequestError> Holder<E> {
+    /// Lets a release keep the lock in cooldown until `end`, instead of for the policy's `min_hold`.
+    pub(crate) fn keep_until(&mut self, end: Instant) {
+        if let Phase::Held(hold) = &mut self.phase {
+            hold.keep_until = Some(end);
+        }
+    }
+
+    /// Returns what [`Holder::keep_until`] has set for the task that holds now.
+    pub(crate) fn kept_until(&self) -> Option<Instant> {
+        let Phase::Held(hold) = &self.phase else { return None };
+        hold.keep_until
+    }
+
     pub(super) fn release(&mut self, now: Instant) {
         let (expired, keep) = match &self.phase {
             Phase::Held(hold) => {
-                (false, self.start.policy.min_hold.saturating_sub(now.since(hold.granted_at)))
+                let by_policy = hold.granted_at + self.start.policy.min_hold;
+                (false, hold.keep_until.unwrap_or(by_policy).since(now))
             }
             Phase::Lost { by_time } => (*by_time, Duration::ZERO),
             Phase::Asking(_) => return self.cancel(now),

@@ -52,6 +52,8 @@ pub(super) struct Hold {
     /// True once the hold is to outlive its client.
     pub(super) detaching: bool,
     pub(super) granted_at: Instant,
+    /// Replaces the policy's `min_hold` for the task that holds now.
+    pub(super) keep_until: Option<Instant>,
     lease: Lease,
     in_doubt: bool,
     failures: u32,
@@ -157,6 +159,7 @@ impl<E: RequestError> Holder<E> {
             told: !self.start.needs_full_ttl() || lease.span >= policy.ttl,
             detaching: false,
             granted_at: now,
+            keep_until: None,
             lease,
             in_doubt: false,
             failures: 0,
@@ -231,7 +234,7 @@ impl<E: RequestError> Holder<E> {
     /// enough of the lease left, else after a renewal.
     pub(super) fn hand_on(&mut self, now: Instant) {
         let Phase::Held(hold) = &mut self.phase else { return };
-        hold.granted_at = now;
+        (hold.granted_at, hold.keep_until) = (now, None);
         hold.in_doubt = false;
         hold.needs_token = hold.take_token().is_none();
         if hold.needs_token && !hold.others_wait {

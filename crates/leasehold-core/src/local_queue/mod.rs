@@ -224,6 +224,14 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         false
     }
 
+    /// Replaces `min_hold` for the task that holds by this claim: its release keeps the lock in
+    /// cooldown until `end`.
+    pub fn keep_until(&mut self, claim: ClaimId, end: Instant) {
+        if let Some(holder) = self.claims.iter_mut().find(|holder| holder.claim() == claim) {
+            holder.keep_until(end);
+        }
+    }
+
     /// Time has passed: ends the waits that are over, and moves each claim.
     pub fn tick(&mut self, now: Instant) {
         if self.line.next_give_up().is_some_and(|at| at <= now) {
@@ -339,8 +347,9 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         if shared != claim || self.line.is_empty() {
             return None;
         }
+        let by_policy = tenure.held_since + self.options.policy.min_hold;
         let others_are_kept_out =
-            used && now.since(tenure.held_since) < self.options.policy.min_hold;
+            used && now < self.claim(claim)?.kept_until().unwrap_or(by_policy);
         let tenure = Tenure { hand_offs: tenure.hand_offs + 1, ..tenure };
         let is_over = others_are_kept_out || tenure.is_over(now, self.claim(claim)?.alone_at());
         (!is_over).then_some(tenure)

@@ -22,6 +22,8 @@ pub(crate) struct LockSpec {
     pub(crate) full_ttl: bool,
     /// False if each acquire has a claim of its own, as it always has unless this is a mutex.
     pub(crate) shared: bool,
+    /// Shown instead of the client's label.
+    pub(crate) label: Option<Arc<str>>,
 }
 
 /// A [`LockSpec`] to be used many times. Its queue is looked up once.

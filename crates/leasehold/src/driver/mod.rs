@@ -20,6 +20,7 @@ pub(crate) use hold::{ActiveHold, HoldState, plain_answer};
 pub(crate) use observers::Observers;
 pub(crate) use renew::lease_terms;
 
+use crate::engine::labels::Labels;
 use crate::engine::{Engine, Event, EventSender, PendingReplies};
 use crate::error::Error;
 use crate::observer::{Observed, What};
@@ -52,6 +53,7 @@ pub(crate) struct Driver {
     client: u64,
     timing: Timing,
     observers: Observers,
+    labels: Labels,
     /// The queue of each claim that is not over.
     live: Mutex<FxHashMap<ClaimId, Arc<LockQueue>>>,
     /// True once the client was shut down. Changed and read under the lock of `live`, so that no
@@ -80,7 +82,10 @@ pub(crate) struct DriverParts {
 /// Takes an engine's events from before its driver starts. Until then there is no claim that an
 /// event could be for.
 #[derive(Clone, Default)]
-pub(crate) struct Inbox(Arc<OnceLock<Weak<Driver>>>);
+pub(crate) struct Inbox {
+    driver: Arc<OnceLock<Weak<Driver>>>,
+    labels: Labels,
+}
 
 impl Inbox {
     /// Where the engine sends its events.
@@ -91,7 +96,7 @@ impl Inbox {
                 driver.deliver(event);
             }
         });
-        events.and_capacity(move |claim, in_use| {
+        events.and_labels(self.labels.clone()).and_capacity(move |claim, in_use| {
             if let Some(driver) = notices.driver() {
                 driver.show_capacity(claim, in_use);
             }
@@ -99,7 +104,7 @@ impl Inbox {
     }
 
     fn driver(&self) -> Option<Arc<Driver>> {
-        self.0.get().and_then(Weak::upgrade)
+        self.driver.get().and_then(Weak::upgrade)
     }
 }
 
@@ -112,6 +117,7 @@ impl Driver {
             client: parts.client,
             timing: parts.timing,
             observers: parts.observers,
+            labels: inbox.labels.clone(),
             live: Mutex::default(),
             shut: AtomicBool::new(false),
             replies: PendingReplies::default(),
@@ -122,7 +128,7 @@ impl Driver {
             idle: Notify::new(),
         });
         driver.world.spawn(Arc::clone(&driver).run_timers());
-        inbox.0.get_or_init(|| Arc::downgrade(&driver));
+        inbox.driver.get_or_init(|| Arc::downgrade(&driver));
         driver
     }
 
@@ -158,6 +164,11 @@ impl Driver {
     /// Leaves a hold in the store for other processes.
     pub(crate) fn detach(self: &Arc<Driver>, hold: &ActiveHold) {
         self.input(hold.claim, Input::Detach);
+    }
+
+    /// Replaces the minimum hold time of a hold, counted from now.
+    pub(crate) fn set_min_hold(self: &Arc<Driver>, hold: &ActiveHold, span: Duration) {
+        self.step(&hold.queue, |step| step.state.machine.keep_until(hold.claim, step.now + span));
     }
 
     fn live(&self) -> MutexGuard<'_, FxHashMap<ClaimId, Arc<LockQueue>>> {

@@ -209,6 +209,9 @@ impl QueueStep<'_> {
         if !self.driver.enlist(id, self.queue) {
             return false;
         }
+        if let Some(label) = &self.queue.spec.label {
+            self.driver.labels.insert(&self.queue.spec.resource, id, Arc::clone(label));
+        }
         self.state.claims.push(Claim {
             id,
             began: now,
@@ -330,6 +333,9 @@ impl QueueStep<'_> {
             self.effects.unused.append(&mut state.on_lost);
             drop(state);
             self.effects.changed.push(hold);
+        }
+        if self.queue.spec.label.is_some() {
+            self.driver.labels.remove(&self.queue.spec.resource, id);
         }
         self.driver.forget(id, claim.ending);
     }

@@ -1,6 +1,7 @@
 //! The events that an engine reports to the library, and their delivery.
 
 use super::Reply;
+use super::labels::Labels;
 use leasehold_core::{ClaimId, Grant, ReqNo};
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -42,6 +43,7 @@ pub struct EventSender {
     deliver: Arc<dyn Fn(Event) + Send + Sync>,
     /// Receives [`EventSender::capacity`]; `None` if no observer can be told.
     capacity: Option<Arc<dyn Fn(ClaimId, u32) + Send + Sync>>,
+    labels: Labels,
 }
 
 thread_local! {
@@ -52,7 +54,7 @@ thread_local! {
 impl EventSender {
     /// A sender that hands each event to `deliver`.
     pub fn new(deliver: impl Fn(Event) + Send + Sync + 'static) -> EventSender {
-        EventSender { deliver: Arc::new(deliver), capacity: None }
+        EventSender { deliver: Arc::new(deliver), capacity: None, labels: Labels::default() }
     }
 
     /// The same, and each [`EventSender::capacity`] goes to `capacity`.
@@ -63,10 +65,21 @@ impl EventSender {
         EventSender { capacity: Some(Arc::new(capacity)), ..self }
     }
 
-    /// The same, and each [`EventSender::capacity`] goes on to `outer`; for an engine that uses
-    /// another one.
+    /// Lets the engine read these labels.
+    pub(crate) fn and_labels(self, labels: Labels) -> EventSender {
+        EventSender { labels, ..self }
+    }
+
+    /// The same, and each [`EventSender::capacity`] goes on to `outer`, whose claims keep their
+    /// labels; for an engine that uses another one.
     pub fn and_capacity_to(self, outer: &EventSender) -> EventSender {
-        EventSender { capacity: outer.capacity.clone(), ..self }
+        EventSender { capacity: outer.capacity.clone(), labels: outer.labels.clone(), ..self }
+    }
+
+    /// The labels of the claims whose events this delivers.
+    // Not a field of `Request` or `Context`: engines outside of this crate build those.
+    pub(crate) fn labels(&self) -> &Labels {
+        &self.labels
     }
 
     /// Reports that `claim` wants a part of another number of permits than the `in_use` that the

@@ -315,7 +315,7 @@ impl State {
     }
 
     fn inspection(&self, resource: ResourceName, view: View) -> Inspection {
-        let describe = |claim: &ClaimView| self.describe(claim);
+        let describe = |claim: &ClaimView| self.describe(&resource, claim);
         Inspection {
             permits: self.table.permits(&resource),
             holders: view.holders.iter().map(describe).collect(),
@@ -324,11 +324,13 @@ impl State {
         }
     }
 
-    fn describe(&self, view: &ClaimView) -> ClaimInfo {
-        ClaimInfo::new(
-            view,
-            self.clients.get(&view.claim.client()).map(|client| client.about.clone()),
-        )
+    fn describe(&self, resource: &ResourceName, view: &ClaimView) -> ClaimInfo {
+        let about = self.clients.get(&view.claim.client()).map(|StoreClient { about, events }| {
+            let own = events.as_ref().and_then(|events| events.labels().of(resource, view.claim));
+            let label = own.map(|label| label.to_string()).or_else(|| about.label.clone());
+            ClientInfo { label, ..about.clone() }
+        });
+        ClaimInfo::new(view, about)
     }
 }
 

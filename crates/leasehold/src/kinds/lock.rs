@@ -8,6 +8,9 @@ use leasehold_core::{Durability, HoldPolicy, Renewal, ResourceName, Want};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The limit of [`Lock::label`], in bytes.
+const LONGEST_LABEL: usize = 256;
+
 /// A lock. This is a cheap handle: clone it, keep it, or make a new one for each use.
 ///
 /// All kinds of locks have this type and these options. They differ in how many permits a resource
@@ -67,7 +70,7 @@ impl Lock {
         }
         let mut policy = HoldPolicy::default();
         policy.longest_beat = capabilities.longest_beat;
-        let order = LockSpec { resource, want, policy, full_ttl: false, shared: true };
+        let order = LockSpec { resource, want, policy, full_ttl: false, shared: true, label: None };
         let (session, order) = (Arc::clone(session), PreparedLock::new(order));
         Ok(Lock { session, order, owner: None, misfit: None })
     }
@@ -78,6 +81,10 @@ impl Lock {
 
     pub(super) fn session(&self) -> &Arc<ClientSession> {
         &self.session
+    }
+
+    pub(super) fn want(&self) -> Want {
+        self.order.want
     }
 
     /// The resource.
@@ -135,6 +142,12 @@ impl Lock {
     /// Default: zero.
     pub fn lock_delay(self, lock_delay: Duration) -> Lock {
         self.with(|order| order.policy.lock_delay = lock_delay)
+    }
+
+    /// Sets a free-form label of at most 256 bytes, which `list` and `inspect` show for this lock's
+    /// holder or waiter instead of [the client's](crate::ClientBuilder::label).
+    pub fn label(self, label: impl AsRef<str>) -> Lock {
+        self.with(|order| order.label = Some(label.as_ref().into()))
     }
 
     /// What must have the lock before it counts as held, on Redis: one or more replicas, or the
@@ -252,6 +265,12 @@ impl Lock {
         if let Some(permits) = self.misfit {
             let capacity = self.order.want.capacity();
             let why = format!("{permits} permits cannot be acquired: the lock has {capacity}");
+            return Err(Error::config(why).about(self.resource()));
+        }
+        if let Some(length) = self.order.label.as_deref().map(str::len)
+            && length > LONGEST_LABEL
+        {
+            let why = format!("a lock's label has at most {LONGEST_LABEL} bytes, got {length}");
             return Err(Error::config(why).about(self.resource()));
         }
         Ok(self.session.acquire(&self.order, self.owner, limit).await?.map(Guard::of))

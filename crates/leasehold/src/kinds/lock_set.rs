@@ -5,7 +5,9 @@ use crate::driver::WaitLimit;
 use crate::error::Error;
 use crate::guard::Guard;
 use crate::outcome::Released;
-use futures_util::future::{Either, select, select_all, try_join_all};
+use futures_util::StreamExt;
+use futures_util::future::{Either, select, try_join_all};
+use futures_util::stream::FuturesUnordered;
 use leasehold_core::Instant;
 use std::future::Future;
 use std::pin::pin;
@@ -55,8 +57,22 @@ pub struct GuardSet {
 }
 
 impl LockSet {
-    pub(crate) fn new(mut locks: Vec<Lock>) -> Result<LockSet, Error> {
+    /// Returns a set of any locks, such as several readers. Of two locks with the same name, the
+    /// first counts.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if there is no lock, or if one name occurs
+    /// with different permits.
+    pub fn new(locks: impl IntoIterator<Item = Lock>) -> Result<LockSet, Error> {
+        let mut locks: Vec<Lock> = locks.into_iter().collect();
         locks.sort_by(|one, other| one.resource().cmp(other.resource()));
+        let differ = |pair: &&[Lock]| {
+            pair[0].resource() == pair[1].resource() && pair[0].want() != pair[1].want()
+        };
+        if let Some(pair) = locks.windows(2).find(differ) {
+            let why = "a set of locks names this one twice, with different permits";
+            return Err(Error::config(why).about(pair[0].resource()));
+        }
         locks.dedup_by(|one, other| one.resource() == other.resource());
         if locks.is_empty() {
             return Err(Error::config("a set of locks has at least one name"));
@@ -109,9 +125,11 @@ impl LockSet {
     async fn take(&self, limit: impl Fn() -> WaitLimit) -> Result<Option<GuardSet>, Error> {
         // A return drops it, and so does the caller that drops this future.
         let mut part = PartOfSet { guards: Vec::with_capacity(self.locks.len()) };
-        for lock in &self.locks {
-            let Some(guard) = part.unless_lost(lock.take(limit())).await? else { return Ok(None) };
-            part.guards.push(guard);
+        let (first, others) = self.locks.split_first().expect("a set has a lock");
+        let Some(guard) = first.take(limit()).await? else { return Ok(None) };
+        part.guards.push(guard);
+        if !others.is_empty() && !Box::pin(part.take(others, limit)).await? {
+            return Ok(None);
         }
         part.guards.iter().try_for_each(|guard| guard.check(Duration::ZERO))?;
         Ok(Some(GuardSet { guards: std::mem::take(&mut part.guards) }))
@@ -128,21 +146,23 @@ struct PartOfSet {
 }
 
 impl PartOfSet {
-    /// Takes the next lock. Ends the wait for it once one of these is lost: the set is not held as a
-    /// whole any more, and others may wait for the rest.
-    async fn unless_lost(
-        &self,
-        next: impl Future<Output = Result<Option<Guard>, Error>>,
-    ) -> Result<Option<Guard>, Error> {
-        if self.guards.is_empty() {
-            return next.await;
+    /// Acquires the other locks in turn; false if one is busy. Stops waiting once an earlier one is
+    /// lost: the set is not held as a whole any more, and others may wait for the rest.
+    async fn take(&mut self, locks: &[Lock], limit: impl Fn() -> WaitLimit) -> Result<bool, Error> {
+        // Each guard is watched once, so that the work is linear in the number of locks.
+        let mut ends = FuturesUnordered::new();
+        for lock in locks {
+            let last = self.guards.last().expect("the first lock is held").clone();
+            ends.push(async move { last.ended().await });
+            match select(pin!(lock.take(limit())), ends.select_next_some()).await {
+                Either::Left((taken, _)) => match taken? {
+                    Some(guard) => self.guards.push(guard),
+                    None => return Ok(false),
+                },
+                Either::Right((why, _)) => return Err(why),
+            }
         }
-        let next = pin!(next);
-        let one_ended = select_all(self.guards.iter().map(|guard| Box::pin(guard.ended())));
-        match select(next, one_ended).await {
-            Either::Left((taken, _)) => taken,
-            Either::Right(((why, ..), _)) => Err(why),
-        }
+        Ok(true)
     }
 }
 
@@ -175,9 +195,9 @@ impl GuardSet {
     /// Dropping the future drops `work`; the holds stay.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, Error> {
         let work = pin!(work);
-        let one_ended = select_all(self.guards.iter().map(|guard| Box::pin(guard.ended())));
-        match select(one_ended, work).await {
-            Either::Left(((why, ..), _)) => Err(why),
+        let mut ends: FuturesUnordered<_> = self.guards.iter().map(Guard::ended).collect();
+        match select(ends.select_next_some(), work).await {
+            Either::Left((why, _)) => Err(why),
             Either::Right((output, _)) => self.check(Duration::ZERO).map(|()| output),
         }
     }

@@ -55,7 +55,7 @@ impl<S: RecordStore> Locks<S> {
                 known = self.load(name).await?;
                 continue;
             }
-            let (text, sent) = (self.text(&applied.record, &known.stored), self.world.now());
+            let (text, sent) = (self.text(name, &applied.record, &known.stored), self.world.now());
             let mut notes = notifications(&applied.grants, &applied.revoked);
             notes.extend(applied.to_ask_again.iter().copied().map(Notification::ask_again));
             match self.write(name, &known.stored, &text, &notes).await? {
@@ -187,7 +187,7 @@ impl<S: RecordStore> Locks<S> {
             if record == before {
                 return Ok(reply);
             }
-            let text = self.text(&record, &stored);
+            let text = self.text(name, &record, &stored);
             match self.write(name, &stored, &text, &notifications(&grants, &[])).await? {
                 Write::Done(_) => {
                     // After an error, the waiters' own requests do it.
@@ -208,14 +208,14 @@ impl<S: RecordStore> Locks<S> {
             if grants.is_empty() {
                 return Ok(());
             }
-            let text = self.text(&record, &stored);
+            let text = self.text(name, &record, &stored);
             self.write(name, &stored, &text, &notifications(&grants, &[])).await?;
         }
     }
 
     /// The text of a record in the place of the one that was read.
-    fn text(&self, record: &Record, stored: &Stored) -> String {
-        text::write(record, stored.now, &Clients::of(&stored.text, &self.about))
+    fn text(&self, name: &ResourceName, record: &Record, stored: &Stored) -> String {
+        text::write(record, stored.now, &Clients::of(&stored.text, &self.about(name)))
     }
 
     /// Replaces the record that was read.

@@ -15,6 +15,7 @@ use leasehold_core::table::{ClaimRequest, Outcome, Record, RecordReply, RenewReq
 use leasehold_core::{
     ClaimId, ClaimOptions, ClaimReply, Instant, ReleaseMode, ReleaseReply, RenewReply, ResourceName,
 };
+use std::borrow::Cow;
 use std::slice::from_ref;
 use std::time::Duration;
 
@@ -67,6 +68,12 @@ impl<S: RecordStore> Locks<S> {
             Operation::Release(mode) => self.release(request, mode).await,
         };
         refused_or(done, from_ref(request), S::NAME)
+    }
+
+    /// Returns this client's line in the record of a lock, with the labels of its claims there.
+    pub(super) fn about(&self, name: &ResourceName) -> Cow<'_, str> {
+        let labelled = self.claims.events.labels().of_resource_in(name, &self.about);
+        labelled.map_or(Cow::Borrowed(&self.about), Cow::Owned)
     }
 
     /// True if the claim of this request may wait in the queue of another engine.
@@ -132,9 +139,10 @@ impl<S: RecordStore> Locks<S> {
     ) -> Result<(ClaimReply, Write), Error> {
         let mut record = Record::default();
         let Outcome { reply, .. } = record.claim(ZERO, wish, &mut Tokens::of_next_write());
-        let text = text::write(&record, ZERO, &Clients::of("", &self.about));
+        let about = self.about(name);
+        let text = text::write(&record, ZERO, &Clients::of("", &about));
         let place = if wish.ask.wait {
-            Record::place_line(wish) + if wish.ask.first { &self.about } else { "" }
+            Record::place_line(wish) + if wish.ask.first { &about } else { "" }
         } else {
             String::new()
         };
@@ -169,7 +177,7 @@ impl<S: RecordStore> Locks<S> {
         else {
             return self.apply_one(request, None).await;
         };
-        let text = text::write(&record, base, &Clients::of("", &self.about));
+        let text = text::write(&record, base, &Clients::of("", &self.about(name)));
         let (version, valid_for) = (*version, *ttl);
         let change =
             Change { version, time_base: None, valid_for, text: &text, notifications: &[] };

@@ -1,10 +1,11 @@
 //! The text of a record: core's lines, and a line `i CLIENT JSON` for each client.
 
 use super::store::Stored;
+use crate::engine::labels::StoredClient;
 use crate::engine::{ClaimInfo, ClientInfo, Inspection};
 use crate::error::Error;
 use leasehold_core::table::{Record, TextError};
-use leasehold_core::{Blocker, Instant, ResourceName};
+use leasehold_core::{Blocker, ClaimId, Instant, ResourceName};
 use std::collections::BTreeMap;
 
 /// The clients in a text, each with its line.
@@ -84,11 +85,14 @@ pub(crate) fn inspect(resource: ResourceName, stored: &Stored) -> Result<Inspect
     }
     let (record, clients) = (read(stored)?, Clients::of(&stored.text, ""));
     let view = record.view(stored.now);
-    let about = |client| serde_json::from_str(read_line(clients.0.get(&client)?)?.1).ok();
+    let stored_client = |line: &str| StoredClient::read(read_line(line)?.1.as_bytes());
+    let clients: BTreeMap<u64, StoredClient> =
+        clients.0.iter().filter_map(|(id, line)| Some((*id, stored_client(line)?))).collect();
+    let about = |claim: ClaimId| clients.get(&claim.client()).map(|client| client.of(claim));
     let mut seen = Inspection { permits: record.permits(), ..Inspection::free(resource) };
     seen.holders =
-        view.holders.iter().map(|seat| ClaimInfo::new(seat, about(seat.claim.client()))).collect();
+        view.holders.iter().map(|seat| ClaimInfo::new(seat, about(seat.claim))).collect();
     seen.waiters =
-        view.waiters.iter().map(|seat| ClaimInfo::new(seat, about(seat.claim.client()))).collect();
+        view.waiters.iter().map(|seat| ClaimInfo::new(seat, about(seat.claim))).collect();
     Ok(seen)
 }

@@ -6,6 +6,7 @@ use super::locks::Locks;
 use super::permits;
 use super::script::replies;
 use super::servers::Servers;
+use crate::engine::labels::StoredClient;
 use crate::engine::{ClaimInfo, ClaimState, ClientInfo, Inspection};
 use crate::error::Error;
 use futures_util::{StreamExt, stream};
@@ -32,8 +33,15 @@ pub(super) type Registries = HashMap<u64, Registry>;
 
 #[derive(Debug, Default)]
 pub(super) struct Registry {
-    pub(super) about: Option<ClientInfo>,
+    pub(super) about: Option<StoredClient>,
     pub(super) claims: HashMap<ClaimId, Listed>,
+}
+
+impl Registry {
+    /// Returns the client as it is shown for one of its claims.
+    pub(super) fn about(&self, claim: ClaimId) -> Option<ClientInfo> {
+        self.about.as_ref().map(|client| client.of(claim))
+    }
 }
 
 pub(super) async fn one(
@@ -104,7 +112,7 @@ fn unreachable_lock(resource: ResourceName, registries: &Registries) -> Inspecti
             let info = ClaimInfo {
                 claim: Some(*claim),
                 token: listed.token,
-                about: registry.about.clone(),
+                about: registry.about(*claim),
                 state: ClaimState::Unreachable,
                 ..ClaimInfo::default()
             };
@@ -222,7 +230,7 @@ fn registry(client: u64, fields: impl Iterator<Item = (Reply, Reply)>) -> Regist
     for (field, value) in fields {
         let (Reply::Bytes(field), Reply::Bytes(value)) = (field, value) else { continue };
         if field == b"about" {
-            registry.about = serde_json::from_slice(&value).ok();
+            registry.about = StoredClient::read(&value);
         } else if let Some(claim) = registry_claim(client, &field)
             && let Some(listed) = Listed::read(&value)
         {
@@ -251,7 +259,7 @@ fn inspection(resource: ResourceName, seen: &LockView, registries: &Registries) 
                 Duration::from_millis((seen.now_us / 1000).saturating_sub(listed.since_ms))
             }),
             lease_left: left,
-            about: registry.and_then(|registry| registry.about.clone()),
+            about: registry.and_then(|registry| registry.about(claim)),
             state: if detached { ClaimState::Detached } else { ClaimState::Live },
             ..ClaimInfo::default()
         }

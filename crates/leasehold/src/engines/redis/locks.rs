@@ -92,6 +92,11 @@ pub(super) enum When {
 }
 
 impl Locks {
+    /// Returns this client's description for its registry, with the labels of its claims.
+    pub(super) fn about(&self) -> String {
+        self.events.labels().all_in(&self.about).unwrap_or_else(|| self.about.clone())
+    }
+
     pub(super) fn claims(&self) -> MutexGuard<'_, Claims> {
         self.claims.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -253,7 +258,7 @@ impl Locks {
         let by = &self.servers.shared().map_err(|_| CommandError::NotSent)?;
         if request.claim.client() == self.client {
             // The client may end before the registry's writer has described it.
-            let own = ClientRegistry { client: self.client, life, about: &self.about };
+            let own = ClientRegistry { client: self.client, life, about: &self.about() };
             let about = leasehold_wire::registry(&self.space, own, &[], &[]);
             self.ask(by, &about, request.deadline).await?;
         }

@@ -76,6 +76,7 @@ async fn write(
         let call = forget(space, locks.client, None);
         return locks.ask(by, &call, locks.world.now() + CONNECT).await.map(|_| None);
     };
+    let about = locks.about();
     let (mut gone, mut changes) = (delta.gone.as_slice(), delta.changes.as_slice());
     loop {
         // Write nothing after the registry was removed.
@@ -83,7 +84,7 @@ async fn write(
             return Ok(None);
         }
         let (gone_now, changed_now) = (first(&mut gone), first(&mut changes));
-        let own = ClientRegistry { client: locks.client, life: life(longest), about: &locks.about };
+        let own = ClientRegistry { client: locks.client, life: life(longest), about: &about };
         let call = registry(space, own, gone_now, changed_now);
         let answer = locks.ask(by, &call, locks.world.now() + CONNECT).await?;
         if gone.is_empty() && changes.is_empty() {
@@ -102,7 +103,7 @@ fn first<'a, T>(rest: &mut &'a [T]) -> &'a [T] {
 /// Writes one entry at once.
 pub(super) async fn correct(locks: &Locks, change: Change, deadline: Instant) {
     let life = life(locks.claims().longest_life().unwrap_or_default());
-    let own = ClientRegistry { client: locks.client, life, about: &locks.about };
+    let own = ClientRegistry { client: locks.client, life, about: &locks.about() };
     let call = registry(&locks.space, own, &[], &[change]);
     let written = match locks.servers.shared() {
         Ok(by) => locks.ask(&by, &call, deadline).await.is_ok(),

@@ -51,7 +51,7 @@ impl SqliteEngine {
     }
 
     fn start(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
-        let store = Store::open(Config::parse(url)?, context.world.clone(), &context.about)?;
+        let store = Store::open(Config::parse(url)?, &context)?;
         let (jobs, todo) = channel();
         let worker = Worker::new(store, context, todo)?;
         World::thread("leasehold-sqlite", move || worker.run()).map_err(|error| {

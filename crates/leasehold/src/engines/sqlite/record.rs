@@ -3,6 +3,7 @@
 //! Core's rules are applied to the record, and the differences are written.
 
 use super::rows::{Here, Holder, Left, Mark, Rows, Waiter, instant, nanos, span, until};
+use crate::engine::labels::Labels;
 use crate::engine::{Operation, Reply, Request};
 use leasehold_core::table::{HoldEntry, Outcome, Place, Record, RecordRequest, Tokens};
 use leasehold_core::{ClaimId, Grant, Instant, ResourceName, Want};
@@ -45,6 +46,7 @@ pub(super) struct Transaction<'c> {
     pub(super) here: Here<'c>,
     pub(super) wall_micros: i64,
     pub(super) about: &'c str,
+    pub(super) labels: &'c Labels,
 }
 
 /// The rows of a lock, and the record that they make, in the same order.
@@ -164,7 +166,7 @@ impl Transaction<'_> {
                 span: until(new.lease_end) - self.here.now,
                 delay: nanos(new.lock_delay),
                 mark: Mark::ours(self.here),
-                about: waited.map_or(self.about, |row| row.about.as_str()).into(),
+                about: waited.map_or_else(|| self.about(lock, new.claim), |row| row.about.clone()),
             })?;
         }
         Ok(())
@@ -219,8 +221,15 @@ impl Transaction<'_> {
             margin: nanos(new.margin),
             delay: nanos(new.lock_delay),
             mark: Mark::ours(self.here),
-            about: self.about.into(),
+            about: self.about(lock, new.claim),
         }
+    }
+
+    /// Returns the description of this client in the row of one of its claims.
+    fn about(&self, lock: &LockRows<'_>, claim: ClaimId) -> String {
+        self.labels
+            .of_claim_in(lock.resource, claim, self.about)
+            .unwrap_or_else(|| self.about.into())
     }
 }
 

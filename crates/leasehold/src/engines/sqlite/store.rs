@@ -5,7 +5,8 @@ use super::file::{Files, Identity, io_error};
 use super::record::Transaction;
 use super::rows::{Here, Nanos, Rows, until};
 use super::sweep::Sweep;
-use crate::engine::ClientInfo;
+use crate::engine::Context;
+use crate::engine::labels::Labels;
 use crate::error::{Error, ErrorKind};
 use crate::world::{self, World};
 use leasehold_core::Token;
@@ -37,6 +38,7 @@ pub(super) struct Store {
     world: World,
     boot: String,
     about: String,
+    labels: Labels,
     sweep: Sweep,
     open: Option<Open>,
     replaced: bool,
@@ -74,14 +76,16 @@ pub(super) fn unknown_boot(error: std::io::Error) -> Error {
 
 impl Store {
     /// Opens the database, or makes it.
-    pub(super) fn open(config: Config, world: World, about: &ClientInfo) -> Result<Store, Error> {
+    pub(super) fn open(config: Config, context: &Context) -> Result<Store, Error> {
         let boot = world::boot().map_err(unknown_boot)?;
-        let about = serde_json::to_string(about).expect("strings and a number are always JSON");
+        let about =
+            serde_json::to_string(&context.about).expect("strings and a number are always JSON");
         let mut store = Store {
             config,
-            world,
+            world: context.world.clone(),
             boot,
             about,
+            labels: context.events.labels().clone(),
             sweep: Sweep::default(),
             open: None,
             replaced: false,
@@ -110,10 +114,10 @@ impl Store {
         let wall = self.world.wall_micros().min(Token::MAX_COUNTER / 2);
         let wall_micros = i64::try_from(wall).expect("half of 2^53 is a positive i64");
         let sweep = &mut std::mem::take(&mut self.sweep);
-        let about = self.about.clone();
+        let (about, labels) = (self.about.clone(), self.labels.clone());
         let done = self.transact(Mode::Write, pause, &mut |rows, here| {
             sweep.run(rows, here)?;
-            verb(&Transaction { rows, here, wall_micros, about: &about })
+            verb(&Transaction { rows, here, wall_micros, about: &about, labels: &labels })
         });
         self.sweep = std::mem::take(sweep);
         done

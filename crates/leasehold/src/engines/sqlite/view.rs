@@ -1,6 +1,7 @@
 //! Reads a lock database for `inspect` and `list`.
 
 use super::rows::{Here, Holder, Rows, Waiter, span};
+use crate::engine::labels::StoredClient;
 use crate::engine::{ClaimInfo, ClaimState, Inspection};
 use leasehold_core::ResourceName;
 use leasehold_core::table::HoldState;
@@ -94,7 +95,7 @@ fn holder(row: &Holder, here: Here<'_>) -> Option<ClaimInfo> {
         token: Some(row.token),
         since: row.mark.is_of(here).then(|| span(here.now - row.since)),
         lease_left: Some(span(left.nanos())),
-        about: serde_json::from_str(&row.about).ok(),
+        about: StoredClient::read(row.about.as_bytes()).map(|client| client.of(row.claim)),
         state,
         ..ClaimInfo::default()
     })
@@ -110,7 +111,7 @@ fn waiter(row: &Waiter, here: Here<'_>) -> Option<ClaimInfo> {
         permits: Some(row.permits),
         since: row.mark.is_of(here).then(|| span(here.now - row.since)),
         lease_left: Some(span(left.nanos())),
-        about: serde_json::from_str(&row.about).ok(),
+        about: StoredClient::read(row.about.as_bytes()).map(|client| client.of(row.claim)),
         ..ClaimInfo::default()
     })
 }

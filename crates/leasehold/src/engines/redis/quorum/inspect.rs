@@ -167,7 +167,7 @@ fn merge(
             since: listed
                 .map(|listed| Duration::from_millis(now_ms.saturating_sub(listed.since_ms))),
             lease_left,
-            about: registry.and_then(|registry| registry.about.clone()),
+            about: registry.and_then(|registry| registry.about(claim)),
             state: if detached { ClaimState::Detached } else { ClaimState::Live },
             ..ClaimInfo::default()
         }

@@ -1,0 +1,136 @@
+//! Labels of single claims, which are stored inside the description of their client.
+//!
+//! A store keeps each client's [`ClientInfo`] as JSON. Labels are one more field of it,
+//! `"labels":{"SERIAL":"text"}`, which earlier versions skip: they show the client's label.
+
+use super::ClientInfo;
+use leasehold_core::{ClaimId, ResourceName};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// The bytes of labels in one description. Further claims show the label of their client.
+const MOST_BYTES: usize = 32 * 1024;
+
+/// The labels of one client's open claims. The driver writes them, and engines read them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Labels(Arc<Mutex<ByResource>>);
+
+/// The labels of each resource, by the serial number of their claim.
+type ByResource = BTreeMap<Box<str>, BTreeMap<u64, Arc<str>>>;
+
+impl Labels {
+    fn lock(&self) -> MutexGuard<'_, ByResource> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn insert(&self, resource: &ResourceName, claim: ClaimId, label: Arc<str>) {
+        self.lock().entry(resource.as_str().into()).or_default().insert(claim.serial(), label);
+    }
+
+    pub(crate) fn remove(&self, resource: &ResourceName, claim: ClaimId) {
+        let mut all = self.lock();
+        let Some(labels) = all.get_mut(resource.as_str()) else { return };
+        labels.remove(&claim.serial());
+        if labels.is_empty() {
+            all.remove(resource.as_str());
+        }
+    }
+
+    /// Returns the label of one claim, if it has its own.
+    pub(crate) fn of(&self, resource: &ResourceName, claim: ClaimId) -> Option<Arc<str>> {
+        self.lock().get(resource.as_str())?.get(&claim.serial()).cloned()
+    }
+
+    /// Adds the labels of all claims to `about`, a text that ends with a client's JSON.
+    pub(crate) fn all_in(&self, about: &str) -> Option<String> {
+        with_labels(about, self.lock().values().flatten())
+    }
+
+    /// Adds the label of one claim to `about`. `None` if it has none.
+    pub(crate) fn of_claim_in(
+        &self,
+        resource: &str,
+        claim: ClaimId,
+        about: &str,
+    ) -> Option<String> {
+        with_labels(about, self.lock().get(resource)?.get_key_value(&claim.serial()).into_iter())
+    }
+
+    /// Adds the labels of the claims on one resource to `about`. `None` if there are none.
+    pub(crate) fn of_resource_in(&self, resource: &ResourceName, about: &str) -> Option<String> {
+        with_labels(about, self.lock().get(resource.as_str())?.iter())
+    }
+}
+
+fn with_labels<'a>(
+    about: &str,
+    labels: impl Iterator<Item = (&'a u64, &'a Arc<str>)>,
+) -> Option<String> {
+    let (mut fields, mut bytes) = (BTreeMap::new(), 0);
+    for (serial, label) in labels {
+        bytes += label.len() + 24;
+        if bytes > MOST_BYTES {
+            break;
+        }
+        fields.insert(format!("{serial:016x}"), &**label);
+    }
+    if fields.is_empty() {
+        return None;
+    }
+    let (start, end) = about.split_at(about.rfind('}')?);
+    Some(format!("{start},\"labels\":{}{end}", serde_json::to_string(&fields).ok()?))
+}
+
+/// A client's description as a store keeps it.
+#[derive(Clone, Debug, serde::Deserialize)]
+pub(crate) struct StoredClient {
+    #[serde(flatten)]
+    about: ClientInfo,
+    #[serde(default)]
+    labels: HashMap<String, String>,
+}
+
+impl StoredClient {
+    pub(crate) fn read(json: &[u8]) -> Option<StoredClient> {
+        serde_json::from_slice(json).ok()
+    }
+
+    /// Returns the client of a claim, with the claim's own label if it has one.
+    pub(crate) fn of(&self, claim: ClaimId) -> ClientInfo {
+        let own = self.labels.get(&format!("{:016x}", claim.serial()));
+        ClientInfo { label: own.or(self.about.label.as_ref()).cloned(), ..self.about.clone() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ABOUT: &str = r#"{"host":"h","pid":1,"program":"p","label":"client"}"#;
+
+    #[test]
+    fn earlier_versions_read_a_description_with_labels_as_one_without() {
+        let (labels, name) = (Labels::default(), ResourceName::new("a").unwrap());
+        labels.insert(&name, ClaimId::new(1, 2), "a \"}\n label".into());
+
+        let stored = labels.of_resource_in(&name, ABOUT).unwrap();
+
+        let earlier = |json| serde_json::from_str::<ClientInfo>(json).unwrap();
+        assert_eq!(earlier(&stored), earlier(ABOUT));
+        assert_eq!(stored.lines().count(), 1);
+        let client = StoredClient::read(stored.as_bytes()).unwrap();
+        assert_eq!(client.of(ClaimId::new(1, 2)).label.unwrap(), "a \"}\n label");
+        assert_eq!(client.of(ClaimId::new(1, 3)).label.unwrap(), "client");
+    }
+
+    #[test]
+    fn a_description_stays_small_and_ended_claims_leave_nothing_behind() {
+        let (labels, name) = (Labels::default(), ResourceName::new("a").unwrap());
+        let claims = || (0..5_000).map(|serial| ClaimId::new(1, serial));
+
+        claims().for_each(|claim| labels.insert(&name, claim, "x".repeat(200).into()));
+        assert!(labels.of_resource_in(&name, ABOUT).unwrap().len() < MOST_BYTES + 100);
+        claims().for_each(|claim| labels.remove(&name, claim));
+        assert!(labels.lock().is_empty());
+    }
+}
