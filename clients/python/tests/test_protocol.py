@@ -88,7 +88,7 @@ def test_the_id_of_a_lock_names_nothing_else(agent: Pipes, name: str, verb: str)
 
 
 def test_a_newer_client_gets_the_version_of_the_agent(pipes: Pipes, url: str) -> None:
-    assert pipes.ask(id=1, do="hello", version=99, url=url, colour="red")["version"] == 1
+    assert pipes.ask(id=1, do="hello", version=99, url=url, colour="red")["version"] == 2
 
 
 @pytest.mark.parametrize(

@@ -1,15 +1,15 @@
-//! The news for a client that a lock has another number of permits than it asks for.
+//! Collects the locks that are in use with another number of permits than a client asks for.
 
-use leasehold::{ClientBuilder, Observed, Observer, ResourceName, What};
-use serde_json::{Value, json};
+use super::answers::OtherCapacity;
+use leasehold::{ClientBuilder, Observed, Observer, What};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-/// The news that no answer has told yet: each lock with its permits in use, and those asked for.
-pub struct CapacityNews(Receiver<(ResourceName, u32, u32)>);
+/// The differences that no answer has reported yet.
+pub struct CapacityNews(Receiver<OtherCapacity>);
 
 /// Collects the news, also on the thread that drives the locks.
-struct CapacityObserver(Sender<(ResourceName, u32, u32)>);
+struct CapacityObserver(Sender<OtherCapacity>);
 
 impl CapacityNews {
     /// Lets a client that is about to connect collect them.
@@ -18,16 +18,10 @@ impl CapacityNews {
         (client.observer(Arc::new(CapacityObserver(sender))), CapacityNews(news))
     }
 
-    /// Moves them to the answer to an `acquire`. An older client ignores the field, but closes its
+    /// Takes them for the answer to an `acquire`. An older client ignores the field, but closes its
     /// connection at a message that it does not know.
-    pub fn tell(&self, answer: &mut Value) {
-        let news = self.0.try_iter().map(|(name, in_use, wanted)| {
-            json!({"name": name.as_str(), "in_use": in_use, "wanted": wanted})
-        });
-        let news: Vec<Value> = news.collect();
-        if !news.is_empty() {
-            answer["capacities"] = news.into();
-        }
+    pub fn take(&self) -> Vec<OtherCapacity> {
+        self.0.try_iter().collect()
     }
 }
 
@@ -35,7 +29,7 @@ impl Observer for CapacityObserver {
     fn saw(&self, event: &Observed) {
         if let What::Capacity { in_use, wanted } = event.what {
             // The client may be disconnecting.
-            let _ = self.0.send((event.resource.clone(), in_use, wanted));
+            let _ = self.0.send(OtherCapacity { name: event.resource.to_string(), in_use, wanted });
         }
     }
 

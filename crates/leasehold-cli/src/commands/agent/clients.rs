@@ -1,16 +1,15 @@
 //! The library's clients: one for each process that uses the agent, so that `list` names that process.
 
-use super::capacities::CapacityNews;
-use super::messages::Hello;
+use super::link::{ClientKey, StoreLink};
+use super::requests::Hello;
 use crate::args::StoreArgs;
 use crate::store::{Store, is_relative};
+use leasehold::Error;
 use leasehold::engines::clean_url;
-use leasehold::{Client, Error};
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::sync::OnceCell;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
@@ -18,26 +17,16 @@ use tokio::time::sleep;
 /// successor with the same id, as in a pool of workers.
 const LINGER: Duration = Duration::from_secs(10);
 
-/// A process that uses the agent, and its store.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct ClientKey {
-    store: Store,
-    pid: Option<u32>,
-    program: Option<String>,
-    label: Option<String>,
-}
-
-#[derive(Default)]
 struct PooledClient {
-    client: OnceCell<(Client, Rc<CapacityNews>)>,
-    sessions: Cell<usize>,
+    link: Rc<StoreLink>,
+    sessions: usize,
 }
 
 /// The clients of all processes.
 pub struct StoreClients {
     /// The agent's own store, for processes that name none.
     store: StoreArgs,
-    clients: RefCell<HashMap<ClientKey, Rc<PooledClient>>>,
+    clients: RefCell<HashMap<ClientKey, PooledClient>>,
 }
 
 impl StoreClients {
@@ -73,68 +62,56 @@ impl StoreClients {
         Ok(ClientKey { store, pid: visible.or(hello.pid), program, label })
     }
 
-    /// Returns the client of a process with its news, for one more session. The first session
-    /// connects it.
-    ///
-    /// # Errors
-    /// Errors of the connection to the store.
-    pub async fn join(
-        self: &Rc<StoreClients>,
-        key: &ClientKey,
-    ) -> Result<(Client, Rc<CapacityNews>), Error> {
-        let pooled = Rc::clone(self.clients.borrow_mut().entry(key.clone()).or_default());
-        pooled.sessions.set(pooled.sessions.get() + 1);
-        let client = pooled.client.get_or_try_init(|| connect(key)).await.cloned();
-        if client.is_err() {
-            self.leave(key);
-        }
-        client
+    /// True if neither the client nor the agent's options or environment name a store.
+    pub fn is_default(&self, hello: &Hello) -> bool {
+        let is_named = hello.url.is_some() || self.store.url.is_some();
+        !is_named && self.store.url_file.is_none() && std::env::var_os("LEASEHOLD_URL").is_none()
+    }
+
+    /// Returns the link of a process to its store, for one more session.
+    pub fn join(&self, key: ClientKey) -> Rc<StoreLink> {
+        let mut clients = self.clients.borrow_mut();
+        let new = |key: &ClientKey| PooledClient {
+            link: Rc::new(StoreLink::new(key.clone())),
+            sessions: 0,
+        };
+        let pooled = clients.entry(key).or_insert_with_key(new);
+        pooled.sessions += 1;
+        Rc::clone(&pooled.link)
     }
 
     /// Ends a session. The client is disconnected if no other session follows.
     pub fn leave(self: &Rc<StoreClients>, key: &ClientKey) {
-        let clients = self.clients.borrow();
-        let Some(pooled) = clients.get(key) else { return };
-        pooled.sessions.set(pooled.sessions.get() - 1);
-        if pooled.sessions.get() == 0 {
+        let mut clients = self.clients.borrow_mut();
+        let Some(pooled) = clients.get_mut(key) else { return };
+        pooled.sessions -= 1;
+        if pooled.sessions == 0 {
             let (all, key) = (Rc::clone(self), key.clone());
             spawn_local(async move {
                 sleep(LINGER).await;
-                all.retire(&key).await;
+                if let Some(unused) = all.take_unused(&key) {
+                    disconnect(unused).await;
+                }
             });
         }
     }
 
-    async fn retire(&self, key: &ClientKey) {
-        disconnect(self.take_unused(key)).await;
-    }
-
-    fn take_unused(&self, key: &ClientKey) -> Option<Rc<PooledClient>> {
+    fn take_unused(&self, key: &ClientKey) -> Option<PooledClient> {
         let mut clients = self.clients.borrow_mut();
-        if clients.get(key)?.sessions.get() == 0 { clients.remove(key) } else { None }
+        if clients.get(key)?.sessions == 0 { clients.remove(key) } else { None }
     }
 
     /// Disconnects all clients, once the store has answered the last releases.
     pub async fn close(&self) {
-        let all = self.clients.take();
-        for pooled in all.into_values() {
-            disconnect(Some(pooled)).await;
+        for pooled in self.clients.take().into_values() {
+            disconnect(pooled).await;
         }
     }
 }
 
-async fn connect(key: &ClientKey) -> Result<(Client, Rc<CapacityNews>), Error> {
-    let mut client = Client::builder().label(key.label.clone()).pid(key.pid);
-    if let Some(program) = &key.program {
-        client = client.program(program.clone());
-    }
-    let (client, news) = CapacityNews::of(client);
-    Ok((key.store.connect_by(client).await?, Rc::new(news)))
-}
-
-async fn disconnect(pooled: Option<Rc<PooledClient>>) {
-    if let Some((client, _)) = pooled.and_then(|pooled| pooled.client.get().cloned()) {
-        client.shutdown().await;
+async fn disconnect(pooled: PooledClient) {
+    if let Some(connected) = pooled.link.connected() {
+        connected.client.clone().shutdown().await;
     }
 }
 

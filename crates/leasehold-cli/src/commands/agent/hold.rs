@@ -1,9 +1,11 @@
-//! The locks of one `acquire`, which the agent holds for a client, and the reasons to end them.
+//! The locks of one `acquire`, which the agent holds for a client, and the reasons to lose them.
 
-use super::messages::AcquireOrder;
+use super::requests::AcquireOrder;
 use crate::sys::now;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
-use leasehold::{Client, Error, Guard, GuardSet, Instant, Released};
+use leasehold::{Client, Error, Guard, GuardSet, Instant, LostWhy, Released};
+use std::fmt;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -15,15 +17,57 @@ pub struct AgentHold {
     guards: GuardSet,
     ttl: Duration,
     silence: Duration,
-    min_hold: Duration,
     lock_delay: Duration,
-    granted: Instant,
-    /// The end by `max_hold_ms`.
+    /// The end of `min_hold_ms`.
+    cools_until: Instant,
+    /// The end of `max_hold_ms`.
     ends: Instant,
-    /// The last deadline that the client was told. Until then it may believe that it holds.
+    /// The last deadline that the client was given. Until then it may believe that it holds.
     told: Instant,
     /// The client's last question about this lock.
     asked: Instant,
+    /// True once the client was notified of the loss.
+    is_reported: bool,
+}
+
+/// Why a client has lost a lock.
+#[derive(Clone, Copy, Debug)]
+pub enum LossReason {
+    /// The agent itself has lost it.
+    Lease(LostWhy),
+    /// Its `max_hold_ms` is over.
+    MaxHold,
+    /// The client's process was stopped for longer than the TTL.
+    Stopped,
+    /// The client sent no `check` within `silence_ms`.
+    Silence,
+}
+
+impl LossReason {
+    /// Returns the word for programs.
+    pub fn word(self) -> &'static str {
+        match self {
+            LossReason::Lease(LostWhy::Ended) => "ended",
+            LossReason::Lease(LostWhy::Expired) => "expired",
+            LossReason::Lease(LostWhy::Revoked) => "revoked",
+            LossReason::Lease(LostWhy::Store) => "store",
+            LossReason::Lease(_) => "other",
+            LossReason::MaxHold => "max_hold",
+            LossReason::Stopped => "stopped",
+            LossReason::Silence => "silence",
+        }
+    }
+}
+
+impl fmt::Display for LossReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            LossReason::Lease(why) => why.fmt(f),
+            LossReason::MaxHold => f.write_str("its max_hold is over"),
+            LossReason::Stopped => f.write_str("the client was stopped for longer than the ttl"),
+            LossReason::Silence => f.write_str("the client was silent for too long"),
+        }
+    }
 }
 
 impl AgentHold {
@@ -34,33 +78,53 @@ impl AgentHold {
             guards,
             ttl: order.ttl(),
             silence: order.silence_ms.map_or(Duration::MAX, Duration::from_millis),
-            min_hold: Duration::from_millis(order.min_hold_ms),
             lock_delay: Duration::from_millis(order.lock_delay_ms),
-            granted,
+            cools_until: granted + Duration::from_millis(order.min_hold_ms),
             ends: order
                 .max_hold_ms
                 .map_or(Instant::FAR, |span| granted + Duration::from_millis(span)),
             told: granted,
             asked: granted,
+            is_reported: false,
         }
     }
 
-    /// Returns when the lock ends by `max_hold_ms`.
-    pub fn ends(&self) -> Instant {
-        self.ends
+    /// Returns the guards, in the order of their names.
+    pub fn guards(&self) -> &[Guard] {
+        self.guards.guards()
     }
 
-    /// Counts `max_hold_ms` anew.
-    pub fn end_after(&mut self, span: Duration) {
-        self.ends = now() + span;
+    /// Returns when `max_hold_ms` lets the agent give the lock up; [`Instant::FAR`] without one.
+    pub fn due(&self) -> Instant {
+        self.ends.max(self.told)
+    }
+
+    /// Replaces `max_hold_ms`, counted from now, unless it is over: a loss is final.
+    pub fn set_max_hold(&mut self, span: Duration) {
+        let now = now();
+        if now < self.ends {
+            self.ends = now + span;
+        }
+    }
+
+    /// Replaces `min_hold_ms`, counted from now.
+    ///
+    /// # Errors
+    /// A span beyond the limit, which changes nothing.
+    pub fn set_min_hold(&mut self, span: Duration) -> Result<(), Error> {
+        self.guards().iter().try_for_each(|guard| guard.set_min_hold(span))?;
+        self.cools_until = now() + span;
+        Ok(())
     }
 
     /// Returns how long the lock lasts for sure, counted from when the agent read the request. The
     /// client counts it from when it sent the request, which was earlier: so its deadline is never
     /// too late.
     pub fn tell(&mut self, read_at: Instant) -> Duration {
+        // Read before the guards read the clock, so that the sum is never after their deadline.
         self.asked = now();
-        let left = self.remaining().min(self.ends.since(self.asked));
+        let remaining = self.guards().iter().map(Guard::remaining).min().unwrap_or_default();
+        let left = remaining.min(self.ends.since(self.asked));
         if left.is_zero() {
             return left;
         }
@@ -68,47 +132,52 @@ impl AgentHold {
         self.told.since(read_at)
     }
 
-    /// Returns why the lock must end now. `ran_at` is when the client was last seen running.
+    /// Returns why the lock is not held any more, if [`AgentHold::tell`] has answered zero.
+    pub fn loss(&self) -> Option<LossReason> {
+        let lost = self.guards().iter().find_map(|guard| guard.lost().now_or_never());
+        lost.map(LossReason::Lease).or((self.asked >= self.ends).then_some(LossReason::MaxHold))
+    }
+
+    /// Notes that the client is notified of the loss. False if it was notified before.
+    pub fn report(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_reported, true)
+    }
+
+    /// Returns why the agent must give the lock up now. `ran_at` is when the client was last seen
+    /// running.
     ///
-    /// Until the deadline that it was told, the client may work without asking. So the lock never
-    /// ends before that.
-    pub fn why_over(&self, now: Instant, ran_at: Instant) -> Option<&'static str> {
+    /// Until the deadline that it was given, the client may work without asking. So the lock is
+    /// never given up before that.
+    pub fn why_over(&self, now: Instant, ran_at: Instant) -> Option<LossReason> {
         if now < self.told {
             return None;
         }
         if now >= self.ends {
-            return Some("its max_hold is over");
+            return Some(LossReason::MaxHold);
         }
         if now.since(ran_at) > self.ttl {
-            return Some("the client was stopped for longer than the ttl");
+            return Some(LossReason::Stopped);
         }
-        (now.since(self.asked) > self.silence).then_some("the client was silent for too long")
+        (now.since(self.asked) > self.silence).then_some(LossReason::Silence)
     }
 
-    /// How long all locks last for sure.
-    fn remaining(&self) -> Duration {
-        self.guards.guards().iter().map(Guard::remaining).min().unwrap_or_default()
+    /// Releases the locks for their client. Returns false if the store no longer had one of them.
+    /// If the store does not answer, they were held until now by our clock.
+    pub async fn release(self) -> bool {
+        // A downgrade that is under way keeps the lock, and releases it at its end.
+        let was_held =
+            |released: &Released| matches!(released, Released::Released | Released::StillHeld(_));
+        self.guards.release().await.ok().is_none_or(|all| all.iter().all(was_held))
     }
 
-    /// Returns the guard of the lock, or of the first of several.
-    pub fn guard(&self) -> Guard {
-        self.guards.guards()[0].clone()
-    }
-
-    /// Releases the locks for their client.
-    pub async fn release(self) -> Result<Vec<Released>, Error> {
-        self.guards.release().await
-    }
-
-    /// Ends the locks as lost ones: `lock_delay` keeps others out, since the client may have left
+    /// Gives the locks up as lost ones: `lock_delay` keeps others out, since the client may have left
     /// work behind.
     pub async fn abandon(self, client: Client) {
         if self.lock_delay.is_zero() {
             // The drop of the guards releases the locks, and applies `min_hold`.
             return;
         }
-        let min_hold = self.min_hold.saturating_sub(now().since(self.granted));
-        let keep = self.lock_delay.max(min_hold);
+        let keep = self.lock_delay.max(self.cools_until.since(now()));
         let end = async |guard: &Guard| {
             let Ok(claimed) = client.claimed(guard.resource(), guard.claim()) else { return };
             // Until the store answers, the guard keeps the lock.
@@ -116,6 +185,6 @@ impl AgentHold {
                 sleep(RETRY).await;
             }
         };
-        join_all(self.guards.guards().iter().map(end)).await;
+        join_all(self.guards().iter().map(end)).await;
     }
 }

@@ -1,10 +1,14 @@
 //! `leasehold agent`: holds locks for programs in any language. `docs/agent.md` has its messages.
 
+mod answers;
 mod capacities;
+mod claims;
 mod clients;
 mod hold;
 mod host;
-mod messages;
+mod lines;
+mod link;
+mod requests;
 mod server;
 mod session;
 
@@ -15,8 +19,9 @@ use crate::exit::{self, Code};
 use crate::stderr::print_message;
 use crate::store::{Fault, Store};
 use crate::sys;
+use host::ClientProcess;
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
-use rustix::process::{Resource, Rlimit, getppid, getrlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, getppid, getrlimit, setrlimit, setsid};
 use server::{AgentServer, HostSocket};
 use session::Session;
 use std::cell::Cell;
@@ -43,6 +48,11 @@ const FIRST_LOOK: Duration = Duration::from_secs(1);
 pub fn agent(args: Agent) -> Result<Code, Fault> {
     if args.detach {
         return detach().map_err(refused);
+    }
+    if args.socket.is_none() && !io::stdin().is_terminal() && !io::stdout().is_terminal() {
+        // Signals to the client's process group, SIGKILL and SIGSTOP too, then reach the client alone,
+        // and the agent is left to release its locks. This fails if it leads a group already.
+        let _ = setsid();
     }
     // Each client needs a file, and its connections to the store need some more.
     let files = getrlimit(Resource::Nofile);
@@ -128,6 +138,10 @@ fn end_signal() -> io::Result<impl Future<Output = Code>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hang_up = signal(SignalKind::hangup())?;
+    // Java's thread dumps, and the reloads of gunicorn, uWSGI and Node. The handlers stay installed.
+    for ignored in [SignalKind::quit(), SignalKind::user_defined1(), SignalKind::user_defined2()] {
+        drop(signal(ignored)?);
+    }
     Ok(async move {
         tokio::select! {
             _ = terminate.recv() => exit::OK,
@@ -173,7 +187,8 @@ async fn serve_pipes(server: &Rc<AgentServer>) -> Result<(), Fault> {
     let requests = input.file().and_then(pipe::Receiver::from_file_unchecked).map_err(no_pipe)?;
     let answers = output.file().and_then(pipe::Sender::from_file_unchecked).map_err(no_pipe)?;
     let parent = getppid().map(|pid| pid.as_raw_nonzero().get());
-    Session::serve(server, (requests, answers), parent).await;
+    Session::serve(server, (requests, answers), ClientProcess { pid: parent, is_client: false })
+        .await;
     Ok(())
 }
 

@@ -1,88 +1,52 @@
-//! The messages of the agent: one JSON object a line. `docs/agent.md` describes each.
+//! The requests of the agent's protocol, which `docs/agent.md` describes.
 
-use leasehold::{Client, Durability, Error, ErrorKind, LockSet};
+use leasehold::{Client, Durability, Error, Lock, LockSet};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::de::value::StrDeserializer;
+use serde::de::{self, Deserializer, IgnoredAny, MapAccess, Visitor};
+use std::borrow::Cow;
+use std::fmt;
 use std::time::Duration;
 
-/// The newest version of the messages that this agent speaks. It speaks all earlier ones too.
-pub const VERSION: u64 = 1;
+/// The newest version of the protocol that this agent speaks. It speaks all earlier ones too.
+pub const VERSION: u64 = 2;
 
-/// The ttl of a lock if the client names none.
+/// The TTL of a lock if the client names none.
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
 
-/// A request, with the id that its answer repeats.
-#[derive(Debug, Deserialize)]
-pub struct AgentRequest {
-    /// The id.
-    pub id: u64,
-    /// The request itself.
-    #[serde(flatten)]
-    pub verb: AgentVerb,
-}
-
-/// The id of a request that cannot be read otherwise.
-#[derive(Debug, Deserialize)]
-struct RequestId {
-    id: u64,
-}
+/// How many locks one `acquire` may name, since version 2.
+const MOST_NAMES: usize = 10_000;
 
 /// A request of a client.
-#[derive(Debug, Deserialize)]
-#[serde(tag = "do", rename_all = "lowercase")]
-pub enum AgentVerb {
+#[derive(Debug)]
+pub enum AgentRequest {
     /// Begins the connection.
     Hello(Hello),
-    /// Takes a lock.
+    /// Acquires a lock.
     Acquire(Box<AcquireOrder>),
     /// Asks how long a lock is held for sure.
-    Check {
-        /// The id of its `acquire`.
-        hold: u64,
-        /// Counts the lock's `max_hold_ms` anew from here.
-        max_hold_ms: Option<u64>,
-    },
+    Check(CheckOrder),
     /// Keeps one permit of a lock, so that a writer becomes a reader.
-    Downgrade {
-        /// The id of its `acquire`.
-        hold: u64,
-    },
-    /// Ends a lock, a wait or a watch.
-    Release {
-        /// The id of the request that began it.
-        hold: u64,
-    },
+    Downgrade(OfHold),
+    /// Releases a lock, or cancels a wait or a watch.
+    Release(OfHold),
     /// Lists the locks of the store.
     List,
     /// Shows the holders and waiters of a lock.
-    Inspect {
-        /// The lock.
-        name: String,
-    },
+    Inspect(OfName),
     /// Reports each change of the holders.
-    Watch {
-        /// The lock.
-        name: String,
-    },
-    /// Takes a lock away from its holders.
-    Revoke {
-        /// The lock.
-        name: String,
-    },
+    Watch(OfName),
+    /// Force-releases a lock.
+    Revoke(OfName),
     /// Changes how many permits a semaphore has while it is in use.
-    Resize {
-        /// The semaphore.
-        name: String,
-        /// How many it has from now on.
-        permits: u32,
-    },
+    Resize(ResizeOrder),
 }
 
 /// The first request of a connection.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Hello {
-    /// The newest version of the messages that the client speaks.
+    /// The newest version of the protocol that the client speaks.
     pub version: u64,
     /// The store; without it, the agent's own.
     pub url: Option<String>,
@@ -99,9 +63,9 @@ pub struct Hello {
     pub pid: Option<u32>,
 }
 
-/// The lock that a client wants. An option that this agent does not know is an error.
+/// The lock that a client wants.
 #[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default)]
 pub struct AcquireOrder {
     /// The name of the lock.
     pub name: String,
@@ -121,123 +85,295 @@ pub struct AcquireOrder {
     pub min_hold_ms: u64,
     /// After a loss, others wait for so much longer.
     pub lock_delay_ms: u64,
-    /// The lock ends if the client does not check it for so long.
+    /// The lock is lost if the client does not check it for so long.
     pub silence_ms: Option<u64>,
     /// How many replicas must have the lock.
     pub replicas: u8,
     /// Whether the server's disk must have the lock.
     pub fsync: bool,
+    /// Shown by `leasehold list` instead of the client's label.
+    pub label: Option<String>,
+}
+
+/// A `check`, which may also change the limits of its hold.
+#[derive(Debug, Deserialize)]
+pub struct CheckOrder {
+    /// The id of the `acquire`.
+    pub hold: u64,
+    /// Replaces the hold's `max_hold_ms`, counted from now.
+    pub max_hold_ms: Option<u64>,
+    /// Replaces the hold's `min_hold_ms`, counted from now.
+    pub min_hold_ms: Option<u64>,
+}
+
+/// A `check` of version 1, which ignores `min_hold_ms` like any other unknown field.
+#[derive(Deserialize)]
+struct FirstCheckOrder {
+    hold: u64,
+    max_hold_ms: Option<u64>,
+}
+
+/// A request about a hold, a wait or a watch.
+#[derive(Debug, Deserialize)]
+pub struct OfHold {
+    /// The id of the request that began it.
+    pub hold: u64,
+}
+
+/// A request about a lock.
+#[derive(Debug, Deserialize)]
+pub struct OfName {
+    /// The lock.
+    pub name: String,
+}
+
+/// A `resize`.
+#[derive(Debug, Deserialize)]
+pub struct ResizeOrder {
+    /// The semaphore.
+    pub name: String,
+    /// How many permits it has from now on.
+    pub permits: u32,
+}
+
+/// A line that is no valid request.
+#[derive(Debug)]
+pub struct Unreadable {
+    /// The id, if the line has one.
+    pub id: Option<u64>,
+    /// What is wrong, for people.
+    pub message: String,
+}
+
+/// Parses a line by the rules of a protocol version. Returns the request and its id.
+///
+/// The line is read twice, first for its field names: a tagged enum would copy it into a tree,
+/// which takes several times as long.
+///
+/// # Errors
+/// Invalid JSON, an unknown request, and a field that is missing, unknown or of the wrong type.
+pub fn parse(line: &[u8], version: u64) -> Result<(u64, AgentRequest), Unreadable> {
+    let mut head = RequestHead::default();
+    let read = head.read(line).and_then(|()| {
+        let id = head.id.ok_or_else(|| de::Error::missing_field("id"))?;
+        Ok((id, head.request(line, version)?))
+    });
+    read.map_err(|error| Unreadable { id: head.id, message: error.to_string() })
+}
+
+/// Returns the id of a request that was cut off, if it came before the cut.
+pub fn id_in(start: &[u8]) -> Option<u64> {
+    let mut head = RequestHead::default();
+    let _ = head.read(start);
+    head.id
+}
+
+/// The value of the field `do`.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum AgentVerb {
+    Hello,
+    Acquire,
+    Check,
+    Downgrade,
+    Release,
+    List,
+    Inspect,
+    Watch,
+    Revoke,
+    Resize,
+}
+
+/// The fields of `acquire`. Version 1 lacks the last one.
+#[rustfmt::skip]
+const OF_ACQUIRE: [&str; 13] = [
+    "name", "names", "permits", "shared", "ttl_ms", "wait_ms", "max_hold_ms", "min_hold_ms",
+    "lock_delay_ms", "silence_ms", "replicas", "fsync", "label",
+];
+
+impl AgentVerb {
+    /// Returns the fields that a request may have beside `id` and `do`; `None` if any will do.
+    fn fields(self, version: u64) -> Option<&'static [&'static str]> {
+        Some(match (self, version) {
+            (AgentVerb::Acquire, 1) => &OF_ACQUIRE[..OF_ACQUIRE.len() - 1],
+            (AgentVerb::Hello, _) | (_, 1) => return None,
+            (AgentVerb::Acquire, _) => &OF_ACQUIRE,
+            (AgentVerb::Check, _) => &["hold", "max_hold_ms", "min_hold_ms"],
+            (AgentVerb::Downgrade | AgentVerb::Release, _) => &["hold"],
+            (AgentVerb::List, _) => &[],
+            (AgentVerb::Inspect | AgentVerb::Watch | AgentVerb::Revoke, _) => &["name"],
+            (AgentVerb::Resize, _) => &["name", "permits"],
+        })
+    }
+}
+
+/// A string that is copied only if it has escapes.
+#[derive(Deserialize)]
+struct JsonText<'a>(#[serde(borrow)] Cow<'a, str>);
+
+/// What all requests have, as far as the line could be read.
+#[derive(Default)]
+struct RequestHead<'a> {
+    id: Option<u64>,
+    verb: Option<JsonText<'a>>,
+    /// The names of the other fields.
+    fields: Vec<JsonText<'a>>,
+}
+
+impl<'a> RequestHead<'a> {
+    fn read(&mut self, line: &'a [u8]) -> serde_json::Result<()> {
+        let mut json = serde_json::Deserializer::from_slice(line);
+        json.deserialize_map(self)?;
+        json.end()
+    }
+
+    fn request(&self, line: &[u8], version: u64) -> serde_json::Result<AgentRequest> {
+        let JsonText(verb) = self.verb.as_ref().ok_or_else(|| de::Error::missing_field("do"))?;
+        let verb = AgentVerb::deserialize(StrDeserializer::new(verb))?;
+        if let Some(known) = verb.fields(version)
+            && let Some(unknown) = self.fields.iter().find(|field| !known.contains(&&*field.0))
+        {
+            return Err(de::Error::unknown_field(&unknown.0, known));
+        }
+        Ok(match verb {
+            AgentVerb::Hello => AgentRequest::Hello(serde_json::from_slice(line)?),
+            AgentVerb::Acquire => AgentRequest::Acquire(serde_json::from_slice(line)?),
+            AgentVerb::Check if version == 1 => {
+                let FirstCheckOrder { hold, max_hold_ms } = serde_json::from_slice(line)?;
+                AgentRequest::Check(CheckOrder { hold, max_hold_ms, min_hold_ms: None })
+            }
+            AgentVerb::Check => AgentRequest::Check(serde_json::from_slice(line)?),
+            AgentVerb::Downgrade => AgentRequest::Downgrade(serde_json::from_slice(line)?),
+            AgentVerb::Release => AgentRequest::Release(serde_json::from_slice(line)?),
+            AgentVerb::List => AgentRequest::List,
+            AgentVerb::Inspect => AgentRequest::Inspect(serde_json::from_slice(line)?),
+            AgentVerb::Watch => AgentRequest::Watch(serde_json::from_slice(line)?),
+            AgentVerb::Revoke => AgentRequest::Revoke(serde_json::from_slice(line)?),
+            AgentVerb::Resize => AgentRequest::Resize(serde_json::from_slice(line)?),
+        })
+    }
+}
+
+impl<'a> Visitor<'a> for &mut RequestHead<'a> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<(), A::Error> {
+        while let Some(field) = map.next_key::<JsonText<'a>>()? {
+            match &*field.0 {
+                "id" if self.id.is_some() => return Err(de::Error::duplicate_field("id")),
+                "do" if self.verb.is_some() => return Err(de::Error::duplicate_field("do")),
+                "id" => self.id = Some(map.next_value()?),
+                "do" => self.verb = Some(map.next_value()?),
+                _ => {
+                    map.next_value::<IgnoredAny>()?;
+                    self.fields.push(field);
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
 impl AcquireOrder {
-    /// Returns the ttl of the lock.
+    /// Returns the TTL of the lock.
     pub fn ttl(&self) -> Duration {
         self.ttl_ms.map_or(DEFAULT_TTL, Duration::from_millis)
     }
 
-    /// Returns the locks with their terms. The agent itself keeps `max_hold_ms`, so that a client
+    /// Refuses what no store can grant, so that the client need not wait for the store.
+    ///
+    /// # Errors
+    /// Options that contradict each other, and too many names.
+    pub fn check(&self, version: u64) -> Result<(), Error> {
+        let (is_set, has_permits) = (!self.names.is_empty(), self.permits.is_some());
+        let why = match version {
+            1 if is_set && (has_permits || self.shared.is_some()) => {
+                "several locks at once are mutexes: leave permits and shared out".into()
+            }
+            _ if has_permits && self.shared.is_some() => {
+                "a lock has permits or readers, not both".into()
+            }
+            1 => return Ok(()),
+            _ if is_set && has_permits => {
+                "several locks at once are mutexes or read-write locks: leave permits out".into()
+            }
+            _ if is_set && !self.name.is_empty() => "write name or names, not both".into(),
+            _ if self.names.len() > MOST_NAMES => {
+                format!("an acquire has at most {MOST_NAMES} names, got {}", self.names.len())
+            }
+            _ => return Ok(()),
+        };
+        Err(Error::config(why))
+    }
+
+    /// Returns the locks with their terms. The agent itself enforces `max_hold_ms`, so that a client
     /// can change it.
     ///
     /// # Errors
-    /// An illegal name, a store without this kind of lock, and options that contradict each other.
+    /// An illegal name, and a store without this kind of lock.
     pub fn locks(&self, client: &Client) -> Result<LockSet, Error> {
+        if self.names.is_empty() {
+            return Ok(self.lock(client, &self.name)?.into());
+        }
+        let locks = self.names.iter().map(|name| self.lock(client, name));
+        LockSet::new(locks.collect::<Result<Vec<_>, _>>()?)
+    }
+
+    fn lock(&self, client: &Client, name: &str) -> Result<Lock, Error> {
+        let lock = match (self.permits, self.shared) {
+            (Some((wanted, all)), _) => client.semaphore(name, all)?.permits(wanted),
+            (None, Some(true)) => client.rw_lock(name)?.read(),
+            (None, Some(false)) => client.rw_lock(name)?.write(),
+            (None, None) => client.mutex(name)?,
+        };
         let durability = match self.replicas {
             0 if self.fsync => Durability::Fsync,
             0 => Durability::Server,
             replicas => Durability::Replicas(replicas),
         };
-        let locks = match self {
-            AcquireOrder { names, permits: None, shared: None, .. } if !names.is_empty() => {
-                client.lock_all(names)?
-            }
-            AcquireOrder { names, .. } if !names.is_empty() => {
-                return Err(Error::config(
-                    "several locks at once are mutexes: leave permits and shared out",
-                ));
-            }
-            AcquireOrder { name, permits: Some((wanted, all)), shared: None, .. } => {
-                client.semaphore(name, *all)?.permits(*wanted).into()
-            }
-            AcquireOrder { permits: Some(_), .. } => {
-                return Err(Error::config("a lock has permits or readers, not both"));
-            }
-            AcquireOrder { name, shared: Some(true), .. } => client.rw_lock(name)?.read().into(),
-            AcquireOrder { name, shared: Some(false), .. } => client.rw_lock(name)?.write().into(),
-            AcquireOrder { name, .. } => client.mutex(name)?.into(),
-        };
-        Ok(locks.with(|lock| {
-            let lock = lock
-                .ttl(self.ttl())
-                .min_hold(Duration::from_millis(self.min_hold_ms))
-                .lock_delay(Duration::from_millis(self.lock_delay_ms))
-                .durable(durability);
+        let lock = lock
+            .ttl(self.ttl())
+            .min_hold(Duration::from_millis(self.min_hold_ms))
+            .lock_delay(Duration::from_millis(self.lock_delay_ms))
+            .durable(durability)
             // After a loss, the delay must keep the tasks of this client out too.
-            if self.lock_delay_ms > 0 { lock.local_queue(false) } else { lock }
-        }))
+            .local_queue(self.lock_delay_ms == 0);
+        Ok(match &self.label {
+            Some(label) => lock.label(label),
+            None => lock,
+        })
     }
-}
-
-/// The message that a lock was lost.
-pub fn lost(hold: u64, why: &str) -> String {
-    json!({"lost": hold, "why": why}).to_string()
-}
-
-/// The answer to a request that failed.
-pub fn failure(id: u64, error: &Error) -> Value {
-    let kind = match error.kind() {
-        ErrorKind::Config => "config",
-        ErrorKind::Lost => "lost",
-        ErrorKind::Permission => "permission",
-        ErrorKind::Unsupported => "unsupported",
-        _ => "unavailable",
-    };
-    // The debug text has the causes too.
-    json!({"id": id, "error": kind, "message": format!("{error:?}")})
-}
-
-/// The answer to a line that is no request. It has an id only if the line had one.
-pub fn unreadable(line: &[u8], error: &serde_json::Error) -> Value {
-    let mut answer = json!({"error": "config", "message": error.to_string()});
-    if let Ok(RequestId { id }) = serde_json::from_slice(line) {
-        answer["id"] = id.into();
-    }
-    answer
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn read(line: &str) -> Result<AgentRequest, serde_json::Error> {
-        serde_json::from_str(line)
-    }
-
     #[test]
-    fn a_request_of_an_older_client_is_read_and_the_rest_has_its_defaults() {
-        let request = read(r#"{"id":2,"do":"acquire","name":"a","ttl_ms":500}"#).unwrap();
+    fn fields_that_a_request_leaves_out_have_their_defaults() {
+        let line = br#"{"id":2,"do":"acquire","name":"a","ttl_ms":500}"#;
 
-        let AgentVerb::Acquire(order) = request.verb else { panic!("{:?}", request.verb) };
-        assert_eq!(
-            (request.id, order.name.as_str(), order.ttl()),
-            (2, "a", Duration::from_millis(500))
-        );
+        let (id, AgentRequest::Acquire(order)) = parse(line, 1).unwrap() else { panic!() };
+
+        assert_eq!((id, order.name.as_str(), order.ttl()), (2, "a", Duration::from_millis(500)));
         assert_eq!((order.wait_ms, order.permits, order.lock_delay_ms), (None, None, 0));
     }
 
     #[test]
-    fn an_unknown_option_of_a_lock_is_an_error_and_one_of_hello_is_not() {
-        let line = r#"{"id":2,"do":"acquire","name":"a","colour":1}"#;
-        let answer = unreadable(line.as_bytes(), &read(line).unwrap_err());
-
-        assert_eq!(answer["id"], 2);
-        assert!(answer["message"].as_str().unwrap().contains("colour"), "{answer}");
-        assert!(read(r#"{"id":1,"do":"hello","version":9,"colour":1}"#).is_ok());
-    }
-
-    #[test]
-    fn the_id_of_a_request_with_half_a_character_is_found() {
-        let line = r#"{"id":7,"do":"acquire","name":"\ud800"}"#;
-
-        assert_eq!(unreadable(line.as_bytes(), &read(line).unwrap_err())["id"], 7);
+    fn a_request_that_cannot_be_read_keeps_its_id_wherever_that_stands() {
+        for line in [
+            r#"{"id":7,"do":"acquire","name":"\ud800"}"#,
+            r#"{"do":"dance","id":7}"#,
+            r#"{"colour":1,"do":"acquire","id":7}"#,
+            r#"{"do":"check","hold":"2","id":7}"#,
+            r#"{"id":7,"do":"list"} and more"#,
+            r#"{"id":7}"#,
+        ] {
+            assert_eq!(parse(line.as_bytes(), VERSION).unwrap_err().id, Some(7), "{line}");
+        }
     }
 }

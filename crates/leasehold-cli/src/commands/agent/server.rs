@@ -1,7 +1,8 @@
 //! Accepts the clients of an agent, and knows when the last one has left.
 
 use super::clients::StoreClients;
-use super::messages::failure;
+use super::host::ClientProcess;
+use super::lines::Outbox;
 use super::session::Session;
 use crate::args::StoreArgs;
 use leasehold::Error;
@@ -13,7 +14,6 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::io::AsyncWriteExt;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_local;
@@ -66,7 +66,7 @@ impl AgentServer {
         }
     }
 
-    fn serve(self: &Rc<AgentServer>, mut stream: UnixStream, own_user: bool) {
+    fn serve(self: &Rc<AgentServer>, stream: UnixStream, own_user: bool) {
         let Ok(peer) = stream.peer_cred() else { return };
         let user = rustix::process::geteuid().as_raw();
         let server = Rc::clone(self);
@@ -74,10 +74,17 @@ impl AgentServer {
         spawn_local(async move {
             if own_user && peer.uid() != user && peer.uid() != 0 {
                 let error = Error::permission(format!("this agent serves user {user} only"));
-                let refusal = format!("{}\n", failure(1, &error));
-                let _ = stream.write_all(refusal.as_bytes()).await;
+                let (outbox, write) = Outbox::new(stream);
+                outbox.fail(1, error);
+                drop(outbox);
+                write.await;
             } else {
-                Session::serve(&server, stream.into_split(), peer.pid()).await;
+                Session::serve(
+                    &server,
+                    stream.into_split(),
+                    ClientProcess { pid: peer.pid(), is_client: true },
+                )
+                .await;
             }
             server.sessions.set(server.sessions.get() - 1);
             server.session_ended.notify_one();

@@ -1,0 +1,287 @@
+"""What version 2 of the agent's protocol adds, and that version 1 stays as it is."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import socket
+import subprocess
+import time
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from check import wait_until
+from conftest import LIMIT
+from test_protocol import Pipes
+
+
+@contextmanager
+def session(url, version=2, **hello):
+    pipes = Pipes()
+    try:
+        assert pipes.ask(id=1, do="hello", version=version, url=url, **hello)["version"] == version
+        yield pipes
+    finally:
+        pipes.close()
+
+
+@pytest.fixture
+def two(url):
+    with session(url) as pipes:
+        yield pipes
+
+
+@pytest.fixture
+def port():
+    """Return a port that refuses connections until a server is started on it."""
+    with socket.socket() as free:
+        free.bind(("127.0.0.1", 0))
+        return free.getsockname()[1]
+
+
+@contextmanager
+def redis_at(port, place, *options):
+    words = ["--port", str(port), "--bind", "127.0.0.1", "--save", "", "--logfile", "log"]
+    server = subprocess.Popen(["redis-server", *words, "--dir", str(place), *options])
+    try:
+        wait_until(lambda: socket.create_connection(("127.0.0.1", port)).close())
+        yield server
+    finally:
+        server.kill()
+        server.wait()
+
+
+def test_an_acquire_waits_for_a_store_that_is_down(port, tmp_path):
+    with session(f"redis://127.0.0.1:{port}") as agent:
+        assert agent.ask(id=2, do="acquire", name="a", wait_ms=0)["error"] == "unavailable"
+        assert agent.ask(id=3, do="list")["error"] == "unavailable"
+        begun = time.monotonic()
+        assert agent.ask(id=4, do="acquire", name="a", wait_ms=700)["error"] == "unavailable"
+        assert time.monotonic() - begun >= 0.7
+        agent.send({"id": 5, "do": "acquire", "name": "a"})
+        assert agent.ask(id=6, do="release", hold=5) == {"id": 5, "busy": True}
+        assert agent.read() == {"id": 6, "for_ms": 0}
+
+        for number in range(10, 210):
+            agent.send({"id": number, "do": "acquire", "name": str(number), "wait_ms": 60_000})
+        with redis_at(port, tmp_path):
+            assert all(agent.read()["for_ms"] > 0 for _ in range(200))
+            assert "token" in agent.ask(id=7, do="acquire", name="a", wait_ms=0)
+
+
+def test_a_frozen_store_is_unavailable_and_not_busy(port, tmp_path):
+    with redis_at(port, tmp_path) as server:
+        server.send_signal(signal.SIGSTOP)
+        with session(f"redis://127.0.0.1:{port}") as agent:
+            assert agent.ask(id=2, do="acquire", name="a", wait_ms=300)["error"] == "unavailable"
+            server.send_signal(signal.SIGCONT)
+            assert "token" in agent.ask(id=3, do="acquire", name="a")
+
+
+def test_a_mistake_is_not_waited_for(port, tmp_path):
+    with redis_at(port, tmp_path, "--requirepass", "right"):
+        for url, error in [(f"redis://:wrong@127.0.0.1:{port}", "permission"), ("no:", "config")]:
+            pipes = Pipes()
+            answer = pipes.ask(id=1, do="hello", version=2, url=url)
+            if "error" not in answer:
+                answer = pipes.ask(id=2, do="acquire", name="a")
+            pipes.close()
+            assert answer["error"] == error
+
+
+def test_hello_of_version_1_fails_while_the_store_is_down(port):
+    pipes = Pipes()
+    answer = pipes.ask(id=1, do="hello", version=1, url=f"redis://127.0.0.1:{port}")
+    pipes.close()
+    assert answer["error"] == "unavailable"
+
+
+@pytest.mark.parametrize(("version", "url"), [(2, None), (2, "sqlite:"), (1, None)])
+def test_hello_says_if_no_store_was_named(version, url):
+    pipes = Pipes()
+    answer = pipes.ask(id=1, do="hello", version=version, url=url)
+    pipes.close()
+    assert answer.get("default_store") == (True if (version, url) == (2, None) else None)
+
+
+REQUESTS = [
+    {"do": "check", "hold": 9},
+    {"do": "downgrade", "hold": 9},
+    {"do": "release", "hold": 9},
+    {"do": "list"},
+    {"do": "inspect", "name": "a"},
+    {"do": "revoke", "name": "a"},
+    {"do": "resize", "name": "a", "permits": 2},
+    {"do": "watch", "name": "a"},
+]
+
+
+def test_an_unknown_field_is_an_error_since_version_2():
+    with session("memory:", 1, colour=1) as one, session("memory:", 2, colour=1) as two:
+        for number, request in enumerate(REQUESTS, 2):
+            assert "error" not in one.ask(id=number, **request, colour=1, min_hold_ms="text")
+            refusal = two.ask(id=number, **request, colour=1)
+            assert (refusal["id"], refusal["error"]) == (number, "config")
+            assert "colour" in refusal["message"]
+            assert "error" not in two.ask(id=number, **request)
+
+
+def test_version_1_refuses_the_new_options_of_acquire():
+    with session("memory:", 1) as one:
+        assert one.ask(id=2, do="acquire", name="a", label="b")["error"] == "config"
+        assert one.ask(id=3, do="acquire", names=["a"], shared=True)["error"] == "config"
+
+
+def test_check_sets_and_cancels_the_minimum_hold(two, name):
+    two.ask(id=2, do="acquire", name=name, min_hold_ms=600_000)
+    assert two.ask(id=3, do="check", hold=2, min_hold_ms=0)["for_ms"] > 0
+    two.ask(id=4, do="release", hold=2)
+    assert "token" in two.ask(id=5, do="acquire", name=name, wait_ms=0)
+
+    # A waiter of the same client is not handed the lock either.
+    two.send({"id": 6, "do": "acquire", "name": name})
+    assert two.ask(id=7, do="check", hold=5, min_hold_ms=10**10)["error"] == "config"
+    assert two.ask(id=8, do="check", hold=5, min_hold_ms=600_000)["for_ms"] > 0
+    assert two.ask(id=9, do="release", hold=5)["id"] == 9
+    (holder,) = two.ask(id=10, do="inspect", name=name)["lock"]["holders"]
+    assert holder["state"] == "cooldown"
+    assert 500_000 < holder["lease_left_ms"] <= 600_000
+
+
+def test_each_acquire_has_its_own_label():
+    with session("memory:", label="of the client") as agent:
+        agent.ask(id=2, do="acquire", name="a", permits=[1, 2], label='order "7"')
+        agent.ask(id=3, do="acquire", name="a", permits=[1, 2])
+        holders = agent.ask(id=4, do="inspect", name="a")["lock"]["holders"]
+        assert [holder["label"] for holder in holders] == ['order "7"', "of the client"]
+        assert "256" in agent.ask(id=5, do="acquire", name="b", label="x" * 257)["message"]
+
+
+def test_several_read_write_locks_are_acquired_and_downgraded_at_once(two, name):
+    names = [f"{name}:b", f"{name}:a"]
+    grant = two.ask(id=2, do="acquire", names=names, shared=False)
+    assert (sorted(grant["tokens"]), grant["token"]) == (sorted(names), grant["tokens"][names[0]])
+    assert two.ask(id=3, do="acquire", names=names, shared=True, wait_ms=0)["busy"]
+    assert two.ask(id=4, do="downgrade", hold=2)["for_ms"] > 0
+    assert "tokens" in two.ask(id=5, do="acquire", names=names, shared=True, wait_ms=0)
+    assert two.ask(id=6, do="acquire", name=names[0], shared=False, wait_ms=0)["busy"]
+
+
+def test_a_loss_has_a_reason_that_precedes_the_zero_and_is_final(two, name):
+    two.ask(id=2, do="acquire", name=name)
+    notice = two.ask(id=3, do="check", hold=2, max_hold_ms=0)
+    assert (notice["lost"], notice["reason"]) == (2, "max_hold")
+    assert two.read() == {"id": 3, "for_ms": 0}
+    assert two.ask(id=4, do="check", hold=2, max_hold_ms=9000) == {"id": 4, "for_ms": 0}
+    two.ask(id=5, do="release", hold=2)
+
+    two.ask(id=6, do="acquire", name=name)
+    messages = [two.ask(id=7, do="revoke", name=name), two.read()]
+    assert [message["reason"] for message in messages if "lost" in message] == ["revoked"]
+
+
+def cpu_ticks(process):
+    fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(") ")[2].split()
+    return int(fields[11]) + int(fields[12])
+
+
+def many_names(agent, count):
+    names = [str(number) for number in range(count)]
+    assert len(agent.ask(id=2, do="acquire", names=names)["tokens"]) == count
+
+
+def many_limited_holds(agent, count):
+    for number in range(2, count + 2):
+        assert "token" in agent.ask(id=number, do="acquire", name=str(number), max_hold_ms=10**6)
+
+
+@pytest.mark.parametrize("work", [many_names, many_limited_holds])
+def test_the_work_of_the_agent_is_linear_in_the_number_of_locks(work):
+    ticks = []
+    for count in (1000, 8000):
+        with session("memory:") as agent:
+            work(agent, count)
+            ticks.append(cpu_ticks(agent.process))
+    # Processor time, of which quadratic work would take 64 times as much.
+    assert ticks[1] < 28 * max(ticks[0], 5)
+
+
+def test_too_many_names_are_refused_without_the_store(port):
+    with session(f"redis://127.0.0.1:{port}") as agent:
+        refusal = agent.ask(id=2, do="acquire", names=[str(number) for number in range(10_001)])
+        assert (refusal["error"], "10000" in refusal["message"]) == ("config", True)
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_a_line_that_is_too_long_gets_one_error_and_harms_no_hold(version):
+    with session("memory:", version) as agent:
+        agent.ask(id=2, do="acquire", name="a")
+        refusal = agent.ask(id=3, do="acquire", name="x" * (3 << 20))
+        assert (refusal["id"], "1 MiB" in refusal["message"]) == (3, True)
+        assert agent.ask(id=4, do="check", hold=2)["for_ms"] > 0
+
+
+RAW_CLIENT = """
+    import json, socket, subprocess
+    for number in (signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
+        signal.signal(number, lambda *_: None)
+    if path := os.environ.get("SOCKET"):
+        ours = socket.socket(socket.AF_UNIX)
+        ours.connect(path)
+    else:
+        ours, its = socket.socketpair()
+        subprocess.Popen([os.environ["LEASEHOLD_PROGRAM"], "agent"], stdin=its, stdout=its)
+    lines = ours.makefile("rw")
+    def ask(**request):
+        print(json.dumps(request), file=lines, flush=True)
+        return json.loads(lines.readline())
+    ask(id=1, do="hello", version=2, url=os.environ["LEASEHOLD_URL"])
+    ask(id=2, do="acquire", name=os.environ["NAME"], ttl_ms=600_000)
+"""
+
+
+def test_an_agent_on_pipes_survives_signals_to_its_clients_group(start, two, name):
+    code = """
+    for number in (signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
+        os.killpg(0, number)
+    time.sleep(0.2)
+    say(ask(id=3, do="check", hold=2)["for_ms"] > 0)
+    os.killpg(0, signal.SIGKILL)
+    """
+    start(RAW_CLIENT + code, NAME=name).says("True")
+
+    assert "token" in two.ask(id=2, do="acquire", name=name, wait_ms=int(LIMIT * 900))
+
+
+def test_an_agent_ignores_the_signals_of_thread_dumps_and_reloads(two, name):
+    two.ask(id=2, do="acquire", name=name)
+    for number in (signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
+        os.kill(two.process.pid, number)
+    assert two.ask(id=3, do="release", hold=2)["for_ms"] > 0
+
+
+def test_a_forked_child_does_not_keep_the_lock_of_a_killed_client(start, agent, two, name):
+    code = """
+    if ctypes.CDLL(None).fork():
+        say("forked")
+    time.sleep(600)
+    """
+    client = start(RAW_CLIENT + code, NAME=name, SOCKET=agent)
+    client.says("forked")
+    client.kill()
+
+    assert "token" in two.ask(id=2, do="acquire", name=name, wait_ms=int(LIMIT * 900))
+
+
+def test_the_documented_shapes_have_every_field(two, name):
+    page = (Path(__file__).parents[3] / "docs/agent.md").read_text()
+    answers = [
+        two.ask(id=2, do="acquire", names=[name]),
+        lock := two.ask(id=3, do="inspect", name=name)["lock"],
+        lock["holders"][0],
+    ]
+    missing = [field for answer in answers for field in answer if f"`{field}`" not in page]
+    assert not missing, json.dumps(answers)

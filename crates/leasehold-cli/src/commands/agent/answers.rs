@@ -1,0 +1,158 @@
+//! The answers and notifications of the agent's protocol, which `docs/agent.md` describes.
+
+use crate::commands::view::{LockView, millis};
+use leasehold::{ClaimId, Error, ErrorKind, Token};
+use serde::{Serialize, Serializer};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// An answer: the id of its request, and the fields of `body`.
+#[derive(Debug, Serialize)]
+pub struct AgentAnswer<T> {
+    /// Missing only if the request had none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<u64>,
+    /// One of the types below.
+    #[serde(flatten)]
+    pub body: T,
+}
+
+/// The answer to `hello`.
+#[derive(Debug, Serialize)]
+pub struct Greeting {
+    /// The protocol version of this connection.
+    pub version: u64,
+    /// The agent's own version.
+    pub agent: &'static str,
+    /// True if no URL was given, so that the locks are those of this user on this host.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub default_store: bool,
+}
+
+/// The answer to an `acquire` that was granted.
+#[derive(Debug, Serialize)]
+pub struct GrantAnswer<'a> {
+    /// The fencing token of the lock, or of the first of several.
+    pub token: AsText<Token>,
+    /// The claim of that lock.
+    pub claim: AsText<ClaimId>,
+    /// How long the lock is held for sure, from when the request was sent.
+    pub for_ms: u64,
+    /// For several locks, the token of each.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tokens: BTreeMap<&'a str, AsText<Token>>,
+    /// Locks whose number of permits differs from the client's.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub capacities: Vec<OtherCapacity>,
+}
+
+/// The answer to an `acquire` that was not granted in time.
+#[derive(Debug, Serialize)]
+pub struct BusyAnswer {
+    busy: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    capacities: Vec<OtherCapacity>,
+}
+
+impl BusyAnswer {
+    /// An answer that also reports these capacities.
+    pub fn new(capacities: Vec<OtherCapacity>) -> BusyAnswer {
+        BusyAnswer { busy: true, capacities }
+    }
+}
+
+/// A lock that is in use with another number of permits than the client asks for.
+#[derive(Debug, Serialize)]
+pub struct OtherCapacity {
+    /// The lock.
+    pub name: String,
+    /// The number that counts.
+    pub in_use: u32,
+    /// The client's number.
+    pub wanted: u32,
+}
+
+/// The answer to `check`, `downgrade` and `release`.
+#[derive(Debug, Serialize)]
+pub struct TimeLeft {
+    for_ms: u64,
+}
+
+impl From<Duration> for TimeLeft {
+    fn from(left: Duration) -> TimeLeft {
+        TimeLeft { for_ms: millis(left) }
+    }
+}
+
+/// The answers to requests that concern no hold. Each is one field, named as its variant.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum StoreAnswer {
+    /// To `list`.
+    Locks(Vec<LockView>),
+    /// To `inspect` and `watch`.
+    Lock(LockView),
+    /// To `revoke`: the number of holders.
+    Revoked(usize),
+    /// To `resize`: the earlier number of permits.
+    Before(Option<u32>),
+}
+
+/// The answer to a request that failed.
+#[derive(Debug, Serialize)]
+pub struct ErrorAnswer {
+    error: &'static str,
+    message: String,
+}
+
+impl ErrorAnswer {
+    /// The answer to a line that is no valid request.
+    pub fn invalid(message: String) -> ErrorAnswer {
+        ErrorAnswer { error: "config", message }
+    }
+}
+
+impl From<Error> for ErrorAnswer {
+    fn from(error: Error) -> ErrorAnswer {
+        let kind = match error.kind() {
+            ErrorKind::Config => "config",
+            ErrorKind::Lost => "lost",
+            ErrorKind::Permission => "permission",
+            ErrorKind::Unsupported => "unsupported",
+            _ => "unavailable",
+        };
+        // The debug text has the causes too.
+        ErrorAnswer { error: kind, message: format!("{error:?}") }
+    }
+}
+
+/// The notification that a lock was lost.
+#[derive(Debug, Serialize)]
+pub struct LossNotice {
+    /// The id of its `acquire`.
+    pub lost: u64,
+    /// The reason, for people.
+    pub why: String,
+    /// The reason, for programs; since version 2.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<&'static str>,
+}
+
+/// The notification that the holders of a watched lock have changed.
+#[derive(Debug, Serialize)]
+pub struct ChangeNotice {
+    /// The id of the `watch`.
+    pub watch: u64,
+    /// The lock as it is now.
+    pub lock: LockView,
+}
+
+/// A value that is sent as a string: a token may be larger than a JavaScript number.
+#[derive(Debug)]
+pub struct AsText<T>(pub T);
+
+impl<T: std::fmt::Display> Serialize for AsText<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&self.0)
+    }
+}

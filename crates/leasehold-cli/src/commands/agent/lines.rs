@@ -1,0 +1,135 @@
+//! The lines of one connection: reads requests within the size limit, and buffers answers.
+
+use super::answers::{AgentAnswer, ErrorAnswer};
+use super::requests::{self, AgentRequest, Unreadable};
+use serde::Serialize;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::sync::Notify;
+
+/// The longest request, with its newline.
+const LONGEST_LINE: usize = 1 << 20;
+
+/// How many bytes of answers may wait for a client that reads none.
+const MOST_UNREAD: usize = 8 << 20;
+
+/// How much memory a buffer keeps after a long line.
+const KEPT: usize = 64 << 10;
+
+/// The requests of a connection.
+pub struct RequestReader<R> {
+    input: BufReader<R>,
+    line: Vec<u8>,
+    /// True while the rest of a line that was too long is still to come.
+    skips: bool,
+}
+
+impl<R: AsyncRead + Unpin> RequestReader<R> {
+    /// Reads from `input`.
+    pub fn new(input: R) -> RequestReader<R> {
+        RequestReader { input: BufReader::new(input), line: Vec::new(), skips: false }
+    }
+
+    /// Returns the next request with its id; `None` once the client has closed the connection.
+    pub async fn next(&mut self, version: u64) -> Option<Result<(u64, AgentRequest), Unreadable>> {
+        loop {
+            self.line.clear();
+            self.line.shrink_to(KEPT);
+            let mut limited = (&mut self.input).take(LONGEST_LINE as u64);
+            limited.read_until(b'\n', &mut self.line).await.ok()?;
+            let is_whole = self.line.ends_with(b"\n");
+            if !is_whole && self.line.len() < LONGEST_LINE {
+                return None;
+            }
+            match (std::mem::replace(&mut self.skips, !is_whole), is_whole) {
+                (true, _) => {}
+                (false, true) => return Some(requests::parse(&self.line, version)),
+                (false, false) => {
+                    let message = "the request is longer than 1 MiB (1048576 bytes): \
+                                   use shorter names, or fewer at once";
+                    let id = requests::id_in(&self.line);
+                    return Some(Err(Unreadable { id, message: message.into() }));
+                }
+            }
+        }
+    }
+}
+
+/// The answers and notifications of a connection that are not written yet.
+pub struct Outbox(Rc<UnwrittenLines>);
+
+#[derive(Default)]
+struct UnwrittenLines {
+    lines: RefCell<Vec<u8>>,
+    is_closed: Cell<bool>,
+    has_lines: Notify,
+    has_room: Notify,
+}
+
+impl Outbox {
+    /// Returns an outbox, and the future that writes its lines until it is dropped.
+    pub fn new(output: impl AsyncWrite + Unpin) -> (Outbox, impl Future<Output = ()>) {
+        let unwritten = Rc::<UnwrittenLines>::default();
+        (Outbox(Rc::clone(&unwritten)), unwritten.write(output))
+    }
+
+    /// Sends the answer to a request.
+    pub fn answer(&self, id: u64, body: impl Serialize) {
+        self.send(&AgentAnswer { id: Some(id), body });
+    }
+
+    /// Sends the answer to a request that failed.
+    pub fn fail(&self, id: u64, error: leasehold::Error) {
+        self.answer(id, ErrorAnswer::from(error));
+    }
+
+    /// Sends the answer to a line that is no valid request.
+    pub fn refuse(&self, Unreadable { id, message }: Unreadable) {
+        self.send(&AgentAnswer { id, body: ErrorAnswer::invalid(message) });
+    }
+
+    /// Sends a message as a line.
+    pub fn send(&self, message: &impl Serialize) {
+        let mut lines = self.0.lines.borrow_mut();
+        if lines.is_empty() {
+            self.0.has_lines.notify_one();
+        }
+        serde_json::to_writer(&mut *lines, message).expect("all messages have a JSON form");
+        lines.push(b'\n');
+    }
+
+    /// Waits until the client has read enough of its answers.
+    pub async fn room(&self) {
+        while self.0.lines.borrow().len() > MOST_UNREAD {
+            self.0.has_room.notified().await;
+        }
+    }
+}
+
+impl Drop for Outbox {
+    fn drop(&mut self) {
+        self.0.is_closed.set(true);
+        self.0.has_lines.notify_one();
+    }
+}
+
+impl UnwrittenLines {
+    /// Writes the lines until the outbox is dropped. Discards them once the client has gone.
+    async fn write(self: Rc<Self>, mut output: impl AsyncWrite + Unpin) {
+        let mut lines = Vec::new();
+        loop {
+            std::mem::swap(&mut lines, &mut self.lines.borrow_mut());
+            self.has_room.notify_waiters();
+            if !lines.is_empty() {
+                let _ = output.write_all(&lines).await;
+                lines.clear();
+                lines.shrink_to(KEPT);
+            } else if self.is_closed.get() {
+                return;
+            } else {
+                self.has_lines.notified().await;
+            }
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! One process's connection to its store, which is opened when the store first answers.
+
+use super::capacities::CapacityNews;
+use crate::store::Store;
+use leasehold::{Client, Error, ErrorKind};
+use std::cell::{Cell, OnceCell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::task::spawn_local;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The time between two attempts to connect, however many requests wait.
+const RETRY: Duration = Duration::from_millis(250);
+
+/// A process that uses the agent, and its store.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ClientKey {
+    /// The store.
+    pub store: Store,
+    /// The process id that `leasehold list` shows.
+    pub pid: Option<u32>,
+    /// The program that it shows.
+    pub program: Option<String>,
+    /// The label that it shows.
+    pub label: Option<String>,
+}
+
+/// A library client. It reconnects by itself.
+pub struct Connected {
+    /// The client.
+    pub client: Client,
+    /// The differences in permits that it has met.
+    pub capacities: CapacityNews,
+}
+
+/// The library client of one process, or the attempts to get one.
+pub struct StoreLink {
+    key: ClientKey,
+    connected: OnceCell<Connected>,
+    /// The error of the last attempt.
+    failure: RefCell<Option<Error>>,
+    is_connecting: Cell<bool>,
+    attempt_ended: Notify,
+    created: Instant,
+}
+
+impl StoreLink {
+    /// A link that has made no attempt yet.
+    pub fn new(key: ClientKey) -> StoreLink {
+        StoreLink {
+            key,
+            connected: OnceCell::new(),
+            failure: RefCell::default(),
+            is_connecting: Cell::new(false),
+            attempt_ended: Notify::new(),
+            created: Instant::now(),
+        }
+    }
+
+    /// Returns the process and its store.
+    pub fn key(&self) -> &ClientKey {
+        &self.key
+    }
+
+    /// Returns the client if it is connected.
+    pub fn connected(&self) -> Option<&Connected> {
+        self.connected.get()
+    }
+
+    /// Returns the client, after one attempt to connect if necessary. All callers share an attempt,
+    /// which goes on if they are cancelled.
+    ///
+    /// # Errors
+    /// Errors of the connection to the store.
+    pub async fn attempt(self: &Rc<StoreLink>) -> Result<&Connected, Error> {
+        if self.connected().is_none() {
+            let ended = self.attempt_ended.notified();
+            if !self.is_connecting.replace(true) {
+                spawn_local(Rc::clone(self).connect());
+            }
+            ended.await;
+        }
+        self.connected().ok_or_else(|| self.failure())
+    }
+
+    /// Returns the client, once the store answers within `limit`.
+    ///
+    /// # Errors
+    /// Errors that waiting cannot fix, and the last error at the end of the wait.
+    pub async fn wait(self: &Rc<StoreLink>, limit: Duration) -> Result<&Connected, Error> {
+        let begun = Instant::now();
+        // A healthy store may need longer for its first answer than a short wait lasts.
+        let is_first = self.failure.borrow().is_none();
+        let first_limit = if is_first { limit.max(self.answer_limit()) } else { limit };
+        // A wait of zero is one attempt, as it is for a lock.
+        let first_limit = if limit.is_zero() { self.answer_limit() } else { first_limit };
+        let first = timeout(first_limit, self.attempt()).await;
+        let mut result = first.unwrap_or_else(|_| Err(self.failure()));
+        let retries = async {
+            while result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unavailable) {
+                sleep(self.until_retry()).await;
+                result = self.attempt().await;
+            }
+        };
+        let _ = timeout(limit.saturating_sub(begun.elapsed()), retries).await;
+        result
+    }
+
+    async fn connect(self: Rc<StoreLink>) {
+        let ClientKey { store, pid, program, label } = &self.key;
+        let client = Client::builder().label(label.clone()).pid(*pid).program(program.clone());
+        let (client, capacities) = CapacityNews::of(client);
+        match store.connect_by(client).await {
+            Ok(client) => drop(self.connected.set(Connected { client, capacities })),
+            Err(error) => drop(self.failure.replace(Some(error))),
+        }
+        self.is_connecting.set(false);
+        self.attempt_ended.notify_waiters();
+    }
+
+    fn failure(&self) -> Error {
+        let silent = || Error::unavailable(format!("{} does not answer", self.key.store.title()));
+        self.failure.borrow().clone().unwrap_or_else(silent)
+    }
+
+    /// Returns how long this store may take for one answer, as in a non-blocking acquire.
+    fn answer_limit(&self) -> Duration {
+        let url = self.key.store.url();
+        let is_http = ["s3:", "gs:", "az:", "kubernetes:"].iter().any(|name| url.starts_with(name));
+        Duration::from_secs(if is_http { 10 } else { 2 })
+    }
+
+    /// Returns the time until the next attempt. It is the same instant for all waiting requests.
+    fn until_retry(&self) -> Duration {
+        let passed = self.created.elapsed().as_nanos() % RETRY.as_nanos();
+        RETRY - Duration::from_nanos(passed.try_into().unwrap_or_default())
+    }
+}

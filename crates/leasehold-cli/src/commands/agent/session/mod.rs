@@ -1,0 +1,348 @@
+//! One connection of a client: its requests, its waits and its locks, which all end with it.
+
+mod hello;
+mod supervisor;
+
+use super::answers::{
+    AsText, BusyAnswer, ChangeNotice, GrantAnswer, LossNotice, OtherCapacity, StoreAnswer, TimeLeft,
+};
+use super::claims::{SessionClaim, SessionClaims};
+use super::hold::{AgentHold, LossReason};
+use super::host::ClientProcess;
+use super::lines::{Outbox, RequestReader};
+use super::link::{Connected, StoreLink};
+use super::requests::{AcquireOrder, AgentRequest, CheckOrder, OfHold, OfName, ResizeOrder};
+use super::server::AgentServer;
+use crate::commands::view::{LockView, millis};
+use crate::sys::now;
+use futures_util::future::join_all;
+use leasehold::{
+    ClaimId, ClaimState, Client, ClientInfo, Error, GuardSet, Inspection, Instant, LostWhy,
+};
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::Notify;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::task::spawn_local;
+use tokio::time::sleep;
+
+/// How much of a wait is left at least once the store answers, so that its first request can too.
+const LAST_CHANCE: Duration = Duration::from_millis(250);
+
+/// The pause of a watch after the store has refused it.
+const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(5);
+
+/// The locks of one connection.
+pub struct Session {
+    /// The protocol version of this connection.
+    version: u64,
+    /// Shared with the other sessions of the same process.
+    store: Rc<StoreLink>,
+    claims: RefCell<SessionClaims>,
+    outbox: Outbox,
+    /// Carries the losses that the library reports on its own thread.
+    losses: UnboundedSender<(u64, LostWhy)>,
+    /// When [`Session::supervise`] runs next, unless it is woken.
+    wakes_at: Cell<Instant>,
+    wake: Notify,
+}
+
+impl Session {
+    /// Serves one connection until the client closes it.
+    pub async fn serve(
+        server: &Rc<AgentServer>,
+        (input, output): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
+        peer: ClientProcess,
+    ) {
+        let (outbox, write) = Outbox::new(output);
+        let work = async move {
+            let mut input = RequestReader::new(input);
+            if let Some((version, store)) =
+                hello::begin(server, &mut input, &outbox, peer.pid).await
+            {
+                let (session, losses) = Session::new(version, store, outbox);
+                let supervisor = Rc::clone(&session).supervise(Rc::clone(server), peer, losses);
+                let mut supervisor = spawn_local(supervisor);
+                tokio::select! {
+                    () = session.read(&mut input) => supervisor.abort(),
+                    _ = &mut supervisor => {}
+                }
+                session.end().await;
+                server.clients.leave(session.store.key());
+            }
+        };
+        tokio::join!(work, write);
+    }
+
+    fn new(
+        version: u64,
+        store: Rc<StoreLink>,
+        outbox: Outbox,
+    ) -> (Rc<Session>, UnboundedReceiver<(u64, LostWhy)>) {
+        let (losses, lost) = unbounded_channel();
+        let (claims, wakes_at, wake) = (RefCell::default(), Cell::new(Instant::FAR), Notify::new());
+        (Rc::new(Session { version, store, claims, outbox, losses, wakes_at, wake }), lost)
+    }
+
+    /// Performs the client's requests until it closes the connection.
+    async fn read(self: &Rc<Session>, input: &mut RequestReader<impl AsyncRead + Unpin>) {
+        while let Some(request) = input.next(self.version).await {
+            match request {
+                Ok((id, request)) => self.perform(id, request, now()),
+                Err(unreadable) => self.outbox.refuse(unreadable),
+            }
+            // A client that reads no answers may ask no more. It keeps its locks.
+            self.outbox.room().await;
+        }
+    }
+
+    fn perform(self: &Rc<Session>, id: u64, request: AgentRequest, read_at: Instant) {
+        let begins = matches!(request, AgentRequest::Acquire(_) | AgentRequest::Watch(_));
+        if begins && self.claims.borrow().contains(id) {
+            return self.outbox.fail(id, Error::config("this id names another lock"));
+        }
+        match request {
+            AgentRequest::Hello(_) => self.outbox.fail(id, Error::config("hello was said before")),
+            AgentRequest::Acquire(order) => self.acquire(id, order, read_at),
+            AgentRequest::Check(order) => self.check(id, &order, read_at),
+            AgentRequest::Downgrade(OfHold { hold }) => self.downgrade(id, hold, read_at),
+            AgentRequest::Release(OfHold { hold }) => self.release(id, hold, read_at),
+            AgentRequest::List => self.call(id, async |client| {
+                Ok(StoreAnswer::Locks(client.list().await?.iter().map(LockView::from).collect()))
+            }),
+            AgentRequest::Inspect(OfName { name }) => self.call(id, async |client| {
+                Ok(StoreAnswer::Lock(LockView::from(&client.inspect(name).await?)))
+            }),
+            AgentRequest::Revoke(OfName { name }) => self.call(id, async |client| {
+                Ok(StoreAnswer::Revoked(client.revoke(name, false).await?))
+            }),
+            AgentRequest::Resize(ResizeOrder { name, permits }) => {
+                self.call(id, async move |client| {
+                    Ok(StoreAnswer::Before(client.resize(name, permits).await?))
+                });
+            }
+            AgentRequest::Watch(OfName { name }) => {
+                let task = spawn_local(Rc::clone(self).watch(id, name));
+                self.claims.borrow_mut().insert(id, SessionClaim::Watches(task.abort_handle()));
+            }
+        }
+    }
+
+    fn acquire(self: &Rc<Session>, id: u64, order: Box<AcquireOrder>, read_at: Instant) {
+        if let Err(error) = order.check(self.version) {
+            return self.outbox.fail(id, error);
+        }
+        let session = Rc::clone(self);
+        let task = spawn_local(async move {
+            let granted = session.wait_for_grant(&order, read_at).await;
+            // No await follows: a release finds either the wait or the lock.
+            match granted {
+                Ok(Some(guards)) => return session.hold(id, (guards, &order), read_at),
+                Ok(None) => session.outbox.answer(id, BusyAnswer::new(session.capacities())),
+                Err(error) => session.outbox.fail(id, error),
+            }
+            session.claims.borrow_mut().remove(id);
+        });
+        self.claims.borrow_mut().insert(id, SessionClaim::Waits(task.abort_handle()));
+        self.wake_if_late();
+    }
+
+    /// Waits for the store and then for the locks, both within `wait_ms`.
+    async fn wait_for_grant(
+        &self,
+        order: &AcquireOrder,
+        read_at: Instant,
+    ) -> Result<Option<GuardSet>, Error> {
+        let mut wait = order.wait_ms.map_or(Duration::MAX, Duration::from_millis);
+        let Connected { client, .. } = match self.store.connected() {
+            Some(connected) => connected,
+            None => {
+                let connected = Box::pin(self.store.wait(wait)).await?;
+                wait = wait.saturating_sub(now().since(read_at)).max(wait.min(LAST_CHANCE));
+                connected
+            }
+        };
+        let locks = order.locks(client)?;
+        if order.wait_ms.is_none() {
+            return locks.acquire().await.map(Some);
+        }
+        locks.acquire_timeout(wait).await
+    }
+
+    fn capacities(&self) -> Vec<OtherCapacity> {
+        self.store.connected().map(|store| store.capacities.take()).unwrap_or_default()
+    }
+
+    /// Keeps granted locks, and answers their client.
+    fn hold(&self, id: u64, (guards, order): (GuardSet, &AcquireOrder), read_at: Instant) {
+        let mut hold = Box::new(AgentHold::new(guards, order));
+        let for_ms = millis(hold.tell(read_at));
+        let guards = hold.guards();
+        for guard in guards {
+            let losses = self.losses.clone();
+            guard.on_lost(move |why| losses.send((id, why)).unwrap_or_default());
+        }
+        let named = order.names.first();
+        let first =
+            guards.iter().find(|guard| named.is_some_and(|it| it == guard.resource().as_str()));
+        let first = first.unwrap_or(&guards[0]);
+        let tokens = guards.iter().filter(|_| named.is_some());
+        let answer = GrantAnswer {
+            token: AsText(first.token()),
+            claim: AsText(first.claim()),
+            for_ms,
+            tokens: tokens
+                .map(|guard| (guard.resource().as_str(), AsText(guard.token())))
+                .collect(),
+            capacities: self.capacities(),
+        };
+        self.outbox.answer(id, answer);
+        self.claims.borrow_mut().insert(id, SessionClaim::Holds(hold));
+        self.wake_if_late();
+    }
+
+    fn check(&self, id: u64, order: &CheckOrder, read_at: Instant) {
+        let left = self.claims.borrow_mut().with_hold(order.hold, |hold| {
+            if let Some(span) = order.min_hold_ms {
+                hold.set_min_hold(Duration::from_millis(span))?;
+            }
+            if let Some(span) = order.max_hold_ms {
+                hold.set_max_hold(Duration::from_millis(span));
+            }
+            Ok(self.time_left(order.hold, hold, read_at))
+        });
+        match left.unwrap_or(Ok(Duration::ZERO)) {
+            Ok(left) => self.outbox.answer(id, TimeLeft::from(left)),
+            Err(error) => self.outbox.fail(id, error),
+        }
+        self.wake_if_late();
+    }
+
+    /// Returns the time left of a hold. Since version 2, the reason of a loss goes ahead of a zero.
+    fn time_left(&self, id: u64, hold: &mut AgentHold, read_at: Instant) -> Duration {
+        let left = hold.tell(read_at);
+        if left.is_zero()
+            && self.version > 1
+            && let Some(reason) = hold.loss()
+        {
+            self.report_loss(id, hold, reason);
+        }
+        left
+    }
+
+    fn report_loss(&self, id: u64, hold: &mut AgentHold, reason: LossReason) {
+        if hold.report() {
+            let word = (self.version > 1).then(|| reason.word());
+            self.outbox.send(&LossNotice { lost: id, why: reason.to_string(), reason: word });
+        }
+    }
+
+    /// Keeps one permit of a lock, or of each of several.
+    fn downgrade(self: &Rc<Session>, id: u64, hold: u64, read_at: Instant) {
+        let Some(guards) = self.claims.borrow_mut().with_hold(hold, |hold| hold.guards().to_vec())
+        else {
+            return self.outbox.answer(id, TimeLeft::from(Duration::ZERO));
+        };
+        let session = Rc::clone(self);
+        spawn_local(async move {
+            let done = join_all(guards.iter().map(|guard| guard.downgrade())).await;
+            // Before the answer: a release that follows it must release the lock.
+            drop(guards);
+            match done.into_iter().find_map(Result::err) {
+                Some(error) => session.outbox.fail(id, error),
+                None => {
+                    let order = CheckOrder { hold, max_hold_ms: None, min_hold_ms: None };
+                    session.check(id, &order, read_at);
+                }
+            }
+        });
+    }
+
+    /// Releases a lock, or cancels a wait or a watch.
+    fn release(self: &Rc<Session>, id: u64, claim: u64, read_at: Instant) {
+        let ended = self.claims.borrow_mut().remove(claim);
+        match ended {
+            Some(SessionClaim::Holds(mut hold)) => {
+                let (left, session) = (self.time_left(claim, &mut hold, read_at), Rc::clone(self));
+                spawn_local(async move {
+                    let left = if hold.release().await { left } else { Duration::ZERO };
+                    session.outbox.answer(id, TimeLeft::from(left));
+                });
+                return;
+            }
+            Some(SessionClaim::Waits(task)) => {
+                task.abort();
+                self.outbox.answer(claim, BusyAnswer::new(Vec::new()));
+            }
+            Some(SessionClaim::Watches(task)) => task.abort(),
+            None => {}
+        }
+        self.outbox.answer(id, TimeLeft::from(Duration::ZERO));
+    }
+
+    /// Reports the holders of a lock now, and after each change.
+    async fn watch(self: Rc<Session>, id: u64, name: String) {
+        let first = async {
+            let Connected { client, .. } = self.store.wait(Duration::ZERO).await?;
+            Ok((client, client.inspect(&name).await?))
+        };
+        let (client, mut seen) = match first.await {
+            Ok(first) => first,
+            Err(error) => {
+                self.claims.borrow_mut().remove(id);
+                return self.outbox.fail(id, error);
+            }
+        };
+        self.outbox.answer(id, StoreAnswer::Lock(LockView::from(&seen)));
+        loop {
+            self.outbox.room().await;
+            match client.changed(&name, &seen).await {
+                Ok(lock) => {
+                    if holders(&lock) != holders(&seen) {
+                        self.outbox.send(&ChangeNotice { watch: id, lock: LockView::from(&lock) });
+                    }
+                    seen = lock;
+                }
+                // An operator may grant the missing permission.
+                Err(_) => sleep(PAUSE_AFTER_ERROR).await,
+            }
+        }
+    }
+
+    /// Answers with the result of a call to the store.
+    fn call(
+        self: &Rc<Session>,
+        id: u64,
+        work: impl AsyncFnOnce(&Client) -> Result<StoreAnswer, Error> + 'static,
+    ) {
+        let session = Rc::clone(self);
+        spawn_local(async move {
+            let answer = async { work(&session.store.wait(Duration::ZERO).await?.client).await };
+            match answer.await {
+                Ok(answer) => session.outbox.answer(id, answer),
+                Err(error) => session.outbox.fail(id, error),
+            }
+        });
+    }
+
+    /// Cancels the waits and watches of a client that has gone, and gives up its holds.
+    async fn end(&self) {
+        let mut abandoned = Vec::new();
+        for claim in self.claims.take().into_claims() {
+            match claim {
+                SessionClaim::Holds(hold) => abandoned.push(hold.abandon(self.client())),
+                SessionClaim::Waits(task) | SessionClaim::Watches(task) => task.abort(),
+            }
+        }
+        // All at once: a lock that the store cannot release now would delay the others.
+        join_all(abandoned).await;
+    }
+}
+
+/// Returns the part of a lock whose change a watch reports.
+fn holders(lock: &Inspection) -> Vec<(Option<ClaimId>, ClaimState, Option<ClientInfo>)> {
+    let holders = lock.holders.iter();
+    holders.map(|holder| (holder.claim, holder.state, holder.about.clone())).collect()
+}

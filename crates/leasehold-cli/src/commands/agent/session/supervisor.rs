@@ -1,0 +1,86 @@
+//! Watches over the holds of a connection between its requests: losses, timeouts, and its process.
+
+use super::Session;
+use crate::commands::agent::claims::SessionClaim;
+use crate::commands::agent::hold::LossReason;
+use crate::commands::agent::host::{ClientProcess, ProcessState, state_of};
+use crate::commands::agent::server::AgentServer;
+use crate::sys::now;
+use leasehold::{Client, Instant, LostWhy};
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::task::spawn_local;
+use tokio::time::sleep;
+
+/// How often the agent looks whether a client with locks is stopped or silent.
+const LOOK: Duration = Duration::from_millis(500);
+
+impl Session {
+    /// Reports losses, and gives up the holds whose time is over. Returns once the client's process
+    /// has exited, or once the agent is to exit and no claim is left.
+    pub(super) async fn supervise(
+        self: Rc<Session>,
+        server: Rc<AgentServer>,
+        peer: ClientProcess,
+        mut losses: UnboundedReceiver<(u64, LostWhy)>,
+    ) {
+        let mut closes = server.closes();
+        let (mut ran_at, mut look_at) = (now(), now());
+        loop {
+            let (now, is_idle) = (now(), self.claims.borrow().is_empty());
+            if *closes.borrow_and_update() && is_idle {
+                return;
+            }
+            let looks = now >= look_at;
+            if looks {
+                let was_idle = self.wakes_at.get() == Instant::FAR;
+                match peer.pid.filter(|_| !is_idle).map(state_of) {
+                    // A child that it forked keeps the connection open. A client of version 1 may
+                    // have passed it on deliberately.
+                    Some(ProcessState::Exited) if peer.is_client && self.version > 1 => return,
+                    Some(ProcessState::Stopped) if !was_idle => {}
+                    _ => ran_at = now,
+                }
+                look_at = now + LOOK;
+            }
+            self.give_up_overdue(now, looks.then_some(ran_at));
+            // An idle connection costs no wake-ups, and a busy one two a second.
+            let next = self.claims.borrow().next_end().min(look_at);
+            self.wakes_at.set(if is_idle && looks { Instant::FAR } else { next });
+            tokio::select! {
+                () = sleep(self.wakes_at.get().since(now)) => {}
+                () = self.wake.notified() => {}
+                Ok(()) = closes.changed() => {}
+                Some((id, why)) = losses.recv() => {
+                    let report = |hold: &mut _| self.report_loss(id, hold, LossReason::Lease(why));
+                    self.claims.borrow_mut().with_hold(id, report);
+                }
+            }
+        }
+    }
+
+    /// Wakes [`Session::supervise`] if it would sleep past the next thing that it has to do.
+    pub(super) fn wake_if_late(&self) {
+        let wakes_at = self.wakes_at.get();
+        if wakes_at == Instant::FAR || self.claims.borrow().next_end() < wakes_at {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Gives up the holds whose `max_hold_ms` is over. With `ran_at`, looks at all holds.
+    fn give_up_overdue(&self, now: Instant, ran_at: Option<Instant>) {
+        let mut claims = self.claims.borrow_mut();
+        let over = ran_at.map_or_else(|| claims.ended(now), |ran_at| claims.overdue(now, ran_at));
+        for (id, reason) in over {
+            if let Some(SessionClaim::Holds(mut hold)) = claims.remove(id) {
+                self.report_loss(id, &mut hold, reason);
+                spawn_local(hold.abandon(self.client()));
+            }
+        }
+    }
+
+    pub(super) fn client(&self) -> Client {
+        self.store.connected().expect("a hold comes from a connected client").client.clone()
+    }
+}
