@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 import sysconfig
 from pathlib import Path
 
@@ -20,10 +21,7 @@ def find_program() -> str:
     named = os.environ.get("LEASEHOLD_PROGRAM")
     if named:
         return named
-    packages = Path(__file__).parents[1]
-    # With `pip install`, also with --user or --prefix, then with --target, then an editable one.
-    folders = [packages / "../../../bin", packages / "bin", Path(sysconfig.get_path("scripts"))]
-    for folder in folders:
+    for folder in _folders():
         program = Path(folder, "leasehold")
         if os.access(program, os.X_OK) and program.is_file():
             return str(program)
@@ -31,3 +29,13 @@ def find_program() -> str:
     if found is None:
         raise NoAgent(HOW_TO_INSTALL)
     return found
+
+
+def _folders() -> list[Path]:
+    """Return the directories in which an installation of this package has the binary."""
+    package = Path(__file__).parent
+    if getattr(sys, "frozen", False):
+        return [package]  # a PyInstaller bundle; the directories around it are not ours
+    # With `pip install`, also with --user or --prefix, then with --target, then an editable one.
+    packages = package.parent
+    return [packages / "../../../bin", packages / "bin", Path(sysconfig.get_path("scripts"))]

@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
 
-/// The time limit of one way.
-const WAY_MAX: Duration = Duration::from_secs(10 * 60);
+/// The timeout of one way: without `--long`, and with it.
+const WAY_MAX: [Duration; 2] = [Duration::from_secs(10 * 60), Duration::from_secs(60 * 60)];
 
 /// The ways to install, each in an empty folder. `$SOURCE` is the address of the checkout, of which
 /// cargo takes the last commit.
@@ -18,8 +18,11 @@ const WAYS: [(&str, &str); 3] = [
     ("cargo add --git", include_str!("library.sh")),
 ];
 
-/// The way into a registry. It builds everything once more, so only `--long` tries it.
-const PACKAGES: (&str, &str) = ("cargo package", include_str!("packages.sh"));
+/// The ways that build everything once more, so only `--long` tries them.
+const LONG_WAYS: [(&str, &str); 2] = [
+    ("cargo package", include_str!("packages.sh")),
+    ("pip install git", include_str!("pip_git.sh")),
+];
 
 /// Tries every way in `place`. The wheel gets the debug program, which was built already.
 ///
@@ -31,7 +34,7 @@ pub fn check_all(root: &Path, place: &Path, long: bool) -> io::Result<Vec<Check>
     let platform = format!("linux_{}", std::env::consts::ARCH);
     python::pack(root, &target.join("debug/leasehold"), &platform, &place.join("wheels"))?;
     let mut checks = Vec::new();
-    for (way, script) in WAYS.into_iter().chain(long.then_some(PACKAGES)) {
+    for (way, script) in WAYS.into_iter().chain(LONG_WAYS.into_iter().filter(|_| long)) {
         let folder = place.join(way.replace(' ', "-"));
         fs::create_dir_all(&folder)?;
         let mut command = Command::new("bash");
@@ -39,7 +42,8 @@ pub fn check_all(root: &Path, place: &Path, long: bool) -> io::Result<Vec<Check>
         command.env("HOME", &place).env("TMPDIR", &place).env("CARGO_TARGET_DIR", &target);
         command.env("CHECKOUT", root).env("SOURCE", format!("file://{}", root.display()));
         command.env_remove("LEASEHOLD_URL").env_remove("XDG_STATE_HOME");
-        let (outcome, left) = processes::run(&mut command, WAY_MAX, &place, true)?;
+        let (outcome, left) =
+            processes::run(&mut command, WAY_MAX[usize::from(long)], &place, true)?;
         let wrong = if outcome.success() {
             left.first().map(|process| format!("left {} running", process.what))
         } else {
