@@ -98,7 +98,7 @@ def test_a_task_that_others_cancel_too_stays_cancelled(locks: Locks, name: str) 
     async def main() -> None:
         held: asyncio.Future[AsyncHeld] = asyncio.get_running_loop().create_future()
         task = asyncio.create_task(hold(held))
-        (await held)._lose()
+        (await held)._hold.connection.close()
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
@@ -130,10 +130,8 @@ def cancel_anywhere(locks: Locks, run: Runner, times: int) -> None:
         for name in names:
             async with locks.lock(name, timeout=10):
                 pass
-        connection = locks._loop_connection()
-        assert not connection.holds
-        await asyncio.wait_for(connection.ask("check", {"hold": 1})[1], 10)
-        assert not connection._asked
+        connection = locks._pool.for_task()
+        assert (connection.leases, connection.calls) == ({}, {})
 
     run(main())
 
@@ -157,7 +155,7 @@ def test_a_request_that_is_too_long_harms_no_other_lock(
                     pass
             await held.check()
             assert not await asyncio.create_task(is_free(locks, name))
-            assert locks._loop_connection() is held._connection
+            assert locks._pool.for_task() is held._hold.connection
 
     run(main())
 
@@ -169,8 +167,7 @@ def test_a_connection_that_the_client_closes_ends_its_locks(
         begun = time.monotonic()
         with pytest.raises(Lost):
             async with locks.lock(name) as held:
-                held._connection._unsent += b"no request\n"
-                held._connection._write()
+                held._hold.connection.close()
                 await asyncio.sleep(60)
         assert time.monotonic() - begun < 10  # far less than the ttl
         assert held.left == 0
@@ -192,7 +189,7 @@ def test_a_large_request_is_sent_as_the_agent_reads_it(
 
 def test_a_lock_without_a_ttl_has_the_default(locks: Locks, name: str, run: Runner) -> None:
     async def main() -> None:
-        async with locks.lock(name, ttl=None) as held:  # type: ignore[arg-type]
+        async with locks.lock(name, ttl=None) as held:
             assert 20 < held.left <= 30
         assert held.left == 0
         assert await is_free(locks, name)
@@ -244,7 +241,7 @@ def test_a_request_that_found_no_store_is_forgotten(run: Runner) -> None:
         local = asyncio.Event()
         seen.append(weakref.ref(local))
         with pytest.raises(Unavailable):
-            async with leasehold_lock.connect("redis://127.0.0.1:1").lock("a"):
+            async with leasehold_lock.connect("redis://127.0.0.1:1").lock("a", timeout=0):
                 pass
 
     async def main() -> None:
@@ -258,7 +255,7 @@ def test_a_request_that_found_no_store_is_forgotten(run: Runner) -> None:
 def test_locks_can_be_closed_after_an_error(run: Runner) -> None:
     async def main() -> None:
         with leasehold_lock.connect("redis://127.0.0.1:1") as locks:
-            async with locks.lock("a"):
+            async with locks.lock("a", timeout=0):
                 pass
 
     with pytest.raises(Unavailable):
@@ -318,4 +315,4 @@ def test_an_event_loop_that_ends_leaves_nothing_behind(locks: Locks, name: str) 
 
     for _ in range(3):
         asyncio.run(main())
-    assert len(locks._loops) == 1
+    assert len(locks._pool.loops) == 1

@@ -115,7 +115,7 @@ def test_a_forgotten_lock_stays_held_until_its_timeout(client: Client, name: str
 def test_a_name_may_be_bytes_or_a_number(client: Client, name: str) -> None:
     number = int(time.time() * 1e6)
     for key, same in ((name.encode(), name), (number, str(number))):
-        with Lock(client, key):  # type: ignore[arg-type]
+        with Lock(client, key):
             assert not client.lock(same).acquire(blocking=False)
 
 

@@ -50,8 +50,9 @@ def test_a_writer_in_a_task_goes_on_as_a_reader(locks: Locks, name: str) -> None
             await held.check()
         async with locks.write_lock(name, timeout=5) as held:
             # The block ends before the answer. That is no loss.
-            _, answer = held._connection.ask("downgrade", {"hold": held._id})
-        await answer
+            downgrade = asyncio.create_task(held.downgrade())
+            await asyncio.sleep(0)
+        await asyncio.gather(downgrade, return_exceptions=True)
         async with locks.write_lock(name, timeout=5):
             pass
 

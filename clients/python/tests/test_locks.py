@@ -154,7 +154,7 @@ def test_a_reentrant_lock_of_another_kind_is_an_error(locks: Locks, name: str) -
                 pass
             held.check()
     with both, locks.lock(f"{name}, other", reentrant=True, timeout=5) as held:
-        assert held.name not in both._reentrant
+        assert not held.tokens
 
 
 def test_threads_share_one_try_and_its_lock_is_free_afterwards(locks: Locks, name: str) -> None:
@@ -227,7 +227,8 @@ def test_an_unknown_option_is_an_error(locks: Locks) -> None:
         locks.lock("a", colour=1)  # type: ignore[call-arg]
 
 
-def test_a_store_that_is_down_is_a_connection_error() -> None:
+def test_a_store_that_is_down_is_a_connection_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leasehold_lock._flows, "FIRST_CONTACT_LIMIT", 0.3)
     with (
         pytest.raises(ConnectionError) as caught,
         leasehold_lock.connect("redis://127.0.0.1:1").lock("a"),

@@ -19,7 +19,7 @@ import leasehold_lock
 from check import wait_until
 from conftest import LIMIT, Start, redis_server
 from leasehold_lock import Locks, Unavailable
-from leasehold_lock._agent import find_program
+from leasehold_lock._program import find_program
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from conftest import LIMIT, Start
-from leasehold_lock._agent import find_program
+from leasehold_lock._program import find_program
 
 TASKS = """
         async def work():

@@ -118,7 +118,7 @@ def test_a_child_that_is_forked_while_the_agent_starts_keeps_no_socket_of_it(
         pathlib.Path({str(forked)!r}).touch()
         thread.join()
         locks.close()
-        address = leasehold_lock._locks._own_agent._own
+        address = leasehold_lock._pool.own_agent._own
         while True:
             try: leasehold_lock._agent._reach(address).close()
             except ConnectionRefusedError: say("the agent has ended"); break
@@ -632,7 +632,7 @@ def test_another_user_can_neither_use_nor_replace_the_agent(start: Start) -> Non
     child = start("""
         import socket
         with locks.lock("a"): pass
-        address = leasehold_lock._locks._own_agent._own
+        address = leasehold_lock._pool.own_agent._own
         say("in")
         if os.fork() == 0:
             os.setuid(65534)

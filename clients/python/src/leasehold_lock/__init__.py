@@ -10,7 +10,6 @@
 `async with` is the same, and cancels the task if the lock is lost.
 """
 
-from ._blocking import Held
 from ._claims import ClaimInfo, LockInfo
 from ._election import Election
 from ._errors import (
@@ -19,19 +18,22 @@ from ._errors import (
     LockError,
     Lost,
     NoAgent,
+    NotHeld,
     PermissionDenied,
     Unavailable,
     Unsupported,
 )
 from ._fence import Fence, SqlFence
-from ._lock import Lock
+from ._held import AsyncHeld, Held
+from ._lock import Lock, TryLock
 from ._locks import Locks, connect
-from ._tasks import AsyncHeld
+from ._options import Duration, OnLost, Terms
 
 __all__ = [
     "AsyncHeld",
     "Busy",
     "ClaimInfo",
+    "Duration",
     "Election",
     "Fence",
     "Held",
@@ -42,8 +44,12 @@ __all__ = [
     "Locks",
     "Lost",
     "NoAgent",
+    "NotHeld",
+    "OnLost",
     "PermissionDenied",
     "SqlFence",
+    "Terms",
+    "TryLock",
     "Unavailable",
     "Unsupported",
     "connect",

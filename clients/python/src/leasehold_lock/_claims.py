@@ -6,8 +6,6 @@ import dataclasses
 from dataclasses import dataclass
 from typing import Any
 
-from ._protocol import Message
-
 
 @dataclass(frozen=True)
 class ClaimInfo:
@@ -19,7 +17,7 @@ class ClaimInfo:
     pid: int | None
     program: str | None
     label: str | None
-    """The text that it passed to `connect(label=…)`."""
+    """The `label` of its lock, or else that of its `connect()`."""
     claim: str | None
     """The id of its request."""
     state: str
@@ -32,7 +30,7 @@ class ClaimInfo:
     """The seconds until its lease or its place in the queue ends, unless it is renewed."""
 
     @classmethod
-    def read(cls, message: Message) -> ClaimInfo:
+    def read(cls, message: dict[str, Any]) -> ClaimInfo:
         """Read a claim from the agent's message."""
         known: dict[str, Any] = {
             field.name: message.get(field.name) for field in dataclasses.fields(cls)
@@ -41,6 +39,17 @@ class ClaimInfo:
             milliseconds = message.get(f"{span}_ms")
             known[span] = None if milliseconds is None else milliseconds / 1000
         return cls(**known)
+
+    def describe(self) -> str:
+        """Return who this is, for a message."""
+        words = [
+            self.program,
+            self.pid and f"pid {self.pid}",
+            self.host and f"on {self.host}",
+            self.label and f"({self.label})",
+        ]
+        known = " ".join(word for word in words if word)
+        return known or (f"claim {self.claim}" if self.claim else "another client")
 
 
 @dataclass(frozen=True)
@@ -54,7 +63,7 @@ class LockInfo:
     """How many permits its holders share; `None` for a lock with one holder."""
 
     @classmethod
-    def read(cls, message: Message) -> LockInfo:
+    def read(cls, message: dict[str, Any]) -> LockInfo:
         """Read a lock from the agent's message."""
         holders, waiters = (
             tuple(map(ClaimInfo.read, message[role])) for role in ("holders", "waiters")

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator, Generator
-from typing import TYPE_CHECKING
 
+from . import _flows as flows
 from ._claims import ClaimInfo, LockInfo
-from ._errors import LockError
-from ._lock import Lock
-from ._protocol import ANSWER_LIMIT, Message, Terms, checked
-
-if TYPE_CHECKING:
-    from ._locks import Locks
+from ._lock import Lock, Scope
+from ._options import Terms
+from ._tasks import run_async
+from ._threads import run
 
 
 class Election:
@@ -29,45 +26,41 @@ class Election:
     Pass the options of the lock to `Locks.election`.
     """
 
-    def __init__(self, locks: Locks, name: str, terms: Terms) -> None:
+    def __init__(self, scope: Scope, name: str, terms: Terms) -> None:
         self.name = name
-        self._locks, self._terms = locks, terms
+        self._scope, self._terms = scope, terms
 
     def lead(self) -> Lock:
         """Wait until this process leads, for the length of a `with` or `async with`."""
-        return self._locks.lock(self.name, **self._terms)
+        return Lock(self._scope, self.name, {"name": self.name}, self._terms)
 
     def leader(self) -> ClaimInfo | None:
         """Return the present leader, if there is one."""
-        return _leader(self._locks.inspect(self.name))
+        pool = self._scope.pool
+        return _leader(run(flows.inspect(pool, pool.for_thread, self.name)))
+
+    async def leader_async(self) -> ClaimInfo | None:
+        """Do what `leader` does, in asyncio."""
+        pool = self._scope.pool
+        return _leader(await run_async(flows.inspect(pool, pool.for_task, self.name)))
 
     def watch(self) -> Generator[ClaimInfo | None, None, None]:
         """Yield the present leader, and each that follows. `None` stands for none."""
-        connection = self._locks._connection()
+        watch = flows.Watch(self._scope.pool.open, self.name)
         try:
-            _, answer = connection.ask("watch", ANSWER_LIMIT, {"name": self.name})
-            yield _leader(LockInfo.read(answer["lock"]))
-            for event in connection.events():
-                yield _leader(LockInfo.read(event["lock"]))
+            while True:
+                yield _leader(run(watch.next()))
         finally:
-            connection.close()
+            watch.close(with_connection=True)
 
     async def watch_async(self) -> AsyncGenerator[ClaimInfo | None, None]:
-        """Do the same for `async for`."""
-        events: asyncio.Queue[Message | LockError] = asyncio.Queue()
-        request = {"name": self.name}
-        watching = self._locks._begin("watch", request, ANSWER_LIMIT, events.put_nowait)
-        connection, watch, answer = await watching
+        """Do what `watch` does, for `async for`."""
+        watch = flows.Watch(self._scope.pool.for_task, self.name)
         try:
-            yield _leader(LockInfo.read(answer[1]["lock"]))
             while True:
-                event = await events.get()
-                if isinstance(event, LockError):
-                    raise event
-                yield _leader(LockInfo.read(checked(event)["lock"]))
+                yield _leader(await run_async(watch.next()))
         finally:
-            connection.watches.pop(watch, None)
-            connection.ask("release", {"hold": watch})
+            watch.close()
 
 
 def _leader(lock: LockInfo) -> ClaimInfo | None:

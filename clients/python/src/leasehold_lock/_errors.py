@@ -1,5 +1,9 @@
 """The errors of this package. Each is also the built-in error that Python code expects."""
 
+from __future__ import annotations
+
+from ._claims import ClaimInfo
+
 
 class LockError(Exception):
     """The base of all errors of this package."""
@@ -8,9 +12,28 @@ class LockError(Exception):
 class Busy(LockError, TimeoutError):
     """The lock was held by others for all of `timeout`."""
 
+    name: str = ""
+    """The name of the lock."""
+    holders: tuple[ClaimInfo, ...] = ()
+    """Its holders just after the timeout. Empty if they had released it by then."""
+
+    @property
+    def holder(self) -> ClaimInfo | None:
+        """The first of `holders`."""
+        return self.holders[0] if self.holders else None
+
 
 class Lost(LockError):
     """The lock is no longer held for sure: stop the work that it protects."""
+
+    name: str = ""
+    """The name of the lock."""
+    reason: str = "other"
+    """One word, such as `expired`, `revoked` or `agent`. `docs/python.md` lists them."""
+
+
+class NotHeld(LockError, RuntimeError):
+    """`release()` was called by a thread or task that has not acquired the lock."""
 
 
 class Unavailable(LockError, ConnectionError):
@@ -18,7 +41,7 @@ class Unavailable(LockError, ConnectionError):
 
 
 class NoAgent(Unavailable):
-    """The agent cannot be started or reached, or it has ended."""
+    """The agent cannot be started or reached, or it has exited."""
 
 
 class InvalidRequest(LockError, ValueError):
@@ -30,4 +53,4 @@ class PermissionDenied(LockError, PermissionError):
 
 
 class Unsupported(LockError, NotImplementedError):
-    """This store or this version of the program cannot do that."""
+    """This store or this version of the agent cannot do that."""

@@ -1,68 +1,254 @@
-"""The proof of a held lock, as far as code with and without asyncio share it."""
+"""One hold: its lease, joined to a connection and to those who want to hear of its loss."""
 
 from __future__ import annotations
 
-import os
+import asyncio
+import inspect
+import threading
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from functools import partial
+from logging import DEBUG
+from typing import Any
 
+from . import _protocol as protocol
+from ._connection import Call, Connection
 from ._errors import Lost
-from ._fence import Fence
-from ._protocol import Message, now
+from ._lease import HELD, LOST, Lease
+from ._options import OnLost
+from ._pool import Pool
+from ._protocol import Message, log, now
+from ._tasks import LoopConnection
+from ._threads import Flow, ThreadConnection
+
+_holds: set[Hold] = set()
+"""Every hold until its release: garbage collection never closes its connection (rule 6)."""
+
+_callbacks: set[asyncio.Task[object]] = set()
+"""The asynchronous callbacks that run."""
 
 
-class Hold:
-    """A held lock."""
+class Hold(Lease):
+    """A request for a lock, and the hold that it becomes. Threads and tasks share this code."""
 
-    def __init__(self, name: str, sent: float, grant: Message) -> None:
-        self.name = name
-        self.token = int(grant["token"])
-        """The fencing token: larger than that of every earlier grant. Store it with each write, and
-        refuse writes with a smaller one."""
-        self.tokens = {each: int(token) for each, token in grant.get("tokens", {}).items()}
-        """The token of each lock, if several are held at once."""
-        self.claim: str = grant.get("claim", "")
-        """The id of this grant, as `leasehold inspect` shows it."""
-        self._id: int = grant["id"]
-        self._deadline = sent + grant["for_ms"] / 1000
-        self._pid = os.getpid()
-        self._is_lost = False
-        self._is_downgraded = False
-        self._inner = 0  # how many sections of the same thread or task have entered again
+    grant_message: Message
+    is_downgraded = False
+    loop: asyncio.AbstractEventLoop | None = None
+    """The loop of an `async with`, without which a loss cannot cancel its body."""
+    informed: tuple[int, ...] = ()
+    """The ids of the tasks to which a check has raised the loss."""
+    is_closed = False
+    """Whether the user is done with it."""
+    logs_loss = True
+    _options: tuple[OnLost, ...] = ()
 
-    @property
-    def left(self) -> float:
-        """For how many seconds the lock is held for sure.
+    def __init__(self, name: str, pool: Pool, connection: Connection, limit: float) -> None:
+        self.name, self.pool, self.connection = name, pool, connection
+        self.request = Call(connection, limit, self)
+        self.id = self.request.id
+        self.sections: set[object] = set()
+        """The blocks that are open: more than one if it is re-entrant."""
+        self.listeners: list[Callable[[], object]] = []
 
-        The agent may have renewed it since the last check.
-        """
-        # A forked child does not hold the locks of its parent.
-        return max(self._deadline - now(), 0.0) if os.getpid() == self._pid else 0.0
+    def send(self, fields: str) -> Call:
+        """Ask for the lock."""
+        _holds.add(self)
+        self.connection.leases[self.id] = self
+        return self.connection.send(self.request, "acquire", fields, can_wait=True)
 
-    def fence(self) -> Fence:
-        """Return the token and the claim in one value; of several locks, those of the first name.
+    def remaining(self) -> float:
+        """Return for how many seconds the lock is held for sure."""
+        if not self.is_live():
+            return 0.0
+        self.connection.catch_up()
+        return self.left(now())
 
-        What you write to compares it in one call, and refuses a holder whose successor has written.
-        """
-        return Fence(self.token, self.claim)
+    def is_live(self) -> bool:
+        """Return whether it is neither released nor known to be lost."""
+        if self.state is not HELD or not self.connection.is_ours():
+            return False
+        if self.loop and self.loop.is_closed():
+            self._step(lambda _: self.lose("loop", "the event loop of its block was closed"))
+        return self.state is HELD
 
-    def _note(self, sent: float, answer: Message) -> None:
-        """Take the deadline from an answer. It counts from the sending of the request."""
-        self._deadline = sent + answer["for_ms"] / 1000
+    def error(self) -> Lost:
+        """Return the error that says why the lock is not held."""
+        if self.state is LOST:
+            reason, text = self.reason, f"was lost: {self.why}; another process may have it"
+        elif not self.connection.is_ours():
+            reason, text = "forked", "belongs to the parent of this process"
+        elif self.state is HELD:
+            reason, text = "min_left", f"is held for {self.left(now()):.3f} s only"
+        else:
+            reason, text = "released", "was released"
+        error = Lost(f"the lock {self.name!r} {text}")
+        error.name, error.reason = self.name, reason
+        return error
 
-    def _end(self) -> float:
-        """Hold the lock no more. Return for how many seconds it would have been held for sure."""
-        left, self._deadline = self.left, 0.0
-        return left
+    def refresh(self) -> Flow[None]:
+        """Ask the agent for the deadline. Afterwards the hold has time left, or is over."""
+        connection = self.connection
+        while self.is_live():
+            if self._is_unanswered:
+                connection.read()
+            call = self._ask("check", self.patience(now()))
+            yield call
+            if call.answer is None or "error" in call.answer:
+                self._step(self.miss)
+            if self.left(now()):
+                return
+            # Otherwise, if it is live, this process was paused before it read the answer.
 
-    def _require(self, min_left: float) -> None:
-        left = self.left
-        if left <= 0:
-            self._is_lost = True
-            raise self._lost()
-        if left < min_left:
-            raise Lost(f"the lock {self.name!r} is held for {left:.3f} s only")
+    def check(self, min_left: float) -> Flow[None]:
+        """Raise `Lost` unless the lock is held for so many seconds more."""
+        yield from self.refresh()
+        if not self.is_live() or self.deadline - now() < min_left > 0:
+            raise self.error()
 
-    def _lost(self) -> Lost:
-        return Lost(f"the lock {self.name!r} was lost: another process may have it")
+    def change(self, verb: str, fields: Message) -> Flow[None]:
+        """Change the hold. Unlike a check, this fails without the agent's answer."""
+        if self.is_live():
+            call = self._ask(verb, protocol.ANSWER_LIMIT, protocol.encode(fields))
+            yield call
+            if self.state is HELD:
+                call.result()
+        if not self.remaining():
+            yield from self.check(0.0)
 
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.name!r} token={self.token} left={self.left:.3f}>"
+    def _ask(self, verb: str, limit: float, fields: str = "") -> Call:
+        call = Call(self.connection, limit, self)
+        return self.connection.send(call, verb, f',"hold":{self.id}{fields}')
+
+    def _step(self, step: Callable[[float], None]) -> None:
+        with self.connection.mutex:
+            step(now())
+            self.connection.changed(self)
+        self.connection.run_later()
+
+    def begin_release(self) -> Call | None:
+        """Send the release. Return the call to wait for, if any. Then call `end_release`."""
+        connection = self.connection
+        # A forked child leaves its parent's lock alone. After a loss, the agent may be frozen.
+        if not self.is_live():
+            return None
+        with connection.mutex:
+            if self.state is not HELD:
+                return None
+            self.release()
+            call = Call(connection, protocol.ANSWER_LIMIT)
+            return connection.send(call, "release", f',"hold":{self.id}', can_wait=True)
+
+    def end_release(self, call: Call | None) -> None:
+        """Take the result of the release. Without an answer, the last known deadline decides."""
+        if call is None:
+            if self.state is LOST:
+                self.abandon()
+            return
+        if call.answer is None:
+            self._step(partial(self.settle, call.sent < self.deadline))
+            self.connection.cancel(self.id)
+            self.pool.give_up(self.connection)
+        elif call.answer.get("for_ms"):
+            self.settle(True, 0.0)
+        else:
+            self._step(partial(self.settle, False))
+        self.forget()
+
+    def abandon(self) -> None:
+        """End the wait or the hold without waiting, whatever an interrupt has left undone."""
+        connection = self.connection
+        if self.is_closed or not connection.is_ours():
+            return
+        with connection.mutex:
+            self.release()
+            self.settle(True, 0.0)
+        if self.state is LOST and self._is_unanswered and self.pool.is_private(connection):
+            connection.close()  # its agent may be frozen
+        else:
+            connection.cancel(self.id)
+        self.forget()
+
+    def forget(self) -> None:
+        """Clean up, once the agent no longer has the request."""
+        self.connection.leases.pop(self.id, None)
+        _holds.discard(self)
+        self.request.lease = None
+        if not self.is_closed:
+            self.is_closed = True
+            if self.state is not LOST:
+                self.listeners = []
+            self.pool.give_back(self.connection)
+            if self.is_granted and self.state is not LOST and log.isEnabledFor(DEBUG):
+                log.debug("released the lock %r", self.name)
+
+    def watch(self) -> None:
+        """Report a loss from now on, without a check by the user."""
+        connection = self.connection
+        if self.is_live():
+            self.is_watched = True
+            if isinstance(connection, ThreadConnection):
+                connection.start_reader()
+            connection.plan(self.next_tick())
+
+    def on_lost(self, callback: OnLost, *, is_option: bool = False) -> None:
+        """Call back once if the hold is lost, or has been."""
+        if is_option:
+            if callback in self._options:
+                return  # an outer section of a re-entrant lock has it too
+            self._options += (callback,)
+        if not callable(callback):
+            raise TypeError(f"on_lost must be callable, got {callback!r}")
+        self.listen(partial(self._start_callback, callback))
+        self.watch()
+
+    def listen(self, listener: Callable[[], object]) -> None:
+        """Call a function that never blocks if the hold is lost, or has been."""
+        self.listeners.append(listener)
+        if self.state is LOST:
+            self.announce()
+
+    def announce(self) -> None:
+        """Log the loss, and tell the listeners."""
+        if not self.is_granted or not self.connection.is_ours():
+            return
+        with self.connection.mutex:
+            listeners, self.listeners = self.listeners, []
+            is_news, self.logs_loss = self.logs_loss, False
+        for listener in listeners:
+            listener()
+        if is_news:
+            log.warning("lost the lock %r (%s): %s", self.name, self.reason, self.why)
+
+    def _start_callback(self, callback: OnLost) -> None:
+        """Run a callback in the hold's event loop, or in a thread: it delays no other hold."""
+        connection = self.connection
+        if isinstance(connection, LoopConnection) and connection.loop.is_running():
+            with suppress(RuntimeError):  # the loop has just been closed
+                connection.loop.call_soon_threadsafe(self._call_back, callback, _start_task)
+                return
+        work = partial(self._call_back, callback, asyncio.run)
+        threading.Thread(target=work, name="leasehold-on-lost", daemon=True).start()
+
+    def _call_back(self, callback: Callable[..., object], run: Callable[..., object]) -> None:
+        try:
+            result = callback(self.error()) if _takes_argument(callback) else callback()
+            if inspect.iscoroutine(result):
+                run(result)
+        except Exception:
+            log.exception("the on_lost callback of the lock %r failed", self.name)
+
+
+def _start_task(work: Coroutine[Any, Any, object]) -> None:
+    task = asyncio.create_task(work)
+    _callbacks.add(task)
+    task.add_done_callback(_callbacks.discard)
+
+
+def _takes_argument(callback: Callable[..., object]) -> bool:
+    try:
+        inspect.signature(callback).bind(None)
+    except TypeError:
+        return False
+    except ValueError:
+        pass  # a built-in function without a signature
+    return True

@@ -1,29 +1,232 @@
-"""The lock that users see: for `with`, for `async with`, and as a decorator."""
+"""The lock that users see: for `with`, `async with`, `acquire()` and as a decorator."""
 
 from __future__ import annotations
 
 import asyncio
 import functools
 import inspect
+import sys
 import threading
+import weakref
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
+from math import inf
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar, cast, overload
 
-from . import _protocol as protocol
-from ._blocking import Held
-from ._errors import Busy, InvalidRequest
-from ._protocol import Message, Terms
-from ._tasks import AsyncHeld
-
-if TYPE_CHECKING:
-    from ._locks import Locks
+from . import _flows as flows
+from ._errors import InvalidRequest, NotHeld
+from ._flows import Acquisition, Connect
+from ._held import AsyncHeld, Held, release, release_async
+from ._hold import Hold
+from ._lease import LOST
+from ._options import Duration, Terms, fields
+from ._pool import Pool
+from ._protocol import Message, log
+from ._section import PairedExit, Section, task_owner, thread_owner
+from ._tasks import run_async
+from ._threads import Flow, run
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class Lock:
+class Scope:
+    """What the locks of one `connect()` share. Its connections close once it is unused."""
+
+    def __init__(self, pool: Pool) -> None:
+        self.pool = pool
+        self.reentrant: weakref.WeakKeyDictionary[Any, dict[str, tuple[Message, Any]]]
+        self.reentrant = weakref.WeakKeyDictionary()
+        """The kind and the handle of each re-entrant hold, by its owner and its name."""
+        weakref.finalize(self, pool.drop)
+
+
+class BaseLock:
+    """Entering and leaving, for `Lock` and `TryLock`."""
+
+    _raises_busy = True
+
+    def __init__(self, scope: Scope, name: str, kind: Message, terms: Terms) -> None:
+        self.name = name
+        self._scope, self._kind, self._terms = scope, kind, terms
+        self._request = {**kind, **fields(terms)} if terms else kind
+        self._sections: dict[Section, None] = {}
+
+    def _enter(self, section: Section, request: Message, raises_busy: bool) -> Any:
+        try:
+            section.open(self._sections, thread_owner())
+            pool = self._scope.pool
+            connect = pool.shared if self._terms.get("on_lost") else pool.for_thread
+            if not run(self._acquire(section, request, connect, Held)) and raises_busy:
+                raise run(flows.busy(pool, connect, self.name, request))
+            self._sections[section] = None
+            return section.held
+        except BaseException:
+            section.abort()
+            raise
+
+    async def _enter_async(
+        self, section: Section, request: Message, *, is_block: bool = True
+    ) -> Any:
+        try:
+            pool = self._scope.pool
+            if await run_async(self._acquire(section, request, pool.for_task, AsyncHeld)):
+                hold = section.held._hold
+                hold.watch()
+                if is_block:
+                    owner = section.owner()
+                    is_task = isinstance(owner, asyncio.Task)
+                    section.cancel_on_loss(hold, owner if is_task else asyncio.current_task())
+            elif is_block and self._raises_busy:
+                raise await run_async(flows.busy(pool, pool.for_task, self.name, request))
+            self._sections[section] = None
+            return section.held
+        except BaseException:
+            section.abort()
+            raise
+
+    def _acquire(
+        self, section: Section, request: Message, connect: Connect, handle: type[Held | AsyncHeld]
+    ) -> Flow[bool]:
+        """Give the section its hold. Return whether the lock was granted in time."""
+        is_reentrant = self._terms.get("reentrant")
+        if is_reentrant and (outer := self._outer(section.owner(), handle)):
+            hold = section.hold = outer._hold
+            hold.sections.add(section)
+            yield from hold.check(0.0)
+            section.held = outer
+        else:
+            acquisition = Acquisition(self._scope.pool, connect, self.name, request)
+            try:
+                hold = section.hold = yield from acquisition.run()
+            except BaseException:
+                acquisition.abandon()
+                raise
+            if hold is None:
+                return False
+            hold.sections.add(section)
+            section.held = handle(hold)
+            if is_reentrant:
+                self._remember(section.owner(), section.held)
+        if callback := self._terms.get("on_lost"):
+            hold.on_lost(callback, is_option=True)
+        return True
+
+    def _outer(self, owner: object, handle: type[Held | AsyncHeld]) -> Any:
+        """Return the handle of an outer section of this owner, for a re-entrant lock."""
+        own = self._scope.reentrant.get(owner, {})
+        for name in flows.names(self._kind):
+            kind, held = own.get(name, (self._kind, None))
+            if isinstance(held, handle) and _is_open(held._hold):
+                kind = _downgraded(kind) if held._hold.is_downgraded else kind
+                if kind == self._kind:
+                    return held
+                raise InvalidRequest(f"{name!r} is held already, as another kind of lock: {kind}")
+        return None
+
+    def _remember(self, owner: object, held: Held | AsyncHeld) -> None:
+        own = self._scope.reentrant.get(owner, {})
+        own = {name: entry for name, entry in own.items() if _is_open(entry[1]._hold)}
+        own.update(dict.fromkeys(flows.names(self._kind), (self._kind, held)))
+        self._scope.reentrant[owner] = own
+
+    def _exit(self, section: Section, _kind: object, error: object, _trace: object) -> None:
+        try:
+            if section.table is not self._sections:
+                section = self._section_for(section)
+            if hold := section.close():
+                release(hold)
+            section.disarm()
+        except BaseException:
+            section.abort()
+            raise
+        if error is None and section.hold and section.hold.state is LOST:
+            _raise_loss(section.hold)
+
+    def _aexit(self, section: Section, _kind: object, error: object, _trace: object) -> Any:
+        """Send the release now: the coroutine may be cancelled before its first step."""
+        try:
+            if section.table is not self._sections:
+                section = self._section_for(section)
+            hold = section.close()
+            if hold and isinstance(error, GeneratorExit):
+                hold.abandon()  # a coroutine that is being closed cannot wait
+            leaving = _leave(section, hold, hold.begin_release() if hold else None, error)
+            section.disarm()
+            return leaving
+        except BaseException:
+            section.abort()
+            raise
+
+    def _section_for(self, stranger: Section) -> Section:
+        """Choose the section for an `__exit__` that was called by hand, or after `release()`."""
+        stranger.disarm()
+        sections = list(self._sections)
+        loose = [each for each in sections if not each.is_paired]
+        if stranger.was_entered:
+            return _choose(_own(loose)) or Section()
+        return _choose(_own(loose) or loose or _own(sections)) or Section()
+
+    if TYPE_CHECKING:
+
+        def __exit__(
+            self,
+            kind: type[BaseException] | None,
+            error: BaseException | None,
+            trace: TracebackType | None,
+        ) -> None: ...
+
+        async def __aexit__(
+            self,
+            kind: type[BaseException] | None,
+            error: BaseException | None,
+            trace: TracebackType | None,
+        ) -> None: ...
+
+    else:
+        __exit__ = PairedExit(_exit)
+        __aexit__ = PairedExit(_aexit)
+
+    def __enter__(self) -> Any:
+        return self._enter(Section.entering(sys._getframe(1)), self._request, self._raises_busy)
+
+    def __aenter__(self) -> Coroutine[Any, Any, Any]:
+        # Not a coroutine itself: the caller owns the section, even if a helper task awaits it.
+        section = Section.entering(sys._getframe(1))
+        section.open(self._sections, task_owner())
+        return self._enter_async(section, self._request)
+
+    def _decorate(self, work: Callable[..., Any]) -> Callable[..., Any]:
+        if inspect.isgeneratorfunction(work) or inspect.isasyncgenfunction(work):
+            raise TypeError("a generator goes on after its call: use `with` inside of it")
+        has_warned = False
+
+        async def locked_task(*args: Any, **kwargs: Any) -> Any:
+            async with self as held:
+                return await work(*args, **kwargs) if held else self._skip(work)
+
+        def locked(*args: Any, **kwargs: Any) -> Any:
+            nonlocal has_warned
+            with self as held:
+                result = work(*args, **kwargs) if held else self._skip(work)
+            # Another decorator may hide that the function is asynchronous. This is no error, since
+            # a function may also do its work, and return a generator of the results.
+            if not has_warned and isinstance(result, Coroutine | Generator | AsyncGenerator):
+                has_warned = True
+                log.warning("%r runs without the lock: take the lock inside of it", result)
+            return result
+
+        return functools.wraps(work)(locked_task if inspect.iscoroutinefunction(work) else locked)
+
+    def _skip(self, work: object) -> Any:
+        name = getattr(work, "__qualname__", work)
+        log.info("skipped %s: the lock %r is busy", name, self.name)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.name!r}>"
+
+
+class Lock(BaseLock):
     """A lock by its name and its options.
 
     Make one for each use, or keep it: threads and tasks may share it. An example::
@@ -34,148 +237,218 @@ class Lock:
     With `async with`, the task is cancelled if the lock is lost.
     """
 
-    def __init__(self, locks: Locks, name: str, kind: Message, terms: Terms) -> None:
-        self.name = name
-        self._locks = locks
-        self._kind = kind
-        self._request = {**kind, **protocol.fields(terms)}
-        self._ttl = terms.get("ttl") or 30.0
-        self._reentrant: list[str] = []  # what the same thread or task may take again
-        if terms.get("reentrant"):
-            self._reentrant = kind.get("names") or [kind["name"]]
-        self._entered: list[tuple[object, Any]] = []  # each section with its thread or task
+    if TYPE_CHECKING:
 
-    def __enter__(self) -> Held:
-        owner = threading.get_ident()
-        held: Held | None = self._outer(owner)
-        if held:
-            held.check()
-            held._inner += 1
-        else:
-            held = self._locks._acquire(self.name, self._request)
-        self._enter(owner, held)
-        return held
+        def __enter__(self) -> Held: ...
 
-    def __exit__(
-        self,
-        _kind: type[BaseException] | None,
-        error: BaseException | None,
-        _trace: TracebackType | None,
-    ) -> None:
-        held = self._leave(threading.get_ident())
-        if held and not held._release() and error is None:
-            raise held._lost()
-
-    async def __aenter__(self) -> AsyncHeld:
-        owner = asyncio.current_task()
-        held: AsyncHeld | None = self._outer(owner)
-        if held:
-            await held.check()
-            held._inner += 1
-        else:
-            held = await self._locks._acquire_async(self.name, self._request, self._ttl)
-        self._enter(owner, held)
-        return held
-
-    async def __aexit__(
-        self,
-        _kind: type[BaseException] | None,
-        error: BaseException | None,
-        _trace: TracebackType | None,
-    ) -> None:
-        try:
-            owner = asyncio.current_task()
-        except RuntimeError:
-            owner = None  # the loop has ended, and Python ends the tasks that it left behind
-        held = self._leave(owner)
-        if held and not await held._release(error) and error is None:
-            raise held._lost()
-
-    def _outer(self, owner: object) -> Any:
-        """Return the hold of an outer section of this thread or task, for a re-entrant lock."""
-        for name in self._reentrant:
-            kind, held = self._locks._reentrant.get((owner, name), (self._kind, None))
-            if held and held._is_downgraded:
-                kind = _downgraded(kind)
-            if kind != self._kind:
-                raise InvalidRequest(f"{name!r} is held already, as another kind of lock: {kind}")
-            if held:
-                return held
-        return None
-
-    def _enter(self, owner: object, held: Any) -> None:
-        """Begin a section. `held` is `None` if the lock was busy."""
-        self._entered.append((owner, held))
-        if held:
-            for name in self._reentrant:
-                self._locks._reentrant[owner, name] = self._kind, held
-
-    def _leave(self, owner: object) -> Any:
-        """Leave the innermost section. Return the hold if that was the last of its sections."""
-        # A generator may end its block in another thread or task than it began.
-        own = next((each for each in reversed(self._entered) if each[0] == owner), None)
-        section = own or self._entered[-1]
-        try:
-            self._entered.remove(section)
-        except ValueError:
-            return self._leave(owner)  # another thread has just ended this one
-        owner, held = section
-        if held is None:
-            return None
-        if held._inner:
-            held._inner -= 1
-            return None
-        for name in self._reentrant:
-            self._locks._reentrant.pop((owner, name), None)
-        return held
+        async def __aenter__(self) -> AsyncHeld: ...
 
     def try_acquire(self) -> TryLock:
-        """Take the lock if it is free.
+        """Take the lock if it is free, in a `with`, an `async with` or a decorator.
 
         An example::
 
             with locks.lock("nightly").try_acquire() as held:
                 if held:
                     run_the_report()
-
-        With `async with`, it is the same.
         """
-        once = Lock.__new__(Lock)
-        once.__dict__ = {**self.__dict__, "_request": {**self._request, "wait_ms": 0}}
-        once._entered = []
-        return TryLock(once)
+        return TryLock(self._scope, self.name, self._kind, {**self._terms, "timeout": 0})
 
     def __call__(self, work: Callable[P, R]) -> Callable[P, R]:
         """Run each call of a function under the lock."""
-        if inspect.isgeneratorfunction(work) or inspect.isasyncgenfunction(work):
-            raise TypeError("a generator goes on after its call: use `with` inside of it")
-        if inspect.iscoroutinefunction(work):
+        return cast(Callable[P, R], self._decorate(work))
 
-            @functools.wraps(work)
-            async def locked_task(*args: P.args, **kwargs: P.kwargs) -> Any:
-                async with self:
-                    return await work(*args, **kwargs)
+    def acquire(
+        self,
+        blocking: bool = True,
+        timeout: Duration | None = None,
+        *,
+        blocking_timeout: Duration | None = None,
+    ) -> bool:
+        """Take the lock until `release()`. Return whether it was granted in time.
 
-            return cast(Callable[P, R], locked_task)
+        `timeout` replaces that of the lock; -1 waits without a limit. `blocking_timeout` is
+        redis-py's name for it. Afterwards, `held` has the token and `check()`.
+        """
+        request = self._with_timeout(blocking, blocking_timeout if timeout is None else timeout)
+        section = Section()
+        if self._enter(section, request, False):
+            return True
+        section.close()
+        return False
 
-        has_warned = False
+    def acquire_async(
+        self,
+        blocking: bool = True,
+        timeout: Duration | None = None,
+        *,
+        blocking_timeout: Duration | None = None,
+    ) -> Coroutine[Any, Any, bool]:
+        """Do what `acquire` does, in asyncio. Unlike `async with`, a loss cancels no task."""
+        request = self._with_timeout(blocking, blocking_timeout if timeout is None else timeout)
+        section = Section()
+        section.open(self._sections, task_owner())
 
-        @functools.wraps(work)
-        def locked(*args: P.args, **kwargs: P.kwargs) -> R:
-            nonlocal has_warned
-            with self:
-                result = work(*args, **kwargs)
-            # Another decorator may hide that the function is asynchronous. This is no error, since
-            # a function may also do its work, and return a generator of the results.
-            if not has_warned and isinstance(result, Coroutine | Generator | AsyncGenerator):
-                has_warned = True
-                protocol.log.warning("%r runs without the lock: take the lock inside of it", result)
-            return result
+        async def acquire() -> bool:
+            if await self._enter_async(section, request, is_block=False):
+                return True
+            section.close()
+            return False
 
-        return locked
+        return acquire()
 
-    def __repr__(self) -> str:
-        return f"<Lock {self.name!r}>"
+    def _with_timeout(self, blocking: bool, timeout: Duration | None) -> Message:
+        if blocking and timeout is None:
+            return self._request
+        request = {key: value for key, value in self._request.items() if key != "wait_ms"}
+        return request | fields({"timeout": (inf if timeout == -1 else timeout) if blocking else 0})
+
+    def release(self) -> None:
+        """Release what this thread has acquired. Raise `Lost` if it was lost before.
+
+        Raise `NotHeld` if it has acquired nothing. Other threads use `held.release()`.
+        """
+        self._exit(self._releasable(), None, None, None)
+
+    def release_async(self) -> Coroutine[Any, Any, None]:
+        """Do what `release` does, in asyncio."""
+        leaving: Coroutine[Any, Any, None] = self._aexit(self._releasable(), None, None, None)
+        return leaving
+
+    def _releasable(self) -> Section:
+        if section := self._current():
+            return section
+        raise NotHeld(
+            f"the lock {self.name!r} was not acquired by this thread or task, or is released "
+            "already; to release it elsewhere, pass `lock.held` there and call its `release()`"
+        )
+
+    def _current(self) -> Section | None:
+        """Return the caller's section, or the only one if the thread or task of that has ended."""
+        sections = [each for each in list(self._sections) if not _is_stale(each)]
+        if own := _own(sections):
+            return own[-1]
+        is_orphan = len(sections) == 1 and not sections[0].is_paired and _has_ended(sections[0])
+        return sections[0] if is_orphan else None
+
+    @property
+    def held(self) -> Any:
+        """The `Held` or `AsyncHeld` of this thread or task, or `None`."""
+        section = self._current()
+        return section.held if section else None
+
+    def owned(self) -> bool:
+        """Return whether this thread holds the lock through this object. This asks the agent."""
+        return run(self._is_owned(self._current()))
+
+    def owned_async(self) -> Coroutine[Any, Any, bool]:
+        """Do what `owned` does, in asyncio."""
+        return run_async(self._is_owned(self._current()))
+
+    def _is_owned(self, section: Section | None) -> Flow[bool]:
+        if section is None or section.hold is None:
+            return False
+        yield from section.hold.refresh()
+        return section.hold.is_live()
+
+    def locked(self) -> bool:
+        """Return whether any process holds the lock; of a semaphore, too many permits for us."""
+        return run(self._is_locked(self._scope.pool.for_thread))
+
+    async def locked_async(self) -> bool:
+        """Do what `locked` does, in asyncio."""
+        return await run_async(self._is_locked(self._scope.pool.for_task))
+
+    def _is_locked(self, connect: Connect) -> Flow[bool]:
+        for name in flows.names(self._kind):
+            lock = yield from flows.inspect(self._scope.pool, connect, name)
+            if "permits" in self._kind and lock.permits:
+                taken = sum(holder.permits or 1 for holder in lock.holders)
+                return bool(taken + self._kind["permits"][0] > lock.permits)
+            if lock.holders:
+                return True
+        return False
+
+
+class TryLock(BaseLock):
+    """A lock that is taken if it is free: `with` and `async with` give `None` if it is not."""
+
+    _raises_busy = False
+
+    if TYPE_CHECKING:
+
+        def __enter__(self) -> Held | None: ...
+
+        async def __aenter__(self) -> AsyncHeld | None: ...
+
+    @overload
+    def __call__(
+        self, work: Callable[P, Coroutine[Any, Any, R]]
+    ) -> Callable[P, Coroutine[Any, Any, R | None]]: ...
+
+    @overload
+    def __call__(self, work: Callable[P, R]) -> Callable[P, R | None]: ...
+
+    def __call__(self, work: Callable[..., Any]) -> Callable[..., Any]:
+        """Run each call of a function under the lock. While it is busy, calls return `None`."""
+        return self._decorate(work)
+
+    def __bool__(self) -> NoReturn:
+        # Otherwise `if lock.try_acquire():` would always be true, and lock nothing.
+        raise TypeError("write `with lock.try_acquire() as held:` and then `if held:`")
+
+
+async def _leave(section: Section, hold: Hold | None, call: Any, error: object) -> None:
+    """Complete an `__aexit__`. A loss never masks the body's own exception (rule 11)."""
+    is_our_cancellation = section.uncancel() and isinstance(error, asyncio.CancelledError)
+    if hold:
+        await release_async(hold, call)
+    if section.hold and section.hold.state is LOST:
+        if is_our_cancellation:
+            raise section.hold.error() from cast(BaseException, error)
+        if error is None:
+            _raise_loss(section.hold)
+
+
+def _raise_loss(hold: Hold) -> None:
+    if hold.connection.is_ours():
+        raise hold.error()
+
+
+def _own(sections: list[Section]) -> list[Section]:
+    """Return the sections of the running task, or else those of the thread."""
+    for owner in (task_owner(), thread_owner()):
+        if own := [each for each in sections if each.owner() is owner]:
+            return own
+    return []
+
+
+def _choose(sections: list[Section]) -> Section | None:
+    """Return the innermost section. If one has lost its hold, it goes first (rule 7)."""
+    ended = (each for each in sections if each.hold and not each.hold.remaining())
+    lost = next((each for each in ended if each.hold and each.hold.state is LOST), None)
+    return lost or (sections[-1] if sections else None)
+
+
+def _is_stale(section: Section) -> bool:
+    """Close a section whose hold was released through its handle. Return whether it was."""
+    if section.hold and section.hold.is_closed and not section.is_paired:
+        section.close()
+        return True
+    return False
+
+
+def _has_ended(section: Section) -> bool:
+    owner = section.owner()
+    if isinstance(owner, asyncio.Task):
+        return owner.done()
+    if isinstance(owner, threading.Thread):
+        return owner not in threading.enumerate()
+    return not owner  # a greenlet is false once it has finished
+
+
+def _is_open(hold: Hold) -> bool:
+    return not hold.is_closed and hold.connection.is_ours()
 
 
 def _downgraded(kind: Message) -> Message:
@@ -183,44 +456,3 @@ def _downgraded(kind: Message) -> Message:
     if "permits" in kind:
         return {**kind, "permits": [1, kind["permits"][1]]}
     return {**kind, "shared": True} if "shared" in kind else kind
-
-
-class TryLock:
-    """A lock that is taken if it is free: `with` and `async with` give `None` if it is not."""
-
-    def __init__(self, lock: Lock) -> None:
-        self._lock = lock
-
-    def __enter__(self) -> Held | None:
-        try:
-            return self._lock.__enter__()
-        except Busy:
-            self._lock._enter(threading.get_ident(), None)
-            return None
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        self._lock.__exit__(kind, error, trace)
-
-    async def __aenter__(self) -> AsyncHeld | None:
-        try:
-            return await self._lock.__aenter__()
-        except Busy:
-            self._lock._enter(asyncio.current_task(), None)
-            return None
-
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        await self._lock.__aexit__(kind, error, trace)
-
-    def __bool__(self) -> NoReturn:
-        # Otherwise `if lock.try_acquire():` would always be true, and lock nothing.
-        raise TypeError("write `with lock.try_acquire() as held:` and then `if held:`")

@@ -6,11 +6,11 @@ redis-py with the same name. `docs/python.md` lists the differences.
 
 from __future__ import annotations
 
-import atexit
 import math
-import os
+import sys
 import time
-from functools import lru_cache
+import warnings
+from functools import lru_cache, partial
 from typing import Any, Literal
 from urllib.parse import quote
 
@@ -19,28 +19,53 @@ from redis import exceptions
 from redis.connection import SSLConnection, UnixDomainSocketConnection
 
 from .. import connect
-from .._blocking import Held
-from .._errors import Busy, Lost, PermissionDenied, Unavailable
+from .._errors import InvalidRequest, Lost, PermissionDenied, Unavailable
+from .._flows import Acquisition
+from .._held import release
+from .._hold import Hold
+from .._lease import LOST
 from .._locks import Locks
-from .._protocol import ANSWER_LIMIT, Terms, fields
+from .._options import Terms, fields, seconds
+from .._protocol import now
+from .._threads import run
+
+_Base = redis.lock.Lock  # the application may replace that name with our class
 
 _TTLS = (0.4, 86_400.0)
 
 _FILES = {"ca": "ssl_ca_certs", "cert": "ssl_certfile", "key": "ssl_keyfile"}
 """The options for TLS in a URL, and those of redis-py."""
 
-_GRACE = 60.0
-"""For how many seconds a lock that has ended is kept, so that its release can say so."""
+_DELETE = """\
+local value = redis.call('GET', KEYS[1])
+if value and string.sub(value, 1, #ARGV[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end
+return 0"""
+"""Deletes the key KEYS[1] if it belongs to the claim ARGV[1]. Returns 1 if it did."""
 
-_holds: dict[object, tuple[Held, float]] = {}
-"""Every held lock by its token, with the end of its timeout.
+_holds: dict[tuple[str, str], Hold] = {}
+"""The held locks of this process, by their URL and name.
 
 As with redis-py, a lock stays held if the program forgets its object.
 """
 
 
-class Lock(redis.lock.Lock):
-    """A lock that does not poll, has a fencing token, and is free once its process has ended."""
+class _Token(bytes):
+    """The value of the key, with the hold that it stands for."""
+
+    hold: Hold
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return bytes, (bytes(self),)
+
+
+class Lock(_Base):
+    """A lock that does not poll, has a fencing token, and is free once its process has exited."""
+
+    def __new__(cls, redis: Any = None, *arguments: Any, **options: Any) -> Any:
+        """Return a lock of redis-py for a client of fakeredis, whose data no agent can reach."""
+        if _is_fake(redis):
+            return _FakeLock(redis, *arguments, **options)
+        return super().__new__(cls)
 
     def register_scripts(self) -> None:
         """Do nothing: the agent has its own scripts."""
@@ -48,8 +73,8 @@ class Lock(redis.lock.Lock):
     @property
     def fence(self) -> int | None:
         """The fencing token: larger than that of every earlier holder."""
-        held = self._hold()
-        return held.token if held else None
+        hold = self._hold(getattr(self.local, "token", None))
+        return int(hold.grant_message["token"]) if hold else None
 
     def acquire(
         self,
@@ -58,75 +83,144 @@ class Lock(redis.lock.Lock):
         blocking_timeout: float | None = None,
         token: Any = None,
     ) -> bool:
-        """Take the lock. Return whether it was granted in time. `sleep` and `token` have no use."""
+        """Take the lock. Return whether it was granted in time. `token` has no effect."""
+        if token is not None:
+            _warn("ignores `token`, so no other process can release or extend this lock by it")
         if blocking is None:
             blocking = self.blocking
         if blocking_timeout is None:
             blocking_timeout = self.blocking_timeout
-        terms: Terms = {"timeout": blocking_timeout if blocking else 0}
-        if self.timeout:
-            terms["max_hold"] = self.timeout
-            terms["ttl"] = min(max(self.timeout, _TTLS[0]), _TTLS[1])
-        name = self.name.decode() if isinstance(self.name, bytes) else str(self.name)
+        given: object = self.name
+        name = bytes(given).decode() if isinstance(given, bytes | memoryview) else str(given)
+        key = url_of(self.redis), name
+        self._drop_if_deleted(key)
+        terms = self._terms(blocking_timeout if blocking else 0)
+        until = now() + fields(terms).get("wait_ms", math.inf) / 1000
+        while True:
+            try:
+                return self._acquire(key, terms)
+            except InvalidRequest as error:
+                if "key of another kind" not in str(error):
+                    raise
+            # Like redis-py, wait for a key that is no lock to disappear.
+            time.sleep(max(min(self.sleep if sleep is None else sleep, until - now()), 0))
+            if now() >= until:
+                return False
+            terms["timeout"] = max(until - now(), 0)
+
+    def _acquire(self, key: tuple[str, str], terms: Terms) -> bool:
+        name = key[1]
+        request = {"name": name, **fields(terms)}
+        pool = _locks(key[0])._pool
+        # One connection for all: many programs never release their locks, and let them expire.
+        acquisition = Acquisition(pool, pool.shared, name, request)
         try:
-            held = _locks(url_of(self.redis))._acquire(name, {"name": name, **fields(terms)})
-        except Busy:
-            return False
-        except PermissionDenied as error:
-            raise exceptions.AuthenticationError(str(error)) from error
-        except Unavailable as error:
-            raise exceptions.ConnectionError(str(error)) from error
-        # This is also the value of the key.
-        self.local.token = f"{held.claim}+".encode()
-        _forget_ended()
-        _holds[self.local.token] = held, time.monotonic() + (self.timeout or math.inf)
-        return True
+            hold = run(acquisition.run())
+            if hold:
+                self._keep(key, hold)
+            return hold is not None
+        except BaseException as error:
+            acquisition.abandon()
+            if isinstance(error, PermissionDenied):
+                raise exceptions.AuthenticationError(str(error)) from error
+            if isinstance(error, Unavailable):
+                raise exceptions.ConnectionError(str(error)) from error
+            raise
+
+    def _terms(self, wait: Any) -> Terms:
+        if isinstance(wait, int | float) or hasattr(wait, "as_integer_ratio"):
+            wait = None if wait >= 1e12 else max(wait, 0)  # it may be `deadline - now`
+        terms: Terms = {"timeout": wait}
+        if self.timeout:
+            timeout = seconds("timeout", self.timeout)
+            terms["max_hold"], terms["ttl"] = timeout, min(max(timeout, _TTLS[0]), _TTLS[1])
+        return terms
+
+    def _keep(self, key: tuple[str, str], hold: Hold) -> None:
+        token = _Token(f"{_claim(hold)}+".encode())
+        token.hold = hold
+        _holds[key], self.local.token = hold, token
+        hold.logs_loss = False  # expiry is a normal end of such a lock
+        hold.listen(partial(_on_lost, hold))
+
+    def _drop_if_deleted(self, key: tuple[str, str]) -> None:
+        """Let go of an earlier hold whose key the application has deleted, as celery-once does."""
+        earlier = _holds.get(key)
+        if earlier and earlier.is_live() and not self._has_key(earlier):
+            release(earlier)
+            _forget(earlier)
 
     def owned(self) -> bool:
         """Return whether this lock is held by the thread."""
-        held = self._hold()
-        if held is None:
-            return False
+        hold = self._hold(getattr(self.local, "token", None))
+        return hold is not None and hold.state is not LOST and self._has_key(hold)
+
+    def _has_key(self, hold: Hold) -> bool:
         value = self.redis.get(self.name) or b""
-        text = value.decode() if isinstance(value, bytes) else value
-        return text.startswith(held.claim)
+        return (value if isinstance(value, bytes) else value.encode()).startswith(
+            _claim(hold).encode()
+        )
 
     def do_release(self, expected_token: Any) -> None:
         """Release the lock that has this token."""
-        held, _ = _holds.pop(expected_token, (None, 0.0))
-        if held is None or not held._release():
+        hold = self._hold(expected_token)
+        if hold is None:
+            _warn("cannot release a lock of another process, and it stays held")
+            if isinstance(expected_token, _Token):
+                return  # a forked child leaves the block of its parent
+            raise self._not_owned("release")
+        was_released = hold.is_closed and hold.state is not LOST
+        release(hold)
+        _forget(hold)
+        # Without its agent, the key would stay until it expires.
+        if hold.reason == "agent" and self.redis.eval(_DELETE, 1, self.name, _claim(hold)):
+            return
+        if was_released or hold.state is LOST:
             raise self._not_owned("release")
 
     def do_extend(self, additional_time: float, replace_ttl: bool) -> Literal[True]:
-        """Change when the lock ends."""
-        _, ends = _holds.get(self.local.token, (None, 0.0))
-        left = additional_time + (0 if replace_ttl else ends - time.monotonic())
-        return self._end_after(left, "extend")
+        """Change when the lock expires."""
+        hold = self._owned_hold("extend")
+        # RedBeat swaps the script for one without that argument, which always replaces the time.
+        if "ARGV[3]" not in str(getattr(self.lua_extend, "script", "ARGV[3]")):
+            replace_ttl = True
+        left = 0.0 if replace_ttl else hold.ends() - now()
+        return self._expire_after(hold, float(additional_time) + left, "extend")
 
     def do_reacquire(self) -> Literal[True]:
-        """Let the lock end one timeout from now."""
-        return self._end_after(self.timeout or 0, "reacquire")
+        """Let the lock expire one timeout from now."""
+        hold = self._owned_hold("reacquire")
+        return self._expire_after(hold, seconds("timeout", self.timeout or 0), "reacquire")
 
-    def _end_after(self, span: float, verb: str) -> Literal[True]:
-        held = self._hold()
-        if held is None or not self.owned():
+    def _owned_hold(self, verb: str) -> Hold:
+        hold = self._hold(self.local.token)
+        if hold is None:
+            _warn(f"cannot {verb} a lock of another process")
+        if hold is None or not self._has_key(hold):
             raise self._not_owned(verb)
-        if span > 0:
-            request = {"hold": held._id, "max_hold_ms": round(span * 1000)}
+        return hold
+
+    def _expire_after(self, hold: Hold, duration: float, verb: str) -> Literal[True]:
+        if 0 < duration < math.inf:
             try:
-                held._note(*held._connection.ask("check", ANSWER_LIMIT, request))
-                held._require(0)
-            except Lost:
-                raise self._not_owned(verb) from None
-            except Unavailable as error:  # the lock may end sooner
+                run(hold.change("check", {"max_hold_ms": round(duration * 1000)}))
+            except (Lost, Unavailable) as error:
+                if isinstance(error, Lost) and error.reason != "agent":
+                    raise self._not_owned(verb) from None
                 raise exceptions.ConnectionError(str(error)) from error
-            _holds[self.local.token] = held, time.monotonic() + span
+            hold.limit(duration, now())
         return True
 
-    def _hold(self) -> Held | None:
-        """Return the lock that this thread holds. A forked child does not hold its parent's."""
-        held, _ = _holds.get(getattr(self.local, "token", None), (None, 0.0))
-        return held if held and held._pid == os.getpid() else None
+    def _hold(self, token: object) -> Hold | None:
+        """Return the hold that a token stands for. A forked child does not hold its parent's."""
+        if isinstance(token, _Token):
+            return token.hold if token.hold.connection.is_ours() else None
+        if not isinstance(token, bytes | str):
+            return None
+        # The application has stored the token, and made another object for the release.
+        text = token.decode(errors="replace") if isinstance(token, bytes) else token
+        holds = (hold for hold in list(_holds.values()) if text == f"{_claim(hold)}+")
+        return next((hold for hold in holds if hold.is_live()), None)
 
     def _not_owned(self, verb: str) -> exceptions.LockNotOwnedError:
         return exceptions.LockNotOwnedError(
@@ -134,19 +228,53 @@ class Lock(redis.lock.Lock):
         )
 
 
-def _forget_ended() -> None:
-    """Close the connections of locks that ended by their timeout, and that nobody released."""
-    now = time.monotonic()
-    for token, (held, ends) in list(_holds.items()):
-        if ends + _GRACE < now and _holds.pop(token, False):
-            held._connection.close()
+class Redis(redis.Redis):
+    """A client whose `lock()` returns our lock, for libraries that take a client class."""
+
+    def lock(self, *arguments: Any, **options: Any) -> Any:
+        """Return a `Lock`, unless `lock_class` names another class."""
+        if len(arguments) < 6 and options.get("lock_class") is None:
+            options["lock_class"] = Lock
+        return super().lock(*arguments, **options)
 
 
-@atexit.register
-def _end() -> None:
-    """Close the connections of locks that nobody released."""
-    while _holds:
-        _holds.popitem()[1][0]._connection.close()
+class _FakeLock(_Base):
+    """A lock of redis-py, for tests with fakeredis."""
+
+    fence = None
+
+
+def _is_fake(client: Any) -> bool:
+    pool = getattr(client, "connection_pool", None)
+    kinds = (*type(client).__mro__, *getattr(getattr(pool, "connection_class", 0), "__mro__", ()))
+    return any(kind.__module__.startswith("fakeredis") for kind in kinds)
+
+
+def _claim(hold: Hold) -> str:
+    claim: str = hold.grant_message["claim"]
+    return claim
+
+
+def _on_lost(hold: Hold) -> None:
+    if hold.reason != "revoked":  # others wait for a revoked holder until it releases
+        _forget(hold)
+
+
+def _forget(hold: Hold) -> None:
+    """Free what is left of a lock that is released or has expired."""
+    hold.abandon()
+    key = hold.pool.hello["url"], hold.name
+    with hold.connection.mutex:
+        if _holds.get(key) is hold:
+            del _holds[key]
+
+
+def _warn(what: str) -> None:
+    """Warn at the line of the application that called us, directly or through redis-py."""
+    level, frame = 2, sys._getframe(1)
+    while frame.f_back and frame.f_globals["__name__"] in (__name__, "redis.lock"):
+        level, frame = level + 1, frame.f_back
+    warnings.warn(f"leasehold_lock.compat.redis.Lock {what}", RuntimeWarning, stacklevel=level)
 
 
 @lru_cache  # the password of a credential provider changes, and thereby the URL

@@ -1,0 +1,349 @@
+"""A connection to the agent: its requests in flight, its holds and their timers.
+
+Any thread may send and read. A signal handler may raise after any call, so bytes move between the
+socket and a buffer in one step of C code, and handling a message twice does no harm.
+"""
+
+from __future__ import annotations
+
+import _socket
+import itertools
+import json
+import os
+import select
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from copy import copy
+from math import inf
+from typing import Any
+
+from . import _protocol as protocol
+from ._agent import Agent, new_mutex
+from ._errors import LockError, NoAgent
+from ._lease import HELD, LOST, RELEASING, Lease
+from ._protocol import Message, log, now
+
+_HELLO = 1
+"""The id of the first request."""
+
+_SIZE = (1 << 16,)
+_FLAGS = (getattr(_socket, "MSG_NOSIGNAL", 0),)
+_decode = json.JSONDecoder().raw_decode
+
+LONGEST_SLEEP = 1.0
+"""Timers stand still during a suspend, so the clock is read at least this often, in seconds."""
+
+_FIRST_SLEEP = 0.02
+"""When a waiting thread first looks whether another has read its answer, in seconds."""
+
+
+class Call:
+    """A request and its answer."""
+
+    answer: Message | None = None
+    error: LockError | None = None
+    """Why the connection closed before the answer."""
+    is_done = False
+    waiter: Any = None
+    """What the connection wakes."""
+    events: deque[Message] | None = None
+    """The later messages of a `watch`."""
+
+    def __init__(self, connection: Connection, limit: float, lease: Lease | None = None) -> None:
+        self.connection, self.lease = connection, lease
+        self.id = next(connection.ids)
+        self.sent = now()
+        self.until = self.sent + limit
+        """When a wait for the answer gives up."""
+
+    def result(self) -> Message:
+        """Return the answer, or raise the error that came instead."""
+        if self.answer is None:
+            # A copy: the traceback of a shared error would keep all callers alive.
+            raise copy(self.error) if self.error else NoAgent("the agent does not answer")
+        if "error" in self.answer:
+            raise protocol.error_of(self.answer)
+        return self.answer
+
+
+class Connection:
+    """A connection that is read by the threads that wait for its answers."""
+
+    def __init__(self, agent: Agent, hello: Message, on_hello: Callable[[Message], None]) -> None:
+        self.pid = os.getpid()
+        self.ids = itertools.count(_HELLO + 1)
+        self.version = 0
+        """The protocol version, once the agent has answered."""
+        self.ended: LockError | None = None
+        self.is_retired = False
+        """Whether it closes as soon as it is unused."""
+        self.calls: dict[int, Call] = {}
+        self.leases: dict[int, Lease] = {}
+        self.mutex = new_mutex()
+        self._on_hello = on_hello
+        self._outbox = bytearray(f'{{"id":1,"do":"hello"{protocol.encode(hello)}}}\n'.encode())
+        self._written: list[int] = []
+        self._inbox: list[bytes] = []
+        self._later: deque[Callable[[], object]] = deque()
+        self.socket, self.address = agent.connect()
+        self.socket.setblocking(False)
+
+    def send(self, call: Call, verb: str, fields: str, *, can_wait: bool = False) -> Call:
+        """Send a request. With `can_wait`, it may leave together with later ones."""
+        with self.mutex:
+            if self.ended:
+                call.error, call.is_done = self.ended, True
+                return call
+            self.calls[call.id] = call
+            self._outbox += f'{{"id":{call.id},"do":"{verb}"{fields}}}\n'.encode()
+            self._submit(can_wait)
+        return call
+
+    def _submit(self, can_wait: bool) -> None:
+        self.flush()
+
+    def cancel(self, request: int) -> None:
+        """End the wait, the hold or the watch that a request began, and await no answer."""
+        if self.is_ours():
+            with self.mutex:
+                self._outbox += b'{"id":%d,"do":"release","hold":%d}\n' % (next(self.ids), request)
+                self.flush()
+                self.calls.pop(request, None)
+                self.leases.pop(request, None)
+
+    def flush(self) -> None:
+        """Write as much as the socket takes. The caller has the mutex."""
+        outbox, written = self._outbox, self._written
+        while not self.ended:
+            if written:
+                del outbox[: written[0]], written[0]
+            if not outbox:
+                return
+            try:
+                written.extend(map(self.socket.send, (outbox,), _FLAGS))
+            except BlockingIOError:
+                self._flush_later()
+                return
+            except ConnectionError:
+                outbox.clear()  # the next read finds out why
+
+    def _flush_later(self) -> None:
+        """Arrange for the rest to be written. Here, `wait` does that."""
+
+    def wait(self, call: Call) -> None:
+        """Block until the call is done, or its time is over."""
+        pause = _FIRST_SLEEP
+        while not call.is_done:
+            left = call.until - now()
+            if left > 0:
+                self._sleep(call, pause if pause < left else left)
+            if not call.is_done:
+                self.read()
+            if left <= 0:
+                return
+            if pause < LONGEST_SLEEP:
+                pause *= 2
+
+    def _sleep(self, call: Call, seconds: float) -> None:
+        self.poll(seconds)
+
+    def poll(self, seconds: float, other: int = -1) -> None:
+        """Wait until the socket, or the descriptor `other`, is ready. Greenlets run meanwhile."""
+        own = self.socket.fileno()
+        if own < 0:
+            return
+        if hasattr(select, "poll"):
+            poll = select.poll()
+            poll.register(own, select.POLLIN | select.POLLOUT if self._outbox else select.POLLIN)
+            if other >= 0:
+                poll.register(other, select.POLLIN)
+            poll.poll(seconds * 1000)
+        else:
+            _select([own] if other < 0 else [own, other], [own] if self._outbox else [], seconds)
+
+    def catch_up(self) -> None:
+        """Read what has arrived, unless others see to that."""
+        if not self.calls:
+            self.read()
+
+    def read(self) -> None:
+        """Handle the messages that have arrived, without blocking."""
+        if not self.is_ours():
+            return
+        with self.mutex:
+            if self._outbox:
+                self.flush()
+            chunks: list[bytes] = []
+            try:
+                self._receive()
+                chunks, self._inbox = self._inbox, []
+                self._handle(chunks)
+            except BaseException:
+                # The messages for other holds must not get lost with this thread's interrupt.
+                chunks, self._inbox = chunks or self._inbox, []
+                self._handle(chunks)
+                raise
+        if self._later:
+            self.run_later()
+
+    def _receive(self) -> None:
+        try:
+            if not self.ended:
+                self._inbox.extend(map(self.socket.recv, _SIZE))
+        except BlockingIOError:
+            pass
+        except ConnectionError:
+            self._inbox.append(b"")
+
+    def _handle(self, chunks: list[bytes]) -> None:
+        if not chunks:
+            return
+        lines = b"".join(chunks).split(b"\n")
+        if rest := lines.pop():
+            self._inbox = [rest]
+        for line in lines:
+            try:
+                message = _decode(line.decode())[0]
+            except json.JSONDecodeError:
+                self._end(NoAgent(f"the agent sent no JSON: {line[:100]!r}"))
+                return
+            self._dispatch(message)
+        if not chunks[-1]:
+            self._end(NoAgent("the agent has exited"))
+
+    def _dispatch(self, message: Message) -> None:
+        if call := self.calls.get(message.get("id", 0)):
+            self._answer(call, message)
+        elif "lost" in message:
+            if lease := self.leases.get(message["lost"]):
+                lease.lose(protocol.reason_of(message), message.get("why", ""))
+                self.changed(lease)
+        elif "watch" in message:
+            if (call := self.calls.get(message["watch"])) and call.events is not None:
+                call.events.append(message)
+                self._finish(call)
+        elif not self.version:
+            if error := protocol.error_of_hello(message):
+                self._end(error)
+            else:
+                self.version = message["version"]
+                self._later.append(lambda: self._on_hello(message))
+        elif "id" not in message and "error" in message:
+            self._later.append(lambda: log.warning("the agent reports: %s", message.get("message")))
+
+    def _answer(self, call: Call, message: Message) -> None:
+        lease = call.lease
+        if lease and "for_ms" in message:
+            # Here and not in the caller, so that a `lost` behind a grant finds the hold.
+            step = lease.grant if "token" in message else lease.confirm
+            step(call.sent, message["for_ms"] / 1000, now())
+            if lease.is_watched or lease.state is LOST:
+                self.changed(lease)
+        call.answer = message
+        self._finish(call)
+        if call.events is None:
+            self.calls.pop(call.id, None)
+
+    def _finish(self, call: Call) -> None:
+        call.is_done = True
+        if call.waiter is not None:
+            self._wake(call.waiter)
+
+    def _wake(self, waiter: Any) -> None:
+        """Wake who waits for a call. Here, waiting threads poll the socket instead."""
+
+    def changed(self, lease: Lease) -> None:
+        """Act on a step of a lease. Call `run_later` afterwards, without the mutex."""
+        if lease.state is LOST:
+            self._later.append(lease.announce)
+        else:
+            self.plan(lease.next_tick())
+
+    def run_later(self) -> None:
+        """Do what may block or take other locks, such as logging."""
+        while self._later:
+            try:
+                step = self._later.popleft()
+            except IndexError:
+                return  # another thread was faster
+            step()
+
+    def plan(self, when: float) -> None:
+        """See that `tick` is called by then. Only subclasses can watch holds."""
+
+    def tick(self) -> float:
+        """Refresh or expire the watched holds. Return when to call this again."""
+        self.read()  # after a pause, the answers may be there
+        when = inf
+        with self.mutex:
+            for number, lease in list(self.leases.items()):
+                if lease.is_watched and lease.state is HELD:
+                    if lease.tick(now()):
+                        self.send(Call(self, inf, lease), "check", f',"hold":{number}')
+                    when = min(when, lease.next_tick())
+                    if lease.state is LOST:
+                        self.changed(lease)
+        self.run_later()
+        return when
+
+    def is_ours(self) -> bool:
+        """Return whether this process opened the connection: not every fork runs hooks (rule 8)."""
+        if self.pid == os.getpid():
+            return True
+        self.disown()
+        return False
+
+    def disown(self) -> None:
+        """Let go of the connection in a forked child, without a word to the agent."""
+        self.pid, self.mutex = -1, new_mutex()
+        self.ended = NoAgent("the connection belongs to the parent process")
+        self.socket.close_inherited()
+        for call in list(self.calls.values()):  # greenlets survive a fork
+            call.error, call.is_done = self.ended, True
+        self.calls.clear()
+
+    def close(self) -> None:
+        """Close the connection. Its holds are lost."""
+        if self.is_ours():
+            with self.mutex:
+                self._end(NoAgent("the connection to the agent was closed"))
+            self.run_later()
+
+    def retire(self) -> None:
+        """Close the connection as soon as it has no holds, waits or watches."""
+        self.is_retired = True
+        if self.is_ours():
+            with self.mutex:
+                if not self.leases and all(call.lease for call in self.calls.values()):
+                    self._end(NoAgent("the connection to the agent was closed"))
+
+    def _end(self, why: LockError) -> None:
+        """Mark the holds as lost before the agent can give them to others (rule 10)."""
+        for lease in list(self.leases.values()):
+            if lease.state is HELD or lease.state is RELEASING:
+                lease.lose("agent", str(why))
+                self.changed(lease)
+        self.ended = self.ended or why
+        for call in list(self.calls.values()):
+            call.error = self.ended
+            self._finish(call)
+        self.calls.clear()
+        with suppress(OSError):
+            # Unlike `close`, this wakes other threads, and affects the copies of forked children.
+            self.socket.shutdown(_socket.SHUT_RDWR)
+        self._close_socket()
+
+    def _close_socket(self) -> None:
+        self.socket.close()
+
+
+def _select(readers: list[int], writers: list[int], seconds: float) -> None:
+    """Wait under eventlet, which removes `poll`, and allows one reader of a descriptor."""
+    try:
+        select.select(readers, writers, [], seconds)
+    except RuntimeError as error:
+        if "simultaneous" not in str(error):
+            raise
+        time.sleep(0.001)

@@ -1,0 +1,275 @@
+"""Acquiring a lock and asking the store, written once for threads and for tasks."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from logging import DEBUG, INFO
+from math import ceil, inf
+
+from . import _protocol as protocol
+from ._claims import ClaimInfo, LockInfo
+from ._connection import Call, Connection
+from ._errors import Busy, LockError, NoAgent, Unavailable
+from ._hold import Hold
+from ._lease import HELD
+from ._pool import Pool
+from ._protocol import Message, encode, log, now
+from ._tasks import LoopConnection
+from ._threads import Flow
+
+Connect = Callable[[], Connection]
+
+FIRST_CONTACT_LIMIT = 10.0
+"""How many seconds a lock without a timeout waits for a store that has never answered.
+
+Its URL is probably wrong, and an error is more useful than a process that hangs.
+"""
+
+_NOTABLE_WAIT = 0.1
+"""After how many seconds a wait is logged."""
+
+_LEAST_LEFT = 0.05
+"""A grant with fewer seconds left is checked before user code starts."""
+
+_MOST_STALE = 10
+"""How many grants in a row may expire unused, as with a `max_hold` of 0."""
+
+_MOST_RESTARTS = 3
+"""How many connections in a row may fail before the agent has said a word."""
+
+
+class Acquisition:
+    """One wait for a lock. It survives stale grants and restarts of the agent (rules 3 and 10)."""
+
+    hold: Hold | None = None
+    _stale = _restarts = 0
+    _pause = 0.05
+
+    def __init__(self, pool: Pool, connect: Connect, name: str, request: Message) -> None:
+        self._pool, self._connect, self._name, self._request = pool, connect, name, request
+        self._began = now()
+        self._until: float = self._began + request.get("wait_ms", inf) / 1000
+
+    def run(self) -> Flow[Hold | None]:
+        """Return the hold, or `None` if the lock was busy. On any exception, call `abandon`."""
+        while True:
+            fields = encode(self._request)
+            limit = max(self._until - now(), 0.0) + protocol.ANSWER_LIMIT
+            try:
+                connection = self._connect()
+            except NoAgent as error:
+                if not (self._pool.agent.path and self._pool.has_seen_store and self._until < inf):
+                    raise
+                yield self._back_off(error)  # a shared agent is being restarted
+                continue
+            hold = self.hold = self._new_hold(connection, limit)
+            call = hold.send(fields)
+            if connection.version and self._pool.has_seen_store and not log.isEnabledFor(INFO):
+                yield call
+            else:
+                yield from self._wait_in_stages(call)
+            if call.answer is None:
+                yield from self._recover(hold, call)
+            elif "token" not in self._read(call):
+                hold.forget()
+                return None
+            elif hold.left(now()) > _LEAST_LEFT or (yield from self._is_fresh(hold)):
+                return self._granted(hold, call.answer)
+            self._shorten_wait()
+
+    def abandon(self) -> None:
+        """End the wait, or the hold whose grant has not reached the caller."""
+        if self.hold:
+            self.hold.abandon()
+
+    def _new_hold(self, connection: Connection, limit: float) -> Hold:
+        hold, request = Hold(self._name, self._pool, connection, limit), self._request
+        if "max_hold_ms" in request:
+            hold.max_hold = request["max_hold_ms"] / 1000
+        if "silence_ms" in request and not isinstance(connection, LoopConnection):
+            hold.silence = request["silence_ms"] / 1000
+        return hold
+
+    def _wait_in_stages(self, call: Call) -> Flow[None]:
+        """Wait for the grant, with a look at the agent and the store on the way."""
+        until, call.until = call.until, call.sent + _NOTABLE_WAIT
+        yield call
+        if not call.is_done:
+            log.info("waiting for the lock %r", self._name)
+        if not call.is_done and not call.connection.version:
+            call.until = call.sent + protocol.ANSWER_LIMIT
+            yield call
+        if call.is_done or not call.connection.version:
+            return
+        if until == inf and not self._pool.has_seen_store:
+            call.until = self._began + FIRST_CONTACT_LIMIT
+            yield call
+            yield from self._probe_store(call)
+        call.until = until
+        yield call
+
+    def _probe_store(self, call: Call) -> Flow[None]:
+        """Raise `Unavailable` if the wait is for the store. The request keeps its place."""
+        if not call.is_done:
+            probe = Call(call.connection, protocol.ANSWER_LIMIT)
+            yield call.connection.send(probe, "inspect", encode({"name": names(self._request)[0]}))
+            if not call.is_done and probe.answer and probe.answer.get("error") == "unavailable":
+                probe.result()
+
+    def _read(self, call: Call) -> Message:
+        answer = call.result()
+        self._pool.has_seen_store = True
+        if "capacities" in answer:
+            protocol.log_capacities(answer)
+        return answer
+
+    def _recover(self, hold: Hold, call: Call) -> Flow[None]:
+        """Raise the error of a request without an answer, unless another attempt may succeed."""
+        connection, error = call.connection, call.error
+        hold.abandon()
+        if error is None:
+            self._pool.give_up(connection)
+            if connection.version or self._pool.agent.path or self._restarts:
+                call.result()
+            self._restarts += 1  # the agent is frozen, and another one will be started
+        elif isinstance(error, NoAgent):
+            self._restarts = 0 if connection.version else self._restarts + 1
+            if self._restarts >= _MOST_RESTARTS:
+                call.result()
+        elif isinstance(error, Unavailable):
+            # An agent of version 1 refuses `hello` while the store is down.
+            yield self._back_off(Unavailable(str(error)))
+        else:
+            call.result()
+
+    def _back_off(self, error: LockError) -> float:
+        """Return how long to sleep before the next attempt, or raise if the time is over."""
+        until = self._until
+        if until == inf and not self._pool.has_seen_store:
+            until = self._began + FIRST_CONTACT_LIMIT
+        left = until - now()
+        if left <= 0:
+            raise error
+        self._pause = min(self._pause * 2, 1.0)
+        return min(self._pause, left)
+
+    def _is_fresh(self, hold: Hold) -> Flow[bool]:
+        """Check a grant that was read late. Release it if it is gone."""
+        yield from hold.refresh()
+        if hold.state is HELD:
+            return True
+        hold.abandon()
+        self._stale += 1
+        if self._stale >= _MOST_STALE:
+            raise hold.error()
+        log.info("the grant of the lock %r expired before it was used; waiting again", self._name)
+        return False
+
+    def _shorten_wait(self) -> None:
+        if self._until < inf:
+            left = ceil(max(self._until - now(), 0.0) * 1000)
+            self._request = {**self._request, "wait_ms": left}
+
+    def _granted(self, hold: Hold, grant: Message) -> Hold:
+        hold.grant_message, hold.is_granted = grant, True
+        if log.isEnabledFor(INFO):
+            waited = now() - self._began
+            level = INFO if waited > _NOTABLE_WAIT else DEBUG
+            text = "acquired the lock %r after %.3f s, with token %s"
+            log.log(level, text, self._name, waited, grant["token"])
+        return hold
+
+
+def names(request: Message) -> list[str]:
+    """Return the names of the locks that a request asks for."""
+    return request.get("names") or [request["name"]]
+
+
+def ask(
+    pool: Pool, connect: Connect, verb: str, message: Message, limit: float = 0.0
+) -> Flow[Message]:
+    """Return the answer to a request that holds nothing."""
+    fields = encode(message)
+    failures = 0
+    while True:
+        connection = connect()
+        call = Call(connection, limit or protocol.ANSWER_LIMIT)
+        try:
+            if connection.version and verb in ("revoke", "resize"):
+                connection.read()  # these are not repeated, so find out first if the agent is gone
+                if connection.ended:
+                    continue
+            yield connection.send(call, verb, fields)
+            if not call.is_done and not limit:
+                pool.give_up(connection)
+        finally:
+            connection.calls.pop(call.id, None)
+            pool.give_back(connection)
+        failures += 1
+        is_harmless = not connection.version or verb in ("list", "inspect")
+        if not (isinstance(call.error, NoAgent) and is_harmless and failures < _MOST_RESTARTS):
+            return call.result()
+
+
+def inspect(pool: Pool, connect: Connect, name: str, limit: float = 0.0) -> Flow[LockInfo]:
+    """Return the holders and waiters of a lock."""
+    answer = yield from ask(pool, connect, "inspect", {"name": name}, limit)
+    return LockInfo.read(answer["lock"])
+
+
+def busy(pool: Pool, connect: Connect, name: str, request: Message) -> Flow[Busy]:
+    """Return the error for a timeout, with the holders if the store names them quickly."""
+    holders: tuple[ClaimInfo, ...] = ()
+    until = now() + 1.0
+    with suppress(LockError):
+        for each in names(request):
+            if holders or now() >= until:
+                break
+            holders = (yield from inspect(pool, connect, each, 1.0)).holders
+    who = ", ".join(holder.describe() for holder in holders[:3]) or "others"
+    more = f" and {len(holders) - 3} more" if len(holders) > 3 else ""
+    error = Busy(f"the lock {name!r} was held by {who}{more} until the end of the wait")
+    error.name, error.holders = name, holders
+    return error
+
+
+class Watch:
+    """The changes of a lock's holders."""
+
+    _call: Call | None = None
+
+    def __init__(self, connect: Connect, name: str) -> None:
+        self._connect, self._fields = connect, encode({"name": name})
+        self._events: deque[Message] = deque()
+
+    def next(self) -> Flow[LockInfo]:
+        """Return the lock as it is now, and on later calls after its next change."""
+        call = self._call
+        if call is None:
+            return LockInfo.read((yield from self._begin())["lock"])
+        while not self._events:
+            if call.error:
+                call.answer = None
+                call.result()
+            call.until, call.is_done = inf, False
+            yield call
+        return LockInfo.read(self._events.popleft()["lock"])
+
+    def _begin(self) -> Flow[Message]:
+        for _ in range(_MOST_RESTARTS):
+            connection = self._connect()
+            call = self._call = Call(connection, protocol.ANSWER_LIMIT)
+            call.events = self._events
+            yield connection.send(call, "watch", self._fields)
+            if call.answer or not isinstance(call.error, NoAgent):
+                break
+        return call.result()
+
+    def close(self, *, with_connection: bool = False) -> None:
+        """Stop watching."""
+        if call := self._call:
+            call.connection.cancel(call.id)
+            if with_connection or call.connection.is_retired:
+                call.connection.retire()

@@ -1,0 +1,173 @@
+"""The handles of a held lock that user code gets."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TypeVar
+
+from . import _protocol as protocol
+from ._connection import Call
+from ._errors import Lost
+from ._fence import Fence
+from ._hold import Hold
+from ._lease import LOST
+from ._options import Duration, OnLost, seconds
+from ._tasks import answered, run_async
+from ._threads import Flow, run
+
+Callback = TypeVar("Callback", bound=OnLost)
+
+
+class BaseHeld:
+    """What `Held` and `AsyncHeld` have in common. Any thread or task may use one."""
+
+    def __init__(self, hold: Hold) -> None:
+        self._hold = hold
+        grant = hold.grant_message
+        self.name = hold.name
+        self.token = int(grant["token"])
+        """The fencing token: larger than that of every earlier grant. Store it with each write, and
+        refuse writes with a smaller one."""
+        self.tokens: dict[str, int] = {}
+        """The token of each lock, if several are held at once."""
+        if "tokens" in grant:
+            self.tokens = {each: int(token) for each, token in grant["tokens"].items()}
+        self.claim: str = grant.get("claim", "")
+        """The id of this grant, as `leasehold inspect` shows it."""
+
+    @property
+    def left(self) -> float:
+        """For how many seconds the lock is held for sure; 0 after a release or a loss.
+
+        The agent may have renewed it since the last check.
+        """
+        return self._hold.remaining()
+
+    def fence(self) -> Fence:
+        """Return the token and the claim in one value; of several locks, those of the first name.
+
+        What you write to compares it in one call, and refuses a holder whose successor has written.
+        """
+        return Fence(self.token, self.claim)
+
+    def _check(self, min_left: Duration) -> Flow[None]:
+        is_past = isinstance(min_left, int | float) and min_left <= 0
+        return self._hold.check(0.0 if is_past else seconds("min_left", min_left))
+
+    def _downgrade(self) -> Flow[None]:
+        self._hold.is_downgraded = True  # also if the answer does not arrive
+        return self._hold.change("downgrade", {})
+
+    def _set_min_hold(self, min_hold: Duration) -> Flow[None]:
+        if self._hold.connection.version < 2:
+            raise protocol.too_old("it cannot change min_hold")
+        milliseconds = round(seconds("min_hold", min_hold) * 1000)
+        return self._hold.change("check", {"min_hold_ms": milliseconds})
+
+    def __repr__(self) -> str:
+        left = self._hold.left(protocol.now()) if self._hold.is_live() else 0.0
+        return f"<{type(self).__name__} {self.name!r} token={self.token} left={left:.3f}>"
+
+
+class Held(BaseHeld):
+    """A lock that code without asyncio holds."""
+
+    def check(self, min_left: Duration = 0.0) -> None:
+        """Ask the agent. Raise `Lost` unless the lock is held for `min_left` more.
+
+        Call it before each step that two processes must not do at once.
+        """
+        run(self._check(min_left))
+
+    def on_lost(self, callback: Callback) -> Callback:
+        """Call back once, in a thread of its own, if the lock is lost or has been."""
+        if not self._hold.is_watched and not self._hold.remaining() and self._hold.silence is None:
+            run(self._hold.refresh())
+        self._hold.on_lost(callback)
+        return callback
+
+    def downgrade(self) -> None:
+        """Keep one permit: a writer goes on as a reader, and no other writer comes in between.
+
+        Raise `Unavailable` if the store does not answer. It may have done it; call this again.
+        """
+        run(self._downgrade())
+
+    def set_min_hold(self, min_hold: Duration) -> None:
+        """Replace `min_hold`, counted from now. With 0, a release frees the lock at once."""
+        run(self._set_min_hold(min_hold))
+
+    def release(self) -> None:
+        """Release this hold, from any thread. Raise `Lost` if it was lost before."""
+        release(self._hold)
+        if self._hold.state is LOST:
+            raise self._hold.error()
+
+
+class AsyncHeld(BaseHeld):
+    """A lock that asyncio code holds."""
+
+    async def check(self, min_left: Duration = 0.0) -> None:
+        """Ask the agent. Raise `Lost` unless the lock is held for `min_left` more.
+
+        Call it before each step that two processes must not do at once.
+        """
+        await self._run(self._check(min_left))
+
+    def on_lost(self, callback: Callback) -> Callback:
+        """Call back once, in the event loop, if the lock is lost or has been. It may be async."""
+        self._hold.on_lost(callback)
+        return callback
+
+    async def downgrade(self) -> None:
+        """Keep one permit: a writer goes on as a reader, and no other writer comes in between.
+
+        Raise `Unavailable` if the store does not answer. It may have done it; call this again.
+        """
+        await self._run(self._downgrade())
+
+    async def set_min_hold(self, min_hold: Duration) -> None:
+        """Replace `min_hold`, counted from now. With 0, a release frees the lock at once."""
+        await self._run(self._set_min_hold(min_hold))
+
+    async def release(self) -> None:
+        """Release this hold, from any task. Raise `Lost` if it was lost before."""
+        await release_async(self._hold, self._hold.begin_release())
+        if self._hold.state is LOST:
+            raise self._informing(self._hold.error())
+
+    async def _run(self, flow: Flow[None]) -> None:
+        try:
+            await run_async(flow)
+        except Lost as error:
+            self._informing(error)
+            raise
+
+    def _informing(self, error: Lost) -> Lost:
+        """Spare this task the cancellation: it knows of the loss, and may clean up."""
+        if self._hold.state is LOST:
+            self._hold.informed += (id(asyncio.current_task()),)
+        return error
+
+
+def release(hold: Hold) -> None:
+    """Release a hold, and wait for the answer. An interrupt releases it too."""
+    try:
+        call = hold.begin_release()
+        if call:
+            call.connection.wait(call)
+        hold.end_release(call)
+    except BaseException:
+        hold.abandon()
+        raise
+
+
+async def release_async(hold: Hold, call: Call | None) -> None:
+    """Await the answer to `begin_release`. A cancellation releases the hold too."""
+    try:
+        if call:
+            await answered(call)
+        hold.end_release(call)
+    except BaseException:
+        hold.abandon()
+        raise

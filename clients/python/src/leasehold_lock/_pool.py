@@ -1,0 +1,191 @@
+"""The connections of one `Locks` object: which to use for a request, and when to close them."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import weakref
+from pathlib import Path
+
+from . import _agent
+from ._agent import Agent, new_mutex
+from ._connection import Connection
+from ._protocol import NEWEST_VERSION, Message, log
+from ._tasks import LoopConnection
+from ._threads import ThreadConnection
+
+MOST_PRIVATE = 16
+"""How many synchronous holds and waits get a connection of their own. Further ones share one."""
+
+
+class Pool:
+    """The connections to one store, through one agent. They are opened when first needed."""
+
+    def __init__(self, agent: Agent, hello: Message) -> None:
+        self.agent, self.hello = agent, hello
+        self.has_seen_store = False
+        """Whether the store has ever answered."""
+        self.is_dropped = False
+        self._reset()
+        _pools.add(self)
+
+    def _reset(self) -> None:
+        self._mutex = new_mutex()
+        self._idle: dict[ThreadConnection, None] = {}
+        self._private: weakref.WeakSet[ThreadConnection] = weakref.WeakSet()
+        self._shared: ThreadConnection | None = None
+        self.loops: dict[asyncio.AbstractEventLoop, LoopConnection] = {}
+
+    def for_thread(self) -> ThreadConnection:
+        """Return a connection for a blocking request. Pass it to `give_back` afterwards."""
+        if _pid != os.getpid():
+            _after_fork()
+        while self._idle:
+            try:
+                connection = self._idle.popitem()[0]
+            except KeyError:
+                break  # another thread was faster
+            if not connection.ended:
+                return connection
+        with self._mutex:
+            if sum(not each.ended for each in self._private) < MOST_PRIVATE:
+                connection = self.open()
+                self._private.add(connection)
+                return connection
+        return self.shared()
+
+    def shared(self) -> ThreadConnection:
+        """Return the connection that a background thread reads."""
+        if _pid != os.getpid():
+            _after_fork()
+        with self._mutex:
+            if self._shared is None or self._shared.ended:
+                self._shared = self.open()
+            connection = self._shared
+        connection.start_reader()
+        return connection
+
+    def for_task(self) -> LoopConnection:
+        """Return the connection of the running event loop."""
+        if _pid != os.getpid():
+            _after_fork()
+        loop = asyncio.get_running_loop()
+        connection = self.loops.get(loop)
+        if connection is None or connection.ended:
+            connection = LoopConnection(self.agent, self._greeting(), _on_hello)
+            _connections.add(connection)
+            self.loops[loop] = connection
+            # Afterwards, since the agent exits with its last connection.
+            for old, unused in list(self.loops.items()):
+                if old.is_closed():
+                    self.loops.pop(old, unused).retire()
+        connection.adopt()
+        return connection
+
+    def open(self) -> ThreadConnection:
+        """Return a new connection, which the caller closes."""
+        if _pid != os.getpid():
+            _after_fork()
+        connection = ThreadConnection(self.agent, self._greeting(), _on_hello)
+        _connections.add(connection)
+        return connection
+
+    def _greeting(self) -> Message:
+        path = Path(sys.argv[0] if sys.argv else "")
+        name = path.parent.name if path.name == "__main__.py" else path.name
+        program = "python" if name in ("", "-c", "-m") else name
+        if not self.agent.path and "url" not in self.hello and not os.getenv("LEASEHOLD_URL"):
+            warn_of_default_store()  # an agent of version 1 would not say so
+        return {**self.hello, "version": NEWEST_VERSION, "pid": os.getpid(), "program": program}
+
+    def give_back(self, connection: Connection) -> None:
+        """Take a connection back after a request or a hold."""
+        if connection.is_retired or self.is_dropped:
+            connection.retire()
+        elif isinstance(connection, ThreadConnection) and connection in self._private:
+            self._idle[connection] = None
+
+    def is_private(self, connection: Connection) -> bool:
+        """Return whether a connection serves one hold at a time."""
+        return connection in self._private
+
+    def give_up(self, connection: Connection) -> None:
+        """Stop using a connection whose agent does not answer, unless it has other holds."""
+        if connection.ended or any(lease.deadline for lease in list(connection.leases.values())):
+            return
+        if not connection.version:
+            self.agent.forget(connection.address)
+        connection.close()
+        self._close_idle()  # they lead to the same agent
+
+    def close(self) -> None:
+        """Close each connection as soon as it is unused."""
+        if _pid != os.getpid():
+            _after_fork()
+        self._close_idle()
+        shared, self._shared = self._shared, None
+        loops, self.loops = self.loops, {}
+        for connection in (shared, *loops.values()):
+            if connection:
+                connection.retire()
+
+    def drop(self) -> None:
+        """Close the connections, and keep none from now on: the `Locks` object is gone."""
+        self.is_dropped = True
+        self.close()
+
+    def _close_idle(self) -> None:
+        for connection in list(self._idle):
+            if self._idle.pop(connection, False) is None:
+                connection.retire()
+
+
+def _on_hello(answer: Message) -> None:
+    if answer.get("default_store"):
+        warn_of_default_store()
+
+
+def warn_of_default_store(*, is_url_empty: bool = False) -> None:
+    """Warn, once, that locks are in the local default file. An empty URL is always a mistake."""
+    global _has_warned
+    if is_url_empty:
+        log.warning("the URL of the store is empty, so locks may exclude no other host")
+    elif not _has_warned:
+        log.warning(
+            "no store is configured, so locks are in a file of this user on this host only, and "
+            "exclude no other host or container: pass a URL to connect(), or set LEASEHOLD_URL"
+        )
+    _has_warned = True
+
+
+own_agent = Agent()
+_has_warned = False
+_pid = os.getpid()
+_pools: weakref.WeakSet[Pool] = weakref.WeakSet()
+_connections: weakref.WeakSet[Connection] = weakref.WeakSet()
+
+
+def _after_fork() -> None:
+    """Let go of the parent's connections: in the fork hook, or else at the first use."""
+    global _pid
+    with _forks.setdefault(os.getpid(), new_mutex()):  # threads of the child may race to get here
+        if _pid != os.getpid():
+            for connection in list(_connections):
+                connection.disown()
+            _agent.close_inherited()
+            own_agent.after_fork()
+            for pool in list(_pools):
+                pool._reset()
+            _pid = os.getpid()
+
+
+def _in_child() -> None:
+    global _pid
+    _pid = -1  # in a new PID namespace, a child may have the number of its parent
+    _forks.clear()
+    _after_fork()
+
+
+_forks = {_pid: new_mutex()}
+os.register_at_fork(after_in_child=_in_child)

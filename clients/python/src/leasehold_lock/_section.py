@@ -1,0 +1,217 @@
+"""Sections: each `with` block, and each `acquire()` until its `release()`.
+
+Python tells `__exit__` nothing about the `__enter__` that it belongs to, and one lock object may
+have many open blocks. But a `with` statement looks `__exit__` up just before it calls `__enter__`,
+as `ExitStack` does. So each lookup makes a section, and returns a function that is tied to it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import sys
+import threading
+import weakref
+from collections import deque
+from collections.abc import Callable, Iterator
+from functools import partial
+from types import AsyncGeneratorType, CoroutineType, FrameType, MethodType
+from typing import Any, cast
+
+from ._hold import Hold
+
+Task = asyncio.Task[Any]
+
+_unentered: dict[FrameType, Section] = {}
+"""The sections between the lookup of `__exit__` and the call of `__enter__`, by their frames."""
+
+
+def thread_owner() -> object:
+    """Return the greenlet or the thread that runs. Unlike its id, it is never reused."""
+    greenlet = sys.modules.get("greenlet")
+    if greenlet is not None and hasattr(greenlet, "getcurrent"):
+        current = greenlet.getcurrent()
+        if current.parent is not None:
+            return current
+    return threading.current_thread()
+
+
+def task_owner() -> object:
+    """Return the task that runs, or else the greenlet or the thread."""
+    try:
+        return asyncio.current_task() or thread_owner()
+    except RuntimeError:
+        return thread_owner()
+
+
+class Section:
+    """One use of a lock object."""
+
+    hold: Hold | None = None
+    held: Any = None
+    """The handle that user code got; `None` if the lock was busy."""
+    owner: Callable[[], object]
+    """Returns the thread, greenlet or task. Weak, so that Python can close an abandoned task."""
+    table: dict[Section, None] | None = None
+    """The open sections of its lock object, while it is one of them."""
+    is_paired = False
+    """Whether a lookup of `__exit__` made it, and thus knows it."""
+    was_entered = False
+    _guard: weakref.ref[Any] | None = None
+    _frame: Any = None
+    _task: weakref.ref[Task] | None = None
+    _cancelled: weakref.ref[Task] | None = None
+    _cancelled_before = 0
+
+    @staticmethod
+    def entering(frame: FrameType) -> Section:
+        """Return the section for a call of `__enter__` from this frame."""
+        section = _unentered.pop(frame, None)
+        if section is None:
+            return Section()
+        section.is_paired = True
+        section._frame = id(frame), frame.f_code  # the frame itself would keep its locals alive
+        return section
+
+    def open(self, table: dict[Section, None], owner: object) -> None:
+        """Begin the section, before its lock is acquired."""
+        self.owner, self.was_entered = weakref.ref(owner), True
+        self.table = table
+
+    def close(self) -> Hold | None:
+        """Leave the section. Return its hold if no other section has it. May be repeated."""
+        if self.table is not None:
+            self.table.pop(self, None)
+        self.table = None
+        hold = self.hold
+        if hold is None:
+            return None
+        hold.sections.discard(self)
+        return None if hold.sections else hold
+
+    def abort(self) -> None:
+        """Leave the section after an interrupt, without waiting for the agent."""
+        if hold := self.close():
+            hold.abandon()
+        self.disarm()
+
+    def disarm(self) -> None:
+        """Stop watching the exit function: Python would ignore a signal in `_on_dropped`."""
+        self._guard = None
+        if not self.was_entered and self._frame is not None:
+            if _unentered.get(self._frame) is self:
+                del _unentered[self._frame]
+            self._frame = None
+
+    def _on_dropped(self, _guard: object) -> None:
+        """Release the lock if a signal handler raised on the first instruction of `__exit__`.
+
+        No `try` can cover that instruction. But the `with` statement then drops the exit function,
+        in its own frame. If the garbage collector or other code drops it, the hold stays (rule 6).
+        """
+        frame = sys._getframe().f_back
+        if frame is not None and self._frame == (id(frame), frame.f_code):
+            self.abort()
+        self.disarm()
+
+    def cancel_on_loss(self, hold: Hold, task: object) -> None:
+        """Cancel the body of an `async with` if the lock is lost."""
+        if isinstance(task, asyncio.Task):
+            self._task, self._cancelled_before = weakref.ref(task), task.cancelling()
+            hold.loop = task.get_loop()
+            hold.listen(self._on_lost)
+
+    def _on_lost(self) -> None:
+        # By way of the loop: only a suspended task is sure to get the cancellation inside its body.
+        loop = self.hold.loop if self.hold else None
+        if loop and self.table is not None:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(self._cancel)
+
+    def _cancel(self) -> None:
+        if self.table is None or self.hold is None:
+            return
+        task = self._task() if self._task else None
+        if task is None or task.done():
+            # A helper task has entered the lock, as with `gather` or `wait_for`.
+            task = _task_that_exits(self._guard and self._guard())
+            self._cancelled_before = task.cancelling() if task else 0
+        if task and id(task) not in self.hold.informed:
+            self._cancelled = weakref.ref(task)
+            task.cancel()
+
+    def uncancel(self) -> bool:
+        """Withdraw the cancellation by a loss. Return whether there was one, and no other."""
+        task, self._cancelled = self._cancelled() if self._cancelled else None, None
+        return task is not None and task.uncancel() <= self._cancelled_before
+
+
+class PairedExit:
+    """An `__exit__` or `__aexit__` that gets the section of its own block as first argument."""
+
+    def __init__(self, method: Callable[..., Any]) -> None:
+        self._method, self.__doc__ = method, method.__doc__
+
+    def __get__(self, instance: object, _class: object = None) -> Callable[..., Any]:
+        section = Section()
+        if instance is None:
+            function = partial(self._unbound, section)
+        else:
+            function = partial(self._method, instance, section)
+        section._frame = frame = sys._getframe(1)
+        section._guard = weakref.ref(function, section._on_dropped)
+        _unentered[frame] = section
+        return function
+
+    def _unbound(self, section: Section, instance: object, *details: object) -> Any:
+        return self._method(instance, section, *details)
+
+
+def _task_that_exits(function: object) -> Task | None:
+    """Return the task that will call an exit function, which an `AsyncExitStack` has stored.
+
+    asyncio does not record which task started another, so this searches the suspended coroutines:
+    for an `async with` on the stack, or else for the only task with the stack in a variable.
+    """
+    if function is None:
+        return None
+    candidates = []
+    for task in asyncio.all_tasks():
+        for value in _values(task):
+            is_block = isinstance(value, MethodType) and value.__name__ == "__aexit__"
+            if is_block and _leads_to(value, function):
+                return task
+            if isinstance(value, contextlib.AsyncExitStack) and _leads_to(value, function):
+                candidates.append(task)
+    return candidates[0] if len(set(candidates)) == 1 else None
+
+
+def _values(task: Task) -> Iterator[object]:
+    """Yield the variables and the pending exit functions of all coroutines of a task."""
+    coroutine: object = task.get_coro()
+    while isinstance(coroutine, CoroutineType):
+        yield from gc.get_referents(coroutine)
+        coroutine = coroutine.cr_await
+
+
+def _leads_to(start: object, goal: object) -> bool:
+    """Return whether a short path through `contextlib`'s objects leads from one to the other."""
+    level = [start]
+    for _ in range(10):
+        level = gc.get_referents(*level)
+        if any(each is goal for each in level):
+            return True
+        level = [each for each in level if _is_carrier(each)][:1000]
+    return False
+
+
+def _is_carrier(value: object) -> bool:
+    kind = type(value)
+    if kind is dict:  # the attributes of an exit stack or of a generator's context manager
+        return "_exit_callbacks" in cast(Any, value) or "gen" in cast(Any, value)
+    is_of_contextlib = any(base.__name__ in _CONTEXT_MANAGERS for base in kind.__mro__)
+    return is_of_contextlib or kind in (MethodType, AsyncGeneratorType, deque, tuple)
+
+
+_CONTEXT_MANAGERS = ("AsyncExitStack", "_AsyncGeneratorContextManager")

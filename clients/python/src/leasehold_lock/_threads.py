@@ -1,0 +1,128 @@
+"""Runs flows for code that blocks its thread, and watches its holds in the background."""
+
+from __future__ import annotations
+
+import _socket
+import threading
+import time
+from collections.abc import Callable, Generator
+from contextlib import suppress
+from math import inf
+from typing import Any, TypeVar
+
+from ._agent import Agent
+from ._connection import LONGEST_SLEEP, Call, Connection
+from ._protocol import Message, now
+
+T = TypeVar("T")
+
+Flow = Generator[Call | float, None, T]
+"""Logic that threads and tasks share. It yields each call to wait for, or seconds to sleep."""
+
+
+def run(flow: Flow[T]) -> T:
+    """Run a flow in this thread."""
+    try:
+        while True:
+            step = next(flow)
+            if isinstance(step, Call):
+                step.connection.wait(step)
+            else:
+                time.sleep(step)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    except BaseException:
+        flow.close()
+        raise
+
+
+class ThreadConnection(Connection):
+    """A connection for threads and greenlets.
+
+    At first it serves one hold at a time, whose thread reads the answers itself: that is fastest.
+    Once a hold needs watching, or several share it, a background thread reads instead.
+    """
+
+    def __init__(self, agent: Agent, hello: Message, on_hello: Callable[[Message], None]) -> None:
+        super().__init__(agent, hello, on_hello)
+        self.has_reader = False
+        self._bell: _socket.socket | None = None
+        self._planned = inf
+
+    def start_reader(self) -> None:
+        """Start the background thread, unless it runs."""
+        with self.mutex:
+            if self.has_reader or self.ended:
+                return
+        threading.Thread(target=self._serve, name="leasehold", daemon=True).start()
+
+    def _serve(self) -> None:
+        with self.mutex:
+            if self._bell or self.ended:
+                return  # two threads have started one at once
+            self._bell, ear = _socket.socketpair()
+            self._bell.setblocking(False)
+            ear.setblocking(False)
+            self.has_reader, self._planned = True, 0.0
+        try:
+            while not self.ended:
+                self._turn(ear)
+        finally:
+            with self.mutex:
+                self.has_reader = False
+                self._bell.close()
+                self._bell = None
+            ear.close()
+            self.close()
+            self._close_socket()
+
+    def _turn(self, ear: _socket.socket) -> None:
+        left = self._planned - now()
+        if left > 0:
+            self.poll(min(left, LONGEST_SLEEP if self.leases else 3600), ear.fileno())
+            self.read()
+            if not self.ended:
+                with suppress(BlockingIOError):
+                    ear.recv(4096)
+        else:
+            self._planned = inf
+            self.plan(self.tick())
+
+    def plan(self, when: float) -> None:
+        """Let the background thread call `tick` by then."""
+        with self.mutex:
+            if when < self._planned:
+                self._planned = when
+                self._ring()
+
+    def _ring(self) -> None:
+        if self._bell:
+            with suppress(BlockingIOError):
+                self._bell.send(b"!")
+
+    def _flush_later(self) -> None:
+        self._ring()
+
+    def catch_up(self) -> None:
+        """Read what has arrived, unless the background thread does."""
+        if not self.has_reader:
+            super().catch_up()
+
+    def _sleep(self, call: Call, seconds: float) -> None:
+        if not self.has_reader:
+            self.poll(seconds)
+            return
+        gate = threading.Lock()
+        gate.acquire()
+        call.waiter = gate
+        if not call.is_done:
+            gate.acquire(timeout=seconds)
+
+    def _wake(self, waiter: Any) -> None:
+        if waiter.locked():
+            waiter.release()
+
+    def _close_socket(self) -> None:
+        if not self.has_reader:  # else it polls the descriptor, and closes it itself
+            self.socket.close()
