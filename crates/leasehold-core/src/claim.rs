@@ -137,10 +137,19 @@ impl Want {
         self.permits == self.capacity
     }
 
-    /// How many permits the claim gets where the resource has `capacity` in all: a claim for all of
-    /// them gets all.
+    /// How many permits the claim gets where the resource has `capacity` in all. A claim for all of
+    /// them gets all. So does a semaphore's claim where a read-write lock is in use: as one of the
+    /// readers it would have no limit.
     pub const fn permits_of(self, capacity: u32) -> u32 {
-        if self.is_exclusive() || self.permits > capacity { capacity } else { self.permits }
+        let is_among_readers = capacity == Want::READERS && self.capacity != Want::READERS;
+        let gets_all = self.is_exclusive() || is_among_readers || self.permits > capacity;
+        if gets_all { capacity } else { self.permits }
+    }
+
+    /// True for a part of a semaphore where a read-write lock is in use, and for a reader where a
+    /// semaphore is. If such a claim is next once no claim holds, its own capacity counts.
+    pub const fn is_other_kind(self, capacity: u32) -> bool {
+        !self.is_exclusive() && (self.capacity == Want::READERS) != (capacity == Want::READERS)
     }
 }
 
@@ -180,6 +189,11 @@ mod tests {
         let of = |permits, all, in_use| Want::new(permits, all).unwrap().permits_of(in_use);
         assert_eq!([of(1, 5, 10), of(3, 5, 2), of(5, 5, 10), of(5, 5, 2)], [1, 2, 10, 2]);
         assert_eq!(Want::ALL_OF_ONE.permits_of(1 << 16), 1 << 16);
+        assert_eq!(
+            [of(1, 2, 1 << 16), of(1, 1 << 16, 2)],
+            [1 << 16, 1],
+            "a semaphore keeps its limit"
+        );
         assert!(Want::AS_HELD.is_exclusive(), "engines may ask whether a request is a mutex's");
     }
 }

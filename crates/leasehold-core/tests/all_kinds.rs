@@ -8,18 +8,46 @@ use proptest::prelude::*;
 use std::time::Duration;
 
 /// What each client asks for: a mutex, readers, a writer, and semaphores that disagree.
-const WANTS: [(u32, u32); 8] = [(1, 1), (1, 1), (1, 1), (1, 9), (1, 9), (9, 9), (2, 5), (1, 3)];
+const WANTS: [(u32, u32); 12] = [
+    (1, 1),
+    (1, 1),
+    (1, 1),
+    READER,
+    READER,
+    READER,
+    (Want::READERS, Want::READERS),
+    (2, 5),
+    (1, 3),
+    (1, 3),
+    (1, 3),
+    (3, 3),
+];
+
+const READER: (u32, u32) = (1, Want::READERS);
 
 /// The first clients are of the earlier version.
 const OLD: usize = 2;
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    Claim { client: usize, wait: bool },
-    Renew { client: usize },
-    Release { client: usize },
-    Resize { capacity: u32 },
-    Pass { ms: u64 },
+    Claim {
+        client: usize,
+        wait: bool,
+    },
+    Renew {
+        client: usize,
+    },
+    Release {
+        client: usize,
+    },
+    Resize {
+        capacity: u32,
+    },
+    /// A client of the release `bebb3f0` rewrites the record.
+    DropHiddenNotes,
+    Pass {
+        ms: u64,
+    },
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -29,6 +57,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         3 => client.clone().prop_map(|client| Step::Renew { client }),
         5 => client.prop_map(|client| Step::Release { client }),
         1 => (1..12u32).prop_map(|capacity| Step::Resize { capacity }),
+        1 => Just(Step::DropHiddenNotes),
         4 => (1..300u64).prop_map(|ms| Step::Pass { ms }),
     ];
     prop::collection::vec(step, 1..80)
@@ -56,7 +85,7 @@ impl Game {
         }
         let (permits, capacity) = WANTS[client];
         let want = Want::new(permits, capacity).unwrap();
-        let want = if is_claim || is_old { want } else { Want::AS_HELD };
+        let want = if is_claim || is_old || client % 2 == 0 { want } else { Want::AS_HELD };
         let claim = ClaimId::new(client as u64, self.claims[client]);
         let request = RecordRequest { claim, want, terms: terms(), operation };
         self.record.execute(self.now, &request, &mut Tokens::of_next_write());
@@ -79,6 +108,20 @@ impl Game {
             Step::Resize { capacity } => {
                 self.record.resize(self.now, capacity, &mut Tokens::of_next_write());
             }
+            Step::DropHiddenNotes => {
+                let hides_note = self.record.hides_note();
+                let hidden = self.record.places.iter_mut().filter(|place| hides_note(place));
+                hidden.for_each(|place| place.asked = None);
+                // That release applies the first note to all waiters, if it can read every note.
+                let notes = self.record.places.iter().map(|place| place.asked);
+                let notes: Vec<Want> = notes.collect::<Option<_>>().unwrap_or_default();
+                if notes.first().is_some_and(|first| first.capacity() == Want::READERS) {
+                    assert!(
+                        !notes.iter().any(|note| note.is_other_kind(Want::READERS)),
+                        "{notes:?}"
+                    );
+                }
+            }
             Step::Pass { ms } => self.now = self.now + Duration::from_millis(ms),
         }
     }
@@ -93,7 +136,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 3000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn nobody_holds_beside_a_claim_for_all_permits(steps in steps()) {
+    fn nobody_holds_beside_a_claim_for_all_permits_and_a_semaphore_keeps_a_limit(steps in steps()) {
         let now = Instant::from_nanos(1_800_000_000_000_000_000);
         let mut game = Game { record: Record::default(), now, claims: [1; WANTS.len()] };
         for step in steps {
@@ -103,6 +146,11 @@ proptest! {
             prop_assert!(
                 holders.len() < 2 || !holders.iter().any(|held| wants_all(held.claim.client())),
                 "{step:?} lets another in: {holders:?}"
+            );
+            let has_semaphore = holders.iter().any(|held| WANTS[held.claim.client() as usize] != READER);
+            prop_assert!(
+                holders.len() < 2 || !has_semaphore || game.record.capacity != Want::READERS,
+                "{step:?} makes a reader of a semaphore's claim: {:?}", game.record
             );
 
             let mut text = String::new();

@@ -42,7 +42,8 @@ pub type Reply = leasehold_core::Reply<Error>;
 ///
 /// **Permits.** Clients may disagree about how many permits a resource has. While claims use it, the
 /// number in use counts: a claim for all permits waits for all of these, and any other claim gets as
-/// many as it asks for, at most all. The engine reports the difference by
+/// many as it asks for, at most all. A semaphore never shares the permits of a read-write lock:
+/// see [`Want::permits_of`]. The engine reports the difference by
 /// [`EventSender::capacity`].
 ///
 /// **Clocks.** Only the store's clock, or a span measured on one client's clock, ends a lease. A

@@ -34,7 +34,9 @@ pub use text::TextError;
 /// record without holders and waiters is deleted at once.
 ///
 /// Claims may disagree about the number of permits. While a resource is in use, the number in use
-/// counts ([`Want::permits_of`]): a claim for all permits waits for all of these.
+/// counts ([`Want::permits_of`]): a claim for all permits waits for all of these. A semaphore never
+/// shares the permits of a read-write lock: its claim waits for all of them, and brings its own
+/// number once no claim holds.
 #[derive(Debug, Default)]
 pub struct Table {
     records: BTreeMap<ResourceName, Record>,

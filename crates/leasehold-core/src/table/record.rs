@@ -66,8 +66,9 @@ pub struct Place {
     pub claim: ClaimId,
     /// How many permits it gets of those in use.
     pub permits: u32,
-    /// What it asked for, while it takes turns with a mutex. `None` for the mutexes of programs that
-    /// know no other kind.
+    /// What it asked for, while another kind of lock is in use: a mutex, or one that
+    /// [`Want::is_other_kind`] tells from its own. Earlier versions may drop this note; the
+    /// claim's next request restores it.
     pub asked: Option<Want>,
     /// The number of the last request that reached it.
     pub no: ReqNo,
@@ -172,6 +173,15 @@ impl Record {
         let place = self.places.iter().find(|place| place.claim == claim);
         let says_all = |place: &Place| place.asked.is_some() || !self.is_mixed();
         self.capacity == want.capacity() && place.is_some_and(says_all)
+    }
+
+    /// Returns a test for the places whose [note](Place::asked) a store must hide from earlier
+    /// versions. They would act on it by making a semaphore share the permits of a read-write lock.
+    pub fn hides_note(&self) -> impl Fn(&Place) -> bool + use<> {
+        let is_rw =
+            |place: &Place| place.asked.is_some_and(|asked| asked.capacity() == Want::READERS);
+        let has_rw = self.capacity == Want::READERS || self.places.iter().any(is_rw);
+        move |place| has_rw && place.asked.is_some_and(|asked| asked.is_other_kind(Want::READERS))
     }
 
     /// As [`Table::claim`](super::Table::claim).
@@ -328,7 +338,10 @@ impl Record {
     /// place.
     fn take_place(&mut self, now: Instant, wish: &ClaimRequest) {
         let ClaimRequest { claim, want, terms, ask } = *wish;
-        let takes_turns = self.capacity == 1 && (want.capacity() > 1 || self.is_mixed());
+        let takes_turns = match self.capacity {
+            1 => want.capacity() > 1 || self.is_mixed(),
+            capacity => want.is_other_kind(capacity),
+        };
         let new = Place {
             claim,
             permits: want.permits_of(self.capacity),
@@ -347,20 +360,29 @@ impl Record {
 
     /// True if claims of other kinds take turns with a mutex.
     fn is_mixed(&self) -> bool {
-        self.places.iter().any(|place| place.asked.is_some())
+        self.capacity == 1 && self.places.iter().any(|place| place.asked.is_some())
     }
 
-    /// Ends the turns that claims of other kinds take with a mutex: once no claim holds, the first
-    /// waiter says how many permits there are. Before that, the mutexes that say nothing get theirs.
-    fn widen(&mut self) {
-        let all_say =
-            self.holds.is_empty() && self.places.iter().all(|place| place.asked.is_some());
-        let first = self.places.first().and_then(|place| place.asked);
-        let Some(want) = first.filter(|want| all_say && want.capacity() > 1) else { return };
-        self.capacity = want.capacity();
+    /// Once no claim holds, the next waiter decides which kind of lock is in use, and with how many
+    /// permits. Waiters of the previous kind get a note in turn.
+    fn follow_next_waiter(&mut self, is_due: impl Fn(&Place) -> bool) {
+        if !self.holds.is_empty() {
+            return;
+        }
+        let before = self.capacity;
+        let next = self.places.iter().find(|place| is_due(place)).and_then(|place| place.asked);
+        let Some(want) = next.filter(|want| want.capacity() > 1) else { return };
+        // A mutex without a note may belong to a program that knows no other kind. It would renew
+        // one permit of many.
+        if before == 1 && self.places.iter().any(|place| place.asked.is_none()) {
+            return;
+        }
+        let capacity = want.capacity();
+        self.capacity = capacity;
         for place in &mut self.places {
-            let asked = place.asked.take().unwrap_or(want);
-            place.permits = asked.permits_of(self.capacity);
+            let asked = place.asked.or(Want::new(place.permits, before));
+            place.permits = asked.map_or(capacity, |asked| asked.permits_of(capacity));
+            place.asked = asked.filter(|asked| asked.is_other_kind(capacity));
         }
     }
 
@@ -372,15 +394,16 @@ impl Record {
         tokens: &mut Tokens,
         asker: Option<&ClaimRequest>,
     ) -> Vec<Grant> {
-        self.widen();
+        let asks = |place: &Place| asker.filter(|wish| wish.claim == place.claim);
+        let is_due = |place: &Place| asks(place).is_some() || place.end.since(now) >= place.margin;
+        self.follow_next_waiter(is_due);
         let held = self.holds.iter().fold(0u32, |sum, hold| sum.saturating_add(hold.permits));
         let mut free = self.capacity.saturating_sub(held);
         let mut grants = Vec::new();
         let mut at = 0;
         while free > 0 && at < self.places.len() && !tokens.is_used_up() {
             let place = &self.places[at];
-            let asks = asker.filter(|wish| wish.claim == place.claim);
-            if asks.is_none() && place.end.since(now) < place.margin {
+            if !is_due(place) {
                 at += 1;
                 continue;
             }
@@ -389,7 +412,7 @@ impl Record {
             }
             let place = self.places.remove(at);
             free -= place.permits;
-            let (lease_end, bound) = match asks {
+            let (lease_end, bound) = match asks(&place) {
                 Some(wish) => (now + wish.terms.ttl, LeaseSpan::FromSend(wish.terms.ttl)),
                 // Safe: the place was refreshed after that request was sent, so it ends no sooner
                 // than one place life after the sending.
@@ -490,7 +513,8 @@ impl Place {
         (self.margin, self.lock_delay) = (new.margin, new.lock_delay);
         // A part counts as all permits after there were fewer for a while.
         self.permits = new.permits;
-        self.asked = new.asked.or(self.asked);
+        // The appended line of a mutex does not repeat its note.
+        self.asked = new.asked.or(self.asked.filter(|asked| asked.capacity() == 1));
     }
 
     fn into_hold(self, now: Instant, lease_end: Instant, token: Token) -> HoldEntry {

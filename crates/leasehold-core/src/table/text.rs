@@ -7,8 +7,9 @@
 //! +OFFSET CAPACITY CLAIM PERMITS NUMBER LIFE MARGIN DELAY
 //! ```
 //!
-//! A waiter that takes turns with a mutex says at the end of its line what it asked for: permits
-//! and capacity.
+//! A waiter for another kind of lock than the one in use says at the end of its line what it asked
+//! for: permits and capacity. A `?` before them [hides](Record::hides_note) them from earlier
+//! versions, which skip a note that does not begin with a number.
 //!
 //! Times are microseconds from the instant of the write. The last line was appended `OFFSET` later:
 //! a waiter, or its next request. A token that came with the write itself is `+N`, its place in the
@@ -81,13 +82,15 @@ impl Record {
             let _ =
                 writeln!(text, " {since} {end} {delay} {} {}", letter(hold.standing), hold.changes);
         }
+        let hides_note = self.hides_note();
         for place in &self.places {
             let Place { claim, permits, no, margin, lock_delay, .. } = place;
             let (since, end) = (offset(place.since, base), offset(place.end, base));
             let (margin, delay) = (margin.as_micros(), lock_delay.as_micros());
             let _ = write!(text, "w {claim} {permits} {} {since} {end} {margin} {delay}", no.0);
             if let Some(asked) = place.asked {
-                let _ = write!(text, " {} {}", asked.permits(), asked.capacity());
+                let mark = if hides_note(place) { "?" } else { "" };
+                let _ = write!(text, " {mark}{} {}", asked.permits(), asked.capacity());
             }
             text.push('\n');
         }
@@ -184,9 +187,13 @@ impl Fields<'_> {
         let (claim, permits, no) = (self.next()?, self.next()?, ReqNo(self.next()?));
         let (since, end) = (self.instant(base)?, self.instant(base)?);
         let (margin, lock_delay) = (self.span()?, self.span()?);
-        let asked = self.next().and_then(|permits| Ok(Want::new(permits, self.next()?)));
-        let asked = asked.unwrap_or(None);
+        let asked = self.note();
         Ok(Place { claim, permits, asked, no, since, end, margin, lock_delay })
+    }
+
+    fn note(&mut self) -> Option<Want> {
+        let permits = self.0.next()?;
+        Want::new(permits.strip_prefix('?').unwrap_or(permits).parse().ok()?, self.next().ok()?)
     }
 
     /// Enters an appended place or refreshes it, unless its claim holds or expects another

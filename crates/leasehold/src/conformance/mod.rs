@@ -200,6 +200,7 @@ macro_rules! for_each_suite {
                 readers_share_the_lock_after_a_mutex,
                 nobody_holds_beside_a_writer_or_a_mutex,
                 a_detached_writer_stays_one,
+                each_kind_keeps_its_limit_after_any_other,
             ]
         }
     };

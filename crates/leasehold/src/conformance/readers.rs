@@ -105,6 +105,50 @@ pub async fn nobody_holds_beside_a_writer_or_a_mutex(store: &dyn Store) {
     no_residue(store, &actors[0], &resource).await;
 }
 
+/// Whichever kind holds first, three readers behind it hold together, and then exactly two of three
+/// waiters for a semaphore of two.
+pub async fn each_kind_keeps_its_limit_after_any_other(store: &dyn Store) {
+    let actor = Actor::join(store).await;
+    if !(actor.capabilities().permits && actor.capabilities().queue) {
+        return;
+    }
+    let (reader, writer) = ((1, Want::READERS), (Want::READERS, Want::READERS));
+    for (first, readers) in [(reader, 0), (writer, 0), (writer, 3), ((1, 1), 3), ((2, 2), 3)] {
+        let resource = fresh_name(store);
+        let attempt = |(permits, capacity)| actor.attempt(&resource).wanting(permits, capacity);
+        let mut holder = attempt(first);
+        holder.granted().await;
+        let mut readers: Vec<Attempt> = (0..readers).map(|_| attempt(reader)).collect();
+        let mut limited = [(1, 2); 3].map(attempt);
+        for waiter in readers.iter_mut().chain(&mut limited) {
+            waiter.queued().await;
+        }
+
+        holder.released().await;
+        for reader in &mut readers {
+            reader.until_granted().await;
+        }
+        for reader in &readers {
+            for waiter in &mut limited {
+                waiter.queued().await;
+            }
+            reader.released().await;
+        }
+
+        for member in &mut limited[..2] {
+            member.until_granted().await;
+            member.renewed().await;
+        }
+        limited[2].queued().await;
+        limited[0].released().await;
+        limited[2].until_granted().await;
+        for member in &limited[1..] {
+            member.released().await;
+        }
+        no_residue(store, &actor, &resource).await;
+    }
+}
+
 /// Who renews a detached writer by its claim need not know that it writes.
 pub async fn a_detached_writer_stays_one(store: &dyn Store) {
     let (first, second) = (Actor::join(store).await, Actor::join(store).await);

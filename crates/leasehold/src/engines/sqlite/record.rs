@@ -185,7 +185,7 @@ impl Transaction<'_> {
     }
 
     fn write_waiters(&self, lock: &LockRows<'_>, record: &Record, want: Want) -> Result<()> {
-        let mut next = 0;
+        let (mut next, hides_note) = (0, record.hides_note());
         for (row, old) in lock.waiters.iter().zip(&lock.record.places) {
             let same = |new: &&Place| (new.claim, new.since) == (old.claim, old.since);
             let Some(new) = record.places.get(next).filter(same) else {
@@ -198,10 +198,14 @@ impl Transaction<'_> {
             if is_refreshed {
                 self.rows.update_waiter(&self.waiter(lock, new, (row.arrival, want)))?;
             }
+            if hides_note(new) != row.is_hidden {
+                self.rows.hide_waiter(row, !row.is_hidden)?;
+            }
         }
         let last = lock.waiters.last().map_or(0, |row| row.arrival);
         for (new, arrival) in record.places[next..].iter().zip(last + 1..) {
-            self.rows.insert_waiter(&self.waiter(lock, new, (arrival, want)))?;
+            let row = self.waiter(lock, new, (arrival, want));
+            self.rows.insert_waiter(&Waiter { is_hidden: hides_note(new), ..row })?;
         }
         Ok(())
     }
@@ -214,6 +218,7 @@ impl Transaction<'_> {
             claim: new.claim,
             permits: want.permits(),
             capacity: want.capacity(),
+            is_hidden: false,
             ask: new.no,
             since: self.here.now,
             ends: until(new.end),
@@ -267,7 +272,7 @@ fn place(row: &Waiter, capacity: u32, here: Here<'_>) -> Place {
     Place {
         claim: row.claim,
         permits: asked.map_or(capacity, |asked| asked.permits_of(capacity)),
-        asked: asked.filter(|_| capacity == 1),
+        asked: asked.filter(|asked| capacity == 1 || asked.is_other_kind(capacity)),
         no: row.ask,
         since: instant(row.since),
         end,

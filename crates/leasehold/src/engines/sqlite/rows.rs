@@ -144,6 +144,9 @@ pub(super) struct Waiter {
     pub(super) claim: ClaimId,
     pub(super) permits: u32,
     pub(super) capacity: u32,
+    /// True if earlier versions must take this for a claim for all permits: see
+    /// [`Record::hides_note`](leasehold_core::table::Record::hides_note).
+    pub(super) is_hidden: bool,
     pub(super) ask: ReqNo,
     pub(super) since: Nanos,
     /// The end of the place.
@@ -162,13 +165,22 @@ impl Waiter {
         self.mark.left(self.ends, self.span, here)
     }
 
+    /// The column `permits`. A hidden row has the capacity added: earlier versions read more permits
+    /// than the capacity as all of them.
+    fn stored_permits(&self) -> u32 {
+        self.permits.checked_add(self.capacity).filter(|_| self.is_hidden).unwrap_or(self.permits)
+    }
+
     fn read(row: &Row<'_>) -> Result<Waiter> {
+        let (permits, capacity): (u32, u32) = (row.get(3)?, row.get(4)?);
+        let is_hidden = permits > capacity;
         Ok(Waiter {
             resource: row.get(0)?,
             arrival: row.get(1)?,
             claim: parsed(row, 2)?,
-            permits: row.get(3)?,
-            capacity: row.get(4)?,
+            permits: if is_hidden { permits - capacity } else { permits },
+            capacity,
+            is_hidden,
             ask: ReqNo(row.get(5)?),
             since: row.get(6)?,
             ends: row.get(7)?,
@@ -269,7 +281,7 @@ impl Rows<'_> {
                 row.resource,
                 row.arrival,
                 row.claim.to_string(),
-                row.permits,
+                row.stored_permits(),
                 row.capacity,
                 row.ask.0,
                 row.since,
@@ -294,6 +306,14 @@ impl Rows<'_> {
             row.delay
         ];
         self.run(include_str!("sql/update_waiter.sql"), place)
+    }
+
+    pub(super) fn hide_waiter(self, row: &Waiter, is_hidden: bool) -> Result<()> {
+        let permits = Waiter { is_hidden, ..row.clone() }.stored_permits();
+        self.run(
+            include_str!("sql/set_waiter_permits.sql"),
+            params![row.resource, row.arrival, permits],
+        )
     }
 
     pub(super) fn delete_waiter(self, row: &Waiter) -> Result<()> {
