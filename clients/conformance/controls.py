@@ -54,7 +54,7 @@ CONTROLS = [
     Control("late_answer_after_release", "late_answer_revives", "released hold has time left"),
     Control("late_answer_after_loss", "late_answer_revives", "lost hold has time left", "default"),
     Control("holders_take_turns", "never_waits", _ENTERED),
-    Control("holder_is_killed", "child_inherits_connection", "killed process was not free"),
+    Control("holder_is_killed", "lock_delay_by_default", "killed process was not free"),
     Control("garbage_collection_keeps_the_lock", "finalizer_releases", "collection released"),
     Control("release_names_one_hold", "releases_latest", "another hold"),
     Control("forked_child_has_its_own_connection", "child_holds", "holds its parent's lock"),

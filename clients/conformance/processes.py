@@ -22,6 +22,8 @@ FREEZE, THAW, KILL = signal.SIGSTOP, signal.SIGCONT, signal.SIGKILL
 MARK = "LEASEHOLD_CONFORMANCE_RUN"
 """The environment variable that identifies the processes of one run, including detached agents."""
 
+_HAS_PROC = os.path.exists("/proc/self/environ")
+
 
 def environment(**variables: str) -> dict[str, str]:
     """Return this process's environment without the settings that choose a store or an agent."""
@@ -55,6 +57,26 @@ def send(pid: int, number: int) -> None:
     """Send a signal to a process that may have exited."""
     with suppress(ProcessLookupError):
         os.kill(pid, number)
+
+
+async def freeze(pid: int) -> None:
+    """Stop a process, and wait for all its threads: on a busy machine, some run on for a while."""
+    send(pid, FREEZE)
+    if not _HAS_PROC:
+        await asyncio.sleep(0.5)
+    await until(lambda: _is_stopped(pid), "the process did not stop")
+
+
+def _is_stopped(pid: int) -> bool:
+    try:
+        threads = list(Path(f"/proc/{pid}/task").iterdir())
+    except OSError:
+        return True
+    for thread in threads:
+        with suppress(OSError):  # the thread has exited
+            if (thread / "stat").read_text().rpartition(") ")[2][:1] not in "TtZX":
+                return False
+    return True
 
 
 async def start_redis(place: Path, stack: AsyncExitStack) -> int:
@@ -97,7 +119,7 @@ async def own_agents(mark: str) -> list[int]:
 
 
 def _own_agents(variable: bytes) -> list[int]:
-    if not os.path.exists("/proc/self/environ"):
+    if not _HAS_PROC:
         raise Skipped("finding a client's own agent needs /proc")
     return [
         int(pid)

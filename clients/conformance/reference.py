@@ -63,8 +63,6 @@ class Connection:
             with theirs:
                 ends = theirs.fileno()
                 self._agent = subprocess.Popen(command, stdin=ends, stdout=ends, process_group=0)
-        if bug("child_inherits_connection"):
-            self._child = subprocess.Popen(["sleep", "100"], stdin=self._socket.fileno())
         spawn(self._read)
 
     def ask(
@@ -259,7 +257,11 @@ class Client:
 
     def _attempt(self, fields: Message, cancelled: threading.Event) -> Hold:
         connection = self._connect()
-        request = connection.ask("acquire", fields | ({"wait_ms": 0} if bug("never_waits") else {}))
+        if bug("never_waits"):
+            fields = fields | {"wait_ms": 0}
+        if bug("lock_delay_by_default"):
+            fields = fields | {"lock_delay_ms": 30_000}
+        request = connection.ask("acquire", fields)
         while not request.done.wait(0.1):
             if cancelled.is_set():
                 if bug("cancel_closes_connection"):

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from .driver import Hold, describe, require
 from .holder import Holder
-from .processes import FREEZE, KILL, THAW, send
+from .processes import KILL, THAW, freeze, send
 from .stage import Stage
 from .verdicts import CLOCK_ERROR, LIMIT, Message, expect, until, within
 
@@ -122,7 +122,7 @@ async def expired_grant_is_not_used(stage: Stage) -> None:
     await stage.rival.acquire(stage.name)
     hold = stage.request()
     await stage.queued(hold)
-    send(hold.pid, FREEZE)
+    await freeze(hold.pid)
     await stage.rival.release()
     await within(stage.rival.request(stage.name), "the lock did not pass on", stage.ttl + LIMIT)
     send(hold.pid, THAW)
@@ -165,7 +165,7 @@ async def second_wait_keeps_the_timeout(stage: Stage) -> None:
 async def holder_is_stopped(stage: Stage) -> None:
     """A holder that was stopped for longer than its TTL knows that it has lost the lock."""
     hold = await stage.holder()
-    send(hold.pid, FREEZE)
+    await freeze(hold.pid)
     successor = stage.rival.request(stage.name)
     await within(successor, "the lock did not pass on", stage.ttl + LIMIT)
     send(hold.pid, THAW)
@@ -176,7 +176,7 @@ async def holder_is_stopped(stage: Stage) -> None:
 async def agent_is_frozen(stage: Stage) -> None:
     """The hold ends before another process gets the lock, although the agent says nothing."""
     hold = await stage.holder(signal=True)
-    await stage.signal_agent(FREEZE)
+    await stage.freeze_agent()
     await stage.passes_on(hold, stage.rival.request(stage.name))
 
 
@@ -192,7 +192,7 @@ async def store_is_frozen(stage: Stage) -> None:
 async def accessors_read_the_clock(stage: Stage) -> None:
     """Code that blocks past the deadline sees "not held" before any timer has run."""
     hold = await stage.acquire()
-    await stage.signal_agent(FREEZE)
+    await stage.freeze_agent()
     expect(not await hold.left(block=stage.ttl + 0.5), "the hold has time left past its deadline")
 
 
@@ -200,7 +200,7 @@ async def accessors_read_the_clock(stage: Stage) -> None:
 async def loss_is_signalled_at_the_deadline(stage: Stage) -> None:
     """The client does not wait for the answer of a frozen agent."""
     hold = await stage.acquire(signal=True)
-    await stage.signal_agent(FREEZE)
+    await stage.freeze_agent()
     await hold.expire(stage.ttl + LIMIT)
     await hold.promptly(lambda: hold.is_signalled, "no loss was signalled at the deadline")
 
@@ -224,7 +224,7 @@ async def _pause(stage: Stage, name: str) -> bool:
     before = checks()
     hold = await stage.acquire(name, signal=True)
     stage.tap.withhold("check")
-    send(hold.pid, FREEZE)
+    await freeze(hold.pid)
     await asyncio.sleep(SHORTENED + 0.5)
     was_prevented = checks() == before
     send(hold.pid, THAW)
@@ -429,7 +429,7 @@ async def first_lock_waits_for_the_store(stage: Stage) -> None:
 async def agent_is_killed(stage: Stage) -> None:
     """The hold ends before another process gets the lock."""
     hold = await stage.holder(signal=True)
-    await stage.signal_agent(KILL)
+    await stage.kill_agent()
     await stage.passes_on(hold, stage.rival.request(stage.name))
 
 
@@ -437,7 +437,7 @@ async def agent_is_killed(stage: Stage) -> None:
 async def dead_agent_is_noticed(stage: Stage) -> None:
     """The holds of a dead agent are lost when the connection ends, long before their deadline."""
     hold = await stage.acquire()
-    await stage.signal_agent(KILL)
+    await stage.kill_agent()
     await until(lambda: _is_lost(hold), "the hold of a dead agent was not lost", stage.ttl / 2)
 
 
@@ -445,7 +445,7 @@ async def dead_agent_is_noticed(stage: Stage) -> None:
 async def dead_agent_is_replaced(stage: Stage) -> None:
     """The next lock uses a new agent, to which the ids of old holds mean other locks."""
     old = await stage.acquire()
-    await stage.signal_agent(KILL)
+    await stage.kill_agent()
     await until(lambda: _is_lost(old), "the hold of a dead agent was not lost", stage.ttl + LIMIT)
     await stage.start_agent()
     new = stage.request(stage.other_name, wait_ms=int(LIMIT * 1000))

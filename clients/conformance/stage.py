@@ -102,7 +102,7 @@ class Stage:
         if self._variant.agent == "own":
             processes.send(self.driver.pid, processes.FREEZE)  # or it might start another
             with suppress(Skipped):  # without /proc, the agent exits with its last connection
-                await self.signal_agent(processes.KILL)
+                await self.kill_agent()
 
     async def start_agent(self) -> None:
         """Start the agent at the socket, unless the client starts its own."""
@@ -113,11 +113,16 @@ class Stage:
         """Return the agents that the client has started."""
         return [] if self._agent else await processes.own_agents(self.name)
 
-    async def signal_agent(self, number: int) -> None:
-        """Send a signal to the client's agent. After a kill, wait until the agent is gone."""
+    async def freeze_agent(self) -> None:
+        """Stop the client's agent for the rest of the run."""
         for pid in [self._agent.pid] if self._agent else await self.own_agents():
-            processes.send(pid, number)
-        if number == processes.KILL and self._agent:
+            await processes.freeze(pid)
+
+    async def kill_agent(self) -> None:
+        """Kill the client's agent."""
+        for pid in [self._agent.pid] if self._agent else await self.own_agents():
+            processes.send(pid, processes.KILL)
+        if self._agent:
             await self._agent.wait()
 
     def options(self, name: str | None = None) -> Message:

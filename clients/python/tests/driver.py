@@ -9,6 +9,7 @@ import asyncio
 import ctypes
 import gc
 import json
+import logging
 import os
 import queue
 import signal
@@ -141,6 +142,7 @@ class Threads(Driver):
 
     def __init__(self) -> None:
         super().__init__()
+        self.interrupted = threading.Event()
         self.holds: dict[int, Held] = {}
         self.blocks: dict[int, Generator[Held, None, None]] = {}
 
@@ -157,7 +159,9 @@ class Threads(Driver):
             os._exit(0)
 
         def interrupt(*_: object) -> None:
-            raise Interrupted
+            if not self.interrupted.is_set():
+                self.interrupted.set()
+                raise Interrupted
 
         signal.signal(signal.SIGUSR1, interrupt)
         threading.Thread(target=read, daemon=True).start()
@@ -201,7 +205,10 @@ class Threads(Driver):
         return {"result": "released"}
 
     def cancel(self, _: Message) -> Message:
-        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
+        self.interrupted.clear()
+        # Python misses a signal that arrives just before a blocking call, until that call returns.
+        while not self.interrupted.wait(0.1):
+            signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
         return {"result": "ok"}
 
     def fork(self, command: Message) -> Message:
@@ -302,6 +309,7 @@ class Tasks(Driver):
 
 
 if __name__ == "__main__":
+    logging.getLogger("leasehold_lock").setLevel(logging.ERROR)  # most scenes lose a lock
     warnings.filterwarnings("ignore", "This process .* is multi-threaded")
     if "--async" in sys.argv:
         asyncio.run(Tasks().serve())
