@@ -188,7 +188,7 @@ class Threads(Driver):
         self.blocks[number] = block()
         held = self.holds[number] = next(self.blocks[number])
         if command.get("signal"):
-            held.on_lost(lambda _: say(lost=number))  # type: ignore[attr-defined, unused-ignore]
+            held.on_lost(lambda _: say(lost=number))
         return status(held)
 
     def status(self, command: Message) -> Message:

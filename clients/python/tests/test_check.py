@@ -106,7 +106,14 @@ def commands() -> Iterator[dict[str, subprocess.Popen[str]]]:
 def outcomes(commands: object) -> dict[Case, Outcome]:
     """Run all default cases, beside `commands`. They mostly wait, so they run together."""
     cases = [case for control in CONTROLS for case in control_cases(control)]
+    cases += [case for scene in SCENES for client in DRIVERS for case in cases_of(client, scene)]
     return run_cases(cases)
+
+
+@pytest.mark.parametrize("client", DRIVERS)
+@pytest.mark.parametrize("scene", SCENES)
+def test_the_client_keeps_the_rules(outcomes: dict[Case, Outcome], scene: str, client: str) -> None:
+    assert_passed(outcomes, cases_of(client, scene))
 
 
 @pytest.mark.parametrize("control", CONTROLS, ids=lambda each: f"{each.scene}-{each.bug}")
@@ -165,6 +172,13 @@ def test_a_program_that_is_no_driver_fails(code: str, why: str) -> None:
     [outcome] = run_all([run])
     assert outcome.verdict == "FAILED"
     assert why in outcome.why
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("client", DRIVERS)
+def test_the_client_keeps_the_rules_in_every_variant(client: str) -> None:
+    cases = [case for scene in SCENES for case in cases_of(client, scene, full=True)]
+    assert_passed(run_cases(cases), cases)
 
 
 @pytest.mark.long
