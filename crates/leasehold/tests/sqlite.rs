@@ -6,11 +6,17 @@ mod processes;
 
 use leasehold::engine::{Event, Operation, Reach, Request};
 use leasehold::{ClaimId, ErrorKind, Want};
-use leasehold_core::{ClaimReply, LeaseSpan, ReleaseMode, ReleaseReply, RenewReply, ReqNo};
-use processes::{Client, Process, Site, asking, brief, is_root, lasting, name, release, run_job};
+use leasehold_core::{
+    ClaimOptions, ClaimReply, LeaseSpan, ReleaseMode, ReleaseReply, RenewReply, ReqNo,
+};
+use processes::{
+    Client, Process, Site, asking, block_on, brief, is_root, lasting, name, release, run_job,
+};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant as StdInstant};
 
 /// A generous upper bound: on an idle machine, these events come at once.
@@ -527,4 +533,76 @@ async fn a_symbolic_link_leads_to_the_same_locks() {
     std::os::unix::fs::symlink(site.path(), &link).unwrap();
     assert!(matches!(site.client_at(&link).try_claim("a", lasting()).await, ClaimReply::Busy(_)));
     assert!(!Path::new(&format!("{}-wake", link.display())).exists());
+}
+
+/// The heartbeats of the waiters must not keep the holders from renewing and releasing.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn thousands_of_tasks_take_turns_under_a_semaphore() {
+    let site = Site::new();
+    let url = format!("sqlite:{}", site.path().display());
+    let client = leasehold::Client::connect(&url).await.unwrap();
+    let (lock, inside) = (client.semaphore("a", 10).unwrap(), Arc::new(AtomicU32::new(0)));
+    let all = lock.clone().permits(10).acquire().await.unwrap();
+    let mut tasks = tokio::task::JoinSet::new();
+
+    for _ in 0..3000 {
+        let (lock, inside) = (lock.clone(), Arc::clone(&inside));
+        tasks.spawn(async move {
+            let guard = lock.acquire().await.unwrap();
+            assert!(inside.fetch_add(1, Ordering::SeqCst) < 10);
+            tokio::task::yield_now().await;
+            inside.fetch_sub(1, Ordering::SeqCst);
+            assert_eq!(guard.release().await.unwrap(), leasehold::Released::Released);
+        });
+    }
+    site.eventually("a long queue", || site.rows() > 2500);
+    all.release().await.unwrap();
+
+    tokio::time::timeout(PATIENCE * 4, tasks.join_all()).await.expect("every task is served");
+    assert_eq!(site.rows(), 0);
+}
+
+/// An unreadable row shows which rows a request reads, without a measurement of time.
+#[test]
+fn a_request_does_not_read_the_middle_of_a_long_queue() {
+    let site = Site::new();
+    let client = site.client();
+    let wait = |claim| {
+        let ask = ClaimOptions { no: ReqNo(1), first: false, wait: true, spare: 0 };
+        let request = Request::new(name("a"), claim, lasting(), Operation::Claim(ask));
+        assert!(matches!(block_on(client.engine.claim(request)), Ok(ClaimReply::Queued(_))));
+    };
+    let holder = block_on(client.granted("a", lasting()));
+    let waiters: Vec<ClaimId> = (0..100).map(|_| client.fresh_claim()).collect();
+    waiters.iter().copied().for_each(wait);
+    site.raw().execute("UPDATE waiter SET ask = 'unreadable' WHERE arrival = 50", []).unwrap();
+
+    wait(waiters[70]);
+    wait(client.fresh_claim());
+    assert_eq!(block_on(client.release("a", holder)), ReleaseReply::Released);
+
+    let value = |sql: &str| site.raw().query_row(sql, [], |row| row.get::<_, String>(0)).unwrap();
+    assert_eq!(value("SELECT claim FROM holder"), waiters[0].to_string());
+    assert_eq!(value("SELECT claim FROM waiter WHERE arrival = 71"), waiters[70].to_string());
+    assert_eq!(value("SELECT count(*) || ' ' || max(arrival) FROM waiter"), "100 101");
+}
+
+#[test]
+fn a_release_grants_past_any_number_of_waiters_that_are_not_due() {
+    let site = Site::new();
+    let client = site.client();
+    let holder = block_on(client.granted("a", lasting()));
+    let waiters: Vec<ClaimId> = (0..100).map(|_| client.fresh_claim()).collect();
+    for claim in &waiters {
+        let ask = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };
+        let request = Request::new(name("a"), *claim, lasting(), Operation::Claim(ask));
+        block_on(client.engine.claim(request)).unwrap();
+    }
+    site.raw().execute("UPDATE waiter SET margin_ns = 2 * span_ns WHERE arrival < 90", []).unwrap();
+
+    block_on(client.release("a", holder));
+
+    let next: String =
+        site.raw().query_row("SELECT claim FROM holder", [], |row| row.get(0)).unwrap();
+    assert_eq!(next, waiters[89].to_string());
 }

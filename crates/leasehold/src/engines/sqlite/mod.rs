@@ -11,6 +11,7 @@ mod store;
 mod sweep;
 mod view;
 mod wake;
+mod window;
 mod worker;
 
 pub use config::default_path;

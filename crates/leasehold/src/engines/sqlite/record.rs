@@ -3,9 +3,10 @@
 //! Core's rules are applied to the record, and the differences are written.
 
 use super::rows::{Here, Holder, Left, Mark, Rows, Waiter, instant, nanos, span, until};
+use super::window::Window;
 use crate::engine::labels::Labels;
 use crate::engine::{Operation, Reply, Request};
-use leasehold_core::table::{HoldEntry, Outcome, Place, Record, RecordRequest, Tokens};
+use leasehold_core::table::{HoldEntry, HoldState, Outcome, Place, Record, RecordRequest, Tokens};
 use leasehold_core::{ClaimId, Grant, Instant, ResourceName, Want};
 use rusqlite::Result;
 use std::time::Duration;
@@ -53,26 +54,16 @@ pub(super) struct Transaction<'c> {
 struct LockRows<'r> {
     resource: &'r str,
     holders: Vec<Holder>,
-    waiters: Vec<Waiter>,
+    waiters: Window,
     record: Record,
 }
 
 impl Transaction<'_> {
-    pub(super) fn execute(&self, request: &Request) -> Result<Executed> {
-        let Request { claim, want, terms, operation, .. } = *request;
-        let executed = RecordRequest { claim, want, terms, operation };
-        let (mut in_use, mut to_ask_again) = (None, None);
-        let outcome = self.apply(&request.resource, want, |record, now, tokens| {
-            let outcome = record.execute(now, &executed, tokens);
-            if matches!(operation, Operation::Claim(ask) if ask.first) {
-                in_use = record.other_capacity(want);
-            }
-            to_ask_again = record.to_ask_again(operation);
-            outcome
-        })?;
-        let mut pushes = pushes(&outcome);
-        pushes.extend(to_ask_again.map(Push::AskAgain));
-        Ok(Executed { reply: outcome.reply.into(), in_use, pushes })
+    /// Executes requests for one lock, at least one, in their order.
+    pub(super) fn execute(&self, requests: &[Request]) -> Result<Vec<Executed>> {
+        self.apply(&requests[0].resource, requests, |record, now, tokens| {
+            requests.iter().map(|request| execute(record, now, request, tokens)).collect()
+        })
     }
 
     pub(super) fn resize(
@@ -80,57 +71,70 @@ impl Transaction<'_> {
         resource: &ResourceName,
         permits: u32,
     ) -> Result<(Option<u32>, Vec<Push>)> {
-        let outcome = self.apply(resource, Want::AS_HELD, |record, now, tokens| {
-            record.resize(now, permits, tokens)
-        })?;
+        let outcome =
+            self.apply(resource, &[], |record, now, tokens| record.resize(now, permits, tokens))?;
         Ok((outcome.reply, pushes(&outcome)))
     }
 
-    /// Applies a rule to a lock. `want` is what the claim asks for that may be new.
-    fn apply<R>(
+    /// Applies a rule to a lock. It may add or change only the claims of `requests`.
+    fn apply<T>(
         &self,
         resource: &ResourceName,
-        want: Want,
-        rule: impl FnOnce(&mut Record, Instant, &mut Tokens) -> Outcome<R>,
-    ) -> Result<Outcome<R>> {
-        let lock = self.read(resource.as_str())?;
-        let last = self.rows.last_token(self.wall_micros)?;
-        let (mut record, mut tokens) = (lock.record.clone(), Tokens::after(last));
-        let outcome = rule(&mut record, instant(self.here.now), &mut tokens);
-        if tokens.last() != last {
-            self.rows.set_last_token(tokens.last())?;
+        requests: &[Request],
+        rule: impl Fn(&mut Record, Instant, &mut Tokens) -> T,
+    ) -> Result<T> {
+        let requesters: Vec<ClaimId> = requests.iter().map(|request| request.claim).collect();
+        let (now, last) = (instant(self.here.now), self.rows.last_token(self.wall_micros)?);
+        let mut size = 2 * requests.len() as u32 + 8;
+        loop {
+            let window = Window::read(self.rows, resource.as_str(), size, &requesters)?;
+            let lock = self.read(resource.as_str(), window)?;
+            let (mut record, mut tokens) = (lock.record.clone(), Tokens::after(last));
+            let result = rule(&mut record, now, &mut tokens);
+            if !lock.waiters.was_enough(&record, now, &requesters) {
+                size = size.saturating_mul(8);
+                continue;
+            }
+            if tokens.last() != last {
+                self.rows.set_last_token(tokens.last())?;
+            }
+            self.write_holders(&lock, &record, requests)?;
+            self.write_waiters(&lock, &record, requests)?;
+            return Ok(result);
         }
-        self.write_holders(&lock, &record, want)?;
-        self.write_waiters(&lock, &record, want)?;
-        Ok(outcome)
     }
 
-    /// Reads the rows of a lock. Notes when this boot first saw those of another one.
-    fn read<'r>(&self, resource: &'r str) -> Result<LockRows<'r>> {
+    /// Reads the holders of a lock. Notes when this boot first saw the rows of another one.
+    fn read<'r>(&self, resource: &'r str, waiters: Window) -> Result<LockRows<'r>> {
         let (rows, here) = (self.rows, self.here);
-        let (holders, waiters) = (rows.holders(resource)?, rows.waiters(resource)?);
+        let holders = rows.holders(resource)?;
         for row in &holders {
             if let Left::Unseen(_) = row.record_left(here) {
                 rows.watch_holder(row, here)?;
             }
         }
-        for row in &waiters {
+        for row in &waiters.rows {
             if let Left::Unseen(_) = row.left(here) {
                 rows.watch_waiter(row, here)?;
             }
         }
         // The holders say how many permits are in use, or else the first waiter.
-        let first = waiters.first().map(|row| row.capacity);
+        let first = waiters.rows.first().map(|row| row.capacity);
         let capacity = holders.first().map(|row| row.capacity).or(first).unwrap_or(0);
         let record = Record {
             capacity,
             holds: holders.iter().map(|row| hold(row, here)).collect(),
-            places: waiters.iter().map(|row| place(row, capacity, here)).collect(),
+            places: waiters.rows.iter().map(|row| place(row, capacity, here)).collect(),
         };
         Ok(LockRows { resource, holders, waiters, record })
     }
 
-    fn write_holders(&self, lock: &LockRows<'_>, record: &Record, want: Want) -> Result<()> {
+    fn write_holders(
+        &self,
+        lock: &LockRows<'_>,
+        record: &Record,
+        requests: &[Request],
+    ) -> Result<()> {
         let mut next = 0;
         for (row, old) in lock.holders.iter().zip(&lock.record.holds) {
             let same = |new: &&HoldEntry| (new.claim, new.since) == (old.claim, old.since);
@@ -146,14 +150,15 @@ impl Transaction<'_> {
             }
         }
         for new in &record.holds[next..] {
-            let waited = lock.waiters.iter().find(|row| row.claim == new.claim);
-            let asked = waited.map_or(Some(want), |row| Want::new(row.permits, row.capacity));
+            let waited = lock.waiters.rows.iter().find(|row| row.claim == new.claim);
+            let asked = waited.and_then(|row| Want::new(row.permits, row.capacity));
+            let asked = asked.unwrap_or_else(|| want_of(new.claim, requests));
             // A mutex has one permit of one in the file, whatever is in use: a program that knows no
             // other kind would renew one of several.
-            let is_mutex = asked == Some(Want::ALL_OF_ONE);
+            let is_mutex = asked == Want::ALL_OF_ONE;
             let (permits, capacity) =
                 if is_mutex { (1, 1) } else { (new.permits, record.capacity) };
-            self.rows.insert_holder(&Holder {
+            let row = Holder {
                 resource: lock.resource.into(),
                 rank: new.token,
                 token: new.token,
@@ -167,7 +172,12 @@ impl Transaction<'_> {
                 delay: nanos(new.lock_delay),
                 mark: Mark::ours(self.here),
                 about: waited.map_or_else(|| self.about(lock, new.claim), |row| row.about.clone()),
-            })?;
+            };
+            self.rows.insert_holder(&row)?;
+            // A later request of the same transaction has changed it.
+            if row.state != HoldState::Live {
+                self.rows.update_holder(&row)?;
+            }
         }
         Ok(())
     }
@@ -184,9 +194,14 @@ impl Transaction<'_> {
         row
     }
 
-    fn write_waiters(&self, lock: &LockRows<'_>, record: &Record, want: Want) -> Result<()> {
+    fn write_waiters(
+        &self,
+        lock: &LockRows<'_>,
+        record: &Record,
+        requests: &[Request],
+    ) -> Result<()> {
         let (mut next, hides_note) = (0, record.hides_note());
-        for (row, old) in lock.waiters.iter().zip(&lock.record.places) {
+        for (row, old) in lock.waiters.rows.iter().zip(&lock.record.places) {
             let same = |new: &&Place| (new.claim, new.since) == (old.claim, old.since);
             let Some(new) = record.places.get(next).filter(same) else {
                 self.rows.delete_waiter(row)?;
@@ -196,15 +211,18 @@ impl Transaction<'_> {
             let is_refreshed = (new.no, new.end) != (old.no, old.end)
                 || (new.margin, new.lock_delay) != (old.margin, old.lock_delay);
             if is_refreshed {
-                self.rows.update_waiter(&self.waiter(lock, new, (row.arrival, want)))?;
+                self.rows.update_waiter(&self.waiter(
+                    lock,
+                    new,
+                    (row.arrival, want_of(new.claim, requests)),
+                ))?;
             }
             if hides_note(new) != row.is_hidden {
                 self.rows.hide_waiter(row, !row.is_hidden)?;
             }
         }
-        let last = lock.waiters.last().map_or(0, |row| row.arrival);
-        for (new, arrival) in record.places[next..].iter().zip(last + 1..) {
-            let row = self.waiter(lock, new, (arrival, want));
+        for (new, arrival) in record.places[next..].iter().zip(lock.waiters.last_arrival + 1..) {
+            let row = self.waiter(lock, new, (arrival, want_of(new.claim, requests)));
             self.rows.insert_waiter(&Waiter { is_hidden: hides_note(new), ..row })?;
         }
         Ok(())
@@ -236,6 +254,24 @@ impl Transaction<'_> {
             .of_claim_in(lock.resource, claim, self.about)
             .unwrap_or_else(|| self.about.into())
     }
+}
+
+fn execute(record: &mut Record, now: Instant, request: &Request, tokens: &mut Tokens) -> Executed {
+    let Request { claim, want, terms, operation, .. } = *request;
+    let outcome = record.execute(now, &RecordRequest { claim, want, terms, operation }, tokens);
+    let is_first = matches!(operation, Operation::Claim(ask) if ask.first);
+    let in_use = record.other_capacity(want).filter(|_| is_first);
+    let mut pushes = pushes(&outcome);
+    pushes.extend(record.to_ask_again(operation).map(Push::AskAgain));
+    Executed { reply: outcome.reply.into(), in_use, pushes }
+}
+
+/// What a claim asks for by one of these requests; all permits if it makes none.
+fn want_of(claim: ClaimId, requests: &[Request]) -> Want {
+    let asks = |request: &&Request| {
+        request.claim == claim && matches!(request.operation, Operation::Claim(_))
+    };
+    requests.iter().find(asks).map_or(Want::AS_HELD, |request| request.want)
 }
 
 fn pushes<R>(outcome: &Outcome<R>) -> Vec<Push> {

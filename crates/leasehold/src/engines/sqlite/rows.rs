@@ -3,7 +3,7 @@
 use leasehold_core::table::HoldState;
 use leasehold_core::{ClaimId, Instant, ReqNo, Token};
 use rusqlite::types::Type;
-use rusqlite::{CachedStatement, Connection, Params, Result, Row, params};
+use rusqlite::{CachedStatement, Connection, OptionalExtension, Params, Result, Row, params};
 use std::error::Error as StdError;
 use std::fmt;
 use std::str::FromStr;
@@ -214,10 +214,20 @@ impl Rows<'_> {
         statement.query_map(params![after.0, after.1, limit], Waiter::read)?.collect()
     }
 
-    pub(super) fn waiters(self, resource: &str) -> Result<Vec<Waiter>> {
+    pub(super) fn first_waiters(self, resource: &str, limit: u32) -> Result<Vec<Waiter>> {
         self.prepare(include_str!("sql/waiters.sql"))?
-            .query_map([resource], Waiter::read)?
+            .query_map(params![resource, limit], Waiter::read)?
             .collect()
+    }
+
+    pub(super) fn waiter_of(self, resource: &str, claim: ClaimId) -> Result<Option<Waiter>> {
+        self.prepare(include_str!("sql/waiter_of.sql"))?
+            .query_row(params![resource, claim.to_string()], Waiter::read)
+            .optional()
+    }
+
+    pub(super) fn last_arrival(self, resource: &str) -> Result<i64> {
+        self.prepare(include_str!("sql/last_arrival.sql"))?.query_row([resource], |row| row.get(0))
     }
 
     /// The number of the last token; the floor is in microseconds.

@@ -22,7 +22,7 @@ pub(super) fn inspect(
     seen.holders = holders.iter().filter_map(|row| holder(row, here)).collect();
     let permits = holders.iter().filter_map(permits).max();
     seen.permits = permits.filter(|_| !seen.holders.is_empty());
-    let waiters = rows.waiters(seen.resource.as_str())?;
+    let waiters = rows.first_waiters(seen.resource.as_str(), u32::MAX)?;
     seen.waiters = waiters.iter().filter_map(|row| waiter(row, here)).collect();
     Ok(seen)
 }

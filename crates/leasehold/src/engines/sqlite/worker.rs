@@ -1,4 +1,4 @@
-//! The thread of an engine that uses the database. It executes requests in order.
+//! The thread of an engine that uses the database. It executes the requests of each lock in order.
 
 use super::record::{Executed, Push};
 use super::store::Store;
@@ -18,6 +18,9 @@ pub(super) const NAME: &str = "sqlite";
 
 /// How often the thread checks that the socket's name still exists.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// So many jobs are searched for requests that can share a transaction.
+const BATCH: usize = 128;
 
 /// Receives the answer of a read.
 type Answered<T> = oneshot::Sender<Result<T, Error>>;
@@ -148,18 +151,7 @@ impl Worker {
         let mut tries = 0;
         let mut pause = || queue.pause(deadline, &mut tries);
         match job {
-            Job::Request(request) => {
-                let done = store.write(&mut pause, |transaction| transaction.execute(&request));
-                let Executed { reply, in_use, pushes } = done.unwrap_or_else(|error| {
-                    let reply = request.refuse(error.on(NAME));
-                    Executed { reply, in_use: None, pushes: Vec::new() }
-                });
-                if let Some(in_use) = in_use {
-                    links.events.capacity(request.claim, in_use);
-                }
-                links.tell(store, request, reply);
-                links.push(pushes);
-            }
+            Job::Request(request) => self.execute_requests(request),
             Job::Resize((resource, permits), _, reply) => {
                 let done = store
                     .write(&mut pause, |transaction| transaction.resize(&resource, permits))
@@ -181,6 +173,42 @@ impl Worker {
             Job::Close(_) => {}
         }
     }
+
+    /// Executes a request in one transaction with those that wait for the same lock.
+    fn execute_requests(&mut self, first: Request) {
+        let Worker { queue, store, links } = self;
+        let requests = queue.batch(first);
+        let deadline = requests.iter().fold(Instant::FAR, |end, request| end.min(request.deadline));
+        let mut tries = 0;
+        let mut pause = || queue.pause(deadline, &mut tries);
+        match store.write(&mut pause, |transaction| transaction.execute(&requests)) {
+            Ok(executed) => {
+                for (request, Executed { reply, in_use, pushes }) in
+                    requests.into_iter().zip(executed)
+                {
+                    if let Some(in_use) = in_use {
+                        links.events.capacity(request.claim, in_use);
+                    }
+                    links.tell(store, request, reply);
+                    links.push(pushes);
+                }
+            }
+            Err(error) => {
+                // A request that was not executed and has time left gets another transaction.
+                let has_time =
+                    |request: &Request| !error.outcome_unknown() && request.deadline > deadline;
+                let (again, failed): (Vec<_>, Vec<_>) = requests.into_iter().partition(has_time);
+                again
+                    .into_iter()
+                    .rev()
+                    .for_each(|request| queue.waiting.push_front(Job::Request(request)));
+                for request in failed {
+                    let reply = request.refuse(error.clone().on(NAME));
+                    links.tell(store, request, reply);
+                }
+            }
+        }
+    }
 }
 
 impl Queue {
@@ -190,6 +218,30 @@ impl Queue {
 
     fn fetch(&mut self) {
         self.waiting.extend(self.jobs.try_iter());
+    }
+
+    /// Returns `first`, and takes the next requests for the same lock out of the queue. None of them
+    /// passes a read or a close.
+    fn batch(&mut self, first: Request) -> Vec<Request> {
+        self.fetch();
+        let (now, mut requests, mut others) = (self.world.now(), vec![first], Vec::new());
+        while requests.len() + others.len() < BATCH {
+            match self.waiting.pop_front() {
+                Some(job @ Job::Request(_)) if job.deadline() <= now => {
+                    job.refuse(too_late(), &self.events)
+                }
+                Some(Job::Request(request)) if request.resource == requests[0].resource => {
+                    requests.push(request)
+                }
+                Some(job @ (Job::Request(_) | Job::Forget(_))) => others.push(job),
+                barrier => {
+                    others.extend(barrier);
+                    break;
+                }
+            }
+        }
+        others.into_iter().rev().for_each(|job| self.waiting.push_front(job));
+        requests
     }
 
     /// Leaves the database to other processes for a moment. Meanwhile, refuses jobs whose deadline
