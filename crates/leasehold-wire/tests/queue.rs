@@ -184,14 +184,18 @@ fn of_two_requests_that_overtake_each_other_one_place_is_left() {
 }
 
 #[test]
-fn a_claim_whose_place_has_ended_enters_again_behind_the_others() {
-    let mut lock = Lock::held();
+fn a_claim_whose_place_has_expired_regains_its_rank_unless_a_grant_has_passed_it() {
+    let mut lock = Lock::held_by_one();
+    lock.enter(8, (-SECOND, 0));
     lock.enter(9, (-SECOND, 0));
-    lock.wait(1, 1);
+    lock.wait(2, 1);
+
     lock.wait(9, 2);
-    assert_eq!(lock.queue(), [1, 9]);
-    lock.wait(9, 3);
-    assert_eq!(lock.queue(), [1, 9], "it keeps the new place");
+    assert_eq!(lock.queue(), [8, 9, 2]);
+    lock.release(1);
+    assert_eq!(lock.value(), held_by(9), "an expired place is never granted");
+    lock.wait(8, 2);
+    assert_eq!(lock.queue(), [2, 8]);
 }
 
 #[test]

@@ -118,11 +118,12 @@ async fn waiters_that_are_all_late_are_passed_in_bounded_steps_and_keep_their_or
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_queue_lives_longer_than_its_latest_place_but_not_for_ever() {
+async fn a_queue_lives_a_ttl_longer_than_its_latest_place_but_not_for_ever() {
     let server = RedisServer::start();
     let client = Client::join(&server.url()).await;
     client.hold("r").await;
     let life = u64::try_from(lasting().place_life.as_micros()).unwrap();
+    let ttl = u64::try_from(lasting().ttl.as_micros()).unwrap();
     let end = || {
         // Redis 6.2 has no PEXPIRETIME.
         let time = "local t = redis.call('TIME') return t[1] * 1000 + math.floor(t[2] / 1000) + redis.call('PTTL', KEYS[1])";
@@ -139,13 +140,38 @@ async fn a_queue_lives_longer_than_its_latest_place_but_not_for_ever() {
         } else {
             client.ask("r", waiter.unwrap(), (3, true)).await.unwrap();
         }
-        assert!(end() >= before + life, "{before} {}", end());
-        assert!(end() <= now_us(&server) + 2 * life + 1_000_000, "{}", end());
+        assert!(end() >= before + life + ttl, "{before} {}", end());
+        assert!(end() <= now_us(&server) + 2 * life + ttl + 1_000_000, "{}", end());
         // This has the effect of time that passes, until the next place ends later than these.
         for key in [queue(), places()] {
             server.query::<()>(&["PEXPIRE", &key, &(life / 1_000 - 1_000).to_string()]);
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiters_keep_their_order_over_a_pause_that_outlasts_their_places() {
+    let server = RedisServer::start();
+    let client = Client::join(&server.url()).await;
+    client.hold("r").await;
+    let life = std::time::Duration::from_millis(200);
+    let ask = async |claim, no| {
+        let mut request = client.call("r", claim, (no, true));
+        (request.terms.place_life, request.terms.place_margin) = (life, life / 3);
+        assert!(matches!(client.engine.claim(request).await, Ok(ClaimReply::Queued(_))));
+    };
+    let waiters = [(); 6].map(|()| client.fresh());
+    for claim in waiters {
+        ask(claim, 1).await;
+    }
+
+    tokio::time::sleep(life * 3).await;
+    for claim in waiters.into_iter().rev() {
+        ask(claim, 2).await;
+    }
+
+    let order: Vec<String> = server.query(&["LRANGE", &queue(), "0", "-1"]);
+    assert_eq!(order, waiters.map(|claim| claim.to_string()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -33,8 +33,10 @@ if wait == '1' or not value then
   local now_us = time[1] * 1000000 + time[2]
   local until_us, place = now_us + life_us, call('HGET', PLACES, claim)
   local last_request, last_until_us = string.match(place or '', '^(%d+) (%d+) ')
-  if last_request and last_until_us + 0 > now_us then
-    -- A request that a later one has overtaken changes neither number nor end.
+  if last_request then
+    -- A place that has expired keeps its rank until a grant passes it, so that a pause of the server
+    -- does not shuffle the queue. A request that a later one has overtaken changes neither number
+    -- nor end.
     request, until_us = math.max(request, last_request), math.max(until_us, last_until_us)
   else
     if place then call('LREM', QUEUE, '1', claim) end
@@ -42,8 +44,9 @@ if wait == '1' or not value then
   end
   place = string.format('%s %.0f %s %s %s', request, until_us, margin_us, delay_ms, spare)
   call('HSET', PLACES, claim, place)
-  if math.min(queue_ms, places_ms) * 1000 <= life_us + 0 then
-    local end_ms = string.format('%.0f', (now_us + 2 * life_us) / 1000)
+  -- The keys outlive the places by a ttl, which is the longest pause that a holder survives.
+  if (math.min(queue_ms, places_ms) - ttl_ms) * 1000 <= life_us + 0 then
+    local end_ms = string.format('%.0f', (now_us + 2 * life_us) / 1000 + ttl_ms)
     call('PEXPIREAT', QUEUE, end_ms)
     call('PEXPIREAT', PLACES, end_ms)
   end
