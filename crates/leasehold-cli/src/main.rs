@@ -29,6 +29,9 @@ fn main() -> ExitCode {
     if words.get(1).is_some_and(|word| word == keeper::HIDDEN) {
         return keeper::main(&words[2..]);
     }
+    if words.get(1).is_some_and(|word| word == keeper::standby::HIDDEN) {
+        return keeper::standby::main(&words[2..]);
+    }
     if words.get(1).is_some_and(|word| word == commands::bench::buyer::HIDDEN) {
         return commands::bench::buyer::main(&words[2..]);
     }

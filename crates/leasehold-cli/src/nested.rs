@@ -100,6 +100,16 @@ impl OuterRun {
         Some(OuterRun { held, keeper })
     }
 
+    /// Counts the other runs that have joined this one and run beside the one of `own_keeper`.
+    pub fn parallel_runs(&self, own_keeper: Pid) -> usize {
+        let is_keeper = |pid: &Pid| tree::keeps(*pid, &self.held.claim);
+        // A run inside one of them, or a command that a keeper has only just forked, is not another.
+        let has_joined =
+            |pid: &Pid| tree::ancestors(*pid).into_iter().find(is_keeper) == Some(self.keeper);
+        let others = tree::below(self.keeper).into_iter().filter(|pid| *pid != own_keeper);
+        others.filter(is_keeper).filter(has_joined).count()
+    }
+
     /// Waits until the outer keeper has ended. May be dropped at any await.
     pub async fn ended(&self) {
         while tree::ancestors(getpid()).contains(&self.keeper) {

@@ -38,6 +38,13 @@ impl Site {
         run
     }
 
+    fn until_waiting(&self, name: &str, waiters: usize) {
+        until("the waiters", || {
+            let seen = json(&self.output(&["inspect", name, "--json"]));
+            (seen["waiters"].as_array()?.len() == waiters).then_some(())
+        });
+    }
+
     /// Ends these runs.
     fn go(&self, runs: Vec<Running>) {
         std::fs::write(self.place.path("go"), "").unwrap();
@@ -115,6 +122,59 @@ fn as_many_hold_as_there_are_permits_and_a_resize_changes_that() {
         assert_eq!(site.code(&["resize", "a", "1"]), 64);
         assert_eq!(site.code(&["resize", "a", "65536"]), 64);
     });
+}
+
+#[test]
+fn a_resize_fails_while_permits_wait_behind_a_mutex() {
+    on_each_store(|site| {
+        let mut runs = vec![site.hold("mutex", &["a"])];
+        assert_eq!(site.code(&["resize", "a", "3"]), 0, "no command uses permits");
+        runs.push(site.start("waiter", &["run", "a", "--permits", "1/2", "--", "true"]));
+        site.until_waiting("a", 1);
+
+        let refused = site.output(&["resize", "a", "3"]);
+
+        assert!(code(&refused) == 75 && err(&refused).contains("1 waiting"), "{refused:?}");
+        assert_eq!(json(&site.output(&["resize", "a", "3", "--json"]))["before"], Value::Null);
+        site.go(runs);
+    });
+}
+
+#[test]
+fn a_run_that_is_killed_during_the_wait_for_its_last_lock_releases_the_others() {
+    on_each_store(|site| {
+        let holder = vec![site.hold("holder", &["c"])];
+        let options = ["--ttl", "1h", "--min-hold", "1h", "--lock-delay", "1h"];
+        let mut run =
+            site.start("run", &[&["run", "a", "b", "c"][..], &options, &["--", "true"]].concat());
+        site.until_waiting("c", 1);
+
+        run.signal("KILL");
+        run.end();
+
+        assert_eq!(site.code(&["run", "a", "b", "--wait", "60s", "--", "true"]), 0);
+        site.go(holder);
+    });
+}
+
+#[test]
+fn parallel_inner_runs_warn_if_the_outer_permits_would_not_admit_them() {
+    let warns = |outer: &str, inner: &str| {
+        let run = format!("$LEASEHOLD run a {inner} -- sh -c");
+        let script = format!(
+            "{run} '{HOLD}' up & until test -e up; do sleep 0.05; done; {run} 'touch go'; wait"
+        );
+        let outer: Vec<&str> = outer.split_whitespace().collect();
+        let output = Place::new()
+            .output(&[&["run", "a"], &outer[..], &["--", "sh", "-c", &script]].concat());
+        assert_eq!(code(&output), 0, "{output:?}");
+        err(&output).matches("parallel runs share").count()
+    };
+
+    assert_eq!(warns("--permits 1/3", "--permits 1/3"), 1);
+    assert_eq!(warns("", ""), 1);
+    assert_eq!(warns("--permits 2/3", "--permits 1/3"), 0);
+    assert_eq!(warns("--shared", "--shared"), 0);
 }
 
 #[test]

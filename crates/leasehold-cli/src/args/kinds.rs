@@ -91,6 +91,7 @@ pub struct Resize {
 const RESIZE: &str = "\
 While a lock is in use, all commands follow the number of permits in use. So change it here, and in the \
 command lines with --permits. Holders keep their permits. With fewer than are held, the next one waits until enough \
-have ended. A lock that is not in use has no number: the next command brings its own.
+have ended. A lock that is not in use has no number: the next command brings its own. While commands wait behind a mutex \
+or a read-write lock of the same name, nothing can be changed, and the exit code is 75.
 
 JSON: {\"name\", \"permits\", \"before\"}, with null for \"before\" if nothing was changed";

@@ -16,10 +16,24 @@ struct ResizeOutput {
 /// Changes the number, and prints the one before.
 pub fn resize(args: Resize) -> Result<Code, Fault> {
     let (name, permits) = (args.name.clone(), args.permits);
-    let before =
-        with_client(&args.store, |client| async move { client.resize(&name, permits).await })?;
+    let (before, waiters) = with_client(&args.store, |client| async move {
+        Ok(match client.resize(&name, permits).await? {
+            None => (None, client.inspect(&name).await?.waiters.len()),
+            before => (before, 0),
+        })
+    })?;
     if args.json {
-        print_json(&ResizeOutput { name: args.name, permits, before })?;
+        print_json(&ResizeOutput { name: args.name.clone(), permits, before })?;
+    }
+    // They may wait for permits, and will bring their own number. Not every store can tell.
+    if waiters > 0 {
+        let message = format!(
+            "{} was not resized: it is in use as a mutex or a read-write lock, with {waiters} waiting; try again once a command with --permits holds it",
+            args.name
+        );
+        return Err(Fault { code: exit::BUSY, message });
+    }
+    if args.json {
         return Ok(exit::OK);
     }
     print(&match before {

@@ -26,7 +26,7 @@ use crate::sys;
 use leasehold::{Renewal, ResourceName};
 use releases::release_leases;
 use running::{RunState, RunningCommand};
-use rustix::process::getpid;
+use rustix::process::{Pid, getpid};
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -124,6 +124,7 @@ async fn run_locked(
             return Err(refused(error));
         }
     };
+    warn_of_parallel_runs(args, &leases, keeper.pid());
     let mut running = RunningCommand {
         args,
         signals: &signals,
@@ -140,6 +141,30 @@ async fn run_locked(
             report.told_to_end = true;
             print_message("the lock ends by itself; its release was cut short");
             Ok(if signal.is_ctrl_c() { Code::CTRL_C } else { code })
+        }
+    }
+}
+
+/// Warns if more runs share the lock of an outer run than its permits would admit. Each run looks
+/// after its own keeper has started, so of two that overlap at least one sees the other.
+fn warn_of_parallel_runs(args: &Run, set: &LeaseSet, keeper: Pid) {
+    if args.store.quiet || args.share.shared {
+        return;
+    }
+    let (count, capacity) = args.share.permits.map_or((1, 1), |of| (of.count, of.capacity));
+    for held in &set.leases {
+        let outer = match &held.lease {
+            Lease::Outer(outer) => Some(outer),
+            Lease::Detached(detached) => detached.outer.as_ref(),
+            Lease::Own { .. } => None,
+        };
+        let admitted = |outer: &OuterRun| outer.held.part().unwrap_or(capacity) / count;
+        if outer.is_some_and(|outer| outer.parallel_runs(keeper) >= admitted(outer).max(1) as usize)
+        {
+            print_message(format_args!(
+                "warning: parallel runs share the hold on {} of the `leasehold run` around them, so it does not limit them: give the inner runs another lock name",
+                held.name
+            ));
         }
     }
 }

@@ -20,6 +20,7 @@ pub mod messages;
 pub mod rules;
 mod service_manager;
 pub mod signal_target;
+pub mod standby;
 pub mod terminal;
 pub mod tree;
 

@@ -1,11 +1,13 @@
 //! Takes all locks of a run, one by one.
 
-use super::{lease, release_leases};
+use super::{held_lock, lease, release_leases};
 use crate::args::{Run, Wait, WaitArgs};
 use crate::commands::view::millis;
 use crate::exit;
+use crate::keeper::messages::HeldLock;
 use crate::keeper::now;
-use crate::lease::LeaseChange;
+use crate::keeper::standby::Standby;
+use crate::lease::{Lease, LeaseChange};
 use crate::lease_set::{LeaseSet, NamedLease};
 use crate::run_report::{RunReport, timestamp};
 use crate::signals::Signals;
@@ -28,7 +30,12 @@ pub async fn take_all(
     names.sort_unstable();
     names.dedup();
     let mut set = LeaseSet::default();
+    let mut standby = None;
     for name in names {
+        if let Some(held) = set.leases.last().filter(|held| matches!(held.lease, Lease::Own { .. }))
+        {
+            cover(&mut standby, &held_lock(args, store, held));
+        }
         let waiting = rest_of(&args.waiting, begun);
         let single = Run { names: vec![name.clone()], waiting, ..args.clone() };
         let taken = tokio::select! {
@@ -53,6 +60,15 @@ pub async fn take_all(
     set.leases.sort_by_key(|held| args.names.iter().position(|name| *name == held.name));
     note_grant(report, &set);
     Ok(set)
+}
+
+/// Makes sure that a lock is released if this process is killed during the wait for the next one.
+fn cover(standby: &mut Option<Standby>, hold: &HeldLock) {
+    match standby {
+        Some(standby) => standby.add(hold),
+        // Without a standby, the lock expires by itself after a kill.
+        None => *standby = Standby::start(hold).ok(),
+    }
 }
 
 /// Writes down the grant of the last lock, and what the first name got.

@@ -1,0 +1,79 @@
+//! A process that releases the first locks of a run that is killed while it waits for another.
+//!
+//! The keeper does this once the command runs, but it starts only after the last grant.
+
+use super::abandoned;
+use super::handle::catch_child_exits;
+use super::messages::HeldLock;
+use crate::child_process;
+use nix::sys::signal::SigSet;
+use std::ffi::OsString;
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::process::{Child, ExitCode, Stdio};
+
+/// The hidden command that makes this program a standby: `leasehold __standby FD`.
+pub const HIDDEN: &str = "__standby";
+
+/// A running standby. Dropping it dismisses it, which must happen before the command starts: it
+/// would release the locks without waiting for the command's processes.
+#[derive(Debug)]
+pub struct Standby {
+    process: Child,
+    socket: UnixStream,
+}
+
+impl Standby {
+    /// Starts a standby for one lock.
+    ///
+    /// # Errors
+    /// Errors of the operating system, if it refuses a process or a socket.
+    pub fn start(hold: &HeldLock) -> io::Result<Standby> {
+        catch_child_exits()?;
+        let (process, socket) = child_process::start(HIDDEN, hold, |standby| {
+            // A signal to the process group of the run must not reach it.
+            standby.process_group(0).stdin(Stdio::null()).stdout(Stdio::null());
+        })?;
+        let socket = socket.into_std()?;
+        socket.set_nonblocking(false)?;
+        Ok(Standby { process, socket })
+    }
+
+    /// Adds a lock. If the standby is gone, that lock expires by itself after a kill.
+    pub fn add(&mut self, hold: &HeldLock) {
+        let _ = self.socket.write_all(&child_process::line(hold));
+    }
+}
+
+impl Drop for Standby {
+    fn drop(&mut self) {
+        // Before the socket closes, which the standby would take for the death of this process.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// Waits for the death of the parent process, then releases the locks that it has named.
+pub fn main(args: &[OsString]) -> ExitCode {
+    let mut received = match read_until_parent_dies(args) {
+        Ok(received) => received,
+        Err(error) => {
+            eprintln!("leasehold: internal command, not for use by hand: {error}");
+            return crate::exit::USAGE.into();
+        }
+    };
+    while let Some(hold) = child_process::next::<HeldLock>(&mut received) {
+        // No command has run, so neither `--min-hold` nor `--lock-delay` applies.
+        abandoned::release(&HeldLock { delay_ms: 0, ..hold }, false);
+    }
+    ExitCode::SUCCESS
+}
+
+fn read_until_parent_dies(args: &[OsString]) -> io::Result<Vec<u8>> {
+    let mut socket = child_process::parent(args.first().ok_or(ErrorKind::InvalidInput)?)?;
+    SigSet::all().thread_block()?;
+    let mut received = Vec::new();
+    socket.read_to_end(&mut received)?;
+    Ok(received)
+}
