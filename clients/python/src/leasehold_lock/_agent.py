@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-# gevent and eventlet replace parts of `os`, `socket` and `threading`, but not these modules.
+# gevent and eventlet patch `socket`, `threading.RLock` and `os`, but not their C originals.
 import _socket
 import _thread
 import os
@@ -37,18 +37,36 @@ class Socket(_socket.socket):
     def __init__(self) -> None:
         super().__init__(_socket.AF_UNIX)
         self.setblocking(True)  # whatever `setdefaulttimeout` says
-        self._inode = os.fstat(self.fileno()).st_ino
+        self._inode: int | None = os.fstat(self.fileno()).st_ino
         _sockets.add(self)
 
     def close_inherited(self) -> None:
-        """Close the copy of a child, unless it has used the descriptor for another file since."""
-        with suppress(OSError):
-            if os.fstat(self.fileno()).st_ino == self._inode:
-                self.close()
-        self.detach()
+        """In a forked child, put a dead socket in the place of the parent's.
 
-    def __del__(self) -> None:
-        """Emit no `ResourceWarning`: a hold may last until its process exits."""
+        The descriptor stays valid, since a greenlet that survived the fork may be polling it.
+        """
+        inode, self._inode = self._inode, None
+        if inode is None or self.fileno() < 0:
+            return
+        try:
+            is_ours = os.fstat(self.fileno()).st_ino == inode
+        except OSError:
+            is_ours = False
+        if not is_ours:
+            self.detach()  # the child has closed it, and may use the number for another file
+            return
+        try:
+            dead, peer = _socket.socketpair()
+        except OSError:
+            self.close()
+            return
+        os.dup2(dead.fileno(), self.fileno(), inheritable=False)
+        dead.close()
+        peer.close()
+
+    # No `ResourceWarning`, since a hold may last until its process exits. And no Python code, in
+    # which the exception of a signal handler would be ignored.
+    __del__ = _socket.socket.close
 
 
 _sockets: weakref.WeakSet[Socket] = weakref.WeakSet()

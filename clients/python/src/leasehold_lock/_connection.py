@@ -7,6 +7,7 @@ socket and a buffer in one step of C code, and handling a message twice does no 
 from __future__ import annotations
 
 import _socket
+import errno
 import itertools
 import json
 import os
@@ -30,7 +31,8 @@ _HELLO = 1
 
 _SIZE = (1 << 16,)
 _FLAGS = (getattr(_socket, "MSG_NOSIGNAL", 0),)
-_decode = json.JSONDecoder().raw_decode
+_scan = json.JSONDecoder().scan_once  # type: ignore[attr-defined]
+"""The C function behind `json.loads`."""
 
 LONGEST_SLEEP = 1.0
 """Timers stand still during a suspend, so the clock is read at least this often, in seconds."""
@@ -42,14 +44,18 @@ _FIRST_SLEEP = 0.02
 class Call:
     """A request and its answer."""
 
-    answer: Message | None = None
-    error: LockError | None = None
-    """Why the connection closed before the answer."""
-    is_done = False
-    waiter: Any = None
-    """What the connection wakes."""
-    events: deque[Message] | None = None
-    """The later messages of a `watch`."""
+    __slots__ = (
+        "answer",
+        "connection",
+        "error",
+        "events",
+        "id",
+        "is_done",
+        "lease",
+        "sent",
+        "until",
+        "waiter",
+    )
 
     def __init__(self, connection: Connection, limit: float, lease: Lease | None = None) -> None:
         self.connection, self.lease = connection, lease
@@ -57,6 +63,14 @@ class Call:
         self.sent = now()
         self.until = self.sent + limit
         """When a wait for the answer gives up."""
+        self.answer: Message | None = None
+        self.error: LockError | None = None
+        """Why the connection closed before the answer."""
+        self.is_done = False
+        self.waiter: Any = None
+        """What the connection wakes."""
+        self.events: deque[Message] | None = None
+        """The later messages of a `watch`."""
 
     def result(self) -> Message:
         """Return the answer, or raise the error that came instead."""
@@ -77,6 +91,10 @@ class Connection:
         self.version = 0
         """The protocol version, once the agent has answered."""
         self.ended: LockError | None = None
+        self.is_private = False
+        """Whether it serves one hold at a time, and then returns to its pool."""
+        self.has_reader = False
+        """Whether a background thread reads it."""
         self.is_retired = False
         """Whether it closes as soon as it is unused."""
         self.calls: dict[int, Call] = {}
@@ -98,11 +116,13 @@ class Connection:
                 return call
             self.calls[call.id] = call
             self._outbox += f'{{"id":{call.id},"do":"{verb}"{fields}}}\n'.encode()
-            self._submit(can_wait)
+            if not (can_wait and len(self.calls) > 2 and self._flush_soon()):
+                self.flush()
         return call
 
-    def _submit(self, can_wait: bool) -> None:
-        self.flush()
+    def _flush_soon(self) -> bool:
+        """Arrange for one write of several requests. Return whether that is possible."""
+        return False
 
     def cancel(self, request: int) -> None:
         """End the wait, the hold or the watch that a request began, and await no answer."""
@@ -137,17 +157,19 @@ class Connection:
         pause = _FIRST_SLEEP
         while not call.is_done:
             left = call.until - now()
-            if left > 0:
+            if left > 0 and self.has_reader:
                 self._sleep(call, pause if pause < left else left)
+            elif left > 0:
+                self.poll(pause if pause < left else left)
             if not call.is_done:
                 self.read()
-            if left <= 0:
+            if call.is_done or left <= 0:
                 return
             if pause < LONGEST_SLEEP:
                 pause *= 2
 
     def _sleep(self, call: Call, seconds: float) -> None:
-        self.poll(seconds)
+        """Wait until the background thread has read the answer."""
 
     def poll(self, seconds: float, other: int = -1) -> None:
         """Wait until the socket, or the descriptor `other`, is ready. Greenlets run meanwhile."""
@@ -170,53 +192,68 @@ class Connection:
 
     def read(self) -> None:
         """Handle the messages that have arrived, without blocking."""
-        if not self.is_ours():
+        if self.pid != os.getpid():
+            self.disown()
             return
         with self.mutex:
-            if self._outbox:
-                self.flush()
-            chunks: list[bytes] = []
+            inbox, chunks = self._inbox, None
             try:
-                self._receive()
-                chunks, self._inbox = self._inbox, []
+                if self._outbox:
+                    self.flush()
+                try:
+                    inbox.extend(map(self.socket.recv, _SIZE))
+                except OSError as error:
+                    self._on_read_error(error)
+                chunks, inbox[:] = inbox[:], ()
                 self._handle(chunks)
             except BaseException:
                 # The messages for other holds must not get lost with this thread's interrupt.
-                chunks, self._inbox = chunks or self._inbox, []
+                chunks, inbox[:] = chunks or inbox[:], ()
                 self._handle(chunks)
                 raise
         if self._later:
             self.run_later()
 
-    def _receive(self) -> None:
-        try:
-            if not self.ended:
-                self._inbox.extend(map(self.socket.recv, _SIZE))
-        except BlockingIOError:
-            pass
-        except ConnectionError:
+    def _on_read_error(self, error: OSError) -> None:
+        if isinstance(error, ConnectionError):
             self._inbox.append(b"")
+        elif error.errno not in (errno.EAGAIN, errno.EBADF):
+            raise error  # a signal handler's, such as `TimeoutError`
 
     def _handle(self, chunks: list[bytes]) -> None:
-        if not chunks:
-            return
         lines = b"".join(chunks).split(b"\n")
         if rest := lines.pop():
-            self._inbox = [rest]
+            self._inbox[:] = (rest,)
         for line in lines:
             try:
-                message = _decode(line.decode())[0]
-            except json.JSONDecodeError:
+                message = _scan(line.decode(), 0)[0]
+            except (StopIteration, json.JSONDecodeError):
                 self._end(NoAgent(f"the agent sent no JSON: {line[:100]!r}"))
                 return
-            self._dispatch(message)
-        if not chunks[-1]:
+            if "id" in message and message["id"] in self.calls:
+                self._answer(self.calls[message["id"]], message)
+            else:
+                self._notice(message)
+        if chunks and not chunks[-1]:
             self._end(NoAgent("the agent has exited"))
 
-    def _dispatch(self, message: Message) -> None:
-        if call := self.calls.get(message.get("id", 0)):
-            self._answer(call, message)
-        elif "lost" in message:
+    def _answer(self, call: Call, message: Message) -> None:
+        lease = call.lease
+        if lease and "for_ms" in message:
+            # Here and not in the caller, so that a `lost` behind a grant finds the hold.
+            step = lease.grant if "token" in message else lease.confirm
+            step(call.sent, message["for_ms"] / 1000, now())
+            if lease.is_watched or lease.state is LOST:
+                self.changed(lease)
+        call.answer, call.is_done = message, True
+        if call.waiter is not None:
+            self._wake(call.waiter)
+        if call.events is None:
+            self.calls.pop(call.id, None)
+
+    def _notice(self, message: Message) -> None:
+        """Handle a message for which no call waits."""
+        if "lost" in message:
             if lease := self.leases.get(message["lost"]):
                 lease.lose(protocol.reason_of(message), message.get("why", ""))
                 self.changed(lease)
@@ -232,19 +269,6 @@ class Connection:
                 self._later.append(lambda: self._on_hello(message))
         elif "id" not in message and "error" in message:
             self._later.append(lambda: log.warning("the agent reports: %s", message.get("message")))
-
-    def _answer(self, call: Call, message: Message) -> None:
-        lease = call.lease
-        if lease and "for_ms" in message:
-            # Here and not in the caller, so that a `lost` behind a grant finds the hold.
-            step = lease.grant if "token" in message else lease.confirm
-            step(call.sent, message["for_ms"] / 1000, now())
-            if lease.is_watched or lease.state is LOST:
-                self.changed(lease)
-        call.answer = message
-        self._finish(call)
-        if call.events is None:
-            self.calls.pop(call.id, None)
 
     def _finish(self, call: Call) -> None:
         call.is_done = True

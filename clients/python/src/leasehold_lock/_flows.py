@@ -43,12 +43,12 @@ _MOST_RESTARTS = 3
 class Acquisition:
     """One wait for a lock. It survives stale grants and restarts of the agent (rules 3 and 10)."""
 
-    hold: Hold | None = None
     _stale = _restarts = 0
     _pause = 0.05
 
     def __init__(self, pool: Pool, connect: Connect, name: str, request: Message) -> None:
         self._pool, self._connect, self._name, self._request = pool, connect, name, request
+        self.hold: Hold | None = None
         self._began = now()
         self._until: float = self._began + request.get("wait_ms", inf) / 1000
 
@@ -56,27 +56,33 @@ class Acquisition:
         """Return the hold, or `None` if the lock was busy. On any exception, call `abandon`."""
         while True:
             fields = encode(self._request)
-            limit = max(self._until - now(), 0.0) + protocol.ANSWER_LIMIT
             try:
                 connection = self._connect()
             except NoAgent as error:
                 if not (self._pool.agent.path and self._pool.has_seen_store and self._until < inf):
                     raise
                 yield self._back_off(error)  # a shared agent is being restarted
+                self._shorten_wait()
                 continue
-            hold = self.hold = self._new_hold(connection, limit)
+            hold = self.hold = self._new_hold(connection)
             call = hold.send(fields)
-            if connection.version and self._pool.has_seen_store and not log.isEnabledFor(INFO):
+            hold.is_logged = log.isEnabledFor(INFO)
+            if connection.version and self._pool.has_seen_store and not hold.is_logged:
                 yield call
             else:
                 yield from self._wait_in_stages(call)
-            if call.answer is None:
+            if (answer := call.answer) is None:
                 yield from self._recover(hold, call)
-            elif "token" not in self._read(call):
+            elif "error" in answer:
+                raise protocol.error_of(answer)
+            elif not self._is_grant(answer):
                 hold.forget()
                 return None
             elif hold.left(now()) > _LEAST_LEFT or (yield from self._is_fresh(hold)):
-                return self._granted(hold, call.answer)
+                hold.grant_message, hold.is_granted = answer, True
+                if hold.is_logged:
+                    self._log_grant(answer)
+                return hold
             self._shorten_wait()
 
     def abandon(self) -> None:
@@ -84,8 +90,10 @@ class Acquisition:
         if self.hold:
             self.hold.abandon()
 
-    def _new_hold(self, connection: Connection, limit: float) -> Hold:
-        hold, request = Hold(self._name, self._pool, connection, limit), self._request
+    def _new_hold(self, connection: Connection) -> Hold:
+        request = self._request
+        limit = request.get("wait_ms", inf) / 1000 + protocol.ANSWER_LIMIT
+        hold = Hold(self._name, self._pool, connection, limit)
         if "max_hold_ms" in request:
             hold.max_hold = request["max_hold_ms"] / 1000
         if "silence_ms" in request and not isinstance(connection, LoopConnection):
@@ -118,12 +126,11 @@ class Acquisition:
             if not call.is_done and probe.answer and probe.answer.get("error") == "unavailable":
                 probe.result()
 
-    def _read(self, call: Call) -> Message:
-        answer = call.result()
+    def _is_grant(self, answer: Message) -> bool:
         self._pool.has_seen_store = True
         if "capacities" in answer:
             protocol.log_capacities(answer)
-        return answer
+        return "token" in answer
 
     def _recover(self, hold: Hold, call: Call) -> Flow[None]:
         """Raise the error of a request without an answer, unless another attempt may succeed."""
@@ -172,14 +179,10 @@ class Acquisition:
             left = ceil(max(self._until - now(), 0.0) * 1000)
             self._request = {**self._request, "wait_ms": left}
 
-    def _granted(self, hold: Hold, grant: Message) -> Hold:
-        hold.grant_message, hold.is_granted = grant, True
-        if log.isEnabledFor(INFO):
-            waited = now() - self._began
-            level = INFO if waited > _NOTABLE_WAIT else DEBUG
-            text = "acquired the lock %r after %.3f s, with token %s"
-            log.log(level, text, self._name, waited, grant["token"])
-        return hold
+    def _log_grant(self, grant: Message) -> None:
+        waited = now() - self._began
+        text = "acquired the lock %r after %.3f s, with token %s"
+        log.log(INFO if waited > _NOTABLE_WAIT else DEBUG, text, self._name, waited, grant["token"])
 
 
 def names(request: Message) -> list[str]:

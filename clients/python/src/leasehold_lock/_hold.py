@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import os
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from logging import DEBUG
 from typing import Any
 
 from . import _protocol as protocol
@@ -33,16 +33,17 @@ class Hold(Lease):
 
     grant_message: Message
     is_downgraded = False
-    loop: asyncio.AbstractEventLoop | None = None
-    """The loop of an `async with`, without which a loss cannot cancel its body."""
     informed: tuple[int, ...] = ()
     """The ids of the tasks to which a check has raised the loss."""
-    is_closed = False
-    """Whether the user is done with it."""
     logs_loss = True
     _options: tuple[OnLost, ...] = ()
 
     def __init__(self, name: str, pool: Pool, connection: Connection, limit: float) -> None:
+        Lease.__init__(self)
+        self.loop: asyncio.AbstractEventLoop | None = None
+        """The loop of an `async with`, without which a loss cannot cancel its body."""
+        self.is_closed = self.is_logged = False
+        """Whether the user is done with it, and whether its grant was logged."""
         self.name, self.pool, self.connection = name, pool, connection
         self.request = Call(connection, limit, self)
         self.id = self.request.id
@@ -58,14 +59,14 @@ class Hold(Lease):
 
     def remaining(self) -> float:
         """Return for how many seconds the lock is held for sure."""
-        if not self.is_live():
+        if not self.connection.is_ours() or not self.is_live():
             return 0.0
         self.connection.catch_up()
         return self.left(now())
 
     def is_live(self) -> bool:
         """Return whether it is neither released nor known to be lost."""
-        if self.state is not HELD or not self.connection.is_ours():
+        if self.state is not HELD or self.connection.pid != os.getpid():
             return False
         if self.loop and self.loop.is_closed():
             self._step(lambda _: self.lose("loop", "the event loop of its block was closed"))
@@ -162,7 +163,7 @@ class Hold(Lease):
         with connection.mutex:
             self.release()
             self.settle(True, 0.0)
-        if self.state is LOST and self._is_unanswered and self.pool.is_private(connection):
+        if self.state is LOST and self._is_unanswered and connection.is_private:
             connection.close()  # its agent may be frozen
         else:
             connection.cancel(self.id)
@@ -178,14 +179,15 @@ class Hold(Lease):
             if self.state is not LOST:
                 self.listeners = []
             self.pool.give_back(self.connection)
-            if self.is_granted and self.state is not LOST and log.isEnabledFor(DEBUG):
+            if self.is_logged and self.state is not LOST:
                 log.debug("released the lock %r", self.name)
 
     def watch(self) -> None:
         """Report a loss from now on, without a check by the user."""
         connection = self.connection
         if self.is_live():
-            self.is_watched = True
+            with connection.mutex:
+                self.start_watching()
             if isinstance(connection, ThreadConnection):
                 connection.start_reader()
             connection.plan(self.next_tick())

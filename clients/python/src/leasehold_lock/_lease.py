@@ -28,20 +28,20 @@ _SHORTEST_PAUSE = 0.01
 class Lease:
     """What a client knows about one hold."""
 
-    state = WAITING
-    deadline = 0.0
-    reason = why = ""
-    is_granted = False
-    """Whether user code has got it. A loss before that only makes it queue again."""
-    is_watched = False
-    """Whether the client reports a loss by itself, and thus calls `tick`."""
-    due = inf
-    """When `tick` must be called next."""
-    max_hold = inf
-    silence: float | None = None
-    """The `silence` of a synchronous hold, which only the user's own checks may interrupt."""
-    _began = _confirmed = 0.0
-    _is_unanswered = False
+    def __init__(self) -> None:
+        self.state = WAITING
+        self.deadline = self._began = self._confirmed = 0.0
+        self.reason = self.why = ""
+        self.is_granted = False
+        """Whether user code has got it. A loss before that only makes it queue again."""
+        self.is_watched = False
+        """Whether the client reports a loss by itself, and thus calls `tick`."""
+        self.due = inf
+        """When a watched hold is refreshed or expires."""
+        self.max_hold = inf
+        self.silence: float | None = None
+        """The `silence` of a synchronous hold, which only the user's own checks may interrupt."""
+        self._is_unanswered = False
 
     def left(self, now: float) -> float:
         """Return for how many seconds the lock is held for sure."""
@@ -51,7 +51,6 @@ class Lease:
         """Take the answer to the `acquire`. A deadline counts from the request (rule 1)."""
         if self.state is WAITING:
             self.deadline, self._confirmed, self._began = sent + duration, sent, now
-            self._plan(now)
             self.state = HELD
 
     def confirm(self, sent: float, duration: float, now: float) -> None:
@@ -63,6 +62,12 @@ class Lease:
         elif sent >= self._confirmed:
             self.deadline, self._confirmed, self._is_unanswered = sent + duration, sent, False
             self._plan(sent)
+
+    def start_watching(self) -> None:
+        """Have `tick` called from now on."""
+        if not self.is_watched and not self._is_unanswered:
+            self._plan(max(self._began, self._confirmed))
+        self.is_watched = True
 
     def _plan(self, start: float) -> None:
         """Refresh after a third of the remaining time, which is not the TTL (rule 2)."""

@@ -40,6 +40,9 @@ class Scope:
         """The kind and the handle of each re-entrant hold, by its owner and its name."""
         weakref.finalize(self, pool.drop)
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Scope, (self.pool,)
+
 
 class BaseLock:
     """Entering and leaving, for `Lock` and `TryLock`."""
@@ -89,7 +92,8 @@ class BaseLock:
         self, section: Section, request: Message, connect: Connect, handle: type[Held | AsyncHeld]
     ) -> Flow[bool]:
         """Give the section its hold. Return whether the lock was granted in time."""
-        is_reentrant = self._terms.get("reentrant")
+        terms = self._terms
+        is_reentrant = terms and terms.get("reentrant")
         if is_reentrant and (outer := self._outer(section.owner(), handle)):
             hold = section.hold = outer._hold
             hold.sections.add(section)
@@ -108,7 +112,7 @@ class BaseLock:
             section.held = handle(hold)
             if is_reentrant:
                 self._remember(section.owner(), section.held)
-        if callback := self._terms.get("on_lost"):
+        if terms and (callback := terms.get("on_lost")):
             hold.on_lost(callback, is_option=True)
         return True
 
@@ -163,7 +167,7 @@ class BaseLock:
         stranger.disarm()
         sections = list(self._sections)
         loose = [each for each in sections if not each.is_paired]
-        if stranger.was_entered:
+        if stranger.is_paired:
             return _choose(_own(loose)) or Section()
         return _choose(_own(loose) or loose or _own(sections)) or Section()
 
@@ -222,6 +226,9 @@ class BaseLock:
         name = getattr(work, "__qualname__", work)
         log.info("skipped %s: the lock %r is busy", name, self.name)
 
+    def __getstate__(self) -> dict[str, Any]:
+        return {**self.__dict__, "_sections": {}}  # a copy holds nothing
+
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r}>"
 
@@ -270,7 +277,7 @@ class Lock(BaseLock):
         `timeout` replaces that of the lock; -1 waits without a limit. `blocking_timeout` is
         redis-py's name for it. Afterwards, `held` has the token and `check()`.
         """
-        request = self._with_timeout(blocking, blocking_timeout if timeout is None else timeout)
+        request = self._with_timeout(blocking, timeout, blocking_timeout)
         section = Section()
         if self._enter(section, request, False):
             return True
@@ -285,7 +292,7 @@ class Lock(BaseLock):
         blocking_timeout: Duration | None = None,
     ) -> Coroutine[Any, Any, bool]:
         """Do what `acquire` does, in asyncio. Unlike `async with`, a loss cancels no task."""
-        request = self._with_timeout(blocking, blocking_timeout if timeout is None else timeout)
+        request = self._with_timeout(blocking, timeout, blocking_timeout)
         section = Section()
         section.open(self._sections, task_owner())
 
@@ -297,7 +304,12 @@ class Lock(BaseLock):
 
         return acquire()
 
-    def _with_timeout(self, blocking: bool, timeout: Duration | None) -> Message:
+    def _with_timeout(
+        self, blocking: bool, timeout: Duration | None, of_redis_py: Duration | None
+    ) -> Message:
+        if timeout is None and of_redis_py is not None:
+            is_past = isinstance(of_redis_py, int | float) and of_redis_py < 0
+            timeout = 0 if is_past else of_redis_py
         if blocking and timeout is None:
             return self._request
         request = {key: value for key, value in self._request.items() if key != "wait_ms"}

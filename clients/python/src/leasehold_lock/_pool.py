@@ -7,6 +7,7 @@ import os
 import sys
 import weakref
 from pathlib import Path
+from typing import Any
 
 from . import _agent
 from ._agent import Agent, new_mutex
@@ -30,14 +31,17 @@ class Pool:
         self._reset()
         _pools.add(self)
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _again, (self.agent.path, self.hello)
+
     def _reset(self) -> None:
         self._mutex = new_mutex()
-        self._idle: dict[ThreadConnection, None] = {}
+        self._idle: dict[Connection, None] = {}
         self._private: weakref.WeakSet[ThreadConnection] = weakref.WeakSet()
         self._shared: ThreadConnection | None = None
         self.loops: dict[asyncio.AbstractEventLoop, LoopConnection] = {}
 
-    def for_thread(self) -> ThreadConnection:
+    def for_thread(self) -> Connection:
         """Return a connection for a blocking request. Pass it to `give_back` afterwards."""
         if _pid != os.getpid():
             _after_fork()
@@ -51,6 +55,7 @@ class Pool:
         with self._mutex:
             if sum(not each.ended for each in self._private) < MOST_PRIVATE:
                 connection = self.open()
+                connection.is_private = True
                 self._private.add(connection)
                 return connection
         return self.shared()
@@ -103,12 +108,8 @@ class Pool:
         """Take a connection back after a request or a hold."""
         if connection.is_retired or self.is_dropped:
             connection.retire()
-        elif isinstance(connection, ThreadConnection) and connection in self._private:
+        elif connection.is_private:
             self._idle[connection] = None
-
-    def is_private(self, connection: Connection) -> bool:
-        """Return whether a connection serves one hold at a time."""
-        return connection in self._private
 
     def give_up(self, connection: Connection) -> None:
         """Stop using a connection whose agent does not answer, unless it has other holds."""
@@ -139,6 +140,10 @@ class Pool:
         for connection in list(self._idle):
             if self._idle.pop(connection, False) is None:
                 connection.retire()
+
+
+def _again(path: str | None, hello: Message) -> Pool:
+    return Pool(Agent(path) if path else own_agent, hello)
 
 
 def _on_hello(answer: Message) -> None:

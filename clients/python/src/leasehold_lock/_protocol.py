@@ -65,7 +65,7 @@ def encode(message: Message) -> str:
     text = ""
     for key, value in message.items():
         if key == "name":
-            text += f',"name":{_name(value)}'
+            text += f',"name":{_quote(value) if type(value) is str else _name(value)}'
         elif key == "names":
             text += f',"names":[{",".join(map(_name, value))}]'
         else:

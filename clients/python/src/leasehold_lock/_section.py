@@ -48,21 +48,22 @@ def task_owner() -> object:
 class Section:
     """One use of a lock object."""
 
-    hold: Hold | None = None
-    held: Any = None
-    """The handle that user code got; `None` if the lock was busy."""
     owner: Callable[[], object]
     """Returns the thread, greenlet or task. Weak, so that Python can close an abandoned task."""
-    table: dict[Section, None] | None = None
-    """The open sections of its lock object, while it is one of them."""
-    is_paired = False
-    """Whether a lookup of `__exit__` made it, and thus knows it."""
-    was_entered = False
-    _guard: weakref.ref[Any] | None = None
-    _frame: Any = None
     _task: weakref.ref[Task] | None = None
     _cancelled: weakref.ref[Task] | None = None
     _cancelled_before = 0
+
+    def __init__(self) -> None:
+        self.hold: Hold | None = None
+        self.held: Any = None
+        """The handle that user code got; `None` if the lock was busy."""
+        self.table: dict[Section, None] | None = None
+        """The open sections of its lock object, while it is one of them."""
+        self.is_paired = False
+        """Whether a lookup of `__exit__` made it, and thus knows it."""
+        self._guard: weakref.ref[Any] | None = None
+        self._frame: Any = None
 
     @staticmethod
     def entering(frame: FrameType) -> Section:
@@ -76,8 +77,7 @@ class Section:
 
     def open(self, table: dict[Section, None], owner: object) -> None:
         """Begin the section, before its lock is acquired."""
-        self.owner, self.was_entered = weakref.ref(owner), True
-        self.table = table
+        self.owner, self.table = weakref.ref(owner), table
 
     def close(self) -> Hold | None:
         """Leave the section. Return its hold if no other section has it. May be repeated."""
@@ -99,7 +99,7 @@ class Section:
     def disarm(self) -> None:
         """Stop watching the exit function: Python would ignore a signal in `_on_dropped`."""
         self._guard = None
-        if not self.was_entered and self._frame is not None:
+        if not self.is_paired and self._frame is not None:
             if _unentered.get(self._frame) is self:
                 del _unentered[self._frame]
             self._frame = None

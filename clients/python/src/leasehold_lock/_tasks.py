@@ -83,13 +83,14 @@ class LoopConnection(Connection):
     def _wake(self, waiter: Any) -> None:
         self.in_loop(_resolve, waiter)
 
-    def _submit(self, can_wait: bool) -> None:
+    def _flush_soon(self) -> bool:
         """Write the requests of one turn of a busy loop together."""
-        if not can_wait or len(self.calls) < 3 or not self.is_current():
-            self.flush()
-        elif not self._is_batching:
+        if not self.is_current():
+            return False
+        if not self._is_batching:
             self.loop.call_soon(self._flush_batch, now())
             self._is_batching = True
+        return True
 
     def _flush_batch(self, since: float) -> None:
         self._is_batching = False

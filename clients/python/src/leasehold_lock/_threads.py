@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import _socket
+import _thread
 import threading
 import time
 from collections.abc import Callable, Generator
@@ -46,7 +47,6 @@ class ThreadConnection(Connection):
 
     def __init__(self, agent: Agent, hello: Message, on_hello: Callable[[Message], None]) -> None:
         super().__init__(agent, hello, on_hello)
-        self.has_reader = False
         self._bell: _socket.socket | None = None
         self._planned = inf
 
@@ -55,7 +55,8 @@ class ThreadConnection(Connection):
         with self.mutex:
             if self.has_reader or self.ended:
                 return
-        threading.Thread(target=self._serve, name="leasehold", daemon=True).start()
+        # Not `threading.Thread`, which fails if it is a greenlet that ends in a forked child.
+        _thread.start_new_thread(self._serve, ())
 
     def _serve(self) -> None:
         with self.mutex:
@@ -110,9 +111,6 @@ class ThreadConnection(Connection):
             super().catch_up()
 
     def _sleep(self, call: Call, seconds: float) -> None:
-        if not self.has_reader:
-            self.poll(seconds)
-            return
         gate = threading.Lock()
         gate.acquire()
         call.waiter = gate
