@@ -4,6 +4,7 @@ LEASEHOLD_URL names the store of the locks, and CELERY_BROKER_URL the broker.
 """
 
 import os
+import time
 
 from celery import Celery, Task
 
@@ -25,7 +26,14 @@ def synchronise(task: "Task[..., int]", account: int) -> int:
 
 
 @app.task
+@locks.lock("report:rebuild").try_acquire()
 def rebuild_report() -> bool:
-    """Rebuild the report, unless another worker is at it. Return whether this one did."""
-    with locks.lock("report:rebuild").try_acquire() as held:
-        return held is not None
+    """Rebuild the report. While another worker does that, the call is skipped, and returns None."""
+    return True
+
+
+@app.task(soft_time_limit=600)
+def export(seconds: float) -> None:
+    """Export the orders. A time limit raises in the block, which releases the lock."""
+    with locks.lock("export"):
+        time.sleep(seconds)

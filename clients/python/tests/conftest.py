@@ -20,7 +20,7 @@ import pytest
 
 import leasehold_lock
 from check import wait_until
-from leasehold_lock import Locks
+from leasehold_lock import Lock, Locks
 
 LIMIT = 30.0
 """How many seconds a test waits for something that should happen soon."""
@@ -35,6 +35,25 @@ locks = leasehold_lock.connect()
 def say(*words): print(*words, flush=True)
 def hold_the_gil(seconds): ctypes.PyDLL(None).usleep(int(seconds * 1e6))
 """
+
+MakeLock = Callable[..., Lock]
+
+KINDS: dict[str, MakeLock] = {
+    "mutex": Locks.lock,
+    "semaphore": lambda locks, name, **terms: locks.semaphore(name, 2, permits=2, **terms),
+    "writer": Locks.write_lock,
+    "several": lambda locks, name, **terms: locks.lock_all([name, f"{name}:too"], **terms),
+    "election": lambda locks, name, **terms: locks.election(name, **terms).lead(),
+}
+"""Each kind of lock, so that it has one holder at a time."""
+
+
+def eventually(condition: Callable[[], object]) -> None:
+    """Wait until a condition holds."""
+    give_up = time.monotonic() + LIMIT
+    while not condition():
+        assert time.monotonic() < give_up
+        time.sleep(0.01)
 
 
 class Child:
@@ -74,6 +93,10 @@ class Child:
         """Expect this line next."""
         assert self.line(limit) == expected
 
+    def is_silent(self) -> bool:
+        """Return whether all lines were read."""
+        return self._lines.empty()
+
     def kill(self, number: int = signal.SIGKILL) -> float:
         """Send a signal. Return the time before it."""
         before = time.monotonic()
@@ -111,6 +134,14 @@ def _environment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
         for name in ("LEASEHOLD_AGENT", "LEASEHOLD_FALLBACK", "LEASEHOLD_URL"):
             patch.delenv(name, raising=False)
         yield
+
+
+@pytest.fixture(autouse=True)
+def _no_holds_left() -> Iterator[None]:
+    """Release what a test leaves held: garbage collection does not."""
+    yield
+    for hold in list(leasehold_lock._hold._holds):
+        hold.abandon()
 
 
 @contextmanager

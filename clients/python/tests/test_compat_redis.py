@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import math
 import os
 import signal
 import subprocess
@@ -11,13 +12,18 @@ import tarfile
 import threading
 import time
 from collections.abc import Iterator
+from decimal import Decimal
 from pathlib import Path
+from typing import Any
 
+import fakeredis
 import pytest
 import redis
+from redis.backoff import NoBackoff
 from redis.exceptions import LockError, LockNotOwnedError
+from redis.retry import Retry
 
-from conftest import Start
+from conftest import LIMIT, Start
 from leasehold_lock.compat.redis import Lock, url_of
 
 Client = redis.Redis
@@ -67,14 +73,14 @@ def test_a_lock_belongs_to_its_thread(client: Client, name: str) -> None:
 
 
 def test_a_lock_ends_at_its_timeout_unless_it_is_extended(client: Client, name: str) -> None:
-    lock, rival = Lock(client, name, timeout=0.5), Lock(client, name)
+    lock, rival = Lock(client, name, timeout=60), Lock(client, name)
     assert lock.acquire()
-    assert lock.extend(20)
-    assert not rival.acquire(blocking_timeout=0.8)
+    assert lock.extend(2, replace_ttl=True)
+    assert lock.extend(600)
+    assert not rival.acquire(blocking_timeout=2.1)
+    lock.timeout = 0.3
     assert lock.reacquire()
-    begun = time.monotonic()
-    assert rival.acquire(blocking_timeout=10)
-    assert time.monotonic() - begun < 5
+    assert rival.acquire(blocking_timeout=LIMIT)
     for late in (lambda: lock.extend(1), lock.reacquire, lock.release):
         with pytest.raises(LockNotOwnedError):
             late()
@@ -105,11 +111,11 @@ def test_a_forked_child_does_not_own_the_lock_and_a_dead_agent_cannot_extend_it(
 
 
 def test_a_forgotten_lock_stays_held_until_its_timeout(client: Client, name: str) -> None:
+    begun = time.monotonic()
     assert Lock(client, name, timeout=1).acquire()
     gc.collect()
-    assert not Lock(client, name).acquire(blocking=False)
-    with Lock(client, name, blocking_timeout=10):
-        pass
+    with Lock(client, name, blocking_timeout=LIMIT):
+        assert time.monotonic() - begun >= 1
 
 
 def test_a_name_may_be_bytes_or_a_number(client: Client, name: str) -> None:
@@ -124,7 +130,9 @@ def test_a_refused_password_is_the_error_of_redis_py(client: Client, url: str, n
     client.acl_setuser("guest", **user)  # type: ignore[arg-type]
     port = int(url.split(":")[-1])
     for lock_class in (redis.lock.Lock, Lock):
-        guest = redis.Redis(port=port, username="guest", password="wrong")
+        guest = redis.Redis(
+            port=port, username="guest", password="wrong", retry=Retry(NoBackoff(), 0)
+        )
         with pytest.raises(redis.AuthenticationError):
             guest.lock(name, lock_class=lock_class).acquire()
 
@@ -137,10 +145,116 @@ def test_a_busy_lock_is_an_error_of_with(client: Client, name: str) -> None:
 def test_a_lost_lock_is_an_error_of_with_unless_it_is_switched_off(
     client: Client, name: str
 ) -> None:
-    with Lock(client, name, timeout=0.1, raise_on_release_error=False):
-        time.sleep(0.3)
-    with pytest.raises(LockNotOwnedError), Lock(client, name, timeout=0.1):
-        time.sleep(0.3)
+    with Lock(client, name, timeout=0.3, raise_on_release_error=False):
+        time.sleep(0.4)
+    with pytest.raises(LockNotOwnedError), Lock(client, name, timeout=0.3):
+        time.sleep(0.4)
+
+
+def test_unreleased_locks_whose_keys_are_deleted_need_no_descriptors(
+    start: Start, name: str
+) -> None:
+    """As celery-once uses them."""
+    child = start(f"""
+        import redis, resource
+        from leasehold_lock.compat.redis import Lock
+        resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
+        client = redis.Redis.from_url(os.environ["LEASEHOLD_URL"])
+        for key in [f"{name}:{{number}}" for number in range(100)] * 2:
+            assert Lock(client, key, timeout=3600).acquire(blocking=False)
+            client.delete(key)
+        say("done")
+    """)
+    child.says("done")
+
+
+def test_the_extend_script_of_redbeat_replaces_the_time(client: Client, name: str) -> None:
+    lock = Lock(client, name, timeout=600)
+    lock.lua_extend = client.register_script("return redis.call('pexpire', KEYS[1], ARGV[2])")
+    lock.acquire()
+
+    lock.extend(0.5)
+
+    with Lock(client, name, blocking_timeout=LIMIT):
+        pass
+
+
+def test_a_release_after_the_agent_was_killed_deletes_the_key(start: Start, name: str) -> None:
+    child = start(f"""
+        import redis
+        from leasehold_lock.compat.redis import Lock
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+        client = redis.Redis.from_url(os.environ["LEASEHOLD_URL"])
+        with Lock(client, {name!r}, timeout=3600) as lock:
+            say("in")
+            signal.sigwait([signal.SIGUSR1])
+        say(lock.locked())
+    """)
+    child.says("in")
+    os.kill(child.agent(), signal.SIGKILL)
+    child.kill(signal.SIGUSR1)
+    child.says("False")
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"blocking_timeout": -0.01},
+        {"blocking_timeout": math.inf},
+        {"timeout": Decimal(50)},
+        {"timeout": 30 * 86_400},
+    ],
+    ids=str,
+)
+def test_it_takes_the_arguments_of_redis_py(client: Client, name: str, options: Any) -> None:
+    with Lock(client, name, **options) as lock:
+        assert lock.owned()
+
+
+def test_a_key_of_another_type_is_a_busy_lock(client: Client, name: str) -> None:
+    client.hset(name, "field", 1)
+
+    assert not Lock(client, name).acquire(blocking=False)
+    client.pexpire(name, 200)
+    with Lock(client, name):
+        pass
+
+
+def test_a_token_of_the_caller_gets_a_warning(client: Client, name: str) -> None:
+    lock, other = Lock(client, name), Lock(client, name)
+    with pytest.warns(RuntimeWarning, match="ignores `token`"):
+        lock.acquire(token="job-1")
+
+    other.local.token = b"job-1"
+    with pytest.warns(RuntimeWarning, match="another process"), pytest.raises(LockNotOwnedError):
+        other.release()
+
+    other.local.token = client.get(name)
+    other.release()
+    assert not lock.locked()
+
+
+def test_a_client_of_fakeredis_locks_no_real_server(client: Client, url: str, name: str) -> None:
+    fake = fakeredis.FakeRedis.from_url(url)
+
+    assert fake.lock(name, lock_class=Lock).acquire()
+
+    assert not Lock(fake, name).acquire(blocking=False)
+    assert not client.exists(name)
+
+
+def test_django_redis_takes_the_client_class(start: Start, url: str, name: str) -> None:
+    child = start(f"""
+        from django.conf import settings
+        settings.configure(CACHES={{"default": {{
+            "BACKEND": "django_redis.cache.RedisCache",
+            "LOCATION": {url!r},
+            "OPTIONS": {{"REDIS_CLIENT_CLASS": "leasehold_lock.compat.redis.Redis"}},
+        }}}})
+        from django.core.cache import cache
+        with cache.lock({name!r}) as lock: say(lock.fence > 0, lock.locked())
+    """)
+    child.says("True True")
 
 
 def test_the_client_of_redis_py_names_the_store() -> None:

@@ -7,7 +7,6 @@ import os
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial
@@ -17,7 +16,7 @@ import httpx
 import pytest
 
 from check import wait_until
-from conftest import LIMIT
+from conftest import LIMIT, eventually
 
 EXAMPLES = Path(__file__).parents[1] / "examples"
 
@@ -105,11 +104,14 @@ def test_a_lock_on_three_servers_survives_the_loss_of_one(
     assert int(run("redlock.py", *hosts).split()[-1]) > first
 
 
-def test_celery_workers_run_one_task_at_a_time(monkeypatch: pytest.MonkeyPatch, url: str) -> None:
+@pytest.mark.parametrize("pool", ["prefork", "gevent"])
+def test_celery_workers_run_one_task_at_a_time(
+    monkeypatch: pytest.MonkeyPatch, url: str, pool: str
+) -> None:
     monkeypatch.syspath_prepend(EXAMPLES)
     monkeypatch.setenv("LEASEHOLD_URL", url)
     monkeypatch.setenv("CELERY_BROKER_URL", url)
-    options = ["--pool", "prefork", "--concurrency", "3", "--loglevel", "ERROR"]
+    options = ["--pool", pool, "--concurrency", "3", "--loglevel", "CRITICAL", "--without-mingle"]
     command = [sys.executable, "-m", "celery", "-A", "celery_tasks", "worker", *options]
     worker = subprocess.Popen(command, cwd=EXAMPLES, stdin=subprocess.DEVNULL)
     try:
@@ -118,11 +120,42 @@ def test_celery_workers_run_one_task_at_a_time(monkeypatch: pytest.MonkeyPatch, 
         results = [celery_tasks.synchronise.delay(7) for _ in range(6)]
         tokens = [result.get(timeout=60) for result in results]
         assert len(set(tokens)) == 6
-        assert celery_tasks.rebuild_report.delay().get(timeout=LIMIT) is True
+        report = celery_tasks.rebuild_report
+        assert report.delay().get(timeout=LIMIT) is True
         with celery_tasks.locks.lock("report:rebuild"):
-            assert celery_tasks.rebuild_report.delay().get(timeout=LIMIT) is False
-        begun = time.monotonic()
+            assert report.delay().get(timeout=LIMIT) is None
+
+        limit = "soft_time_limit" if pool == "prefork" else "time_limit"  # gevent has no soft one
+        export = celery_tasks.export.apply_async([600], **{limit: 0.3})
+        export.get(timeout=LIMIT, propagate=False)
+        assert export.failed()
+        with celery_tasks.locks.lock("export", timeout=LIMIT):
+            pass
     finally:
         worker.terminate()
-        worker.wait()
-    assert time.monotonic() - begun < LIMIT
+        worker.wait(LIMIT)
+
+
+def test_deposits_in_django_transactions_add_up(tmp_path: Path) -> None:
+    assert run("django_atomic.py", str(tmp_path / "bank.db")) == "balance: 40\n"
+
+
+def test_the_scheduler_of_a_service_runs_only_while_it_leads(
+    monkeypatch: pytest.MonkeyPatch, url: str
+) -> None:
+    monkeypatch.syspath_prepend(EXAMPLES)
+    monkeypatch.setenv("LEASEHOLD_URL", url)
+    from fastapi_leader import app, locks, runs
+
+    async def main() -> None:
+        async with app.router.lifespan_context(app):
+            await asyncio.to_thread(eventually, lambda: runs)
+            await asyncio.to_thread(locks.revoke, "scheduler")
+            async with locks.election("scheduler", timeout=LIMIT).lead() as rival:
+                before = len(runs)
+                await asyncio.sleep(0.3)
+                assert len(runs) == before
+            await asyncio.to_thread(eventually, lambda: runs[-1] > rival.token)
+        assert await locks.election("scheduler").leader_async() is None
+
+    asyncio.run(main())

@@ -190,7 +190,7 @@ def test_a_block_may_end_in_another_thread(locks: Locks, name: str) -> None:
 
 
 def test_a_lock_with_too_little_time_left_fails_its_check(locks: Locks, name: str) -> None:
-    with locks.lock(name, ttl=2) as held:
+    with locks.lock(name) as held:
         held.check(min_left=0.1)
         with pytest.raises(Lost):
             held.check(min_left=60)
@@ -280,6 +280,9 @@ def test_a_relative_file_is_that_of_the_callers_directory(
 def test_locks_can_be_sent_to_another_process(locks: Locks, name: str) -> None:
     with locks.lock(name):
         assert not is_free(pickle.loads(pickle.dumps(locks)), name)
+    with (lock := locks.lock(name)):
+        assert not pickle.loads(pickle.dumps(lock)).acquire(blocking=False)
+        assert pickle.loads(pickle.dumps(locks.election(name))).leader()
 
 
 def test_a_lock_ends_after_max_hold(locks: Locks, name: str) -> None:

@@ -12,10 +12,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from test_protocol import Pipes
 
 from check import wait_until
 from conftest import LIMIT
-from test_protocol import Pipes
 
 
 @contextmanager

@@ -52,11 +52,11 @@ def ratio(workload: str, url: str, processes: int = 1, **more: str) -> float:
 
 
 def test_one_process_gets_most_of_the_cycles_of_redis_py(url: str) -> None:
-    assert ratio("alone", url) > 0.7
+    assert ratio("alone", url) > 0.8
 
 
 def test_64_tasks_get_more_cycles_than_with_redis_py(url: str) -> None:
-    assert ratio("tasks", url) > 1.5
+    assert ratio("tasks", url) > 2
 
 
 def test_processes_with_one_agent_hand_a_lock_on_more_often(url: str, agent: str) -> None:

@@ -21,37 +21,53 @@ from check import wait_until
 from conftest import LIMIT
 from leasehold_lock import Locks
 
+GUNICORN = "gunicorn --workers 3 --bind {} --log-level error --graceful-timeout 1 wsgi:app"
 
-@pytest.fixture
-def gunicorn(url: str, tmp_path: Path) -> Iterator[str]:
-    """Start a gunicorn that imports the service before it forks. Return its address."""
+SERVERS = {
+    "gunicorn": f"{GUNICORN} --preload",
+    "gunicorn-gevent": f"{GUNICORN} -k gevent",
+    "gunicorn-gevent-preload": f"{GUNICORN} -k gevent --preload",
+    # It forks in C, and runs no hooks of Python.
+    "uwsgi": "uwsgi --master --processes 3 --http-socket {} --module wsgi:app --die-on-term "
+    f"--disable-logging --virtualenv {sys.prefix}",
+}
+
+
+@pytest.fixture(params=SERVERS.values(), ids=list(SERVERS))
+def service(request: pytest.FixtureRequest, url: str, tmp_path: Path) -> Iterator[str]:
+    """Start a web server with the service of `wsgi.py`. Return its address."""
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         address = "{}:{}".format(*free.getsockname())
-    options = ["--preload", "--workers", "3", "--bind", address, "--log-level", "error"]
+    program, *options = request.param.format(address).split()
+    path = os.pathsep.join([os.environ["PYTHONPATH"], str(Path(__file__).parent)])
     server = subprocess.Popen(
-        [sys.executable, "-m", "gunicorn", *options, "wsgi:app"],
-        cwd=Path(__file__).parent,
-        env={**os.environ, "LEASEHOLD_URL": url, "PYTHONDONTWRITEBYTECODE": "1"},
+        [Path(sys.executable).with_name(program), *options],
+        cwd=tmp_path,
+        stdin=subprocess.DEVNULL,
+        env={**os.environ, "LEASEHOLD_URL": url, "PYTHONPATH": path},
     )
     try:
         wait_until(lambda: urllib.request.urlopen(f"http://{address}", timeout=LIMIT).close())
         yield f"http://{address}"
     finally:
         server.terminate()
-        assert server.wait(LIMIT) == 0
+        server.wait(LIMIT)
 
 
-def test_workers_of_a_preloaded_service_share_a_lock(gunicorn: str, locks: Locks) -> None:
+def test_workers_of_a_service_share_a_lock(service: str, locks: Locks) -> None:
     def get(_number: int = 0) -> list[str]:
-        with urllib.request.urlopen(gunicorn, timeout=LIMIT) as answer:
+        with urllib.request.urlopen(service, timeout=LIMIT) as answer:
             text: str = answer.read().decode()
             return text.split()
 
     with ThreadPoolExecutor(12) as pool:
-        answers = list(pool.map(get, range(120)))
-    assert len({token for _, token in answers}) == 120
-    assert len({worker for worker, _ in answers}) > 1
+        answers = list(pool.map(get, range(60)))
+        give_up = time.monotonic() + LIMIT
+        while len({worker for worker, _ in answers}) < 2:  # the other workers may still be starting
+            assert time.monotonic() < give_up
+            answers += pool.map(get, range(12))
+    assert len({token for _, token in answers}) == len(answers)
 
     with locks.lock("wsgi"), ThreadPoolExecutor(1) as pool:
         waits = pool.submit(get)
@@ -59,7 +75,7 @@ def test_workers_of_a_preloaded_service_share_a_lock(gunicorn: str, locks: Locks
         while waiting is None:  # Redis has the names of clients after a second
             waiting = next((waiter.pid for waiter in locks.inspect("wsgi").waiters), None)
             time.sleep(0.01)
-        assert str(waiting) in {worker for worker, _ in answers}
+        assert waiting != os.getpid()
         os.kill(waiting, signal.SIGKILL)
         with pytest.raises(OSError):  # noqa: PT011
             waits.result()

@@ -1,0 +1,112 @@
+"""A signal handler may raise at any point. The caller gets its exception, and no lock leaks."""
+
+from __future__ import annotations
+
+import pytest
+
+from conftest import LIMIT, Start
+
+EVERYWHERE = """
+import itertools
+class Limit(TimeoutError): pass
+PACKAGE = os.path.dirname(leasehold_lock.__file__)
+
+def interrupt_at(point):
+    '''Raise where Python runs signal handlers: as a function starts, and after a call into C.'''
+    points = itertools.count()
+    def profile(frame, event, _):
+        if event in ("call", "c_return") and frame.f_code.co_filename.startswith(PACKAGE):
+            if next(points) == point:
+                raised.append(f"{frame.f_code.co_name}:{frame.f_lineno}")
+                raise Limit
+    sys.setprofile(profile)
+
+def plain():
+    with lock as held: held.check()
+def nested():
+    with lock, lock.try_acquire(): pass
+def decorated(): lock(lambda: None)()
+
+with locks.lock(NAME + ":other", **TERMS) as other:
+    lock = locks.lock(NAME, reentrant=True, **TERMS)
+    for work in (plain, nested, decorated):
+        for point in itertools.count():
+            raised, caught = [], None
+            try:
+                interrupt_at(point)
+                work()
+            except Limit as error: caught = error  # its traceback keeps the frames alive
+            finally: sys.setprofile(None)
+            if not raised: break
+            assert caught, f"swallowed at {raised}"
+            assert (rival := locks.lock(NAME)).acquire(timeout=10), f"leaked at {raised}"
+            rival.release()
+        assert point > 40
+    other.check()
+say("done")
+"""
+
+
+@pytest.mark.parametrize("terms", ["{}", "{'on_lost': say}"], ids=["private", "shared"])
+def test_an_interrupt_at_any_point_frees_the_lock_and_harms_no_other(
+    start: Start, name: str, terms: str
+) -> None:
+    start(f"NAME, TERMS = {name!r}, {terms}" + EVERYWHERE).says("done", 4 * LIMIT)
+
+
+def test_a_signal_on_entry_to_exit_releases_the_lock(start: Start, name: str) -> None:
+    child = start(f"""
+        import traceback
+        def alarm(*_): raise KeyboardInterrupt
+        signal.signal(signal.SIGALRM, alarm)
+        class Last:
+            # An operator in C sends the signal, so the handler runs as `__exit__` starts.
+            __contains__ = ctypes.PyDLL(None)["raise"]
+        lock, last, number = locks.lock({name!r}), Last(), int(signal.SIGALRM)
+        def block():
+            with lock: number in last
+        async def async_block():
+            async with lock: number in last
+        async def main():
+            try: await async_block()
+            except KeyboardInterrupt as error: report(error)
+        def report(error):
+            with locks.lock({name!r}, timeout=10):
+                say(traceback.extract_tb(error.__traceback__)[-2].name)
+        try: block()
+        except KeyboardInterrupt as error: report(error)
+        asyncio.run(main())
+    """)
+    child.says("_exit")
+    child.says("_aexit")
+
+
+def test_the_timeout_error_of_a_handler_ends_a_wait(start: Start, name: str) -> None:
+    child = start(f"""
+        def alarm(*_): raise TimeoutError("mine")
+        signal.signal(signal.SIGALRM, alarm)
+        with locks.lock({name!r}):
+            try:
+                signal.setitimer(signal.ITIMER_REAL, 0.2)
+                locks.lock({name!r}).acquire()
+            except Exception as error: say(repr(error))
+        with locks.lock({name!r}, timeout=10): say("free")
+    """)
+    child.says("TimeoutError('mine')")
+    child.says("free")
+
+
+def test_a_handler_may_use_the_hold_that_it_interrupts(start: Start, name: str) -> None:
+    child = start(f"""
+        def handle(*_):
+            held.check()
+            with locks.lock("{name}:handler"): handled.append(True)
+            if len(handled) < 50: signal.setitimer(signal.ITIMER_REAL, 0.001)
+        handled = []
+        signal.signal(signal.SIGALRM, handle)
+        with locks.lock({name!r}) as held:
+            signal.setitimer(signal.ITIMER_REAL, 0.001)
+            while len(handled) < 50: held.check()
+        say("done")
+    """)
+    child.says("done")
