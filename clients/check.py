@@ -125,11 +125,16 @@ def parse() -> argparse.Namespace:
 def main() -> int:
     """Run the checks, and print their results."""
     arguments = parse()
-    # After SIGINT, asyncio cancels the runs, which stop their processes.
+    # After SIGINT, asyncio cancels the runs, which stop their processes. A shell's background job
+    # starts with that signal ignored.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
-    if arguments.driver:
-        return 1 if check_driver(arguments) else 0
-    return 1 if check_holder(arguments.command, arguments.runs) else 0
+    try:
+        if arguments.driver:
+            return 1 if check_driver(arguments) else 0
+        return 1 if check_holder(arguments.command, arguments.runs) else 0
+    except KeyboardInterrupt:
+        return 130
 
 
 if __name__ == "__main__":

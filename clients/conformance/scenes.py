@@ -366,10 +366,11 @@ async def bad_request_harms_no_other(stage: Stage) -> None:
     await stage.rival.acquire(stage.other_name)
     waiter = stage.request(stage.other_name)
     await stage.queued(waiter)
+    unanswered = "an acquire with a bad name or TTL did not return"
     bad: list[Message] = [{"name": ""}, {"ttl_ms": 1}, {"name": "x" * (1 << 20)}]
-    answers = [await stage.request(**fields).result() for fields in bad]
+    answers = [await within(stage.request(**each).answer, unanswered) for each in bad]
     # A language whose strings cannot contain half a surrogate pair may lock another name.
-    await stage.request(f"{stage.name}\ud800").result()
+    await within(stage.request(f"{stage.name}\ud800").answer, unanswered)
     await stage.unharmed(hold, "a bad request")
     for answer in answers:
         require(answer, "invalid", "a bad request")
