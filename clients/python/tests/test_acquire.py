@@ -215,9 +215,12 @@ def test_a_loss_has_its_reason(
     errors: queue.SimpleQueue[Lost] = queue.SimpleQueue()
     cases: dict[str, Any] = {
         "revoked": {},
-        "max_hold": {"max_hold": 1},
+        "max_hold": {"max_hold": 0.5},
         "silence": {"ttl": 2, "silence": 1},
     }
+
+    if version == 2:
+        del cases["silence"]  # it takes a TTL, and the conformance suite has it
 
     for reason, terms in cases.items():
         assert locks.lock(f"{name}:{reason}", on_lost=errors.put, **terms).acquire()

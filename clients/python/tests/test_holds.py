@@ -8,9 +8,10 @@ import itertools
 import os
 import signal
 import subprocess
+import sys
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from pathlib import Path
@@ -19,12 +20,12 @@ from typing import Any
 import pytest
 
 import leasehold_lock
-from conftest import KINDS, LIMIT, MakeLock, Start, eventually, redis_server
+from conftest import KINDS, LIMIT, Child, MakeLock, Start, eventually, redis_server
 from leasehold_lock import AsyncHeld, Held, Locks, Lost, Unavailable
 
 
-def test_holds_that_were_waited_for_last_at_the_default_ttl(url: str, name: str) -> None:
-    """The first deadline after a hand-off is 4 to 6 s."""
+def wait_and_hold(url: str) -> None:
+    """Hold each kind of lock beyond its first deadline, which after a hand-off is 4 to 6 s."""
     locks, others = leasehold_lock.connect(url), leasehold_lock.connect(url, label="others")
 
     async def hold_async(make: MakeLock, name: str) -> None:
@@ -48,11 +49,20 @@ def test_holds_that_were_waited_for_last_at_the_default_ttl(url: str, name: str)
     with ThreadPoolExecutor(len(cases)) as pool:
         results = []
         for number, (way, make) in enumerate(cases):
-            with make(others, each := f"{name}:{number}"):
+            with make(others, each := f"waited:{number}"):
                 results.append(pool.submit(way, make, each))
                 eventually(lambda: locks.inspect(each).waiters)
         for result in results:
             result.result()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def waited(url: str) -> Iterator[Child]:
+    """Run `wait_and_hold` in another process, beside the other tests."""
+    code = f"import test_holds; test_holds.wait_and_hold({url!r}); print('kept')"
+    child = Child(["-c", code], {"PYTHONPATH": os.pathsep.join(sys.path)})
+    yield child
+    child.end()
 
 
 STALE = {
@@ -356,6 +366,10 @@ def test_a_killed_agent_loses_the_holds_and_a_waiter_goes_on(
         os.kill(child.agent(), signal.SIGKILL)
         child.says("agent")
     child.says("in")
+
+
+def test_holds_that_were_waited_for_last_at_the_default_ttl(waited: Child) -> None:
+    waited.says("kept", 4 * LIMIT)
 
 
 @pytest.mark.long
