@@ -1,5 +1,16 @@
-//! During an upgrade, processes of the last release and of this state take turns on one lock.
+//! During an upgrade, processes of an earlier release and of this state take turns on one lock.
 
+#[path = "../../leasehold/tests/support/etcd_server.rs"]
+#[allow(dead_code)]
+mod etcd_server;
+#[cfg(feature = "kubernetes")]
+#[path = "../../leasehold/tests/support/kube_server.rs"]
+#[allow(dead_code)]
+mod kube_server;
+#[cfg(feature = "objects")]
+#[path = "../../leasehold/tests/support/minio.rs"]
+#[allow(dead_code)]
+mod minio;
 #[path = "../../leasehold/tests/support/postgres_server.rs"]
 #[allow(dead_code)]
 mod postgres_server;
@@ -12,11 +23,10 @@ use postgres_server::PostgresServer;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
-use support::Place;
 use support::server::Server;
+use support::{Place, until, until_exists};
 
-/// Names the program of the last release. `cargo xtask test --long` builds it.
-const LAST_RELEASE: &str = "LEASEHOLD_LAST_RELEASE";
+const NEW: &str = env!("CARGO_BIN_EXE_leasehold");
 
 /// How many processes of each kind want the lock at any time.
 const EACH: usize = 4;
@@ -27,35 +37,114 @@ const TURNS: usize = 200;
 /// Adds one to a file. Without a lock, some additions would be lost.
 const ADD: &str = "n=$(cat count); echo $((n + 1)) >count";
 
-#[test]
-#[ignore = "needs the last release: cargo xtask test --long --only mixed_fleet"]
-fn both_kinds_take_turns_on_redis() {
+/// Defines the module of a release, with one test for each function. That gets the release's binary.
+macro_rules! release {
+    ($release:ident in $variable:literal: $($(#[$only:meta])? $test:ident),*) => {
+        mod $release {
+            $($(#[$only])?
+            #[test]
+            #[ignore = "needs an earlier release: cargo xtask test --long --only mixed_fleet"]
+            fn $test() {
+                super::$test(&std::env::var($variable).expect("`cargo xtask test --long` sets it"));
+            })*
+        }
+    };
+}
+
+release!(f572e2c in "LEASEHOLD_RELEASE_F572E2C":
+    both_kinds_take_turns_on_redis,
+    both_kinds_take_turns_on_sqlite,
+    both_kinds_take_turns_on_postgres,
+    a_run_inside_one_of_the_other_kind_joins_it
+);
+
+release!(bebb3f0 in "LEASEHOLD_RELEASE_BEBB3F0":
+    both_kinds_take_turns_on_redis,
+    both_kinds_take_turns_on_sqlite,
+    both_kinds_take_turns_on_postgres,
+    both_kinds_take_turns_on_etcd,
+    #[cfg(feature = "objects")] both_kinds_take_turns_on_objects,
+    #[cfg(feature = "kubernetes")] both_kinds_take_turns_on_kubernetes,
+    a_run_inside_one_of_the_other_kind_joins_it,
+    a_semaphore_keeps_its_limit_after_an_old_reader_or_mutex
+);
+
+fn both_kinds_take_turns_on_redis(old: &str) {
     let place = Place::new();
     let server = Server::start(&place, &[]);
-    take_turns(&place, &server.url());
+    take_turns(old, &place, &server.url());
 }
 
-#[test]
-#[ignore = "needs the last release: cargo xtask test --long --only mixed_fleet"]
-fn both_kinds_take_turns_on_sqlite() {
+fn both_kinds_take_turns_on_sqlite(old: &str) {
     let place = Place::new();
-    take_turns(&place, &place.url());
+    take_turns(old, &place, &place.url());
 }
 
-#[test]
-#[ignore = "needs the last release: cargo xtask test --long --only mixed_fleet"]
-fn both_kinds_take_turns_on_postgres() {
-    take_turns(&Place::new(), &PostgresServer::start().url());
+fn both_kinds_take_turns_on_postgres(old: &str) {
+    take_turns(old, &Place::new(), &PostgresServer::start().url());
 }
 
-#[test]
-#[ignore = "needs the last release: cargo xtask test --long --only mixed_fleet"]
-fn a_run_inside_one_of_the_other_kind_joins_it() {
+fn both_kinds_take_turns_on_etcd(old: &str) {
+    take_turns(old, &Place::new(), &etcd_server::EtcdServer::start().url());
+}
+
+#[cfg(feature = "objects")]
+fn both_kinds_take_turns_on_objects(old: &str) {
+    take_turns(old, &Place::new(), &minio::MinioServer::start().url());
+}
+
+#[cfg(feature = "kubernetes")]
+fn both_kinds_take_turns_on_kubernetes(old: &str) {
+    take_turns(old, &Place::new(), &kube_server::KubeServer::start().url());
+}
+
+/// The old release grants the waiters when it releases, by its own rules.
+fn a_semaphore_keeps_its_limit_after_an_old_reader_or_mutex(old: &str) {
+    let (file, server) = (Place::new(), PostgresServer::start());
+    for url in [file.url(), server.url()] {
+        for first in [&["--shared"][..], &[]] {
+            let place = Place::new();
+            let command = |program: &str, words: &[&str]| {
+                let mut command = Command::new(program);
+                command.args(words).current_dir(place.path("")).env("LEASEHOLD_URL", &url);
+                command
+            };
+            let count = |list: &str| {
+                let seen = command(NEW, &["inspect", "a", "--json"]).output().unwrap().stdout;
+                let seen: serde_json::Value = serde_json::from_slice(&seen).unwrap();
+                seen[list].as_array().unwrap().len()
+            };
+            let mut runs = Vec::new();
+            let mut run = |program, options: &[&str], script| {
+                let words = [&["run", "a"], options, &["--", "sh", "-c", script]].concat();
+                runs.push(
+                    place.start_command(&format!("run{}", runs.len()), command(program, &words)),
+                );
+                until("the claim", || {
+                    (count("holders") + count("waiters") == runs.len()).then_some(())
+                });
+            };
+            run(old, first, "until test -e go; do sleep 0.05; done");
+            run(old, &["--shared"], "until test -e go; do sleep 0.05; done");
+            for _ in 0..5 {
+                run(NEW, &["--permits", "1/2"], "touch up; until test -e end; do sleep 0.05; done");
+            }
+
+            std::fs::write(place.path("go"), "").unwrap();
+            until_exists(&place.path("up"));
+
+            assert!(count("waiters") >= 3, "{url} after {first:?}");
+            std::fs::write(place.path("end"), "").unwrap();
+            assert!(runs.iter_mut().all(|run| run.end().success()));
+        }
+    }
+}
+
+fn a_run_inside_one_of_the_other_kind_joins_it(old: &str) {
     let place = Place::new();
     let server = Server::start(&place, &[]);
-    let (old, new) = (&*std::env::var(LAST_RELEASE).unwrap(), env!("CARGO_BIN_EXE_leasehold"));
 
-    for (outer, inner, url) in [(old, new, server.url()), (new, old, server.url() + "/0")] {
+    for (outer, inner, url) in [(old, NEW, server.url()), (NEW, old, server.url() + "/0")] {
         let mut run = Command::new(outer);
         run.args(["run", "a", "--", inner, "run", "a", "--wait", "0s", "--", "echo", "joined"]);
         let output = run.env("LEASEHOLD_URL", url).output().unwrap();
@@ -64,13 +153,12 @@ fn a_run_inside_one_of_the_other_kind_joins_it() {
     }
 }
 
-fn take_turns(place: &Place, url: &str) {
-    let old = std::env::var(LAST_RELEASE).expect("`cargo xtask test --long` sets it");
+fn take_turns(old: &str, place: &Place, url: &str) {
     std::fs::write(place.path("count"), "0").unwrap();
     let taken = &AtomicUsize::new(0);
 
     let turns = thread::scope(|scope| {
-        let kinds = [old.as_str(), env!("CARGO_BIN_EXE_leasehold")];
+        let kinds = [old, NEW];
         let running = kinds.map(|program| {
             [(); EACH].map(|()| scope.spawn(move || add_often(program, (place, url), taken)))
         });

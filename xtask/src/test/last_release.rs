@@ -1,4 +1,4 @@
-//! Builds the program of the last release from the history, for the tests of mixed fleets.
+//! Builds the binaries of earlier releases from the history, for the tests of mixed fleets.
 
 use crate::cargo;
 use crate::processes::succeed;
@@ -6,30 +6,36 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-/// The last release. Each release puts its own commit here.
-const COMMIT: &str = "f572e2c";
+/// The environment variable that names each binary for the tests, its commit, and its options for
+/// Cargo. Each release adds its own commit here.
+const RELEASES: [(&str, &str, &[&str]); 2] = [
+    ("LEASEHOLD_RELEASE_F572E2C", "f572e2c", &[]),
+    ("LEASEHOLD_RELEASE_BEBB3F0", "bebb3f0", &["--all-features"]),
+];
 
-/// The environment variable that names the program for the tests.
-pub const PROGRAM: &str = "LEASEHOLD_LAST_RELEASE";
-
-/// Returns the path of the program. Builds it once for each `target` folder.
+/// Returns the variable and the path of each binary. Builds it once for each `target` folder.
 ///
 /// # Errors
-/// The history lacks the commit, or it does not build.
-pub fn program(root: &Path) -> io::Result<PathBuf> {
-    let folder = root.join("target").join(format!("release-{COMMIT}"));
+/// The history lacks a commit, or it does not build.
+pub fn programs(root: &Path) -> io::Result<Vec<(&'static str, PathBuf)>> {
+    let built = |(variable, commit, options)| Ok((variable, program(root, commit, options)?));
+    RELEASES.into_iter().map(built).collect()
+}
+
+fn program(root: &Path, commit: &str, options: &[&str]) -> io::Result<PathBuf> {
+    let folder = root.join("target").join(format!("release-{commit}"));
     let program = folder.join("built/debug/leasehold");
     if program.is_file() {
         return Ok(program);
     }
-    println!("building the last release, {COMMIT}");
+    println!("building the release {commit}");
     let (source, packed) = (folder.join("source"), folder.join("source.tar"));
     fs::create_dir_all(&source)?;
     let mut pack = Command::new("git");
-    succeed(pack.args(["archive", "--output"]).arg(&packed).arg(COMMIT).current_dir(root))?;
+    succeed(pack.args(["archive", "--output"]).arg(&packed).arg(commit).current_dir(root))?;
     succeed(Command::new("tar").arg("-xf").arg(&packed).arg("-C").arg(&source))?;
     let mut build = Command::new(cargo());
     build.args(["build", "--locked", "--package", "leasehold-cli", "--target-dir"]);
-    succeed(build.arg(folder.join("built")).current_dir(&source))?;
+    succeed(build.arg(folder.join("built")).args(options).current_dir(&source))?;
     Ok(program)
 }

@@ -54,7 +54,7 @@ pub struct TestOptions {
     list: bool,
     /// Repeats each decisive test (`faults`, `rivals`) 100 times instead of 20, lets processes
     /// contend for longer, and adds the slowest suites of buckets and Kubernetes, a type-check for macOS,
-    /// and `mixed_fleet`, for which it builds the last release.
+    /// and `mixed_fleet`, for which it builds the earlier releases.
     #[arg(long)]
     long: bool,
 }
@@ -121,7 +121,7 @@ impl Runner<'_> {
             return Ok(false);
         }
         if groups.iter().any(|group| group.name == MIXED_FLEET) {
-            last_release::program(self.root)?;
+            last_release::programs(self.root)?;
         }
         println!("built in {:.0} s", started.elapsed().as_secs_f64());
         Ok(true)
@@ -228,7 +228,7 @@ impl Runner<'_> {
             command.env(packages::REDIS_SERVER, server.program(&self.root.join("target"))?);
         }
         if group.name == MIXED_FLEET {
-            command.env(last_release::PROGRAM, last_release::program(self.root)?);
+            command.envs(last_release::programs(self.root)?);
         }
         if self.long {
             command
