@@ -85,7 +85,8 @@ impl Game {
         }
         let (permits, capacity) = WANTS[client];
         let want = Want::new(permits, capacity).unwrap();
-        let want = if is_claim || is_old || client % 2 == 0 { want } else { Want::AS_HELD };
+        let want =
+            if is_claim || is_old || client.is_multiple_of(2) { want } else { Want::AS_HELD };
         let claim = ClaimId::new(client as u64, self.claims[client]);
         let request = RecordRequest { claim, want, terms: terms(), operation };
         self.record.execute(self.now, &request, &mut Tokens::of_next_write());

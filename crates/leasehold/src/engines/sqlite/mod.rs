@@ -5,6 +5,7 @@ mod config;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
 mod file;
+mod queue;
 mod record;
 mod rows;
 mod store;

@@ -1,5 +1,6 @@
 //! The thread of an engine that uses the database. It executes the requests of each lock in order.
 
+use super::queue::Queue;
 use super::record::{Executed, Push};
 use super::store::Store;
 use super::view;
@@ -19,9 +20,6 @@ pub(super) const NAME: &str = "sqlite";
 /// How often the thread checks that the socket's name still exists.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// So many jobs are searched for requests that can share a transaction.
-const BATCH: usize = 128;
-
 /// Receives the answer of a read.
 type Answered<T> = oneshot::Sender<Result<T, Error>>;
 
@@ -38,7 +36,7 @@ pub(super) enum Job {
 
 impl Job {
     /// Returns the time at which the caller stops waiting.
-    fn deadline(&self) -> Instant {
+    pub(super) fn deadline(&self) -> Instant {
         match self {
             Job::Request(request) => request.deadline,
             Job::Resize(_, deadline, _) | Job::Inspect(_, deadline, _) | Job::List(deadline, _) => {
@@ -57,7 +55,7 @@ impl Job {
     }
 
     /// Answers with an error; nothing was executed.
-    fn refuse(self, error: Error, events: &EventSender) {
+    pub(super) fn refuse(self, error: Error, events: &EventSender) {
         match self {
             Job::Request(request) => {
                 let (claim, number) = (request.claim, request.number);
@@ -85,15 +83,6 @@ pub(super) struct Worker {
     links: Links,
 }
 
-/// Jobs that were handed over.
-#[derive(Debug)]
-struct Queue {
-    world: World,
-    events: EventSender,
-    jobs: Receiver<Job>,
-    waiting: VecDeque<Job>,
-}
-
 /// The ways to this client and to the others.
 #[derive(Debug)]
 struct Links {
@@ -114,8 +103,7 @@ impl Worker {
         jobs: Receiver<Job>,
     ) -> Result<Worker, Error> {
         let Context { world, client, events, .. } = context;
-        let queue =
-            Queue { world: world.clone(), events: events.clone(), jobs, waiting: VecDeque::new() };
+        let queue = Queue::new(world.clone(), events.clone(), jobs);
         let (claims, look_at) = (BTreeSet::new(), Instant::from_nanos(0));
         let mut links = Links { world, client, events, claims, post: None, look_at };
         links.connect(&store)?;
@@ -126,7 +114,7 @@ impl Worker {
     pub(super) fn run(mut self) {
         while let Some(job) = self.queue.next() {
             if let Job::Close(reply) = job {
-                let events = self.queue.events.clone();
+                let events = self.links.events.clone();
                 let jobs = self.close();
                 // Answer only now, so that everything is removed when the caller gets the answer.
                 answer(reply, Ok(()));
@@ -137,16 +125,12 @@ impl Worker {
         }
     }
 
-    fn close(mut self) -> VecDeque<Job> {
-        self.queue.fetch();
-        self.queue.waiting
+    fn close(self) -> VecDeque<Job> {
+        self.queue.into_rest()
     }
 
     fn execute(&mut self, job: Job) {
         let deadline = job.deadline();
-        if self.queue.world.now() >= deadline {
-            return job.refuse(too_late(), &self.queue.events);
-        }
         let Worker { queue, store, links } = self;
         let mut tries = 0;
         let mut pause = || queue.pause(deadline, &mut tries);
@@ -198,72 +182,13 @@ impl Worker {
                 let has_time =
                     |request: &Request| !error.outcome_unknown() && request.deadline > deadline;
                 let (again, failed): (Vec<_>, Vec<_>) = requests.into_iter().partition(has_time);
-                again
-                    .into_iter()
-                    .rev()
-                    .for_each(|request| queue.waiting.push_front(Job::Request(request)));
+                queue.put_back(again.into_iter().map(Job::Request).collect());
                 for request in failed {
                     let reply = request.refuse(error.clone().on(NAME));
                     links.tell(store, request, reply);
                 }
             }
         }
-    }
-}
-
-impl Queue {
-    fn next(&mut self) -> Option<Job> {
-        self.waiting.pop_front().or_else(|| self.jobs.recv().ok())
-    }
-
-    fn fetch(&mut self) {
-        self.waiting.extend(self.jobs.try_iter());
-    }
-
-    /// Returns `first`, and takes the next requests for the same lock out of the queue. None of them
-    /// passes a read or a close.
-    fn batch(&mut self, first: Request) -> Vec<Request> {
-        self.fetch();
-        let (now, mut requests, mut others) = (self.world.now(), vec![first], Vec::new());
-        while requests.len() + others.len() < BATCH {
-            match self.waiting.pop_front() {
-                Some(job @ Job::Request(_)) if job.deadline() <= now => {
-                    job.refuse(too_late(), &self.events)
-                }
-                Some(Job::Request(request)) if request.resource == requests[0].resource => {
-                    requests.push(request)
-                }
-                Some(job @ (Job::Request(_) | Job::Forget(_))) => others.push(job),
-                barrier => {
-                    others.extend(barrier);
-                    break;
-                }
-            }
-        }
-        others.into_iter().rev().for_each(|job| self.waiting.push_front(job));
-        requests
-    }
-
-    /// Leaves the database to other processes for a moment. Meanwhile, refuses jobs whose deadline
-    /// is over.
-    // The pause is short and random, so that no client waits for long or is always just too late.
-    // After eight tries the pauses get shorter, which favours the clients that have waited longest.
-    fn pause(&mut self, deadline: Instant, tries: &mut u64) -> Result<(), Error> {
-        let now = self.world.now();
-        if now >= deadline {
-            return Err(too_late());
-        }
-        self.fetch();
-        if self.waiting.iter().any(|job| job.deadline() <= now) {
-            let (late, waiting): (VecDeque<Job>, VecDeque<Job>) =
-                self.waiting.drain(..).partition(|job| job.deadline() <= now);
-            self.waiting = waiting;
-            late.into_iter().for_each(|job| job.refuse(too_late(), &self.events));
-        }
-        let longest = if *tries < 8 { 450 } else { 100 };
-        *tries += 1;
-        World::pause(Duration::from_micros(50 + self.world.random() % longest));
-        Ok(())
     }
 }
 
@@ -318,6 +243,6 @@ pub(super) fn closed() -> Error {
     Error::unavailable("the connection was closed").on(NAME)
 }
 
-fn too_late() -> Error {
+pub(super) fn too_late() -> Error {
     Error::unavailable("the lock database did not get free in time").on(NAME)
 }

@@ -1,0 +1,193 @@
+//! The jobs that wait for the database's thread, and the order in which it takes them.
+//!
+//! Jobs run in the order in which they were handed over, with two exceptions that never reorder the
+//! requests of one claim. Requests for one lock move up to share a transaction. And the heartbeats of
+//! waiters are admitted a few at a time, so that no number of them delays a renewal or a release.
+
+use super::worker::{Job, too_late};
+use crate::engine::{EventSender, Operation, Request};
+use crate::error::Error;
+use crate::world::World;
+use leasehold_core::{ClaimId, Instant};
+use rustc_hash::FxHashMap;
+use std::collections::VecDeque;
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
+
+/// So many jobs are searched for requests that can share a transaction.
+const BATCH: usize = 128;
+
+/// So many heartbeats are admitted at a time.
+const HEARTBEATS: usize = 32;
+
+#[derive(Debug)]
+pub(super) struct Queue {
+    world: World,
+    events: EventSender,
+    jobs: Receiver<Job>,
+    admitted: VecDeque<Job>,
+    /// Heartbeats that were not admitted yet.
+    heartbeats: FxHashMap<ClaimId, Request>,
+    /// Their claims, oldest first. It may name some that were admitted early.
+    heartbeat_order: VecDeque<ClaimId>,
+}
+
+impl Queue {
+    pub(super) fn new(world: World, events: EventSender, jobs: Receiver<Job>) -> Queue {
+        let (admitted, heartbeats, heartbeat_order) = Default::default();
+        Queue { world, events, jobs, admitted, heartbeats, heartbeat_order }
+    }
+
+    /// Waits for the next job whose deadline is not over. `None` once the engine is dropped.
+    pub(super) fn next(&mut self) -> Option<Job> {
+        loop {
+            if self.admitted.is_empty() {
+                if self.heartbeat_order.is_empty() {
+                    self.add(self.jobs.recv().ok()?);
+                }
+                self.fetch();
+            }
+            match self.admitted.pop_front() {
+                Some(job) if job.deadline() <= self.world.now() => {
+                    job.refuse(too_late(), &self.events)
+                }
+                Some(job) => return Some(job),
+                None => {}
+            }
+        }
+    }
+
+    /// Returns `first`, and takes the next requests for the same lock out of the queue. None of them
+    /// passes a read or a close.
+    pub(super) fn batch(&mut self, first: Request) -> Vec<Request> {
+        let (now, mut requests, mut others) = (self.world.now(), vec![first], Vec::new());
+        while requests.len() + others.len() < BATCH {
+            match self.admitted.pop_front() {
+                Some(job) if job.deadline() <= now => job.refuse(too_late(), &self.events),
+                Some(Job::Request(request)) if request.resource == requests[0].resource => {
+                    requests.push(request)
+                }
+                Some(job @ (Job::Request(_) | Job::Forget(_))) => others.push(job),
+                barrier => {
+                    others.extend(barrier);
+                    break;
+                }
+            }
+        }
+        self.put_back(others);
+        requests
+    }
+
+    /// Makes these the next jobs.
+    pub(super) fn put_back(&mut self, jobs: Vec<Job>) {
+        jobs.into_iter().rev().for_each(|job| self.admitted.push_front(job));
+    }
+
+    /// Returns all jobs that are left.
+    pub(super) fn into_rest(mut self) -> VecDeque<Job> {
+        self.fetch();
+        self.admit_heartbeats(usize::MAX);
+        self.admitted
+    }
+
+    /// Leaves the database to other processes for a moment. Meanwhile, refuses jobs whose deadline
+    /// is over.
+    // The pause is short and random, so that no client waits for long or is always just too late.
+    // After eight tries the pauses get shorter, which favours the clients that have waited longest.
+    pub(super) fn pause(&mut self, deadline: Instant, tries: &mut u64) -> Result<(), Error> {
+        let now = self.world.now();
+        if now >= deadline {
+            return Err(too_late());
+        }
+        // A short wait must not admit more heartbeats than the transactions in between execute.
+        if tries.is_multiple_of(16) && *tries > 0 {
+            self.fetch();
+            self.refuse_late(now);
+        }
+        let longest = if *tries < 8 { 450 } else { 100 };
+        *tries += 1;
+        World::pause(Duration::from_micros(50 + self.world.random() % longest));
+        Ok(())
+    }
+
+    fn refuse_late(&mut self, now: Instant) {
+        if self.admitted.iter().any(|job| job.deadline() <= now) {
+            let (late, admitted): (VecDeque<Job>, VecDeque<Job>) =
+                self.admitted.drain(..).partition(|job| job.deadline() <= now);
+            self.admitted = admitted;
+            late.into_iter().for_each(|job| job.refuse(too_late(), &self.events));
+        }
+    }
+
+    /// Admits all new jobs except heartbeats, and then the oldest heartbeats.
+    fn fetch(&mut self) {
+        while let Ok(job) = self.jobs.try_recv() {
+            self.add(job);
+        }
+        self.admit_heartbeats(HEARTBEATS);
+    }
+
+    fn add(&mut self, job: Job) {
+        match &job {
+            Job::Request(Request { claim, .. }) | Job::Forget(claim) => {
+                self.admit_heartbeat(*claim)
+            }
+            Job::Close(_) => self.admit_heartbeats(usize::MAX),
+            Job::Resize(..) | Job::Inspect(..) | Job::List(..) => {}
+        }
+        match job {
+            Job::Request(request) if matches!(request.operation, Operation::Claim(ask) if !ask.first) =>
+            {
+                self.heartbeat_order.push_back(request.claim);
+                self.heartbeats.insert(request.claim, request);
+            }
+            job => self.admitted.push_back(job),
+        }
+    }
+
+    fn admit_heartbeats(&mut self, most: usize) {
+        for _ in 0..most {
+            let Some(claim) = self.heartbeat_order.pop_front() else { return };
+            self.admit_heartbeat(claim);
+        }
+    }
+
+    fn admit_heartbeat(&mut self, claim: ClaimId) {
+        self.admitted.extend(self.heartbeats.remove(&claim).map(Job::Request));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use leasehold_core::{ClaimOptions, LeaseTerms, ReleaseMode, ReqNo, ResourceName};
+
+    #[test]
+    fn a_release_passes_the_heartbeats_of_other_claims_but_not_its_own() {
+        let (sender, jobs) = std::sync::mpsc::channel();
+        let world = World::with_thread("queue").unwrap();
+        let mut queue = Queue::new(world, EventSender::new(drop), jobs);
+        let span = Duration::from_secs(1);
+        let terms =
+            LeaseTerms { ttl: span, lock_delay: span, place_life: span, place_margin: span };
+        let send = |serial, operation| {
+            let (name, claim) = (ResourceName::new("a").unwrap(), ClaimId::new(1, serial));
+            sender.send(Job::Request(Request::new(name, claim, terms, operation))).unwrap();
+        };
+        let heartbeat =
+            Operation::Claim(ClaimOptions { no: ReqNo(2), first: false, wait: true, spare: 0 });
+        let release = Operation::Release(ReleaseMode::Own { keep: Duration::ZERO });
+        (0..1000).for_each(|serial| send(serial, heartbeat));
+        send(900, release);
+        drop(sender);
+
+        let order: Vec<_> = std::iter::from_fn(|| match queue.next()? {
+            Job::Request(request) => Some((request.claim.serial(), request.operation)),
+            _ => None,
+        })
+        .collect();
+
+        assert_eq!(order[..3], [(900, heartbeat), (900, release), (0, heartbeat)]);
+        assert!(order.len() == 1001 && order[2..].is_sorted_by_key(|(serial, _)| *serial));
+    }
+}
