@@ -1,5 +1,7 @@
 //! The contract of an engine: [`Engine::send`] takes requests, events bring the replies.
 
+#[allow(dead_code, reason = "each store uses a part of it")]
+pub(crate) mod changes;
 mod events;
 #[allow(dead_code, reason = "each store uses a part of it, and a build may have none")]
 pub(crate) mod labels;

@@ -90,3 +90,45 @@ fn run(suite: Suite, store: &dyn Store) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(suite(store));
 }
+
+/// The suite for `watch` accepts an engine without it. These must have it.
+mod follows_by_notification {
+    use leasehold::conformance::{Requester, Store};
+    use leasehold::engine::{ClaimInfo, ClientInfo, Inspection};
+
+    #[tokio::main(flavor = "current_thread")]
+    async fn has_watch(store: &dyn Store) {
+        let client = (store.world(), store.world().random(), ClientInfo::this_process(None));
+        let open = |context| async move { Ok(store.connect(context).await) };
+        let (engine, _) = Requester::open(client, open).await.unwrap();
+        let name = leasehold::ResourceName::new("followed").unwrap();
+        let mut held = Inspection::free(name.clone());
+        held.holders.push(ClaimInfo::default());
+        held.holders[0].foreign = Some("another program".to_owned());
+
+        assert_eq!(engine.watch(name.clone(), held).await.unwrap(), Inspection::free(name));
+    }
+
+    macro_rules! engines {
+        ($($(#[$only:meta])? $engine:ident),*) => {
+            $($(#[$only])? mod $engine {
+                #[test]
+                fn has_watch() {
+                    super::has_watch(&crate::support::$engine::open());
+                }
+            })*
+        };
+    }
+
+    engines!(
+        memory,
+        #[cfg(feature = "redis")]
+        redis,
+        #[cfg(feature = "etcd")]
+        etcd,
+        #[cfg(feature = "zookeeper")]
+        zookeeper,
+        #[cfg(feature = "kubernetes")]
+        kubernetes
+    );
+}

@@ -492,3 +492,17 @@ fn the_blocking_face_has_the_same_kinds() {
     assert!(election.changes().next().unwrap().unwrap().is_some());
     assert_eq!(term.fence().token, term.token());
 }
+
+#[tokio::test]
+async fn a_shutdown_ends_the_wait_of_a_follower() {
+    let client = client_of(&MemoryStore::new()).await;
+    let mut leaders = client.election("e").unwrap().changes();
+    leaders.next().await.unwrap();
+    let mut next = std::pin::pin!(leaders.next());
+    assert!(timeout(Duration::from_millis(20), &mut next).await.is_err());
+
+    client.shutdown().await;
+
+    let ended = futures_util::FutureExt::now_or_never(next).expect("it needs no timer");
+    assert_eq!(ended.unwrap_err().kind(), ErrorKind::Unavailable);
+}

@@ -6,7 +6,7 @@ mod support;
 use leasehold::ClaimId;
 use leasehold_wire::{Change, ClientRegistry, Detach, HoldState, Space, detach, registry};
 use std::time::Duration;
-use support::redis::RedisServer;
+use support::redis::{RedisServer, count, requests};
 use support::redis_client::name;
 
 /// How many writes to hashes there were.
@@ -126,4 +126,37 @@ fn what_is_known_of_clients_ends_with_the_longest_life_and_never_before() {
         ["0000000000000003", "0000000000000001"],
         "the living, though one of them wrote a shorter life since"
     );
+}
+
+/// Follows a free lock for 3 s, and then sees its first holder. Returns how often the follower read
+/// the lock, and how often it asked for tracking.
+async fn follow(server: &RedisServer) -> (u64, u64) {
+    let follower = leasehold::Client::connect(&server.url()).await.unwrap();
+    let seen = follower.inspect("a").await.unwrap();
+    server.query::<()>(&["CONFIG", "RESETSTAT"]);
+    let mut changed = std::pin::pin!(follower.changed("a", &seen));
+    assert!(tokio::time::timeout(Duration::from_secs(3), &mut changed).await.is_err());
+    let requests = requests(server);
+
+    let _guard = follower.mutex("a").unwrap().acquire().await.unwrap();
+
+    assert_eq!(changed.await.unwrap().holders.len(), 1);
+    (count(&requests, "evalsha"), count(&requests, "exists"))
+}
+
+#[tokio::test]
+async fn a_follower_does_not_poll_while_the_server_tracks_the_lock() {
+    let (reads, _) = follow(&RedisServer::start()).await;
+
+    assert!(reads <= 4, "{reads}");
+}
+
+#[tokio::test]
+async fn a_follower_without_the_permission_to_track_polls_ever_more_rarely() {
+    let server = RedisServer::start();
+    server.query::<()>(&["ACL", "SETUSER", "default", "-client"]);
+
+    let (reads, subscriptions) = follow(&server).await;
+
+    assert!(reads <= 25 && subscriptions <= 1, "{reads} reads, {subscriptions} subscriptions");
 }

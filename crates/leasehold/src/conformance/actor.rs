@@ -85,6 +85,14 @@ impl Actor {
         expect(self.pace.within(answer).await)
     }
 
+    pub(super) async fn watched(
+        &self,
+        resource: &ResourceName,
+        seen: Inspection,
+    ) -> Result<Inspection, Error> {
+        self.pace.within(self.engine.watch(resource.clone(), seen)).await
+    }
+
     pub(super) async fn list(&self) -> Vec<Inspection> {
         let answer = self.engine.list(self.pace.io_deadline());
         expect(self.pace.within(answer).await)

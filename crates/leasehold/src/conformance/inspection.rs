@@ -1,9 +1,13 @@
 //! Inspections: the holders and waiters, their ages and their clients.
 
 use super::Store;
-use super::actor::{Actor, about, claims, eventually, fresh_name, lasting, name, no_residue};
+use super::actor::{
+    Actor, about, brief, claims, eventually, fresh_name, lasting, name, no_residue,
+};
 use crate::engine::{ClaimInfo, ClaimState, Inspection};
-use leasehold_core::ResourceName;
+use crate::error::ErrorKind;
+use futures_util::future::join;
+use leasehold_core::{ClaimId, ResourceName};
 use std::time::Duration;
 
 /// A resource that no client uses is shown free, and looking at it leaves nothing behind.
@@ -56,6 +60,42 @@ pub async fn holders_and_waiters_are_shown_with_their_clients(store: &dyn Store)
         attempt.release(leasehold_core::ReleaseMode::Own { keep: Duration::ZERO }).await;
     }
     no_residue(store, &first, &resource).await;
+}
+
+/// If an engine implements `watch`, it reports a grant, a release and an expiry.
+pub async fn a_watch_reports_each_change_of_holder(store: &dyn Store) {
+    let (actor, follower) = (Actor::join(store).await, Actor::join(store).await);
+    let resource = fresh_name(store);
+    let holder_after = async |seen: Option<ClaimId>| loop {
+        let lock = follower.inspect(&resource).await;
+        if lock.holders.first().and_then(|holder| holder.claim) != seen {
+            return;
+        }
+        match follower.watched(&resource, lock.clone()).await {
+            Ok(changed) => assert!(!changed.has_holders_of(&lock), "nothing has changed"),
+            // An engine may leave some states, or all, to the polling of its caller.
+            Err(error) if error.kind() == ErrorKind::Unsupported => {}
+            Err(error) => panic!("{error:?}"),
+        }
+        store.world().sleep(Duration::from_millis(20)).await;
+    };
+    // So that the follower has usually subscribed by then.
+    let pause = || store.world().sleep(Duration::from_millis(300));
+
+    let mut holder = actor.attempt(&resource);
+    join(holder_after(None), async {
+        pause().await;
+        holder.granted().await
+    })
+    .await;
+    join(holder_after(Some(holder.claim)), async {
+        pause().await;
+        holder.released().await
+    })
+    .await;
+    let mut dies = actor.attempt(&resource).with(brief());
+    dies.granted().await;
+    holder_after(Some(dies.claim)).await;
 }
 
 fn is_plausible(party: &ClaimInfo, elapsed: Duration) {

@@ -177,6 +177,7 @@ macro_rules! for_each_suite {
                 holders_and_waiters_are_shown_with_their_clients,
                 the_list_shows_what_is_in_use_sorted_by_name,
                 the_list_shows_waiters,
+                a_watch_reports_each_change_of_holder,
                 a_detached_hold_outlives_its_client,
                 a_goodbye_touches_no_hold,
             ]

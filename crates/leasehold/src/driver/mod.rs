@@ -59,6 +59,8 @@ pub(crate) struct Driver {
     /// True once the client was shut down. Changed and read under the lock of `live`, so that no
     /// claim begins after that.
     shut: AtomicBool,
+    /// Notified when `shut` is set.
+    was_shut: Notify,
     /// Requests without a claim's state machine.
     replies: PendingReplies,
     /// The queues that tasks share.
@@ -120,6 +122,7 @@ impl Driver {
             labels: inbox.labels.clone(),
             live: Mutex::default(),
             shut: AtomicBool::new(false),
+            was_shut: Notify::new(),
             replies: PendingReplies::default(),
             queues: Mutex::default(),
             timers: Timers::new(),
@@ -282,6 +285,7 @@ impl Driver {
     fn shut(&self) -> Vec<Arc<LockQueue>> {
         let live = self.live();
         self.shut.store(true, Ordering::Relaxed);
+        self.was_shut.notify_waiters();
         let mut queues: Vec<Arc<LockQueue>> = live.values().cloned().collect();
         queues.sort_by_key(Arc::as_ptr);
         queues.dedup_by(|one, other| Arc::ptr_eq(one, other));

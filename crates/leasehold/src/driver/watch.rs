@@ -1,33 +1,35 @@
-//! Looking at a lock: once, or until its holders change.
+//! Reads a lock: once, or until its holders change.
 
 use super::{Driver, shut_down};
 use crate::engine::Inspection;
 use crate::error::Error;
+use futures_util::future::select;
 use leasehold_core::{HoldPolicy, RequestError, ResourceName};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How long a look waits for its reply.
-const LOOK_LIMIT: Duration = Duration::from_secs(2);
+/// How long a read waits for its reply.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The pause between two looks, if the store does not notify its clients.
-const PAUSE: Duration = Duration::from_millis(50);
+/// The shortest and the longest interval between two reads, if the store sends no notifications.
+const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// The same where requests cost money.
-const PAUSE_WHERE_COSTLY: Duration = Duration::from_secs(2);
+/// The interval where requests cost money.
+const COSTLY_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The same while the store is down.
-const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(500);
+/// The shortest interval while the store is down.
+const INTERVAL_AFTER_ERROR: Duration = Duration::from_millis(500);
 
-/// After this time the driver looks by itself, since a notification may be lost.
-const NOTICE_LIMIT: Duration = Duration::from_secs(2);
+/// After this time the driver reads the lock itself, since a notification may be lost.
+const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Driver {
     /// Returns the holders and waiters of a resource.
     pub(crate) async fn inspect(&self, resource: &ResourceName) -> Result<Inspection, Error> {
         let (engine, resource) = (Arc::clone(&self.engine), resource.clone());
-        self.call(LOOK_LIMIT, |io_deadline| engine.inspect(resource, io_deadline)).await
+        self.call(READ_TIMEOUT, |io_deadline| engine.inspect(resource, io_deadline)).await
     }
 
     /// The same, once the holders are others than in `seen`. Waits while the store is down.
@@ -36,35 +38,54 @@ impl Driver {
         resource: &ResourceName,
         seen: Option<&Inspection>,
     ) -> Result<Inspection, Error> {
-        while !self.shut.load(Ordering::Relaxed) {
+        let shutdown = pin!(async {
+            let notified = self.was_shut.notified();
+            if !self.shut.load(Ordering::Relaxed) {
+                notified.await;
+            }
+            Err(shut_down())
+        });
+        select(shutdown, pin!(self.until_changed(resource, seen))).await.factor_first().0
+    }
+
+    async fn until_changed(
+        &self,
+        resource: &ResourceName,
+        seen: Option<&Inspection>,
+    ) -> Result<Inspection, Error> {
+        let begun = self.world.now();
+        loop {
+            let round = self.world.now();
             if let Some(seen) = seen {
                 let (engine, name) = (Arc::clone(&self.engine), resource.clone());
-                let changed = self.call(NOTICE_LIMIT, |_| engine.watch(name, seen.clone())).await;
+                let changed = self.call(NOTIFICATION_TIMEOUT, |_| engine.watch(name, seen.clone()));
                 // An error says that the store does not notify, or that the time is over.
-                if let Ok(now) = changed {
+                if let Ok(now) = changed.await {
                     return Ok(now);
                 }
             }
-            let pause = match self.inspect(resource).await {
+            let interval = self.poll_interval(round.since(begun));
+            let next = match self.inspect(resource).await {
                 Ok(now) if seen.is_none_or(|seen| !now.has_holders_of(seen)) => return Ok(now),
-                Ok(_) => self.pause(),
+                Ok(_) => round + interval,
                 Err(error) if error.is_permanent() => return Err(error.about(resource)),
-                Err(_) => self.pause().max(PAUSE_AFTER_ERROR),
+                Err(_) => self.world.now() + interval.max(INTERVAL_AFTER_ERROR),
             };
             let world = self.world.clone();
-            self.call(pause + LOOK_LIMIT, |_| async move {
-                world.sleep(pause).await;
+            self.call(COSTLY_POLL_INTERVAL + READ_TIMEOUT, |_| async move {
+                world.sleep_until(next).await;
                 Ok(())
             })
             .await?;
         }
-        Err(shut_down())
     }
 
-    /// The pause between two looks at a store that answers.
-    fn pause(&self) -> Duration {
-        // Such a store has longer beats, for the same reason.
-        let is_costly = self.engine.capabilities().longest_beat > HoldPolicy::LONGEST_BEAT;
-        if is_costly { PAUSE_WHERE_COSTLY } else { PAUSE }
+    /// The interval between two reads of a lock whose holders have been the same for so long.
+    fn poll_interval(&self, unchanged: Duration) -> Duration {
+        // Such a store has longer heartbeat intervals, for the same reason.
+        if self.engine.capabilities().longest_beat > HoldPolicy::LONGEST_BEAT {
+            return COSTLY_POLL_INTERVAL;
+        }
+        (unchanged / 4).clamp(POLL_INTERVAL.0, POLL_INTERVAL.1)
     }
 }

@@ -1,5 +1,6 @@
 //! The `memory` engine: the lock table behind a mutex, for one process and for tests.
 
+use crate::engine::changes::{Subscribers, until_changed};
 use crate::engine::{
     Answer, Capabilities, ClaimInfo, ClientInfo, Context, Engine, Event, EventSender, Inspection,
     Operation, Reach, Reply, Request,
@@ -48,6 +49,8 @@ struct State {
     held_back: Option<Vec<(EventSender, Request)>>,
     /// How many records were left by the last sweep.
     swept: usize,
+    /// By resource.
+    subscribers: Subscribers,
     /// Events that are delivered once the state is unlocked.
     outbox: Vec<(EventSender, Event)>,
 }
@@ -93,6 +96,7 @@ impl MemoryStore {
         let now = crate::world::boottime();
         let mut state = self.state();
         let grants = state.table.expire(now, resource);
+        state.subscribers.notify(resource.as_str());
         state.push(grants);
         deliver_outbox(state);
     }
@@ -181,6 +185,20 @@ impl Engine for Memory {
         })
     }
 
+    fn watch(&self, resource: ResourceName, seen: Inspection) -> Answer<Inspection> {
+        let (store, world) = (self.store.clone(), self.world.clone());
+        Box::pin(async move {
+            let subscribe_and_read = || async {
+                store.readable().await?;
+                let state = store.state();
+                let change = state.subscribers.subscribe(resource.as_str());
+                let view = state.table.inspect(world.now(), &resource);
+                Ok((change, state.inspection(resource.clone(), view)))
+            };
+            until_changed(&world, &seen, subscribe_and_read).await
+        })
+    }
+
     fn list(&self, _deadline: Instant) -> Answer<Vec<Inspection>> {
         self.read(move |state, now| {
             let views = state.table.list(now);
@@ -196,6 +214,7 @@ impl Engine for Memory {
     ) -> Answer<Option<u32>> {
         self.read(move |state, now| {
             let resized = state.table.resize(now, &resource, permits);
+            state.subscribers.notify(resource.as_str());
             state.settle(now, resized)
         })
     }
@@ -254,6 +273,7 @@ impl State {
         let Request { resource, claim, want, terms, operation, .. } = request;
         let request = RecordRequest { claim, want, terms, operation };
         let outcome = self.table.execute(now, &resource, &request);
+        self.subscribers.notify(resource.as_str());
         if matches!(operation, Operation::Claim(ask) if ask.first)
             && let Some(in_use) = self.table.other_capacity(&resource, want)
             && let Some(StoreClient { events: Some(events), .. }) =
@@ -278,6 +298,7 @@ impl State {
         if self.table.len() > 2 * self.swept + 64 {
             let grants = self.table.sweep(now);
             self.push(grants);
+            self.subscribers.notify_all();
             self.swept = self.table.len();
         }
         outcome.reply

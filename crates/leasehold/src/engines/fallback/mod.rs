@@ -228,6 +228,16 @@ impl Engine for FallbackEngine {
         })
     }
 
+    fn watch(&self, resource: ResourceName, seen: Inspection) -> Answer<Inspection> {
+        let shared = Arc::clone(&self.shared);
+        Box::pin(async move {
+            // After a change of store, the caller's timeout leads it to the other one.
+            let (store, epoch) =
+                shared.in_use(shared.world().now() + Duration::from_secs(2)).await?;
+            store.watch(resource, seen).await.map(|lock| replies::with_epoch(lock, epoch))
+        })
+    }
+
     fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {

@@ -9,6 +9,7 @@ mod alone;
 mod apply;
 #[cfg(feature = "etcd")]
 pub mod etcd;
+mod follow;
 #[cfg(any(feature = "kubernetes", feature = "objects"))]
 #[cfg_attr(
     not(all(feature = "kubernetes", feature = "objects")),
@@ -176,6 +177,10 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
             let stored = shared.locks.store.load(&resource).await?;
             shared.locks.inspect(resource, &stored)
         })
+    }
+
+    fn watch(&self, resource: ResourceName, seen: Inspection) -> Answer<Inspection> {
+        follow::holders(Arc::clone(&self.shared), resource, seen)
     }
 
     fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {

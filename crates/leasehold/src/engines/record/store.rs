@@ -1,5 +1,6 @@
 //! What the engine needs of a store: to replace one small value if no other client did.
 
+use crate::engine::changes::NextChange;
 use crate::engine::{Event, EventSender, Reply, Request};
 use crate::error::Error;
 use leasehold_core::{
@@ -106,6 +107,14 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
 
     /// Reads a record.
     fn load(&self, name: &ResourceName) -> impl Future<Output = Result<Stored, Error>> + Send;
+
+    /// Subscribes to the next change of a record, whichever client makes it.
+    fn subscribe(
+        &self,
+        _: &ResourceName,
+    ) -> impl Future<Output = Result<NextChange, Error>> + Send {
+        async { Err(Error::unsupported("this store does not notify its clients of changes")) }
+    }
 
     /// Reads the next records behind `after`, in the order of their names; free ones included. None
     /// if there are no more.

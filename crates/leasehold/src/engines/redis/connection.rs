@@ -4,6 +4,7 @@
 //! requests at once, reads replies, and gives each reply to the oldest request that has none.
 
 use super::socket::Socket;
+use crate::engine::changes::{NextChange, Subscribers};
 use crate::world::World;
 use leasehold_core::Instant;
 use redis::{Cmd, Parser, PushInfo, PushKind, Value};
@@ -107,6 +108,8 @@ struct Shared {
     why_closed: OnceLock<&'static str>,
     /// The slots of a Cluster in which there was a request.
     slots: Mutex<FxHashSet<Option<u16>>>,
+    /// By the key whose invalidation they wait for.
+    trackers: Subscribers,
 }
 
 struct Io {
@@ -171,6 +174,7 @@ impl Connection {
             delete: OnceLock::new(),
             why_closed: OnceLock::new(),
             slots: Mutex::default(),
+            trackers: Subscribers::default(),
         });
         let task = Task {
             shared: Arc::clone(&shared),
@@ -296,6 +300,11 @@ impl Connection {
         self.0.subscribed.load(Ordering::Relaxed)
     }
 
+    /// Is ready when the server reports a change of a tracked key, or the connection closes.
+    pub(super) fn next_invalidation(&self, key: &str) -> NextChange {
+        self.0.trackers.subscribe(key)
+    }
+
     pub(super) fn set_delete(&self, command: DeleteIfEqual) {
         // Shaking hands sets it once.
         let _ = self.0.delete.set(command);
@@ -375,11 +384,22 @@ impl Drop for Connection {
 }
 
 impl Shared {
+    fn invalidated(&self, message: &[Value]) {
+        // A flush names no keys.
+        let [Value::Array(keys)] = message else { return self.trackers.notify_all() };
+        for key in keys {
+            if let Value::BulkString(key) = key {
+                self.trackers.notify(&String::from_utf8_lossy(key));
+            }
+        }
+    }
+
     fn close(&self) {
         drop(lock(&self.io).take());
         let queue =
             std::mem::replace(&mut *lock(&self.queue), Queue { closed: true, ..Queue::default() });
         self.ended.cancel();
+        self.trackers.notify_all();
         queue.pending.into_iter().for_each(|pending| (pending.on_reply)(Err(NoReply::Unknown)));
         queue.task.into_iter().for_each(Waker::wake);
     }
@@ -518,6 +538,9 @@ impl Task {
         let mut pushes = Vec::new();
         let end = loop {
             match io.poll_read(shared, cx) {
+                Poll::Ready(Ok(Value::Push { kind: PushKind::Invalidate, data })) => {
+                    shared.invalidated(&data)
+                }
                 Poll::Ready(Ok(Value::Push { kind, data })) if !is_reply(&kind) => {
                     pushes.push(PushInfo { kind, data })
                 }

@@ -48,6 +48,8 @@ pub(super) struct Locks {
     pub(super) about: String,
     /// True if grants can be pushed.
     pub(super) pushes: AtomicBool,
+    /// True once a server has refused `CLIENT TRACKING`. Followers poll then.
+    pub(super) refuses_tracking: AtomicBool,
     /// Warnings for the user about this server.
     pub(super) warnings: Mutex<Vec<String>>,
     /// True once the engine takes no more requests.

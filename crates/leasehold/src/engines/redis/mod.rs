@@ -27,6 +27,7 @@ mod servers;
 mod socket;
 #[cfg(feature = "tls")]
 mod tls;
+mod tracking;
 
 pub use config::RedisOptions;
 pub use socket::Stream;
@@ -174,6 +175,14 @@ impl Engine for RedisEngine {
         })
     }
 
+    fn watch(&self, resource: ResourceName, seen: Inspection) -> Answer<Inspection> {
+        let locks = Arc::clone(&self.locks);
+        Box::pin(async move {
+            let changed = tracking::watch(&locks, &resource, &seen).await;
+            changed.map_err(|error| error.on(NAME).about(&resource))
+        })
+    }
+
     fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
         let locks = Arc::clone(&self.locks);
         Box::pin(
@@ -250,6 +259,7 @@ impl Locks {
             events,
             floors: (0..counters).map(|_| AtomicU64::new(0)).collect(),
             pushes: AtomicBool::new(false),
+            refuses_tracking: AtomicBool::new(false),
             warnings: Mutex::default(),
             registry: Notify::new(),
             rewrite: AtomicBool::new(false),

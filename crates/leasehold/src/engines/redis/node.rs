@@ -111,7 +111,7 @@ pub(super) enum Side {
     Driver,
     /// Blocked by `WAIT` at times; opened only for durable locks.
     Waits,
-    /// For `list`: servers limit the replies to a client that gets messages.
+    /// For `list` and client tracking: servers limit the replies to a client that gets messages.
     Looks,
 }
 

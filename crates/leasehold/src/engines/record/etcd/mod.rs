@@ -18,6 +18,7 @@ use super::leases::{self, Keep, Leases};
 use super::link::Link;
 use super::store::{Change, Claims, Notification, RecordStore, Stored, Write};
 use super::url::StoreUrl;
+use crate::engine::changes::NextChange;
 use crate::engine::{Context, Engine};
 use crate::error::Error;
 use crate::world::World;
@@ -389,6 +390,12 @@ impl RecordStore for Etcd {
         let (kvs, revision) = self.read(range(&self.key(name.as_str()))).await?;
         let age = self.age(name, &kvs).await;
         self.stored(name, &kvs, (revision, age))
+    }
+
+    async fn subscribe(&self, name: &ResourceName) -> Result<NextChange, Error> {
+        let session = self.link.session().await?;
+        let mut events = session.watch(&self.key(name.as_str())).await.map_err(explain)?;
+        Ok(Box::pin(async move { drop(events.message().await) }))
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {

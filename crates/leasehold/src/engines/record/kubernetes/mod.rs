@@ -19,6 +19,7 @@ use super::http;
 use super::leases::{self, Leases};
 use super::spelling::{is_reserved, spelled};
 use super::store::{Change, Claims, RecordStore, Stored, Write};
+use crate::engine::changes::NextChange;
 use crate::engine::{Context, Engine};
 use crate::error::Error;
 use crate::world::World;
@@ -256,6 +257,17 @@ impl RecordStore for Kubernetes {
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
         self.shared.load(name).await
+    }
+
+    async fn subscribe(&self, name: &ResourceName) -> Result<NextChange, Error> {
+        let (shared, name) = (Arc::clone(&self.shared), name.clone());
+        let before = shared.last_seen(&name);
+        Ok(Box::pin(async move {
+            // This sends no request: it keeps the watch open, and reads what that has delivered.
+            while shared.last_seen(&name) == before {
+                shared.world.sleep(Duration::from_millis(50)).await;
+            }
+        }))
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {

@@ -4,6 +4,7 @@
 pub(super) mod operation {
     pub const CREATE: i32 = 15;
     pub const DELETE: i32 = 2;
+    pub const EXISTS: i32 = 3;
     pub const READ: i32 = 4;
     pub const WRITE: i32 = 5;
     pub const PING: i32 = 11;

@@ -17,6 +17,7 @@ use super::leases::{self, Leases};
 use super::link::Link;
 use super::store::{Change, Claims, Notification, RecordStore, Stored, Write};
 use super::url::StoreUrl;
+use crate::engine::changes::NextChange;
 use crate::engine::{Context, Engine};
 use crate::error::Error;
 use crate::world::World;
@@ -290,6 +291,11 @@ impl RecordStore for Zookeeper {
         let connection = self.link.session().await?;
         let found = connection.session.read(&self.path(name.as_str()), false).await;
         self.found(name, found, &connection).await
+    }
+
+    async fn subscribe(&self, name: &ResourceName) -> Result<NextChange, Error> {
+        let connection = self.link.session().await?;
+        connection.session.watch(&self.path(name.as_str())).await.map_err(explain)
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {

@@ -1,6 +1,7 @@
 //! One session on a ZooKeeper server: requests that are answered in order, and notices of changes.
 
 use super::messages::{Message, Reader, Stat, code, operation};
+use crate::engine::changes::{NextChange, Subscribers};
 use crate::error::Error;
 use crate::world::World;
 use futures_util::future::select;
@@ -42,6 +43,8 @@ type RawReply = Result<Vec<u8>, ZooKeeperError>;
 #[derive(Clone, Debug)]
 pub(super) struct Session {
     requests: mpsc::UnboundedSender<(i32, Message, oneshot::Sender<RawReply>)>,
+    /// By path.
+    subscribers: Arc<Subscribers>,
 }
 
 type Requests = mpsc::UnboundedReceiver<(i32, Message, oneshot::Sender<RawReply>)>;
@@ -52,7 +55,15 @@ struct Traffic {
     open: Mutex<VecDeque<oneshot::Sender<RawReply>>>,
     latest: Arc<AtomicI64>,
     changed: Arc<Notify>,
+    subscribers: Arc<Subscribers>,
     world: World,
+}
+
+impl Drop for Traffic {
+    fn drop(&mut self) {
+        // Watches end with their session.
+        self.subscribers.notify_all();
+    }
 }
 
 impl Session {
@@ -82,14 +93,16 @@ impl Session {
         reader.int();
         let agreed = Duration::from_millis(u64::try_from(reader.int()).unwrap_or(0).max(1));
         let (requests, queue) = mpsc::unbounded_channel();
+        let subscribers = Arc::<Subscribers>::default();
+        let session = Session { requests, subscribers: Arc::clone(&subscribers) };
         let work = async move {
             let (mut input, mut output) = split(stream);
-            let traffic = Traffic { open: Mutex::default(), latest, changed, world };
+            let traffic = Traffic { open: Mutex::default(), latest, changed, subscribers, world };
             // Pings are answered, so a silent server is dead.
             let receiving = traffic.receive(&mut input, agreed * 2 / 3);
             select(pin!(receiving), pin!(traffic.transmit(&mut output, queue, agreed / 3))).await;
         };
-        Ok((Session { requests }, work))
+        Ok((session, work))
     }
 
     /// Sends a request before this returns. The future waits for the reply.
@@ -135,6 +148,15 @@ impl Session {
             let reply = read.await?;
             let mut reader = Reader(&reply);
             Ok((reader.text(), reader.stat()))
+        }
+    }
+
+    /// Subscribes to the next change of a node, which need not exist yet.
+    pub(super) async fn watch(&self, path: &str) -> Result<NextChange, ZooKeeperError> {
+        let change = self.subscribers.subscribe(path);
+        match self.send(operation::EXISTS, Message::default().bytes(path).flag(true)).await {
+            Ok(_) | Err(ZooKeeperError::Refused(code::NO_NODE)) => Ok(change),
+            Err(error) => Err(error),
         }
     }
 
@@ -223,7 +245,12 @@ impl Traffic {
             let mut reader = Reader(&message);
             let (number, write, error) = (reader.int(), reader.long(), reader.int());
             match number {
-                NOTICE => self.changed.notify_one(),
+                NOTICE => {
+                    let (_kind, _state, path) = (reader.int(), reader.int(), reader.text());
+                    if !self.subscribers.notify(&path) {
+                        self.changed.notify_one();
+                    }
+                }
                 PING => {}
                 _ => {
                     self.latest.fetch_max(write, Ordering::Relaxed);

@@ -1,0 +1,75 @@
+//! What engines share to implement [`Engine::watch`](super::Engine::watch) by notifications.
+
+use super::Inspection;
+use crate::error::Error;
+use crate::world::World;
+use leasehold_core::Instant;
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Is ready at the next change of a lock in the store. It may also be ready without a change.
+pub(crate) type NextChange = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// The shortest time between two reads. The heartbeats of many waiters change a lock all the time.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
+
+/// Reads a lock after each notification, until its holders differ from those in `seen`.
+///
+/// `subscribe_and_read` must subscribe before it reads, so that no change is missed.
+pub(crate) async fn until_changed<F>(
+    world: &World,
+    seen: &Inspection,
+    subscribe_and_read: impl Fn() -> F,
+) -> Result<Inspection, Error>
+where
+    F: Future<Output = Result<(NextChange, Inspection), Error>>,
+{
+    loop {
+        let (change, lock) = subscribe_and_read().await?;
+        if !lock.has_holders_of(seen) {
+            return Ok(lock);
+        }
+        // A lease expires without a notification.
+        let left = lock.holders.iter().filter_map(|holder| holder.lease_left).min();
+        let now = world.now();
+        world.until(left.map_or(Instant::FAR, |left| now + left), change).await;
+        world.sleep_until(now + SHORTEST_PAUSE).await;
+    }
+}
+
+/// The tasks that wait for the next change, by the key that the store's notifications name.
+#[derive(Debug, Default)]
+pub(crate) struct Subscribers(Mutex<BTreeMap<String, Vec<oneshot::Sender<()>>>>);
+
+impl Subscribers {
+    fn keys(&self) -> MutexGuard<'_, BTreeMap<String, Vec<oneshot::Sender<()>>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the next change of `key`. It is also ready when the subscribers are dropped.
+    pub(crate) fn subscribe(&self, key: &str) -> NextChange {
+        let (sender, change) = oneshot::channel();
+        let mut keys = self.keys();
+        if !keys.contains_key(key) && keys.len().is_power_of_two() {
+            keys.retain(|_, senders| !senders.iter().all(oneshot::Sender::is_closed));
+        }
+        let senders = keys.entry(key.to_owned()).or_default();
+        senders.retain(|sender| !sender.is_closed());
+        senders.push(sender);
+        Box::pin(async { change.await.unwrap_or(()) })
+    }
+
+    /// Wakes the subscribers of `key`. False if it has none.
+    pub(crate) fn notify(&self, key: &str) -> bool {
+        self.keys().remove(key).is_some()
+    }
+
+    /// Wakes all subscribers, since notifications may have been lost.
+    pub(crate) fn notify_all(&self) {
+        self.keys().clear();
+    }
+}

@@ -1,0 +1,26 @@
+//! Follows the holders of a lock, in stores that can notify a client of any change to a record.
+
+use super::Shared;
+use super::store::RecordStore;
+use crate::engine::changes::until_changed;
+use crate::engine::{Answer, Inspection};
+use leasehold_core::ResourceName;
+use std::sync::Arc;
+
+/// See [`Engine::watch`](crate::engine::Engine::watch).
+pub(super) fn holders<S: RecordStore>(
+    shared: Arc<Shared<S>>,
+    name: ResourceName,
+    seen: Inspection,
+) -> Answer<Inspection> {
+    Box::pin(async move {
+        let locks = &shared.locks;
+        let subscribe_and_read = || async {
+            let change = locks.store.subscribe(&name).await?;
+            let stored = locks.store.load(&name).await?;
+            Ok((change, locks.inspect(name.clone(), &stored)?))
+        };
+        let changed = until_changed(&locks.world, &seen, subscribe_and_read).await;
+        changed.map_err(|error| error.on(S::NAME))
+    })
+}
