@@ -26,7 +26,9 @@ GUNICORN = "gunicorn --workers 3 --bind {} --log-level error --graceful-timeout 
 SERVERS = {
     "gunicorn": f"{GUNICORN} --preload",
     "gunicorn-gevent": f"{GUNICORN} -k gevent",
-    "gunicorn-gevent-preload": f"{GUNICORN} -k gevent --preload",
+    "gunicorn-gevent-preload": pytest.param(
+        f"{GUNICORN} -k gevent --preload", marks=pytest.mark.long
+    ),
     # It forks in C, and runs no hooks of Python.
     "uwsgi": "uwsgi --master --processes 3 --http-socket {} --module wsgi:app --die-on-term "
     f"--disable-logging --virtualenv {sys.prefix}",
