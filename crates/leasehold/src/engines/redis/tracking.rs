@@ -1,5 +1,7 @@
-//! Follows the holders of a lock by client tracking: the server reports each change of a key that a
-//! connection has read. So writers publish nothing, and may be of any version or library.
+//! Follows the holders of a lock by client tracking.
+//!
+//! The server reports each change of a key that a connection has read. So writers publish nothing,
+//! and may be of any version or library.
 
 use super::inspect;
 use super::locks::Locks;

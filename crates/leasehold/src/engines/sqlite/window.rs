@@ -1,5 +1,4 @@
-//! The part of a lock's queue that a transaction reads, so that its cost does not grow with the
-//! length of the queue.
+//! The part of a lock's queue that a transaction reads, however long the queue is.
 //!
 //! Grants follow arrival order, and never pass a waiter that is due. So if one such waiter near the
 //! front still waits after the transaction, the rows behind it had no influence on the result.
