@@ -65,11 +65,13 @@ impl NativeClaim<'_> {
 /// the lease is part of it, since a release must know when the lease itself has ended. The `+`
 /// tells it from foreign clients' values, which may be 32 digits too.
 fn lock_value(claim: ClaimId, lock_delay: Duration) -> String {
-    if lock_delay.is_zero() {
-        format!("{claim}+")
-    } else {
-        format!("{claim}+{}", millis(lock_delay))
+    let mut value = String::with_capacity(48);
+    value.push_str(str::from_utf8(&claim.digits()).expect("digits are ASCII"));
+    value.push('+');
+    if !lock_delay.is_zero() {
+        value.push_str(&millis(lock_delay).to_string());
     }
+    value
 }
 
 /// A request by script.

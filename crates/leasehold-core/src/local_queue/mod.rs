@@ -134,7 +134,8 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             options,
             line: Line::default(),
             stage: Stage::Idle,
-            claims: Vec::new(),
+            // A holder is large, and most queues never have a second one.
+            claims: Vec::with_capacity(1),
             late_grants: 0,
             held_before: false,
             events: VecDeque::new(),

@@ -209,7 +209,10 @@ impl GuardSet {
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the releases: they go on in the background.
-    pub async fn release(self) -> Result<Vec<Released>, Error> {
+    pub async fn release(mut self) -> Result<Vec<Released>, Error> {
+        if self.guards.len() == 1 {
+            return Ok(vec![self.guards.remove(0).release().await?]);
+        }
         try_join_all(self.guards.into_iter().map(Guard::release)).await
     }
 }

@@ -4,6 +4,7 @@ use leasehold::{Client, Durability, Error, Lock, LockSet};
 use serde::Deserialize;
 use serde::de::value::StrDeserializer;
 use serde::de::{self, Deserializer, IgnoredAny, MapAccess, Visitor};
+use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::fmt;
 use std::time::Duration;
@@ -217,7 +218,7 @@ struct RequestHead<'a> {
     id: Option<u64>,
     verb: Option<JsonText<'a>>,
     /// The names of the other fields.
-    fields: Vec<JsonText<'a>>,
+    fields: SmallVec<[JsonText<'a>; 8]>,
 }
 
 impl<'a> RequestHead<'a> {

@@ -9,6 +9,7 @@ use crate::engine::{Operation, Reply, Request};
 use crate::error::Error;
 use leasehold_core::{ReleaseMode, ReleaseReply};
 use leasehold_wire::{Call, NativeClaim, ReleaseOutcome, Reply as Answer, release};
+use std::iter::repeat_n;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -39,7 +40,7 @@ impl Locks {
             }
             _ => {
                 let call = release(self.keys(&request), request.claim, mode);
-                self.release_on(&ways, request, &call);
+                self.release_on(&ways, request, call);
             }
         }
         None
@@ -78,13 +79,12 @@ impl Locks {
         self.post(&carrier, &[delete], deadline, on_reply);
     }
 
-    fn release_on(self: &Arc<Locks>, ways: &Connections, request: Request, call: &Call) {
+    fn release_on(self: &Arc<Locks>, ways: &Connections, request: Request, call: Call) {
         let copies = (ways.len() > 1).then(|| {
             Arc::new(Copies { left: AtomicU64::new(ways.len() as u64), best: Mutex::default() })
         });
-        for by in ways {
-            let (request, call, by) = (request.clone(), call.clone(), Arc::clone(by));
-            let script = Script::new(request, by, call, released);
+        for (by, (request, call)) in ways.iter().zip(repeat_n((request, call), ways.len())) {
+            let script = Script::new(request, Arc::clone(by), call, released);
             self.run(Script { copies: copies.clone(), ..script }, When::First, false);
         }
         if ways.len() > 1 {
