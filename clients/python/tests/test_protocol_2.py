@@ -8,18 +8,19 @@ import signal
 import socket
 import subprocess
 import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from test_protocol import Pipes
+from test_protocol import Message, Pipes
 
 from check import wait_until
-from conftest import LIMIT
+from conftest import LIMIT, Start
 
 
 @contextmanager
-def session(url, version=2, **hello):
+def session(url: str, version: int = 2, **hello: object) -> Iterator[Pipes]:
     pipes = Pipes()
     try:
         assert pipes.ask(id=1, do="hello", version=version, url=url, **hello)["version"] == version
@@ -29,21 +30,21 @@ def session(url, version=2, **hello):
 
 
 @pytest.fixture
-def two(url):
+def two(url: str) -> Iterator[Pipes]:
     with session(url) as pipes:
         yield pipes
 
 
 @pytest.fixture
-def port():
+def port() -> int:
     """Return a port that refuses connections until a server is started on it."""
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
-        return free.getsockname()[1]
+        return int(free.getsockname()[1])
 
 
 @contextmanager
-def redis_at(port, place, *options):
+def redis_at(port: int, place: Path, *options: str) -> Iterator[subprocess.Popen[bytes]]:
     words = ["--port", str(port), "--bind", "127.0.0.1", "--save", "", "--logfile", "log"]
     server = subprocess.Popen(["redis-server", *words, "--dir", str(place), *options])
     try:
@@ -54,7 +55,7 @@ def redis_at(port, place, *options):
         server.wait()
 
 
-def test_an_acquire_waits_for_a_store_that_is_down(port, tmp_path):
+def test_an_acquire_waits_for_a_store_that_is_down(port: int, tmp_path: Path) -> None:
     with session(f"redis://127.0.0.1:{port}") as agent:
         assert agent.ask(id=2, do="acquire", name="a", wait_ms=0)["error"] == "unavailable"
         assert agent.ask(id=3, do="list")["error"] == "unavailable"
@@ -72,7 +73,7 @@ def test_an_acquire_waits_for_a_store_that_is_down(port, tmp_path):
             assert "token" in agent.ask(id=7, do="acquire", name="a", wait_ms=0)
 
 
-def test_a_frozen_store_is_unavailable_and_not_busy(port, tmp_path):
+def test_a_frozen_store_is_unavailable_and_not_busy(port: int, tmp_path: Path) -> None:
     with redis_at(port, tmp_path) as server:
         server.send_signal(signal.SIGSTOP)
         with session(f"redis://127.0.0.1:{port}") as agent:
@@ -81,7 +82,7 @@ def test_a_frozen_store_is_unavailable_and_not_busy(port, tmp_path):
             assert "token" in agent.ask(id=3, do="acquire", name="a")
 
 
-def test_a_mistake_is_not_waited_for(port, tmp_path):
+def test_a_mistake_is_not_waited_for(port: int, tmp_path: Path) -> None:
     with redis_at(port, tmp_path, "--requirepass", "right"):
         for url, error in [(f"redis://:wrong@127.0.0.1:{port}", "permission"), ("no:", "config")]:
             pipes = Pipes()
@@ -92,7 +93,7 @@ def test_a_mistake_is_not_waited_for(port, tmp_path):
             assert answer["error"] == error
 
 
-def test_hello_of_version_1_fails_while_the_store_is_down(port):
+def test_hello_of_version_1_fails_while_the_store_is_down(port: int) -> None:
     pipes = Pipes()
     answer = pipes.ask(id=1, do="hello", version=1, url=f"redis://127.0.0.1:{port}")
     pipes.close()
@@ -100,14 +101,14 @@ def test_hello_of_version_1_fails_while_the_store_is_down(port):
 
 
 @pytest.mark.parametrize(("version", "url"), [(2, None), (2, "sqlite:"), (1, None)])
-def test_hello_says_if_no_store_was_named(version, url):
+def test_hello_says_if_no_store_was_named(version: int, url: str | None) -> None:
     pipes = Pipes()
     answer = pipes.ask(id=1, do="hello", version=version, url=url)
     pipes.close()
     assert answer.get("default_store") == (True if (version, url) == (2, None) else None)
 
 
-REQUESTS = [
+REQUESTS: list[Message] = [
     {"do": "check", "hold": 9},
     {"do": "downgrade", "hold": 9},
     {"do": "release", "hold": 9},
@@ -119,7 +120,7 @@ REQUESTS = [
 ]
 
 
-def test_an_unknown_field_is_an_error_since_version_2():
+def test_an_unknown_field_is_an_error_since_version_2() -> None:
     with session("memory:", 1, colour=1) as one, session("memory:", 2, colour=1) as two:
         for number, request in enumerate(REQUESTS, 2):
             assert "error" not in one.ask(id=number, **request, colour=1, min_hold_ms="text")
@@ -129,13 +130,13 @@ def test_an_unknown_field_is_an_error_since_version_2():
             assert "error" not in two.ask(id=number, **request)
 
 
-def test_version_1_refuses_the_new_options_of_acquire():
+def test_version_1_refuses_the_new_options_of_acquire() -> None:
     with session("memory:", 1) as one:
         assert one.ask(id=2, do="acquire", name="a", label="b")["error"] == "config"
         assert one.ask(id=3, do="acquire", names=["a"], shared=True)["error"] == "config"
 
 
-def test_check_sets_and_cancels_the_minimum_hold(two, name):
+def test_check_sets_and_cancels_the_minimum_hold(two: Pipes, name: str) -> None:
     two.ask(id=2, do="acquire", name=name, min_hold_ms=600_000)
     assert two.ask(id=3, do="check", hold=2, min_hold_ms=0)["for_ms"] > 0
     two.ask(id=4, do="release", hold=2)
@@ -151,7 +152,7 @@ def test_check_sets_and_cancels_the_minimum_hold(two, name):
     assert 500_000 < holder["lease_left_ms"] <= 600_000
 
 
-def test_each_acquire_has_its_own_label():
+def test_each_acquire_has_its_own_label() -> None:
     with session("memory:", label="of the client") as agent:
         agent.ask(id=2, do="acquire", name="a", permits=[1, 2], label='order "7"')
         agent.ask(id=3, do="acquire", name="a", permits=[1, 2])
@@ -160,7 +161,9 @@ def test_each_acquire_has_its_own_label():
         assert "256" in agent.ask(id=5, do="acquire", name="b", label="x" * 257)["message"]
 
 
-def test_several_read_write_locks_are_acquired_and_downgraded_at_once(two, name):
+def test_several_read_write_locks_are_acquired_and_downgraded_at_once(
+    two: Pipes, name: str
+) -> None:
     names = [f"{name}:b", f"{name}:a"]
     grant = two.ask(id=2, do="acquire", names=names, shared=False)
     assert (sorted(grant["tokens"]), grant["token"]) == (sorted(names), grant["tokens"][names[0]])
@@ -170,7 +173,7 @@ def test_several_read_write_locks_are_acquired_and_downgraded_at_once(two, name)
     assert two.ask(id=6, do="acquire", name=names[0], shared=False, wait_ms=0)["busy"]
 
 
-def test_a_loss_has_a_reason_that_precedes_the_zero_and_is_final(two, name):
+def test_a_loss_has_a_reason_that_precedes_the_zero_and_is_final(two: Pipes, name: str) -> None:
     two.ask(id=2, do="acquire", name=name)
     notice = two.ask(id=3, do="check", hold=2, max_hold_ms=0)
     assert (notice["lost"], notice["reason"]) == (2, "max_hold")
@@ -183,23 +186,25 @@ def test_a_loss_has_a_reason_that_precedes_the_zero_and_is_final(two, name):
     assert [message["reason"] for message in messages if "lost" in message] == ["revoked"]
 
 
-def cpu_ticks(process):
+def cpu_ticks(process: subprocess.Popen[bytes]) -> int:
     fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(") ")[2].split()
     return int(fields[11]) + int(fields[12])
 
 
-def many_names(agent, count):
+def many_names(agent: Pipes, count: int) -> None:
     names = [str(number) for number in range(count)]
     assert len(agent.ask(id=2, do="acquire", names=names)["tokens"]) == count
 
 
-def many_limited_holds(agent, count):
+def many_limited_holds(agent: Pipes, count: int) -> None:
     for number in range(2, count + 2):
         assert "token" in agent.ask(id=number, do="acquire", name=str(number), max_hold_ms=10**6)
 
 
 @pytest.mark.parametrize("work", [many_names, many_limited_holds])
-def test_the_work_of_the_agent_is_linear_in_the_number_of_locks(work):
+def test_the_work_of_the_agent_is_linear_in_the_number_of_locks(
+    work: Callable[[Pipes, int], None],
+) -> None:
     ticks = []
     for count in (1000, 8000):
         with session("memory:") as agent:
@@ -209,14 +214,14 @@ def test_the_work_of_the_agent_is_linear_in_the_number_of_locks(work):
     assert ticks[1] < 28 * max(ticks[0], 5)
 
 
-def test_too_many_names_are_refused_without_the_store(port):
+def test_too_many_names_are_refused_without_the_store(port: int) -> None:
     with session(f"redis://127.0.0.1:{port}") as agent:
         refusal = agent.ask(id=2, do="acquire", names=[str(number) for number in range(10_001)])
         assert (refusal["error"], "10000" in refusal["message"]) == ("config", True)
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_a_line_that_is_too_long_gets_one_error_and_harms_no_hold(version):
+def test_a_line_that_is_too_long_gets_one_error_and_harms_no_hold(version: int) -> None:
     with session("memory:", version) as agent:
         agent.ask(id=2, do="acquire", name="a")
         refusal = agent.ask(id=3, do="acquire", name="x" * (3 << 20))
@@ -243,7 +248,9 @@ RAW_CLIENT = """
 """
 
 
-def test_an_agent_on_pipes_survives_signals_to_its_clients_group(start, two, name):
+def test_an_agent_on_pipes_survives_signals_to_its_clients_group(
+    start: Start, two: Pipes, name: str
+) -> None:
     code = """
     for number in (signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
         os.killpg(0, number)
@@ -256,14 +263,16 @@ def test_an_agent_on_pipes_survives_signals_to_its_clients_group(start, two, nam
     assert "token" in two.ask(id=2, do="acquire", name=name, wait_ms=int(LIMIT * 900))
 
 
-def test_an_agent_ignores_the_signals_of_thread_dumps_and_reloads(two, name):
+def test_an_agent_ignores_the_signals_of_thread_dumps_and_reloads(two: Pipes, name: str) -> None:
     two.ask(id=2, do="acquire", name=name)
     for number in (signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
         os.kill(two.process.pid, number)
     assert two.ask(id=3, do="release", hold=2)["for_ms"] > 0
 
 
-def test_a_forked_child_does_not_keep_the_lock_of_a_killed_client(start, agent, two, name):
+def test_a_forked_child_does_not_keep_the_lock_of_a_killed_client(
+    start: Start, agent: str, two: Pipes, name: str
+) -> None:
     code = """
     if ctypes.CDLL(None).fork():
         say("forked")
@@ -276,7 +285,7 @@ def test_a_forked_child_does_not_keep_the_lock_of_a_killed_client(start, agent, 
     assert "token" in two.ask(id=2, do="acquire", name=name, wait_ms=int(LIMIT * 900))
 
 
-def test_the_documented_shapes_have_every_field(two, name):
+def test_the_documented_shapes_have_every_field(two: Pipes, name: str) -> None:
     page = (Path(__file__).parents[3] / "docs/agent.md").read_text()
     answers = [
         two.ask(id=2, do="acquire", names=[name]),
