@@ -7,6 +7,7 @@ mod docs;
 mod page;
 mod processes;
 mod python;
+mod sim;
 mod test;
 mod tidy;
 mod tree;
@@ -30,6 +31,8 @@ enum Chore {
     Bench(bench::BenchOptions),
     /// Counts under a lock while its servers are killed, frozen and restarted empty.
     Chaos(chaos::ChaosOptions),
+    /// Plays random scenes in virtual time, and checks the guarantees.
+    Sim(sim::SimOptions),
     /// Checks style and architecture: names every line that breaks a rule.
     Tidy,
     /// Checks the style and the types of the Python files.
@@ -52,6 +55,7 @@ fn main() -> ExitCode {
         Chore::Test(options) => test::run(&root, &options),
         Chore::Bench(options) => bench::run(&root, &options),
         Chore::Chaos(options) => chaos::run(&root, &options),
+        Chore::Sim(options) => sim::run(&root, &options),
         Chore::Tidy => tidy::run(&root),
         Chore::Python => python::lint(&root),
         Chore::Page => page::check_types(&root),

@@ -76,6 +76,9 @@ mod outcome;
 #[cfg(feature = "tracing")]
 mod self_wait;
 mod session;
+#[cfg(feature = "_simulation")]
+#[doc(hidden)]
+pub mod simulation;
 mod store_url;
 #[cfg(any(feature = "kubernetes", feature = "objects", feature = "tls"))]
 #[cfg_attr(

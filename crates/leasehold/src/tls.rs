@@ -55,6 +55,11 @@ pub(crate) fn client_config(
     let builder = builder(&provider)?;
     let builder = match roots {
         Roots::System => builder.with_root_certificates(roots_of_system()?),
+        // Reading them would take longer than the rest of a simulated scene.
+        #[cfg(feature = "_simulation")]
+        Roots::SystemIfAny if crate::world::simulation::current().is_some() => {
+            builder.with_root_certificates(RootCertStore::empty())
+        }
         #[cfg(any(feature = "kubernetes", feature = "objects"))]
         Roots::SystemIfAny => builder
             .with_root_certificates(roots_of_system().unwrap_or_else(|_| RootCertStore::empty())),

@@ -171,6 +171,12 @@ async fn a_lock_that_min_hold_keeps_closed_opens_in_time_for_clients_that_look_o
 }
 
 #[tokio::test]
+async fn a_dead_reader_expires_while_short_lived_clients_write() {
+    let server = EtcdServer::start();
+    scenes::a_dead_reader_expires_while_short_lived_clients_write(&server.url()).await;
+}
+
+#[tokio::test]
 async fn a_record_without_clients_vanishes() {
     let server = EtcdServer::start();
     let client = connect(&server).await;

@@ -222,6 +222,53 @@ async fn a_dead_holders_lock_is_free_soon_for_a_client_that_looks_once() {
     assert!(next.token() > dead.token);
 }
 
+#[tokio::test]
+async fn a_dead_reader_expires_while_short_lived_clients_write() {
+    let space = Namespace::create();
+    scenes::a_dead_reader_expires_while_short_lived_clients_write(&space.url()).await;
+}
+
+#[tokio::test]
+async fn a_foreign_lease_without_managed_fields_expires_once_it_was_watched_for_its_duration() {
+    let space = Namespace::create();
+    let lease =
+        r#"{"metadata":{"name":"a"},"spec":{"holderIdentity":"pod-7","leaseDurationSeconds":2}}"#;
+    space.leases("POST", "", lease);
+    let stripped = space.leases("PATCH", "/a", r#"{"metadata":{"managedFields":[{}]}}"#);
+    assert!(!stripped.contains("managedFields"), "{stripped}");
+    let (client, begun) = (connect(&space).await, Instant::now());
+
+    let _guard = acquire(&client, "a").await;
+
+    assert!(begun.elapsed() >= Duration::from_secs(2), "{:?}", begun.elapsed());
+}
+
+#[tokio::test]
+async fn a_foreign_lease_without_a_duration_is_held_until_its_holder_clears_it() {
+    let space = Namespace::create();
+    space.leases("POST", "", r#"{"metadata":{"name":"a"},"spec":{"holderIdentity":"pod-7"}}"#);
+    let client = connect(&space).await;
+
+    assert!(client.mutex("a").unwrap().try_acquire().await.unwrap().is_none());
+
+    assert_eq!(client.inspect("a").await.unwrap().holders[0].lease_left, None);
+    space.leases("PATCH", "/a", r#"{"spec":{"holderIdentity":null}}"#);
+    acquire(&client, "a").await.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_dead_foreign_holders_lease_goes_to_a_non_blocking_acquire() {
+    let space = Namespace::create();
+    let lease =
+        r#"{"metadata":{"name":"a"},"spec":{"holderIdentity":"pod-7","leaseDurationSeconds":1}}"#;
+    space.leases("POST", "", lease);
+
+    scenes::until("the lease never expires", async || {
+        connect(&space).await.mutex("a").unwrap().try_acquire().await.unwrap().is_some()
+    })
+    .await;
+}
+
 /// Its name is not used again.
 #[tokio::test]
 async fn the_lease_of_a_dead_holder_is_removed() {

@@ -248,6 +248,36 @@ async fn a_dead_holders_lock_is_free_soon_for_a_client_that_looks_once() {
     assert!(next.token() > dead.token);
 }
 
+#[tokio::test]
+async fn a_dead_reader_expires_while_short_lived_clients_write() {
+    let server = MinioServer::start();
+    scenes::a_dead_reader_expires_while_short_lived_clients_write(&server.url()).await;
+}
+
+#[tokio::test]
+async fn a_proxy_that_changes_the_times_never_gives_two_holders_and_is_diagnosed() {
+    for (from, to) in [("Date: Thu, 01", "Date: Fri, 02"), ("Last-Modified", "Removed")] {
+        let bucket = FakeBucket::start();
+        bucket.set_quirk(move |contents, request| {
+            let (head, body) = contents.execute(request);
+            (head.replace(from, to), body)
+        });
+        let lock = async || Client::connect(&bucket.url()).await.unwrap().mutex("a").unwrap();
+        let _holder = lock().await.ttl(Duration::from_secs(600)).acquire().await.unwrap();
+
+        assert!(lock().await.try_acquire().await.unwrap().is_none(), "{to}");
+
+        let observer = Client::connect(&bucket.url()).await.unwrap();
+        assert_eq!(observer.list().await.unwrap().len(), 1, "{to}");
+        #[cfg(feature = "diagnose")]
+        {
+            let findings = leasehold::diagnose::diagnose(&bucket.url(), None).await.unwrap();
+            let clock = findings.iter().find(|it| it.id == "objects.proxy_clock").unwrap();
+            assert_eq!(clock.severity, leasehold::diagnose::Severity::Warning, "{clock:?}");
+        }
+    }
+}
+
 /// By hand, or by a rule of the bucket.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_holder_whose_object_is_deleted_is_told_and_tokens_rise() {

@@ -36,6 +36,9 @@ pub enum How {
 /// runs them.
 pub const MIXED_FLEET: &str = "mixed_fleet";
 
+/// The simulated crowds, which take minutes.
+const CROWDS: &str = "crowds";
+
 /// Returns every group in the order in which they run: the quick ones first.
 ///
 /// # Errors
@@ -48,6 +51,7 @@ pub fn all(root: &Path, long: bool) -> io::Result<Vec<Group>> {
     let mut groups = vec![cargo("units", &["--lib", "--bins"])];
     let mut tests = integration_tests(root)?;
     let is_mixed = tests.remove(MIXED_FLEET) && long;
+    let has_crowds = tests.remove(CROWDS) && long;
     groups.extend(tests.iter().map(|name| cargo(name, &["--test", name])));
     for server in OTHER_SERVERS {
         let tests =
@@ -74,6 +78,9 @@ pub fn all(root: &Path, long: bool) -> io::Result<Vec<Group>> {
     groups.push(Group { name: "install".into(), how: How::Install });
     if long {
         groups.push(Group { name: "macos".into(), how: How::Macos });
+    }
+    if has_crowds {
+        groups.push(cargo(CROWDS, &["--test", CROWDS, "--", "--ignored"]));
     }
     if is_mixed {
         groups.push(cargo(MIXED_FLEET, &["--test", MIXED_FLEET, "--", "--ignored"]));

@@ -56,7 +56,7 @@ const RULES: [Rule; 7] = [
     },
     Rule {
         manifest: "crates/leasehold-sim/Cargo.toml",
-        ours: &["leasehold-core", "leasehold-wire"],
+        ours: &["leasehold", "leasehold-core"],
         others: Others::Any,
     },
     Rule {

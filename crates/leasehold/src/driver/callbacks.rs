@@ -26,6 +26,10 @@ pub(super) fn start() -> io::Result<()> {
 
 /// Runs `callback` after all callbacks that were handed over before.
 pub(super) fn run_later(callback: Callback) {
+    #[cfg(feature = "_simulation")]
+    if let Some(simulator) = crate::world::simulation::current() {
+        return simulator.spawn(simulator.new_id(), Box::pin(async { callback() }));
+    }
     let queue = QUEUE.lock().unwrap_or_else(PoisonError::into_inner);
     let queue = queue.as_ref().expect("the client has started the thread");
     queue.send(callback).expect("the thread never ends");

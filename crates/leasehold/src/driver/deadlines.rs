@@ -31,13 +31,22 @@ struct DeadlineThread {
 
 /// Plans a check of a queue.
 pub(super) fn plan(at: Instant, driver: &Arc<Driver>, queue: &Arc<LockQueue>) -> Planned {
-    let thread = thread();
     let watched = Watched { driver: Arc::downgrade(driver), queue: Arc::downgrade(queue) };
+    #[cfg(feature = "_simulation")]
+    if let Some(task) = &driver.deadline_task {
+        return task.timers.plan(at, watched, |_| task.changed.notify_one());
+    }
+    let thread = thread();
     thread.timers.plan(at, watched, |at| thread.alarm.set(at))
 }
 
 /// Cancels a plan.
-pub(super) fn forget(planned: Planned) {
+#[cfg_attr(not(feature = "_simulation"), allow(unused_variables))]
+pub(super) fn forget(planned: Planned, driver: &Driver) {
+    #[cfg(feature = "_simulation")]
+    if let Some(task) = &driver.deadline_task {
+        return task.timers.forget(planned);
+    }
     thread().timers.forget(planned);
 }
 
@@ -70,5 +79,26 @@ fn run(thread: &DeadlineThread) {
         }
         thread.timers.arm(|next| thread.alarm.set(next));
         thread.alarm.wait();
+    }
+}
+
+/// Replaces the thread in a simulation, where each client has its own clock.
+#[cfg(feature = "_simulation")]
+pub(super) struct DeadlineTask {
+    timers: Timers<Watched>,
+    changed: tokio::sync::Notify,
+}
+
+#[cfg(feature = "_simulation")]
+impl DeadlineTask {
+    /// `None` outside of a simulation.
+    pub(super) fn start(world: &World) -> Option<Arc<DeadlineTask>> {
+        world::simulation::current()?;
+        let task = Arc::new(DeadlineTask { timers: Timers::new(), changed: Default::default() });
+        let (running, clock) = (Arc::clone(&task), world.clone());
+        world.spawn(async move {
+            running.timers.run(&clock, &running.changed, |watched| watched.look()).await;
+        });
+        Some(task)
     }
 }

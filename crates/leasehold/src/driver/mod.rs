@@ -28,7 +28,7 @@ use crate::weak_map::WeakMap;
 use crate::world::World;
 use leasehold_core::{ClaimId, Failed, Input, Instant, Timing};
 use queue::LockQueue;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -42,6 +42,10 @@ use tokio::sync::Notify;
 /// # Errors
 /// Those of the operating system, if it refuses a timer or a thread.
 pub(crate) fn start_threads() -> io::Result<()> {
+    #[cfg(feature = "_simulation")]
+    if crate::world::simulation::current().is_some() {
+        return Ok(());
+    }
     deadlines::start()?;
     callbacks::start()
 }
@@ -67,6 +71,8 @@ pub(crate) struct Driver {
     queues: Mutex<WeakMap<LockSpec, LockQueue>>,
     timers: Timers<Weak<LockQueue>>,
     timers_changed: Notify,
+    #[cfg(feature = "_simulation")]
+    deadline_task: Option<Arc<deadlines::DeadlineTask>>,
     /// The number of claims whose release was not answered yet.
     ending: AtomicUsize,
     idle: Notify,
@@ -114,6 +120,8 @@ impl Driver {
     /// Starts to move claims; ends with the world's thread.
     pub(crate) fn start(parts: DriverParts, inbox: &Inbox) -> Arc<Driver> {
         let driver = Arc::new(Driver {
+            #[cfg(feature = "_simulation")]
+            deadline_task: deadlines::DeadlineTask::start(&parts.world),
             engine: parts.engine,
             world: parts.world,
             client: parts.client,
@@ -187,18 +195,8 @@ impl Driver {
     }
 
     async fn run_timers(self: Arc<Driver>) {
-        loop {
-            while let Some(due) = self.timers.pop_due(self.world.now()) {
-                if let Some(queue) = due.upgrade() {
-                    self.tick(&queue);
-                }
-            }
-            let mut next = Instant::FAR;
-            self.timers.arm(|at| next = at);
-            let slept = std::pin::pin!(self.world.sleep_until(next));
-            let changed = std::pin::pin!(self.timers_changed.notified());
-            futures_util::future::select(slept, changed).await;
-        }
+        let tick = |due: Weak<LockQueue>| due.upgrade().iter().for_each(|queue| self.tick(queue));
+        self.timers.run(&self.world, &self.timers_changed, tick).await;
     }
 
     fn deliver(self: &Arc<Driver>, event: Event) {
@@ -286,10 +284,9 @@ impl Driver {
         let live = self.live();
         self.shut.store(true, Ordering::Relaxed);
         self.was_shut.notify_waiters();
-        let mut queues: Vec<Arc<LockQueue>> = live.values().cloned().collect();
-        queues.sort_by_key(Arc::as_ptr);
-        queues.dedup_by(|one, other| Arc::ptr_eq(one, other));
-        queues
+        // Not sorted by address: the order must be reproducible in a simulation.
+        let mut seen = FxHashSet::default();
+        live.values().filter(|queue| seen.insert(Arc::as_ptr(queue))).cloned().collect()
     }
 
     /// Ends every claim, even if tasks still need it, refuses new claims, and waits until the store

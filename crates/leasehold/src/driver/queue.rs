@@ -422,7 +422,7 @@ impl QueueStep<'_> {
         // times as much.
         let is_settled = deadline.is_some() || state.claims.is_empty();
         if is_settled && state.alarm.map(|planned| planned.at) != deadline {
-            state.alarm.take().into_iter().for_each(deadlines::forget);
+            state.alarm.take().into_iter().for_each(|planned| deadlines::forget(planned, driver));
             state.alarm = deadline.map(|deadline| deadlines::plan(deadline, driver, self.queue));
         }
     }

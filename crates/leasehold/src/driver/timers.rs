@@ -1,8 +1,10 @@
 //! A queue of instants at which a claim is to be looked at.
 
+use crate::world::World;
 use leasehold_core::Instant;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use tokio::sync::Notify;
 
 /// A queue of instants, each with its due item. The threads that plan share it with the thread that
 /// waits.
@@ -73,6 +75,20 @@ impl<T> Timers<T> {
         schedule.armed =
             schedule.due.first_key_value().map_or(Instant::FAR, |(planned, _)| planned.at);
         set(schedule.armed);
+    }
+
+    /// Passes each item to `act` when it is due, and never returns. An earlier plan must notify
+    /// `changed`.
+    pub(crate) async fn run(&self, world: &World, changed: &Notify, act: impl Fn(T)) {
+        loop {
+            while let Some(due) = self.pop_due(world.now()) {
+                act(due);
+            }
+            let mut next = Instant::FAR;
+            self.arm(|at| next = at);
+            let slept = std::pin::pin!(world.sleep_until(next));
+            futures_util::future::select(slept, std::pin::pin!(changed.notified())).await;
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Schedule<T>> {

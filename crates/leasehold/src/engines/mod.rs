@@ -29,6 +29,8 @@ pub use record::mysql;
 pub use record::objects;
 #[cfg(feature = "postgres")]
 pub use record::postgres;
+#[cfg(feature = "_simulation")]
+pub(crate) use record::simulated;
 #[cfg(feature = "zookeeper")]
 pub use record::zookeeper;
 
@@ -112,6 +114,8 @@ pub(crate) async fn open(url: &str, context: Context) -> Result<Arc<dyn Engine>,
         "kubernetes" => kubernetes::connect(url, context).await,
         #[cfg(not(feature = "kubernetes"))]
         "kubernetes" => Err(lacks("kubernetes")),
+        #[cfg(feature = "_simulation")]
+        "simulated" => simulated::connect(url, context).await,
         _ => Err(unknown(scheme)),
     }
 }

@@ -4,6 +4,8 @@
 
 #[cfg(any(test, not(target_os = "linux")))]
 mod alarm;
+#[cfg(feature = "_simulation")]
+pub(crate) mod simulation;
 #[cfg_attr(target_os = "linux", path = "linux.rs")]
 #[cfg_attr(not(target_os = "linux"), path = "other.rs")]
 mod system;
@@ -44,9 +46,19 @@ pub(crate) enum TaskKey {
 /// Clock, random numbers, threads and the driver's runtime.
 #[derive(Clone, Debug)]
 pub struct World {
-    driver: Handle,
+    driver: DriverThread,
     thread: ThreadId,
-    stop: Arc<Notify>,
+}
+
+/// Where spawned work runs.
+#[derive(Clone, Debug)]
+enum DriverThread {
+    Real {
+        runtime: Handle,
+        stop: Arc<Notify>,
+    },
+    #[cfg(feature = "_simulation")]
+    Simulated(u64),
 }
 
 impl World {
@@ -55,15 +67,20 @@ impl World {
     /// # Errors
     /// Those of the operating system, if it refuses a thread or a poller.
     pub fn with_thread(name: &str) -> io::Result<World> {
+        #[cfg(feature = "_simulation")]
+        if let Some(simulator) = simulation::current() {
+            let driver = DriverThread::Simulated(simulator.new_id());
+            return Ok(World { driver, thread: thread::current().id() });
+        }
         World::check_files()?;
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let driver = runtime.handle().clone();
-        let stop = Arc::new(Notify::new());
-        let stopped = Arc::clone(&stop);
+        let stopped = Arc::new(Notify::new());
+        let driver =
+            DriverThread::Real { runtime: runtime.handle().clone(), stop: Arc::clone(&stopped) };
         let builder = thread::Builder::new().name(name.into());
         let running =
             builder.spawn(move || runtime.block_on(async move { stopped.notified().await }))?;
-        Ok(World { driver, thread: running.thread().id(), stop })
+        Ok(World { driver, thread: running.thread().id() })
     }
 
     /// Checks that this process can open the files of another runtime. Without them, tokio panics.
@@ -79,7 +96,15 @@ impl World {
 
     /// Ends the driver's thread and drops the tasks that still run on it.
     pub fn stop(&self) {
-        self.stop.notify_one();
+        match &self.driver {
+            DriverThread::Real { stop, .. } => stop.notify_one(),
+            #[cfg(feature = "_simulation")]
+            DriverThread::Simulated(thread) => {
+                if let Some(simulator) = simulation::current() {
+                    simulator.stop(*thread);
+                }
+            }
+        }
     }
 
     /// True on the driver's own thread.
@@ -118,6 +143,10 @@ impl World {
     /// Microseconds since 1970 by the wall clock: for output to people and for token floors, never
     /// for a lease.
     pub fn wall_micros(&self) -> u64 {
+        #[cfg(feature = "_simulation")]
+        if let Some(simulator) = simulation::current() {
+            return simulator.wall_micros();
+        }
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
         u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
     }
@@ -129,6 +158,10 @@ impl World {
 
     /// The same, read for this call alone: so a forked process never gets the same number.
     pub fn unique() -> u64 {
+        #[cfg(feature = "_simulation")]
+        if let Some(simulator) = simulation::current() {
+            return simulator.random();
+        }
         getrandom::u64().expect("the operating system has a random source")
     }
 
@@ -137,7 +170,15 @@ impl World {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.driver.spawn(future);
+        match &self.driver {
+            DriverThread::Real { runtime, .. } => drop(runtime.spawn(future)),
+            #[cfg(feature = "_simulation")]
+            DriverThread::Simulated(thread) => {
+                if let Some(simulator) = simulation::current() {
+                    simulator.spawn(*thread, Box::pin(future));
+                }
+            }
+        }
     }
 
     /// Runs `future` on the runtime whose task calls, as a task of its own.
@@ -153,6 +194,10 @@ impl World {
     /// # Cancel safety
     /// Dropping it ends the wait, nothing else.
     pub async fn sleep(&self, span: Duration) {
+        #[cfg(feature = "_simulation")]
+        if let Some(simulator) = simulation::current() {
+            return simulator.sleep(span).await;
+        }
         tokio::time::sleep(span).await;
     }
 
@@ -167,7 +212,7 @@ impl World {
             if left.is_zero() {
                 return;
             }
-            tokio::time::sleep(left.min(Duration::from_secs(60))).await;
+            self.sleep(left.min(Duration::from_secs(60))).await;
         }
     }
 
@@ -185,6 +230,15 @@ impl World {
     /// # Cancel safety
     /// Dropping it drops `future`.
     pub async fn within<F: Future>(span: Duration, future: F) -> Option<F::Output> {
+        #[cfg(feature = "_simulation")]
+        let future = pin!(future);
+        #[cfg(feature = "_simulation")]
+        if let Some(simulator) = simulation::current() {
+            return match futures_util::future::select(future, simulator.sleep(span)).await {
+                futures_util::future::Either::Left((output, _)) => Some(output),
+                futures_util::future::Either::Right(_) => None,
+            };
+        }
         tokio::time::timeout(span, future).await.ok()
     }
 
@@ -205,6 +259,10 @@ impl World {
 
 /// Now, on a clock that counts suspend.
 pub(crate) fn boottime() -> Instant {
+    #[cfg(feature = "_simulation")]
+    if let Some(simulator) = simulation::current() {
+        return simulator.now();
+    }
     let now = clock_gettime(system::CLOCK);
     let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
     let nanos = u64::try_from(now.tv_nsec).unwrap_or(0);
@@ -213,6 +271,10 @@ pub(crate) fn boottime() -> Instant {
 
 /// 64 bits from the operating system's random source.
 pub(crate) fn random() -> u64 {
+    #[cfg(feature = "_simulation")]
+    if let Some(simulator) = simulation::current() {
+        return simulator.random();
+    }
     RANDOM.with(|random| random.borrow_mut().next())
 }
 

@@ -47,6 +47,23 @@ pub async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     }
 }
 
+/// A reader dies while short readers come and go. Each client is new, so none can measure its lease.
+pub async fn a_dead_reader_expires_while_short_lived_clients_write(url: &str) {
+    let lock = async || Client::connect(url).await.unwrap().rw_lock("prices").unwrap();
+    let dead = lock().await.read().ttl(TTL * 2).acquire().await.unwrap().detach().await.unwrap();
+    let begun = Instant::now();
+    let writer = loop {
+        lock().await.read().acquire().await.unwrap().release().await.unwrap();
+        if let Some(writer) = lock().await.write().try_acquire().await.unwrap() {
+            break writer;
+        }
+        assert!(begun.elapsed() < Duration::from_secs(40), "the dead reader still holds");
+        tokio::time::sleep(Duration::from_millis(300)).await;
+    };
+    assert!(writer.token() > dead.token);
+    assert!(super::clock::now() >= dead.deadline.as_nanos());
+}
+
 /// Four clients take turns while `disturb` is called every 100 ms: never two at once, each has its
 /// turn, nothing stays behind.
 pub fn take_turns(url: &str, disturb: impl Fn()) {

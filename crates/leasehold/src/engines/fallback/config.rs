@@ -75,6 +75,8 @@ impl Config {
         let scheme = url.split(':').next().unwrap_or_default();
         let first = match scheme {
             "memory" => url.to_owned(),
+            #[cfg(feature = "_simulation")]
+            "simulated" => url.to_owned(),
             // Also Sentinel, Cluster and Redlock.
             _ if scheme.starts_with("redis") || scheme.starts_with("redlock") => {
                 if alone {

@@ -1,5 +1,6 @@
 //! Applies requests to a record by core's rules: all that wait for one lock leave in one write.
 
+use super::admission::{has_place, waits};
 use super::known::Known;
 use super::locks::Locks;
 use super::store::{Change, Notification, RecordStore, Stored, Write};
@@ -8,13 +9,10 @@ use crate::engine::{Operation, Reply, Request};
 use crate::error::Error;
 use leasehold_core::table::{Outcome, Record, RecordReply, RecordRequest, Tokens};
 use leasehold_core::{
-    Blocker, ClaimId, ClaimReply, Grant, LeaseSpan, ReleaseMode, ReleaseReply, RenewReply,
+    Blocker, ClaimId, ClaimReply, Grant, Instant, LeaseSpan, ReleaseMode, ReleaseReply, RenewReply,
     ResourceName,
 };
 use std::time::Duration;
-
-/// The most waiters that a record takes; it has about 170 bytes for each.
-pub(super) const MOST_WAITERS: usize = 1000;
 
 impl<S: RecordStore> Locks<S> {
     /// Applies requests for one lock to its record, in their order and by one write: as many as that
@@ -30,9 +28,7 @@ impl<S: RecordStore> Locks<S> {
             Some(known) => known,
             None => self.read(requests).await?,
         };
-        // Releases go first.
-        let pauses =
-            requests.iter().all(|request| matches!(request.operation, Operation::Claim(_)));
+        let mut has_conflicted = false;
         for tries in 0..most_tries {
             if let Some(blocker) = known.stored.blocker {
                 if blocker.by != Some(requests[0].claim) || tries > 2 {
@@ -44,7 +40,14 @@ impl<S: RecordStore> Locks<S> {
                 known.stored = Stored { now, time_base: now, ..Stored::absent() };
             }
             let before = text::read(&known.stored)?;
-            let applied = Applied::new(before.clone(), requests, &known);
+            if self.needs_sample(&before, &requests[0]) {
+                known = self.load(name).await?;
+                continue;
+            }
+            let applied = Applied::new(before.clone(), requests, &known, |record, request| {
+                let gives_up = has_conflicted && self.is_out_of_time(request);
+                self.admits(record, known.stored.now, request) && !gives_up
+            });
             if applied.record == before {
                 if known.slack.is_zero() {
                     let version = known.stored.version;
@@ -60,6 +63,7 @@ impl<S: RecordStore> Locks<S> {
             notes.extend(applied.to_ask_again.iter().copied().map(Notification::ask_again));
             match self.write(name, &known.stored, &text, &notes).await? {
                 Write::Done(version) => {
+                    self.round_trip.note(self.world.now().since(sent));
                     if known.stored.version != 0 {
                         self.note(name, &applied.record, known.replaced(version, text));
                     }
@@ -73,9 +77,9 @@ impl<S: RecordStore> Locks<S> {
                     known = Known::told(stored, (sent, self.world.now()));
                 }
             }
-            if pauses {
-                let longest = 500 << tries.min(5);
-                self.world.sleep(Duration::from_micros(self.world.random() % longest)).await;
+            has_conflicted = true;
+            if self.gives_way(requests, &before) {
+                self.world.sleep(self.backoff(tries, &requests[0])).await;
                 // It has changed again in the meantime, if the lock is in demand.
                 known = self.load(name).await?;
             }
@@ -109,6 +113,7 @@ impl<S: RecordStore> Locks<S> {
     async fn load(&self, name: &ResourceName) -> Result<Known, Error> {
         let sent = self.world.now();
         let stored = self.store.load(name).await?;
+        self.round_trip.note(self.world.now().since(sent));
         Ok(Known::told(stored, (sent, self.world.now())))
     }
 
@@ -255,7 +260,13 @@ struct Applied {
 }
 
 impl Applied {
-    fn new(record: Record, requests: &[Request], known: &Known) -> Applied {
+    /// `admits` says whether a waiting claim may take or refresh a place.
+    fn new(
+        record: Record,
+        requests: &[Request],
+        known: &Known,
+        admits: impl Fn(&Record, &Request) -> bool,
+    ) -> Applied {
         let (now, mut tokens) = (known.stored.now, Tokens::of_next_write());
         let mut applied = Applied { record, ..Applied::default() };
         for request in requests {
@@ -263,7 +274,14 @@ impl Applied {
                 break;
             }
             let record = &mut applied.record;
-            let later = record_request(request, record, known);
+            let later = record_request(request, known);
+            if waits(request)
+                && !admits(record, request)
+                && let Some(reply) = reply_without_write(record, now, request, &later)
+            {
+                applied.replies.push(RecordReply::Claim(reply));
+                continue;
+            }
             let Outcome { reply, grants, revoked } = record.execute(now, &later, &mut tokens);
             if matches!(request.operation, Operation::Claim(ask) if ask.first) {
                 let in_use = record.other_capacity(request.want);
@@ -300,17 +318,31 @@ impl Applied {
 
 /// A request for the record. The store's time may be later than it seems: what the request asks for
 /// lasts so much longer there.
-fn record_request(request: &Request, record: &Record, known: &Known) -> RecordRequest {
+fn record_request(request: &Request, known: &Known) -> RecordRequest {
     let Request { claim, want, mut terms, mut operation, .. } = *request;
-    let (now, slack) = (known.stored.now, known.slack);
+    let slack = known.slack;
     terms.ttl += slack;
     terms.place_life += slack;
-    match &mut operation {
-        Operation::Claim(ask) => ask.wait &= record.waiters_before(now, claim) < MOST_WAITERS,
-        Operation::Release(ReleaseMode::Own { keep }) if !keep.is_zero() => *keep += slack,
-        _ => {}
+    if let Operation::Release(ReleaseMode::Own { keep }) = &mut operation
+        && !keep.is_zero()
+    {
+        *keep += slack;
     }
     RecordRequest { claim, want, terms, operation }
+}
+
+/// The reply to a waiting claim that leaves the record as it is. `None` if it need not wait.
+fn reply_without_write(
+    record: &Record,
+    now: Instant,
+    request: &Request,
+    claim: &RecordRequest,
+) -> Option<ClaimReply> {
+    let outcome = record.clone().execute(now, claim, &mut Tokens::of_next_write());
+    let RecordReply::Claim(ClaimReply::Queued(blocker)) = outcome.reply else { return None };
+    // A claim that is told "busy" does not withdraw when it is cancelled.
+    let is_queued = has_place(record, now, request);
+    Some(if is_queued { ClaimReply::Queued(blocker) } else { ClaimReply::Busy(blocker) })
 }
 
 /// The reply to a request, by the write with this number.

@@ -1,5 +1,7 @@
 //! HTTP to a service that tells its time with each answer, and asks for a pause now and then.
 
+use super::pool::HttpPool;
+use super::store_clock::stamp;
 use crate::dial;
 use crate::error::Error;
 use crate::tls::{self, Roots, client_config};
@@ -7,8 +9,7 @@ use crate::world::World;
 use chrono::DateTime;
 use leasehold_core::Instant;
 use reqwest::header::{DATE, HeaderMap, HeaderName, RETRY_AFTER};
-use reqwest::redirect::Policy;
-use reqwest::{Client, StatusCode, Url};
+use reqwest::{StatusCode, Url};
 use std::error::Error as StdError;
 use std::fmt;
 use std::future::Future;
@@ -25,18 +26,8 @@ pub(super) type Trust = Arc<rustls::ClientConfig>;
 /// How long a client may take to start. It may need credentials from another service first.
 const OPENING: Duration = Duration::from_secs(10);
 
-/// How long a connection may take to open.
-const CONNECTING: Duration = Duration::from_secs(3);
-
-/// How long a connection may be idle. The service closes it too, and a request must not cross that.
-const IDLE: Duration = Duration::from_secs(5);
-
 /// The longest pause, also if the service asks for more: leases end.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-
-/// Two times of a service are cut to seconds, and the clocks of two of its servers may differ by one
-/// more.
-const INEXACT: i64 = 2;
 
 /// The connections to one service.
 pub(super) struct Http {
@@ -48,7 +39,7 @@ pub(super) struct Http {
 }
 
 struct ServiceState {
-    client: Client,
+    client: HttpPool,
     /// What the service's clock showed last, in seconds since 1970, and when the answer came.
     told: Option<(i64, Instant)>,
     /// The service has asked for a pause until then.
@@ -63,7 +54,7 @@ impl Http {
     pub(super) fn new(trust: Trust, server: &str, world: &World) -> Result<Http, Error> {
         let is_local = is_local(server);
         let state = ServiceState {
-            client: new_client(&trust, is_local)?,
+            client: HttpPool::new(&trust, is_local)?,
             told: None,
             pause_end: Instant::from_nanos(0),
         };
@@ -82,7 +73,7 @@ impl Http {
     ///
     /// # Errors
     /// Unavailable during a pause that the service has asked for. Nothing was sent then.
-    pub(super) fn client(&self) -> Result<Client, Error> {
+    pub(super) fn client(&self) -> Result<HttpPool, Error> {
         let state = self.state();
         if self.world.now() < state.pause_end {
             return Err(Error::unavailable(format!("the server {TOO_MANY_REQUESTS}")));
@@ -113,21 +104,19 @@ impl Http {
     /// Gives up the connections, which may be dead, for new ones.
     pub(super) fn reconnect(&self) {
         // The same settings worked before.
-        if let Ok(client) = new_client(&self.trust, self.is_local) {
+        if let Ok(client) = HttpPool::new(&self.trust, self.is_local) {
             self.state().client = client;
         }
     }
 
-    /// How long ago the service wrote something at this second of its clock, or a little less.
-    pub(super) fn age(&self, written: i64) -> Duration {
-        let Some((told, seen)) = self.state().told else { return Duration::ZERO };
-        // A fast clock of this client must not end a lease early.
-        let passed = self.world.now().since(seen).mul_f64(0.99);
-        let Ok(seconds) = u64::try_from(told - written + passed.as_secs().cast_signed() - INEXACT)
-        else {
-            return Duration::ZERO;
-        };
-        Duration::from_secs(seconds)
+    /// The time by the last `Date` header, or a little less; by this host's clock if there was none.
+    /// It may be that of a proxy: see [`StoreClock`](super::store_clock::StoreClock).
+    pub(super) fn date(&self) -> Instant {
+        let told = self.state().told.and_then(|(told, seen)| Some((stamp(told)?, seen)));
+        match told {
+            Some((told, seen)) => told + self.world.now().since(seen),
+            None => Instant::from_nanos(self.world.wall_micros().saturating_mul(1000)),
+        }
     }
 
     /// Microseconds since 1970 by the service's clock, which tells seconds. The host's clock tells the
@@ -161,23 +150,6 @@ fn is_local(server: &str) -> bool {
     let host = url.as_ref().and_then(Url::host_str).unwrap_or_default();
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
     host == "localhost" || address.is_ok_and(|address| address.is_loopback())
-}
-
-fn new_client(trust: &Trust, is_local: bool) -> Result<Client, Error> {
-    let builder = Client::builder();
-    // A proxy cannot reach this host by such a name, and `kubectl` uses none then.
-    let builder = if is_local { builder.no_proxy() } else { builder };
-    builder
-        // A request that is given up then closes its connection, which may be dead.
-        .http1_only()
-        .redirect(Policy::none())
-        .connect_timeout(CONNECTING)
-        .tcp_keepalive(CONNECTING)
-        .pool_idle_timeout(IDLE)
-        .user_agent(concat!("leasehold/", env!("CARGO_PKG_VERSION")))
-        .tls_backend_preconfigured((**trust).clone())
-        .build()
-        .map_err(|error| Error::config("the settings for HTTP cannot be used").caused_by(error))
 }
 
 /// Trusts the certificates in the file `ca`, or else those of the system.
@@ -227,11 +199,16 @@ pub(super) fn unanswered(place: &str, error: &(dyn StdError + 'static)) -> Error
     Error::unavailable(dial::no_connection(place, cause.kind())).caused_by(cause)
 }
 
-/// Runs the first requests of a client on the driver's thread, where its connections stay.
+/// Runs the first requests of a client on the driver's thread, where its connections stay. They get
+/// three times as long if `is_answered` says that the server is only slow.
 ///
 /// # Errors
 /// Those of `work`, and unavailable if it takes too long.
-pub(super) async fn open<T, F>(world: &World, work: F) -> Result<T, Error>
+pub(super) async fn open<T, F>(
+    world: &World,
+    is_answered: impl Fn() -> bool + Send + 'static,
+    work: F,
+) -> Result<T, Error>
 where
     T: Send + 'static,
     F: Future<Output = Result<T, Error>> + Send + 'static,
@@ -240,7 +217,12 @@ where
     let clock = world.clone();
     world.spawn(async move {
         let silent = || Err(Error::unavailable("the server does not answer"));
-        let done = clock.until(clock.now() + OPENING, work).await.unwrap_or_else(silent);
+        let mut work = std::pin::pin!(work);
+        let mut done = clock.until(clock.now() + OPENING, &mut work).await;
+        if done.is_none() && is_answered() {
+            done = clock.until(clock.now() + OPENING * 2, work).await;
+        }
+        let done = done.unwrap_or_else(silent);
         // The caller may have dropped its future.
         let _ = told.send(done);
     });
@@ -272,14 +254,11 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_is_never_taken_for_older_than_it_is() {
+    fn the_date_header_tells_the_time() {
         let http = http();
-        assert_eq!(http.age(0), Duration::ZERO, "nothing is known yet");
         http.note(StatusCode::OK, &headers("Thu, 01 Jan 1970 00:01:40 GMT", None));
-        assert_eq!(http.age(70), Duration::from_secs(28));
-        assert_eq!(http.age(99), Duration::ZERO);
-        assert_eq!(http.age(200), Duration::ZERO, "another server's clock is ahead");
-        assert!((100_000_000..110_000_000).contains(&http.micros()));
+        assert!((stamp(100)..stamp(160)).contains(&Some(http.date())));
+        assert!((100_000_000..160_000_000).contains(&http.micros()));
     }
 
     #[test]
@@ -289,6 +268,6 @@ mod tests {
         http.note(StatusCode::OK, &headers(date, Some("9")));
         assert!(http.client().is_ok());
         http.note(StatusCode::TOO_MANY_REQUESTS, &headers(date, Some("9")));
-        assert!(!http.client().unwrap_err().outcome_unknown());
+        assert!(!http.client().err().unwrap().outcome_unknown());
     }
 }

@@ -2,13 +2,16 @@
 //!
 //! A client counts the time that a lease has left from the moment when it first saw this lease, or
 //! from a moment when it was surely written. So no lease ends too early. The client remembers the
-//! end, even if other clients write to the record later.
+//! end, even if other clients write to the record later. [Stamps](stamps) pass it on to clients that
+//! have not seen the lease before.
 
+use super::stamps::{self, Stamp};
 use super::store::{Stored, ZERO};
 use super::text::{self, Clients};
 use crate::world::World;
 use leasehold_core::table::{HoldState, LeaseId, Record};
-use leasehold_core::{Instant, ResourceName};
+use leasehold_core::{ClaimId, Instant, ResourceName};
+use rustc_hash::FxHashMap;
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,8 +22,40 @@ pub(super) struct Leases {
     records: Mutex<HashMap<ResourceName, SeenLeases>>,
 }
 
-/// The leases of a record: when each began and when it ends.
-type SeenLeases = Vec<(LeaseId, Instant, Instant)>;
+/// The leases of a record, by their claim and whether it holds.
+type SeenLeases = FxHashMap<(ClaimId, bool), SeenLease>;
+
+#[derive(Clone, Copy, Debug)]
+struct SeenLease {
+    id: LeaseId,
+    since: Instant,
+    end: Instant,
+    stamp: Option<Stamp>,
+}
+
+/// What is known of the store's clock when a record is read. All are times of that clock.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StoreTimes {
+    /// The record was written no later than this.
+    pub(super) written: Option<Instant>,
+    /// The clock shows at least this.
+    pub(super) now: Instant,
+    /// It probably shows this. No lease may end for that reason alone.
+    pub(super) likely_now: Instant,
+}
+
+impl StoreTimes {
+    /// True if a lease that ends at `stamp` probably ends soon, and much sooner than after `left`.
+    /// That of a live holder does not, so its rivals have no reason to read the store's clock.
+    pub(super) fn is_overdue(&self, stamp: Instant, left: Duration) -> bool {
+        // A waiter looks again within the longest heartbeat interval.
+        let (soon, much) = (Duration::from_secs(11), Duration::from_secs(3));
+        match stamp.since(self.likely_now) {
+            Duration::ZERO => !left.is_zero(),
+            likely_left => likely_left < soon && likely_left + much < left,
+        }
+    }
+}
 
 /// How long the store keeps a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,36 +81,122 @@ impl Leases {
     /// A record that was just read, with the ends that this client has measured. Its times are
     /// those of this client, and its `time_base` is not before the write. A text that cannot be
     /// read stays as it is.
-    pub(super) fn measured(&self, name: &ResourceName, stored: Stored) -> Stored {
+    ///
+    /// `shorten` gets the end and the stamp of each lease. It may change the stamp, and returns the
+    /// end, or an earlier one that the store vouches for.
+    pub(super) fn measured(
+        &self,
+        name: &ResourceName,
+        stored: Stored,
+        shorten: impl Fn(LeaseId, Instant, &mut Option<Stamp>) -> Instant,
+    ) -> Stored {
         let Ok(mut record) = text::read(&stored) else { return stored };
         if record.is_idle() {
             self.forget(name);
             return stored;
         }
-        let (mut records, now) = (self.records(), stored.now);
-        if let Some(seen) = records.get(name) {
-            for (id, since, end) in record.leases() {
-                let same_claim = |known: &LeaseId| {
-                    (known.claim, known.token.is_some()) == (id.claim, id.token.is_some())
-                };
-                for (known, known_since, known_end) in
-                    seen.iter().filter(|lease| same_claim(&lease.0))
-                {
-                    *since = (*since).min(*known_since);
-                    *end = if *known == id { (*end).min(*known_end) } else { *end };
-                }
+        let mut records = self.records();
+        let before = records.remove(name).unwrap_or_default();
+        let mut seen = leases_of(&mut record, &stored.text);
+        for (id, since, end) in record.leases() {
+            let Some(lease) = seen.get_mut(&key(&id)) else { continue };
+            *end = shorten(id, *end, &mut lease.stamp);
+            if let Some(known) = before.get(&key(&id)) {
+                *since = (*since).min(known.since);
+                *end = if known.id == id { (*end).min(known.end) } else { *end };
+            }
+            (lease.since, lease.end) = (*since, *end);
+        }
+        remember(&mut records, name, seen, stored.now);
+        rewritten(&record, &stored)
+    }
+
+    /// The same for a store that stamps its writes. `stored.time_base` is `stored.now`.
+    pub(super) fn measured_at(
+        &self,
+        name: &ResourceName,
+        stored: Stored,
+        times: StoreTimes,
+    ) -> Stored {
+        let now = stored.now;
+        // Only for how long claims have held and waited: the ends get it back.
+        let age = times.written.map_or(Duration::ZERO, |written| times.likely_now.since(written));
+        let age = Duration::from_millis(age.as_millis().min(1 << 32) as u64);
+        self.measured(name, Stored { time_base: now.before(age), ..stored }, |_, end, stamp| {
+            let end = end + age;
+            let carried = if let Some(Stamp::At(at)) = *stamp { Some(at) } else { None };
+            let fresh = times.written.map(|written| translated(end, now, written));
+            let Some(at) = carried.into_iter().chain(fresh).min() else { return end };
+            *stamp = Some(Stamp::At(at));
+            end.min(translated(at, times.now, now))
+        })
+    }
+
+    /// True if a reading of the store's clock would probably shorten a lease of the last record.
+    pub(super) fn is_overdue(&self, name: &ResourceName, now: Instant, times: StoreTimes) -> bool {
+        let is_overdue = |lease: &SeenLease| {
+            let Some(Stamp::At(at)) = lease.stamp else { return false };
+            // The `lock_delay` of a lease that has ended depends on when it did.
+            let past = times.likely_now.since(at);
+            times.is_overdue(at, lease.end.since(now))
+                || now.since(lease.end) + Duration::from_secs(2) < past
+        };
+        self.records().get(name).is_some_and(|seen| seen.values().any(is_overdue))
+    }
+
+    /// A measured record with the ends that its leases probably have. Only for display.
+    pub(super) fn likely(
+        &self,
+        name: &ResourceName,
+        stored: &Stored,
+        times: StoreTimes,
+    ) -> Option<Stored> {
+        let (mut record, records) = (text::read(stored).ok()?, self.records());
+        let seen = records.get(name)?;
+        for (id, _, end) in record.leases() {
+            if let Some(Stamp::At(at)) = find(seen, &id).and_then(|lease| lease.stamp) {
+                *end = (*end).min(translated(at, times.likely_now, stored.now));
             }
         }
-        remember(&mut records, name, &mut record, now);
-        let text = text::write(&record, now, &Clients::of(&stored.text, ""));
-        Stored { time_base: now, text, ..stored }
+        Some(rewritten(&record, stored))
+    }
+
+    /// The text of a record that is about to be written, with the stamps of its unchanged leases.
+    pub(super) fn stamped(&self, name: &ResourceName, text: &str) -> String {
+        let (mut stamped, records) = (text.to_owned(), self.records());
+        let seen = records.get(name).filter(|seen| seen.values().any(|it| it.stamp.is_some()));
+        let Some(seen) = seen else { return stamped };
+        for (id, ..) in Record::read(text, ZERO, 1).unwrap_or_default().leases() {
+            if let Some(stamp) = find(seen, &id).and_then(|lease| lease.stamp) {
+                stamps::write(&mut stamped, id, stamp);
+            }
+        }
+        stamped
+    }
+
+    /// The holds of the last record that have no stamp, except for those of the client `own`.
+    pub(super) fn unstamped_holds(&self, name: &ResourceName, own: u64) -> Vec<LeaseId> {
+        let records = self.records();
+        let leases = records.get(name).into_iter().flat_map(|seen| seen.values());
+        let unstamped = leases.filter(|lease| lease.stamp.is_none()).map(|lease| lease.id);
+        unstamped.filter(|id| id.token.is_some() && id.claim.client() != own).collect()
+    }
+
+    /// True if this client remembers a record of the lock.
+    pub(super) fn has_seen(&self, name: &ResourceName) -> bool {
+        self.records().contains_key(name)
+    }
+
+    /// True if this client has measured the lease before.
+    pub(super) fn knows(&self, name: &ResourceName, id: &LeaseId) -> bool {
+        self.records().get(name).is_some_and(|seen| find(seen, id).is_some())
     }
 
     /// Notes an own write, whose times count from `base`.
     pub(super) fn wrote(&self, name: &ResourceName, text: &str, (write, base): (u64, Instant)) {
         match Record::read(text, base, write) {
             Ok(mut record) if !record.is_idle() => {
-                remember(&mut self.records(), name, &mut record, base)
+                remember(&mut self.records(), name, leases_of(&mut record, text), base)
             }
             _ => self.forget(name),
         }
@@ -101,26 +222,52 @@ impl Leases {
                 Keep::AtLeast(span)
             });
         }
-        let records = self.records();
-        let known = |id: &LeaseId| {
-            records.get(name).is_some_and(|seen| seen.iter().any(|lease| lease.0 == *id))
-        };
-        record.leases().find(|(id, ..)| id.token.is_some() && !known(id))?;
+        record.leases().find(|(id, ..)| id.token.is_some() && !self.knows(name, id))?;
         Some(Keep::AtLeast(span))
     }
+}
+
+fn key(id: &LeaseId) -> (ClaimId, bool) {
+    (id.claim, id.token.is_some())
+}
+
+fn find<'a>(seen: &'a SeenLeases, id: &LeaseId) -> Option<&'a SeenLease> {
+    seen.get(&key(id)).filter(|lease| lease.id == *id)
+}
+
+/// The leases of a record, with the stamps in its text that name them exactly.
+fn leases_of(record: &mut Record, text: &str) -> SeenLeases {
+    let lease = |id, since, end| (key(&id), SeenLease { id, since, end, stamp: None });
+    let mut seen: SeenLeases =
+        record.leases().map(|(id, since, end)| lease(id, *since, *end)).collect();
+    for (id, stamp) in stamps::read(text) {
+        if let Some(lease) = seen.get_mut(&key(&id)).filter(|lease| lease.id == id) {
+            lease.stamp = Some(stamp);
+        }
+    }
+    seen
+}
+
+/// An instant on another clock, which shows `to` when the first one shows `from`.
+fn translated(instant: Instant, from: Instant, to: Instant) -> Instant {
+    (to + instant.since(from)).before(from.since(instant))
+}
+
+fn rewritten(record: &Record, stored: &Stored) -> Stored {
+    let text = text::write(record, stored.now, &Clients::of(&stored.text, ""));
+    Stored { time_base: stored.now, text, ..*stored }
 }
 
 fn remember(
     records: &mut HashMap<ResourceName, SeenLeases>,
     name: &ResourceName,
-    record: &mut Record,
+    seen: SeenLeases,
     now: Instant,
 ) {
     if records.len() >= MANY && records.len().is_power_of_two() {
-        records.retain(|_, seen| seen.iter().any(|lease| now < lease.2));
+        records.retain(|_, seen| seen.values().any(|lease| now < lease.end));
     }
-    records
-        .insert(name.clone(), record.leases().map(|(id, since, end)| (id, *since, *end)).collect());
+    records.insert(name.clone(), seen);
 }
 
 #[cfg(test)]
@@ -134,6 +281,8 @@ mod tests {
     use proptest::prelude::*;
 
     const CLIENTS: usize = 4;
+    /// This client drops the stamps.
+    const EARLIER_VERSION: usize = 3;
     const TTL: u64 = 100;
     const PLACE_LIFE: u64 = 75;
     const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -160,6 +309,9 @@ mod tests {
         now: u64,
         text: String,
         write: u64,
+        written: u64,
+        /// The store stamps its writes.
+        has_clock: bool,
         /// The replies to writes are lost.
         silent: bool,
         clients: [Client; CLIENTS],
@@ -182,9 +334,16 @@ mod tests {
         ) -> R {
             let now = Instant::from_nanos((self.now + client as u64 * 1_000_000) * 1_000_000);
             let leases = &self.clients[client].leases;
-            let before =
-                text::read(&leases.measured(&Game::name(), stored(&self.text, self.write, now)))
-                    .unwrap();
+            let (name, found) = (Game::name(), stored(&self.text, self.write, now));
+            // The store cuts its stamps to steps of 10 ms.
+            let stamp = |ms: u64| Instant::from_nanos((ms + 5_000) / 10 * 10_000_000);
+            let (written, store_now) = (Some(stamp(self.written + 10)), stamp(self.now));
+            let times = StoreTimes { written, now: store_now, likely_now: store_now + MS(45_000) };
+            let found = match self.has_clock {
+                true => leases.measured_at(&name, found, times),
+                false => leases.measured(&name, found, |_, end, _| end),
+            };
+            let before = text::read(&found).unwrap();
             let mut record = before.clone();
             let Outcome { reply, grants, .. } =
                 rule(&mut record, now, &mut Tokens::of_next_write());
@@ -192,6 +351,10 @@ mod tests {
             if record != before {
                 self.write += 16;
                 self.text = text::write(&record, now, &Clients::of("", ""));
+                self.written = self.now;
+                if client != EARLIER_VERSION {
+                    self.text = leases.stamped(&name, &self.text);
+                }
                 if !self.silent {
                     leases.wrote(&Game::name(), &self.text, (self.write, now));
                 }
@@ -262,9 +425,10 @@ mod tests {
 
         #[test]
         fn no_lease_ends_for_any_client_while_its_holder_counts_on_it(
-            steps in prop::collection::vec((0..CLIENTS, 0..20u64, 0..12u8, 0..40u64), 1..80)
+            steps in prop::collection::vec((0..CLIENTS, 0..20u64, 0..12u8, 0..40u64), 1..80),
+            has_clock: bool,
         ) {
-            let mut game = Game::default();
+            let mut game = Game { has_clock, ..Game::default() };
             for (client, delay, action, pause) in steps {
                 game.silent = action == 2;
                 match action {
@@ -302,7 +466,7 @@ mod tests {
         for number in 0..10_000 {
             let name = ResourceName::new(&format!("{number}")).unwrap();
             let now = Instant::from_nanos(number * 1_000_000);
-            leases.measured(&name, stored(&game.text, 16, now));
+            leases.measured(&name, stored(&game.text, 16, now), |_, end, _| end);
         }
         assert!(leases.records().len() < 2100, "{}", leases.records().len());
     }

@@ -3,8 +3,9 @@
 //! Those of a mutex take one round trip where no other client waits; all others go through
 //! [`Locks::apply`].
 
+use super::admission::RoundTrip;
 use super::alone::Alone;
-use super::apply::{MOST_WAITERS, told};
+use super::apply::told;
 use super::known::Known;
 use super::store::{Change, Claims, RecordStore, Stored, Write, ZERO};
 use super::text::{self, Clients};
@@ -33,6 +34,7 @@ pub(super) struct Locks<S> {
     pub(super) claims: Claims,
     /// The line that says who this client is.
     pub(super) about: String,
+    pub(super) round_trip: RoundTrip,
 }
 
 impl<S: RecordStore> Locks<S> {
@@ -105,7 +107,11 @@ impl<S: RecordStore> Locks<S> {
         let Request { claim, want, terms, .. } = *request;
         let wish = ClaimRequest { claim, want, terms, ask };
         let now = self.world.now();
-        let last = self.claims.open().get_mut(&claim).and_then(|open| open.requested.replace(now));
+        let last = self
+            .claims
+            .open()
+            .get_mut(&claim)
+            .and_then(|open| open.requested.replace(now).filter(|_| !open.is_outside));
         // An idle waiter appends its repeated requests too, in one round trip. One that looks for a
         // grant must not: each request that is appended delays the writes of others.
         let is_idle = last.is_some_and(|last| now.since(last) * 2 > terms.place_margin);
@@ -122,7 +128,8 @@ impl<S: RecordStore> Locks<S> {
             Write::Conflict(stored) => return self.apply_one(request, Some((stored, now))).await,
             Write::Appended(stored) => stored,
         };
-        match Self::appended(&wish, &stored) {
+        self.round_trip.note(self.world.now().since(now));
+        match self.appended(request, &wish, &stored) {
             Ok(Some(reply)) => Ok(vec![Reply::Claim(Ok(reply))]),
             Ok(None) => self.apply_one(request, Some((stored, now))).await,
             Err(error) => Err(error),
@@ -155,12 +162,18 @@ impl<S: RecordStore> Locks<S> {
     }
 
     /// The reply to a claim whose place was just appended; `None` if there is more to write.
-    fn appended(wish: &ClaimRequest, stored: &Stored) -> Result<Option<ClaimReply>, Error> {
+    fn appended(
+        &self,
+        request: &Request,
+        wish: &ClaimRequest,
+        stored: &Stored,
+    ) -> Result<Option<ClaimReply>, Error> {
         let mut record = text::read(stored)?;
         let is_long =
             stored.text.lines().filter(|line| line.starts_with('+')).count() > MOST_APPENDED;
-        let is_full = record.waiters_before(stored.now, wish.claim) >= MOST_WAITERS;
-        if is_long || is_full || !record.knows_waiter(wish.claim, wish.want) {
+        // A place beyond the end of the queue is not refreshed, and expires.
+        let is_admitted = self.admits(&record, stored.now, request);
+        if is_long && is_admitted || !record.knows_waiter(wish.claim, wish.want) {
             return Ok(None);
         }
         let Outcome { reply, grants, .. } =
@@ -215,7 +228,8 @@ impl<S: RecordStore> Locks<S> {
 
     /// Who holds and who waits.
     pub(super) fn inspect(&self, name: ResourceName, stored: &Stored) -> Result<Inspection, Error> {
-        text::inspect(name, stored)
+        let likely = self.store.likely(&name, stored);
+        text::inspect(name, likely.as_ref().unwrap_or(stored))
     }
 
     fn remember(&self, claim: ClaimId, alone: Option<Alone>) {

@@ -5,6 +5,7 @@
 //! Redis uses this engine too, for locks with several permits.
 
 mod access;
+mod admission;
 mod alone;
 mod apply;
 #[cfg(feature = "etcd")]
@@ -21,7 +22,10 @@ mod known;
 pub mod kubernetes;
 mod lanes;
 #[cfg(any(feature = "etcd", feature = "kubernetes", feature = "objects", feature = "zookeeper"))]
-#[cfg_attr(not(feature = "etcd"), allow(dead_code, reason = "the other stores use a part"))]
+#[cfg_attr(
+    not(all(feature = "etcd", feature = "objects")),
+    allow(dead_code, reason = "each store uses a part")
+)]
 mod leases;
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "postgres", feature = "zookeeper"))]
 mod link;
@@ -30,16 +34,24 @@ mod locks;
 pub mod mysql;
 #[cfg(feature = "objects")]
 pub mod objects;
+#[cfg(any(feature = "kubernetes", feature = "objects"))]
+mod pool;
 #[cfg(feature = "postgres")]
 pub mod postgres;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 mod servers;
+#[cfg(feature = "_simulation")]
+pub(crate) mod simulated;
 #[cfg(any(feature = "kubernetes", feature = "objects"))]
 mod spelling;
+#[cfg(any(feature = "etcd", feature = "kubernetes", feature = "objects", feature = "zookeeper"))]
+mod stamps;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod statements;
 #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "the other stores use a part"))]
 pub(super) mod store;
+#[cfg(any(feature = "kubernetes", feature = "objects"))]
+mod store_clock;
 mod sweep;
 pub(super) mod text;
 #[cfg(any(
@@ -115,7 +127,13 @@ impl<S: RecordStore> RecordEngine<S> {
     /// The engine of a client of `store`, which reports to `claims`.
     pub(crate) fn start(store: S, context: &Context, claims: Claims) -> Arc<dyn Engine> {
         let about = text::client_line(context.client, &context.about);
-        let locks = Locks { store, world: context.world.clone(), claims, about };
+        let locks = Locks {
+            store,
+            world: context.world.clone(),
+            claims,
+            about,
+            round_trip: Default::default(),
+        };
         let (queues, idle, sweep, watch) =
             (Mutex::default(), Notify::new(), Sweep::default(), Watch::default());
         let shared = Shared { locks, queues, idle, sweep, watch, testing: Default::default() };
@@ -345,8 +363,11 @@ impl<S: RecordStore> Shared<S> {
     fn reply(self: &Arc<Self>, request: Request, reply: Reply) {
         let mut is_notified = self.locks.store.notifies();
         if let Some(open) = self.locks.claims.open().get_mut(&request.claim) {
-            open.unanswered |=
-                matches!(&reply, Reply::Claim(Err(error)) if error.outcome_unknown());
+            if matches!(&reply, Reply::Claim(Err(error)) if error.outcome_unknown()) {
+                // Its next request is not appended: on a store that is too slow to answer, no client
+                // would get to compact the record.
+                (open.unanswered, open.requested) = (true, None);
+            }
             open.holds |= matches!(
                 &reply,
                 Reply::Claim(Ok(ClaimReply::Granted(_))) | Reply::Renew(Ok(RenewReply::Renewed(_)))

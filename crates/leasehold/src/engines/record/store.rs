@@ -13,6 +13,7 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use super::admission::QueueLimit;
 use super::alone::Alone;
 use super::lanes::Lanes;
 
@@ -54,6 +55,19 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         last: Duration::from_millis(500),
         slows_down: false,
     };
+
+    /// How many waiters the queue of one lock takes.
+    const QUEUE: QueueLimit = QueueLimit::DATABASE;
+
+    /// A record as `inspect` shows it, if its leases probably end sooner than is certain.
+    fn likely(&self, _: &ResourceName, _: &Stored) -> Option<Stored> {
+        None
+    }
+
+    /// Completes when [`changed`](RecordStore::changed) has news, if the store can tell.
+    fn change_pushed(&self) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
 
     /// See [`Engine::transaction_check`](crate::engine::Engine::transaction_check).
     fn transaction_check(&self) -> Option<String> {
@@ -308,6 +322,8 @@ pub(super) struct OpenClaim {
     pub(super) is_blocked: bool,
     /// It may have a place in the queue of that engine, or its turn there.
     pub(super) is_queued: bool,
+    /// It has found the queue full, and has no place that it refreshes.
+    pub(super) is_outside: bool,
     /// It was granted.
     pub(super) holds: bool,
 }
@@ -328,6 +344,7 @@ impl Claims {
                 unanswered: false,
                 is_blocked: false,
                 is_queued: false,
+                is_outside: false,
                 holds: false,
             }
         });

@@ -4,21 +4,26 @@ use super::locks::Locks;
 use super::store::{Pace, RecordStore, Stored};
 use super::text;
 use crate::engine::Event;
+use futures_util::future::{Either, select};
 use leasehold_core::{ClaimId, Instant, ResourceName};
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::sync::Notify;
 
-/// How often a client looks whether one of its waiters is due.
+/// The shortest pause between two looks.
 const GLANCE: Duration = Duration::from_millis(10);
 
 /// The records that this client looks at.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
-    records: Mutex<HashMap<ResourceName, WatchedRecord>>,
+    records: Mutex<BTreeMap<ResourceName, WatchedRecord>>,
     /// True while [`Watch::run`] looks. Changes while the records are locked.
     runs: AtomicBool,
+    /// Wakes [`Watch::run`] for a new waiter.
+    added: Notify,
 }
 
 /// A record as it was seen last.
@@ -34,7 +39,7 @@ struct WatchedRecord {
 }
 
 impl Watch {
-    fn records(&self) -> MutexGuard<'_, HashMap<ResourceName, WatchedRecord>> {
+    fn records(&self) -> MutexGuard<'_, BTreeMap<ResourceName, WatchedRecord>> {
         self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -55,6 +60,7 @@ impl Watch {
             seen.waiters.push(claim);
             // It may have been granted before it was added here.
             (seen.version, seen.due) = (0, Instant::from_nanos(0));
+            self.added.notify_one();
         }
         starts
     }
@@ -102,7 +108,20 @@ impl Watch {
                         .for_each(|claim| locks.claims.events.send(Event::AskAgain(claim)));
                 }
             }
-            locks.world.sleep(GLANCE).await;
+            self.pause(locks).await;
+        }
+    }
+
+    /// Waits until a look is due, a waiter is added, or the store reports a change.
+    async fn pause<S: RecordStore>(&self, locks: &Locks<S>) {
+        let due = self.records().values().map(|seen| seen.due).min();
+        let earliest = locks.world.now() + GLANCE;
+        let due = async {
+            locks.world.sleep_until(earliest).await;
+            locks.world.until(due.unwrap_or(earliest), self.added.notified()).await;
+        };
+        if let Either::Left(_) = select(pin!(locks.store.change_pushed()), pin!(due)).await {
+            self.records().values_mut().for_each(|seen| seen.due = Instant::from_nanos(0));
         }
     }
 

@@ -5,6 +5,7 @@
 //! | `leasehold/r/NAME\n` | the record |
 //! | `leasehold/r/NAME\n`, a claim and a number | a waiter's request that was appended later |
 //! | `leasehold/i/CLIENT` | the notifications of one client |
+//! | `leasehold/t/ID` | empty; exists while a [timer](timers) runs |
 //!
 //! etcd has no clock to read, so clients measure the leases: see [`Leases`]. For clients that look
 //! only once, an etcd lease removes the record some time after its last holder's lease has ended.
@@ -12,6 +13,7 @@
 mod messages;
 mod opener;
 mod session;
+mod timers;
 
 use super::RecordEngine;
 use super::leases::{self, Keep, Leases};
@@ -36,6 +38,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use timers::TimerBudget;
 use tokio::sync::Mutex;
 use tonic::Status;
 
@@ -56,7 +59,9 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     link.session().await.map_err(failed)?;
     let world = context.world.clone();
     let (leases, expiries) = (Leases::default(), Mutex::default());
-    let store = Etcd { link, prefix, world, leases, expiries, unanswered: AtomicUsize::new(0) };
+    let (client, timers, unanswered) =
+        (context.client, TimerBudget::new(world.now()), AtomicUsize::new(0));
+    let store = Etcd { link, prefix, client, world, leases, timers, expiries, unanswered };
     Ok(RecordEngine::start(store, &context, claims))
 }
 
@@ -78,8 +83,10 @@ pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error>
 struct Etcd {
     link: Link<Session>,
     prefix: String,
+    client: u64,
     world: World,
     leases: Leases,
+    timers: TimerBudget,
     /// By the time that a record is to be kept, in seconds, which is a power of two.
     expiries: Mutex<BTreeMap<u64, Expiry>>,
     /// How many writes were sent whose outcome is not known. The server may still execute them.
@@ -164,7 +171,7 @@ impl Etcd {
     ) -> Result<Result<u64, Stored>, Error> {
         let session = self.link.session().await?;
         let Some(keep) = keep else {
-            return self.written(name, self.commit(&session, request(None)).await);
+            return self.written(name, self.commit(&session, request(None)).await).await;
         };
         let lease = self.expiry(&session, keep).await?;
         let mut reply = self.commit(&session, request(Some(lease))).await;
@@ -177,7 +184,7 @@ impl Etcd {
             let lease = self.expiry(&session, keep).await?;
             reply = self.commit(&session, request(Some(lease))).await;
         }
-        self.written(name, reply)
+        self.written(name, reply).await
     }
 
     async fn commit(&self, session: &Session, request: TxnRequest) -> Result<TxnResponse, Status> {
@@ -218,7 +225,7 @@ impl Etcd {
     }
 
     /// The number of a write, or the record that was there instead.
-    fn written(
+    async fn written(
         &self,
         name: &ResourceName,
         reply: Result<TxnResponse, Status>,
@@ -234,11 +241,11 @@ impl Etcd {
             .rev()
             .find_map(|response| response.range)
             .unwrap_or_default();
-        self.stored(name, &found.kvs, (revision, Duration::ZERO)).map(Err)
+        self.stored(name, &found.kvs, (revision, Duration::ZERO)).await.map(Err)
     }
 
     /// Joins a record, which has this age at least, with the places that were appended later.
-    fn stored(
+    async fn stored(
         &self,
         name: &ResourceName,
         kvs: &[KeyValue],
@@ -259,7 +266,7 @@ impl Etcd {
         let version = write_number(revision);
         let time_base = now.before(age);
         let stored = Stored { version, token_base, time_base, now, text, blocker: None };
-        Ok(self.leases.measured(name, stored))
+        Ok(self.measured(name, stored, record.lease).await)
     }
 }
 
@@ -357,6 +364,9 @@ impl RecordStore for Etcd {
             ..Compare::default()
         };
         let kept_for = self.leases.kept_for(name, change.text);
+        let mut text = self.leases.stamped(name, change.text);
+        let timer =
+            if kept_for.is_some() { self.start_timer(name, &mut text).await? } else { None };
         let request = |lease| {
             let mut success = if change.text.is_empty() {
                 vec![delete(all.clone())]
@@ -365,8 +375,9 @@ impl RecordStore for Etcd {
                     key: format!("{key}0").into(),
                     range_end: all.range_end.clone(),
                 };
-                vec![put(key.clone(), change.text, kept_for.and(lease)), delete(places)]
+                vec![put(key.clone(), &*text, kept_for.and(lease)), delete(places)]
             };
+            success.extend(timer.clone());
             let inboxes = Notification::by_client(change.notifications).into_iter();
             success.extend(
                 inboxes.map(|(client, text)| put(inbox(&self.prefix, client), text, lease)),
@@ -379,7 +390,7 @@ impl RecordStore for Etcd {
             .or((!change.notifications.is_empty()).then_some(Keep::AtLeast(Duration::ZERO)));
         Ok(match self.write(name, keep, request).await? {
             Ok(version) => {
-                self.leases.wrote(name, change.text, (version, change.time_base.unwrap_or(sent)));
+                self.leases.wrote(name, &text, (version, change.time_base.unwrap_or(sent)));
                 Write::Done(version)
             }
             Err(stored) => Write::Conflict(stored),
@@ -389,7 +400,7 @@ impl RecordStore for Etcd {
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
         let (kvs, revision) = self.read(range(&self.key(name.as_str()))).await?;
         let age = self.age(name, &kvs).await;
-        self.stored(name, &kvs, (revision, age))
+        self.stored(name, &kvs, (revision, age)).await
     }
 
     async fn subscribe(&self, name: &ResourceName) -> Result<NextChange, Error> {
@@ -414,7 +425,7 @@ impl RecordStore for Etcd {
             records.filter_map(|kvs| Some((ResourceName::new(&name(&kvs[0])).ok()?, kvs)));
         let stored = records.map(|(name, kvs)| async move {
             let age = self.age(&name, kvs).await;
-            Ok((name.as_str().to_owned(), self.stored(&name, kvs, (revision, age))?))
+            Ok((name.as_str().to_owned(), self.stored(&name, kvs, (revision, age)).await?))
         });
         try_join_all(stored).await
     }

@@ -4,12 +4,14 @@ use super::super::link::{Opener, Work};
 use super::super::servers::{Servers, host_and_port};
 use super::super::store::Claims;
 use super::super::url::StoreUrl;
-use super::messages::WatchResponse;
-use super::session::{Session, cause, explain};
+use super::messages::{WatchEvent, WatchResponse};
+use super::session::{EtcdChannel, Session, cause, explain};
 use super::write_number;
 use crate::dial;
 use crate::error::Error;
 use crate::world::World;
+#[cfg(feature = "_simulation")]
+use crate::world::simulation::SimulatedPool;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
@@ -93,7 +95,7 @@ impl EtcdOpener {
             Error::unavailable(dial::no_connection(host, cause.kind())).caused_by(cause)
         };
         let channel = server.connect().await.map_err(unreachable)?;
-        let opened = Session::new(channel, self.servers.login.clone()).await;
+        let opened = Session::new(EtcdChannel::Grpc(channel), self.servers.login.clone()).await;
         let session = opened.map_err(|status| unopened(host, status))?;
         let mut events =
             session.watch(&self.inbox).await.map_err(|status| unopened(host, status))?;
@@ -103,17 +105,33 @@ impl EtcdOpener {
             while let Ok(Some(WatchResponse { canceled: false, events, .. })) =
                 events.message().await
             {
-                for kv in
-                    events.into_iter().filter(|event| event.kind == 0).filter_map(|event| event.kv)
-                {
-                    claims.delivered(
-                        &String::from_utf8_lossy(&kv.value),
-                        write_number(kv.mod_revision),
-                    );
-                }
+                deliver(&claims, events);
             }
         });
         Ok((session, work))
+    }
+
+    #[cfg(feature = "_simulation")]
+    async fn open_simulated(&self, pool: SimulatedPool) -> Result<(Session, Work), Error> {
+        let watching = pool.call("/etcdserverpb.Watch/Watch", self.inbox.clone().into()).await;
+        let stream = watching.ok().and_then(|response| response.stream);
+        let mut stream = stream.ok_or_else(|| Error::unavailable("the connection was refused"))?;
+        let session = Session::new(EtcdChannel::Simulated(pool), None).await.map_err(explain)?;
+        let claims = self.claims.clone();
+        let work = Box::pin(async move {
+            while let Some(message) = stream.recv().await {
+                let response: WatchResponse = prost::Message::decode(&*message).unwrap_or_default();
+                deliver(&claims, response.events);
+            }
+        });
+        Ok((session, work))
+    }
+}
+
+/// Passes the notifications in the changes of an inbox on.
+fn deliver(claims: &Claims, events: Vec<WatchEvent>) {
+    for kv in events.into_iter().filter(|event| event.kind == 0).filter_map(|event| event.kv) {
+        claims.delivered(&String::from_utf8_lossy(&kv.value), write_number(kv.mod_revision));
     }
 }
 
@@ -121,6 +139,10 @@ impl Opener for EtcdOpener {
     type Session = Session;
 
     async fn open(self: &Arc<Self>) -> Result<(Session, Work), Error> {
+        #[cfg(feature = "_simulation")]
+        if let Some(pool) = SimulatedPool::new() {
+            return self.open_simulated(pool).await;
+        }
         self.servers.first(&self.world, |which| self.open_server(&self.servers.hosts[which])).await
     }
 

@@ -25,16 +25,23 @@ type AuthToken = Option<MetadataValue<Ascii>>;
 
 /// A connection to one server.
 pub(super) struct Session {
-    channel: Channel,
+    channel: EtcdChannel,
     login: Option<Login>,
     token: Mutex<AuthToken>,
     /// Cancelled when the connection has ended: open requests are answered then.
     ended: CancellationToken,
 }
 
+/// What carries the requests.
+pub(super) enum EtcdChannel {
+    Grpc(Channel),
+    #[cfg(feature = "_simulation")]
+    Simulated(crate::world::simulation::SimulatedPool),
+}
+
 impl Session {
     /// Logs in, if the URL has a user.
-    pub(super) async fn new(channel: Channel, login: Option<Login>) -> Result<Session, Status> {
+    pub(super) async fn new(channel: EtcdChannel, login: Option<Login>) -> Result<Session, Status> {
         let session =
             Session { channel, login, token: Mutex::default(), ended: CancellationToken::new() };
         *session.token.lock().await = session.log_in().await?;
@@ -84,6 +91,19 @@ impl Session {
         Q: Message + 'static,
         R: Message + Default + 'static,
     {
+        #[cfg(feature = "_simulation")]
+        if let EtcdChannel::Simulated(pool) = self.channel {
+            let response = pool.call(method, request.get_ref().encode_to_vec()).await;
+            let response = response.map_err(|error| Status::unavailable(error.to_string()))?;
+            return match response.status {
+                200 => {
+                    R::decode(&*response.body).map_err(|error| Status::internal(error.to_string()))
+                }
+                404 => Err(Status::not_found(String::from_utf8_lossy(&response.body))),
+                429 => Err(Status::resource_exhausted("etcdserver: too many requests")),
+                _ => Err(Status::unavailable("etcdserver: request timed out")),
+            };
+        }
         let mut grpc = self.ready().await?;
         let reply = grpc.unary(request, PathAndQuery::from_static(method), ProstCodec::default());
         let reply = self.ended.run_until_cancelled(reply).await;
@@ -94,7 +114,13 @@ impl Session {
 
     /// Waits until requests can be sent. After an error, nothing was sent.
     async fn ready(&self) -> Result<Grpc<Channel>, Status> {
-        let mut grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
+        #[allow(clippy::infallible_destructuring_match, reason = "simulations have a second arm")]
+        let channel = match &self.channel {
+            EtcdChannel::Grpc(channel) => channel,
+            #[cfg(feature = "_simulation")]
+            EtcdChannel::Simulated(_) => return Err(Status::aborted("the server is simulated")),
+        };
+        let mut grpc = Grpc::new(channel.clone()).max_decoding_message_size(usize::MAX);
         grpc.ready().await.map_err(|error| Status::aborted(error.to_string()))?;
         Ok(grpc)
     }

@@ -5,8 +5,8 @@ use super::cluster::Cluster;
 use super::credentials::Credentials;
 use crate::error::Error;
 use crate::world::World;
-use reqwest::header::{ACCEPT, CONTENT_TYPE};
-use reqwest::{Method, Response, StatusCode};
+use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
+use reqwest::{Method, Request, Response, StatusCode, Url};
 use serde_json::Value;
 use std::io;
 
@@ -96,15 +96,24 @@ impl Api {
             Method::PATCH => "application/merge-patch+json",
             _ => "application/json",
         };
-        let mut request = self.http.client()?.request(method, format!("{}{path}", self.server));
+        let url = Url::parse(&format!("{}{path}", self.server)).map_err(|error| {
+            Error::config("the address of the API server cannot be read").caused_by(error)
+        })?;
+        let mut request = Request::new(method, url);
+        let headers = request.headers_mut();
+        headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
         if let Some(token) = token {
-            request = request.bearer_auth(token);
+            let unusable = |_| Error::permission("the token has characters that HTTP cannot carry");
+            let mut bearer = HeaderValue::try_from(format!("Bearer {token}")).map_err(unusable)?;
+            bearer.set_sensitive(true);
+            headers.insert(AUTHORIZATION, bearer);
         }
         if let Some(body) = body {
-            request = request.header(CONTENT_TYPE, kind).body(body.to_string());
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+            *request.body_mut() = Some(body.to_string().into());
         }
-        let sent = request.header(ACCEPT, "application/json").send().await;
-        let response = sent.map_err(|error| http::unanswered(self.place(), &error))?;
+        let sent = self.http.client()?.execute(request).await;
+        let response = sent.map_err(|error| http::unanswered(self.place(), &*error))?;
         self.http.note(response.status(), response.headers());
         Ok(response)
     }

@@ -2,8 +2,9 @@
 
 use super::api::{Api, ApiReply};
 use super::cluster::{self, Cluster};
-use super::{Kubernetes, try_to_create};
+use super::{Kubernetes, stamps_updates, try_to_create};
 use crate::engines::record::store::RecordStore;
+use crate::engines::record::store_clock;
 use crate::error::{Error, ErrorKind};
 use crate::finding::Finding;
 use crate::finding::text::quoted;
@@ -22,11 +23,32 @@ pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, E
     let failed = |error: Error| error.on(Kubernetes::NAME);
     let cluster = Cluster::find(&cluster::read(url).map_err(failed)?).map_err(failed)?;
     let api = Api::new(cluster, world).map_err(failed)?;
+    let mut findings = Vec::new();
     let refused = match try_to_create(&api).await.map_err(failed) {
         // The reviews say which rights are missing.
         Err(error) if error.kind() == ErrorKind::Permission => Some(error),
-        tried => tried.map(|()| None)?,
+        tried => {
+            findings.push(store_clock::diagnose("kubernetes.proxy_clock", &api.http, tried?));
+            findings.push(version(stamps_updates(&api).await.map_err(failed)?));
+            None
+        }
     };
+    findings.insert(0, rights(&api, refused).await.map_err(failed)?);
+    Ok(findings)
+}
+
+fn version(stamps_updates: bool) -> Finding {
+    let id = "kubernetes.version";
+    if stamps_updates {
+        return Finding::ok(id, "the server records the time of each update", "1.25 or newer");
+    }
+    Finding::warning(id, "the server may not record the time of an update", "older than 1.25, or unknown")
+        .means("If another election or an earlier version of Leasehold has died holding a lease, only a client that waits for the full duration gets it. Earlier versions of Leasehold take each other's locks.")
+        .remedy("Upgrade the cluster, or at least all clients of Leasehold.")
+}
+
+/// Checks the user's permissions. `refused` is the error of a trial write.
+async fn rights(api: &Api, refused: Option<Error>) -> Result<Finding, Error> {
     let mut missing = Vec::new();
     for verb in VERBS {
         let review = json!({
@@ -38,7 +60,7 @@ pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, E
             } },
         });
         let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-        let answer = api.call(Method::POST, path, Some(&review)).await.map_err(failed)?;
+        let answer = api.call(Method::POST, path, Some(&review)).await?;
         if !matches!(answer, ApiReply::Done(review) if review["status"]["allowed"] == true) {
             missing.push(verb);
         }
@@ -49,17 +71,17 @@ pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, E
     let id = "kubernetes.rights";
     if missing.is_empty() {
         let seen = format!("namespace {}", api.namespace);
-        return Ok(vec![Finding::ok(id, "this user may use leases", seen)]);
+        return Ok(Finding::ok(id, "this user may use leases", seen));
     }
     let seen = format!("namespace {}: not allowed are {}", api.namespace, missing.join(", "));
-    let (space, user) = (quoted(&api.namespace), quoted(&user(&api).await));
+    let (space, user) = (quoted(&api.namespace), quoted(&user(api).await));
     let remedy = format!(
         "kubectl --namespace {space} create role leasehold --verb={} --resource=leases.coordination.k8s.io && kubectl --namespace {space} create rolebinding leasehold --role=leasehold --user={user}",
         VERBS.join(",")
     );
     let means = "Locks fail, or are found late by waiters, and a lock that is released stays until its lease ends.";
     let lacks = Finding::danger(id, "this user lacks rights to leases", seen);
-    Ok(vec![lacks.means(means).remedy(remedy)])
+    Ok(lacks.means(means).remedy(remedy))
 }
 
 /// The name that the server has for this user, or a word for it.

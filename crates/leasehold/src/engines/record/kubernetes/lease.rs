@@ -1,12 +1,12 @@
 //! The form of a `Lease`, which `kubectl` shows and other elections respect.
 
 use super::super::store::{Stored, ZERO};
-use super::super::text;
+use super::super::{store_clock, text};
 use super::TOKENS;
 use crate::engine::Inspection;
 use chrono::{DateTime, SecondsFormat, Utc};
-use leasehold_core::ResourceName;
 use leasehold_core::table::Record;
+use leasehold_core::{Instant, ResourceName};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -36,10 +36,17 @@ pub(super) struct Lease {
     /// The name of the lock and its record. `None` if a client of another engine holds it, or
     /// nobody.
     pub(super) record: Option<(String, String)>,
-    /// How long the holder has it from the last write on.
-    pub(super) span: Duration,
-    /// When that was, in seconds since 1970 by the server's clock.
-    pub(super) written: Option<i64>,
+    /// How long the holder has it from the last write on. `None` if the lease does not say.
+    pub(super) span: Option<Duration>,
+    /// The latest time in `managedFields`, by the server's clock. Up to Kubernetes 1.24, it may be
+    /// that of an earlier write.
+    pub(super) written: Option<Instant>,
+    /// True if that is certainly the time of the last renewal: see [`manager`].
+    pub(super) is_stamped: bool,
+    /// Its `renewTime`, in microseconds since 1970.
+    renewed: Option<i64>,
+    /// When the hold of another program ends, as this client has measured it.
+    pub(super) end: Option<Instant>,
 }
 
 impl Lease {
@@ -50,20 +57,36 @@ impl Lease {
         let holder = holder.unwrap_or_default().to_owned();
         let text = |name: &str| notes[name].as_str().map(str::to_owned);
         let is_ours = !holder.is_empty() && text(HOLDER).as_ref() == Some(&holder);
-        // Each field that changes gets the time of the change.
-        let times = about["managedFields"].as_array().into_iter().flatten().filter_map(|field| {
-            Some(DateTime::parse_from_rfc3339(field["time"].as_str()?).ok()?.timestamp())
-        });
+        let fields = || about["managedFields"].as_array().into_iter().flatten();
+        let own = manager(lease);
+        let renewed =
+            spec["renewTime"].as_str().and_then(|it| DateTime::parse_from_rfc3339(it).ok());
         Some(Lease {
             write: number(about["resourceVersion"].as_str()?)?,
             holder,
             transitions: spec["leaseTransitions"].as_i64().unwrap_or(0),
             is_adopted: about["labels"][LABEL].as_str() != Some("created"),
             record: text(NAME).zip(text(RECORD)).filter(|_| is_ours),
-            span: Duration::from_secs(spec["leaseDurationSeconds"].as_u64().unwrap_or(0)),
-            written: times.max(),
+            span: spec["leaseDurationSeconds"].as_u64().map(Duration::from_secs),
+            written: fields().filter_map(|field| time(&field["time"])).max(),
+            is_stamped: fields().any(|field| field["manager"] == own && field["time"].is_string()),
+            renewed: renewed.map(|renewed| renewed.timestamp_micros()),
+            end: None,
         })
     }
+}
+
+/// Reads a time of the server.
+pub(super) fn time(field: &Value) -> Option<Instant> {
+    store_clock::stamp(DateTime::parse_from_rfc3339(field.as_str()?).ok()?.timestamp())
+}
+
+/// The name of the field manager that writes this lease, made of its `renewTime`. Kubernetes 1.24
+/// stamps only the first write of a manager, so each write has a manager of its own. The name then
+/// proves that a stamp belongs to the present `renewTime`.
+pub(super) fn manager(lease: &Value) -> String {
+    let renewed = lease["spec"]["renewTime"].as_str().unwrap_or_default();
+    format!("leasehold-{}", renewed.replace(|c: char| !c.is_ascii_digit(), ""))
 }
 
 /// The number of the write that gave an object this version, which rises across all of them.
@@ -107,6 +130,8 @@ pub(super) fn with_record(
         let time = DateTime::<Utc>::from_timestamp_micros(micros.cast_signed()).unwrap_or_default();
         time.to_rfc3339_opts(SecondsFormat::Micros, true)
     };
+    // Each write must change it, for other elections and for [`manager`].
+    let now = now + u64::from(before.is_some_and(|it| it.renewed == Some(now.cast_signed())));
     let began = now.saturating_sub(u64::try_from(since.as_micros()).unwrap_or(0));
     json!({
         "metadata": {
@@ -154,7 +179,7 @@ mod tests {
     fn a_record_counts_until_another_client_takes_the_lease() {
         let own = Lease::read(&lease("")).unwrap();
         assert_eq!(own.record, Some(("a:b".to_owned(), String::new())));
-        assert_eq!((own.write, own.written), (7 * TOKENS, Some(1_700_000_005)));
+        assert_eq!((own.write, own.written), (7 * TOKENS, store_clock::stamp(1_700_000_005)));
         assert!(!own.is_adopted && version(own.write) == "7");
         let taken = Lease::read(&lease("pod-7_uuid")).unwrap();
         assert_eq!((taken.record, &*taken.holder), (None, "pod-7_uuid"));

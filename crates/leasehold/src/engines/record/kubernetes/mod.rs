@@ -4,7 +4,8 @@
 //! holds it and for how long, and the record counts only while they say the same. A lease that
 //! another client holds is a lock that another client holds.
 //!
-//! The server tells when a lease was written; then clients measure the leases: see [`Leases`].
+//! The server tells when a lease was written; then clients measure the leases: see [`Leases`]
+//! and [`StoreClock`].
 
 mod api;
 mod cluster;
@@ -15,23 +16,25 @@ mod lease;
 mod watch;
 
 use super::RecordEngine;
+use super::admission::QueueLimit;
 use super::http;
-use super::leases::{self, Leases};
+use super::leases::{self, Leases, StoreTimes};
 use super::spelling::{is_reserved, spelled};
-use super::store::{Change, Claims, RecordStore, Stored, Write};
+use super::store::{Change, Claims, Pace, RecordStore, Stored, Write};
+use super::store_clock::StoreClock;
 use crate::engine::changes::NextChange;
 use crate::engine::{Context, Engine};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::world::World;
 use api::{Api, ApiReply};
 use cluster::{Cluster, LeaseNames};
-use lease::{LABEL, Lease, version, with_record, without_record};
+use lease::{LABEL, Lease, manager, version, with_record, without_record};
 use leasehold_core::table::Tokens;
 use leasehold_core::{Blocker, Instant, ResourceName};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use watch::Followed;
 
@@ -53,11 +56,13 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
         lease_names: address.lease_names,
         world: context.world.clone(),
         measured: Leases::default(),
+        clock: StoreClock::default(),
+        stamps_updates: OnceLock::new(),
         known: Mutex::default(),
         followed: Followed::default(),
     });
     let tried = Arc::clone(&shared);
-    http::open(&context.world, async move { try_to_create(&tried.api).await })
+    http::open(&context.world, || false, async move { try_to_create(&tried.api).await })
         .await
         .map_err(failed)?;
     let claims = Claims::new(context.events.clone());
@@ -70,14 +75,27 @@ pub(crate) fn destination(url: &str) -> Result<String, Error> {
     Ok(cluster::read(url)?.namespace)
 }
 
-/// Asks the server whether it would create a lease. Leaves nothing behind.
-async fn try_to_create(api: &Api) -> Result<(), Error> {
+/// Asks the server whether it would create a lease, and returns its time. Leaves nothing behind.
+async fn try_to_create(api: &Api) -> Result<Option<Instant>, Error> {
     let mut trial = new_lease("leasehold-trial");
     trial["spec"] = json!({});
     match api.call(Method::POST, &api.leases("?dryRun=All"), Some(&trial)).await? {
         ApiReply::Missing => Err(api.no_namespace()),
-        ApiReply::Done(_) | ApiReply::Conflict => Ok(()),
+        ApiReply::Done(lease) => Ok(lease::time(&lease["metadata"]["creationTimestamp"])),
+        ApiReply::Conflict => Ok(None),
     }
+}
+
+/// True if each update moves the time in `managedFields`, as it does since Kubernetes 1.25.
+async fn stamps_updates(api: &Api) -> Result<bool, Error> {
+    let version = match api.call(Method::GET, "/version", None).await {
+        Ok(ApiReply::Done(version)) => version,
+        Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
+        _ => return Ok(false),
+    };
+    // Hosted clusters write "25+".
+    let number = |part: &str| version[part].as_str()?.trim_end_matches('+').parse::<u32>().ok();
+    Ok(number("major").zip(number("minor")) >= Some((1, 25)))
 }
 
 fn new_lease(name: &str) -> Value {
@@ -95,6 +113,9 @@ struct Namespace {
     lease_names: Option<LeaseNames>,
     world: World,
     measured: Leases,
+    clock: StoreClock,
+    /// See [`stamps_updates`].
+    stamps_updates: OnceLock<bool>,
     /// The leases that this client has read or written.
     known: Mutex<HashMap<ResourceName, Lease>>,
     followed: Followed,
@@ -129,27 +150,73 @@ impl Namespace {
         }
     }
 
-    /// What a lease says about this lock at `now`.
-    fn stored(&self, name: &ResourceName, lease: Lease, now: Instant) -> Result<Stored, Error> {
-        let age = lease.written.map_or(Duration::ZERO, |written| self.api.http.age(written));
-        let (version, time_base) = (lease.write, now.before(age));
-        let free = Stored { version, token_base: version, time_base, now, ..Stored::absent() };
-        let (record, left) = (lease.record.clone(), lease.span.saturating_sub(age));
-        let holder = lease.holder.clone();
-        let is_held = !holder.is_empty() && !left.is_zero();
-        self.remember(name, lease);
-        match record {
+    /// What a lease says about this lock now. Also true if a reading of the server's clock would
+    /// probably end a hold or a place sooner.
+    fn stored(&self, name: &ResourceName, mut lease: Lease) -> Result<(Stored, bool), Error> {
+        let (version, now, times) = (lease.write, leases::now(&self.world), self.times(&lease));
+        let free = Stored { version, token_base: version, time_base: now, now, ..Stored::absent() };
+        let found = match lease.record.clone() {
             Some((other, _)) if other != name.as_str() => {
                 let why = format!("the lock {other:?} has the same lease: take another name");
                 Err(Error::config(why))
             }
-            Some((_, text)) => Ok(self.measured.measured(name, Stored { text, ..free })),
-            None if is_held => {
-                let blocker = Some(Blocker { by: None, lease_left: Some(left) });
-                Ok(Stored { version: Stored::BLOCKED, text: holder, blocker, ..free })
+            Some((_, text)) => {
+                let stored = self.measured.measured_at(name, Stored { text, ..free }, times);
+                Ok((stored, self.measured.is_overdue(name, now, times)))
             }
-            None => Ok(free),
+            None if lease.holder.is_empty() => Ok((free, false)),
+            None => Ok(self.foreign(name, &mut lease, free, times)),
+        };
+        self.remember(name, lease);
+        found
+    }
+
+    /// The same for a lease that another program holds. It ends once it is unchanged for its
+    /// duration, and never if it has none.
+    fn foreign(
+        &self,
+        name: &ResourceName,
+        lease: &mut Lease,
+        free: Stored,
+        times: StoreTimes,
+    ) -> (Stored, bool) {
+        let now = free.now;
+        let stamp = times.written.zip(lease.span).map(|(written, span)| written + span);
+        let known =
+            self.known().get(name).filter(|it| it.write == lease.write).and_then(|it| it.end);
+        let by_stamp = stamp.map(|stamp| now + stamp.since(times.now));
+        lease.end =
+            [known, lease.span.map(|span| now + span), by_stamp].into_iter().flatten().min();
+        let lease_left = lease.end.map(|end| end.since(now));
+        if lease_left == Some(Duration::ZERO) {
+            return (free, false);
         }
+        let is_overdue = stamp.zip(lease_left).is_some_and(|(at, left)| times.is_overdue(at, left));
+        let (text, blocker) = (lease.holder.clone(), Some(Blocker { by: None, lease_left }));
+        (Stored { version: Stored::BLOCKED, text, blocker, ..free }, is_overdue)
+    }
+
+    fn times(&self, lease: &Lease) -> StoreTimes {
+        let times = self.clock.times(&self.api.http, lease.written);
+        let is_trusted = lease.is_stamped || self.stamps_updates.get() == Some(&true);
+        StoreTimes { written: times.written.filter(|_| is_trusted), ..times }
+    }
+
+    /// What a lease says about this lock, after asking the server for what makes a difference.
+    async fn verified(&self, name: &ResourceName, lease: Lease) -> Result<Stored, Error> {
+        let is_foreign = !lease.is_stamped && !lease.holder.is_empty();
+        if is_foreign
+            && self.stamps_updates.get().is_none()
+            && let Ok(stamps) = stamps_updates(&self.api).await
+        {
+            self.stamps_updates.get_or_init(|| stamps);
+        }
+        let (stored, is_overdue) = self.stored(name, lease.clone())?;
+        if !is_overdue {
+            return Ok(stored);
+        }
+        self.clock.read(&self.api.http, try_to_create(&self.api)).await;
+        Ok(self.stored(name, lease)?.0)
     }
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
@@ -163,7 +230,7 @@ impl Namespace {
             self.measured.forget(name);
             return Ok(Stored::absent());
         };
-        self.stored(name, lease, leases::now(&self.world))
+        self.verified(name, lease).await
     }
 
     /// Writes a record into the lease that this client knows, or into a new one. `None` if another
@@ -179,7 +246,8 @@ impl Namespace {
             for part in ["labels", "annotations"] {
                 lease["metadata"][part] = fields["metadata"][part].clone();
             }
-            return match self.api.call(Method::POST, &self.api.leases(""), Some(&lease)).await? {
+            let path = self.api.leases(&format!("?fieldManager={}", manager(&lease)));
+            return match self.api.call(Method::POST, &path, Some(&lease)).await? {
                 ApiReply::Done(lease) => Ok(self.written(name, &lease)),
                 ApiReply::Conflict => Ok(None),
                 ApiReply::Missing => Err(self.api.no_namespace()),
@@ -200,6 +268,7 @@ impl Namespace {
         }
         let mut change = if text.is_empty() { without_record() } else { fields() };
         change["metadata"]["resourceVersion"] = version(before.write).into();
+        let path = format!("{path}?fieldManager={}", manager(&change));
         match self.api.call(Method::PATCH, &path, Some(&change)).await? {
             ApiReply::Done(lease) => Ok(self.written(name, &lease)),
             ApiReply::Conflict | ApiReply::Missing => Ok(None),
@@ -220,6 +289,20 @@ impl RecordStore for Kubernetes {
     /// Each time, the server sends all leases of the namespace that have a record.
     const SWEEPS: Option<Duration> = Some(Duration::from_secs(60));
     const LONGEST_BEAT: Duration = Duration::from_secs(10);
+
+    const QUEUE: QueueLimit = QueueLimit::HTTP;
+    /// A look sends no request. It keeps the watch open, which reports each change at once.
+    const PACE: Pace =
+        Pace { first: Duration::from_secs(1), last: Duration::from_secs(2), slows_down: true };
+
+    fn likely(&self, name: &ResourceName, stored: &Stored) -> Option<Stored> {
+        let times = self.shared.clock.times(&self.shared.api.http, None);
+        self.shared.measured.likely(name, stored, times).filter(|_| stored.blocker.is_none())
+    }
+
+    async fn change_pushed(&self) {
+        self.shared.followed.changed.notified().await;
+    }
 
     fn lock_warning(&self, name: &ResourceName) -> Option<String> {
         (self.shared.lease_names.is_none() && is_reserved(name.as_str())).then(|| {
@@ -247,9 +330,10 @@ impl RecordStore for Kubernetes {
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
         let (shared, sent) = (&self.shared, leases::now(&self.shared.world));
         let is_last = shared.known().get(name).is_some_and(|last| last.write == change.version);
-        if is_last && let Some(write) = shared.write(name, change.text).await? {
+        let text = shared.measured.stamped(name, change.text);
+        if is_last && let Some(write) = shared.write(name, &text).await? {
             let base = change.time_base.unwrap_or(sent);
-            shared.measured.wrote(name, change.text, (write, base));
+            shared.measured.wrote(name, &text, (write, base));
             return Ok(Write::Done(write));
         }
         shared.load(name).await.map(Write::Conflict)
@@ -277,14 +361,13 @@ impl RecordStore for Kubernetes {
             // Even a namespace that does not exist has an empty list.
             return Err(Error::unavailable("the server does not serve the API of leases"));
         };
-        let now = leases::now(&shared.world);
         let mut records = Vec::new();
         for lease in found["items"].as_array().into_iter().flatten().filter_map(Lease::read) {
             let name = lease.record.as_ref().map(|(name, _)| name.clone()).unwrap_or_default();
             // A name that is none was written by no client of ours.
             let Ok(resource) = ResourceName::new(&name) else { continue };
             if name.as_str() > after {
-                records.push((name, shared.stored(&resource, lease, now)?));
+                records.push((name, shared.verified(&resource, lease).await?));
             }
         }
         records.sort_by(|one, other| one.0.cmp(&other.0));

@@ -1,6 +1,5 @@
 //! Follows the leases for which this client waits. The server tells each change at once.
 
-use super::super::leases;
 use super::super::store::Stored;
 use super::Namespace;
 use super::lease::Lease;
@@ -11,6 +10,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// A lease is followed for so long after a waiter has looked at it.
 const KEPT: Duration = Duration::from_secs(5);
@@ -20,7 +20,11 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 /// The leases that are followed.
 #[derive(Debug, Default)]
-pub(super) struct Followed(Mutex<HashMap<ResourceName, Seen>>);
+pub(super) struct Followed {
+    seen: Mutex<HashMap<ResourceName, Seen>>,
+    /// Notified when one of them has changed.
+    pub(super) changed: Notify,
+}
 
 #[derive(Debug)]
 struct Seen {
@@ -38,7 +42,7 @@ impl Namespace {
 
     fn follow_on(self: &Arc<Namespace>, name: &ResourceName) -> Option<Stored> {
         let now = self.world.now();
-        let mut followed = self.followed.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut followed = self.followed.seen.lock().unwrap_or_else(PoisonError::into_inner);
         match followed.entry(name.clone()) {
             Entry::Occupied(mut seen) => {
                 seen.get_mut().looked_at = now;
@@ -75,7 +79,7 @@ impl Namespace {
 
     /// False once no waiter looks at the lease any more. Then it is forgotten.
     fn is_awaited(&self, name: &ResourceName) -> bool {
-        let mut followed = self.followed.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut followed = self.followed.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let now = self.world.now();
         let is_awaited = followed.get(name).is_some_and(|seen| now.since(seen.looked_at) < KEPT);
         if !is_awaited {
@@ -85,18 +89,30 @@ impl Namespace {
     }
 
     fn note(&self, name: &ResourceName, stored: Stored) {
-        let mut followed = self.followed.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut followed = self.followed.seen.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(seen) = followed.get_mut(name) {
             seen.last = Some(stored);
+            self.followed.changed.notify_one();
         }
     }
 
     /// True if this client has written since the server has told something.
     fn is_behind(&self, name: &ResourceName) -> bool {
         let written = self.known().get(name).map_or(0, |lease| lease.write);
-        let followed = self.followed.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let followed = self.followed.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let last = followed.get(name).and_then(|seen| seen.last.as_ref());
         last.is_some_and(|last| last.version < written)
+    }
+
+    /// What a changed lease says. Waiters need only their places from it, so a record is not measured.
+    fn pushed(&self, name: &ResourceName, lease: Lease) -> Option<Stored> {
+        let Some((_, text)) = lease.record.clone().filter(|(of, _)| of == name.as_str()) else {
+            return Some(self.stored(name, lease).ok()?.0);
+        };
+        let stored =
+            Stored { version: lease.write, token_base: lease.write, text, ..Stored::absent() };
+        self.remember(name, lease);
+        Some(stored)
     }
 
     /// Reads changes, one in each line, until the server ends them.
@@ -119,9 +135,7 @@ impl Namespace {
                         Stored::absent()
                     }
                     (Some("ADDED" | "MODIFIED"), Some(lease)) => {
-                        let Ok(stored) = self.stored(name, lease, leases::now(&self.world)) else {
-                            return;
-                        };
+                        let Some(stored) = self.pushed(name, lease) else { return };
                         stored
                     }
                     _ => return,

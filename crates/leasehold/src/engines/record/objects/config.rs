@@ -131,6 +131,10 @@ fn s3(address: &Address, own: &StoreUrl, transport: Transport) -> Result<AmazonS
     if let Some(endpoint) = &address.endpoint {
         builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
     }
+    #[cfg(feature = "_simulation")]
+    if crate::world::simulation::current().is_some() {
+        return Ok(builder.with_skip_signature(true));
+    }
     let profile = Profile::find(own.get("credentials"), own.get("profile"));
     let has = |key| builder.get_config_value(&key).is_some();
     let has_region = has(AmazonS3ConfigKey::Region) || has(AmazonS3ConfigKey::DefaultRegion);

@@ -3,6 +3,7 @@
 use super::Objects;
 use super::config::Bucket;
 use crate::engines::record::store::RecordStore;
+use crate::engines::record::store_clock;
 use crate::error::Error;
 use crate::finding::Finding;
 use crate::world::World;
@@ -18,7 +19,9 @@ const WORRYING: Duration = Duration::from_secs(60);
 pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
     let failed = |error: Error| error.on(Objects::NAME);
     let bucket = Bucket::new(url, world).map_err(failed)?;
-    bucket.probe(world).run().await.map_err(failed)?;
+    let etags = bucket.probe(world).run().await.map_err(failed)?;
+    let stamp = super::clock::read(&*bucket.store, &bucket.folder, etags).await.map_err(failed)?;
+    let proxy = store_clock::diagnose("objects.proxy_clock", &bucket.http, stamp);
     let conditions = Finding::ok(
         "objects.conditions",
         "two processes cannot both take a lock",
@@ -35,5 +38,5 @@ pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, E
             )
             .remedy("timedatectl set-ntp true")
     };
-    Ok(vec![conditions, clock])
+    Ok(vec![conditions, clock, proxy])
 }

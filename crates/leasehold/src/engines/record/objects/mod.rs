@@ -5,9 +5,10 @@
 //! of the content. The name of the lock and its record follow while it is in use.
 //!
 //! An object is never deleted, since not every store can do that only if nobody has changed it. A
-//! free one has 34 bytes. The store's clock, by which each answer has its time, tells how old a
-//! record is; then clients measure the leases: see [`Leases`].
+//! free one has 34 bytes. `Last-Modified` tells how old a record is; then clients measure the
+//! leases: see [`Leases`] and [`StoreClock`].
 
+mod clock;
 mod config;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
@@ -16,18 +17,20 @@ mod profile;
 mod transport;
 
 use super::RecordEngine;
+use super::admission::QueueLimit;
 use super::http::{self, Http};
 use super::leases::{self, Leases};
 use super::spelling::spelled;
 use super::store::{Change, Claims, Pace, RecordStore, Stored, Write};
+use super::store_clock::{self, StoreClock};
 use crate::engine::{Context, Engine};
 use crate::error::{Error, ErrorKind};
 use crate::world::World;
 use config::Bucket;
 use futures_util::future::{ready, try_join_all};
 use futures_util::{StreamExt, TryStreamExt};
-use leasehold_core::ResourceName;
 use leasehold_core::table::Tokens;
+use leasehold_core::{Instant, ResourceName};
 use object_store::path::Path;
 use object_store::{
     Error as StoreError, GetOptions, GetResult, ObjectMeta, ObjectStore, PutMode, UpdateVersion,
@@ -46,12 +49,19 @@ use transport::explain;
 /// rights, unsupported for a store without conditional writes, else unavailable.
 ///
 /// # Cancel safety
-/// If the future is dropped, its requests end within 10 s.
+/// If the future is dropped, its requests end within 30 s.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     let failed = |error: Error| error.on(Objects::NAME);
     let bucket = Bucket::new(url, &context.world).map_err(failed)?;
     let probe = bucket.probe(&context.world);
-    let etags = http::open(&context.world, async move { probe.result().await }).await;
+    let http = Arc::clone(&bucket.http);
+    let etags =
+        http::open(
+            &context.world,
+            move || http.has_answered(),
+            async move { probe.result().await },
+        )
+        .await;
     let objects = Objects::new(bucket, etags.map_err(failed)?, &context.world);
     let claims = Claims::new(context.events.clone());
     Ok(RecordEngine::start(objects, &context, claims))
@@ -73,6 +83,7 @@ struct Objects {
     etags: EtagForm,
     world: World,
     leases: Leases,
+    clock: StoreClock,
     versions: Mutex<HashMap<ResourceName, Version>>,
 }
 
@@ -115,7 +126,16 @@ impl Bucket {
 impl Objects {
     fn new(Bucket { store, folder, http }: Bucket, etags: EtagForm, world: &World) -> Objects {
         let (leases, versions) = (Leases::default(), Mutex::default());
-        Objects { store, folder, http, etags, world: world.clone(), leases, versions }
+        Objects {
+            store,
+            folder,
+            http,
+            etags,
+            world: world.clone(),
+            leases,
+            clock: StoreClock::default(),
+            versions,
+        }
     }
 
     fn path(&self, name: &str) -> Path {
@@ -174,18 +194,26 @@ impl Objects {
         // The copy of an object is not a lock.
         let name = ResourceName::new(&object.name).ok();
         let name = name.filter(|name| self.path(name.as_str()) == *path);
-        Ok(name.map(|name| (name.as_str().to_owned(), self.stored(&name, object))))
+        let Some(name) = name else { return Ok(None) };
+        Ok(Some((name.as_str().to_owned(), self.stored(&name, object).await)))
     }
 
     /// What an object says about this lock.
-    fn stored(&self, name: &ResourceName, object: Object) -> Stored {
+    async fn stored(&self, name: &ResourceName, object: Object) -> Stored {
         let Object { write, record: text, tag, written, .. } = object;
         self.remember(name, Version { write, tag, is_free: text.is_empty() });
         let now = leases::now(&self.world);
-        let time_base = now.before(self.http.age(written));
         let (version, token_base) = (write, write);
-        let stored = Stored { version, token_base, time_base, now, text, blocker: None };
-        self.leases.measured(name, stored)
+        let found = Stored { version, token_base, time_base: now, now, text, blocker: None };
+        let times = self.clock.times(&self.http, written);
+        let stored = self.leases.measured_at(name, found.clone(), times);
+        if !self.leases.is_overdue(name, now, times) {
+            return stored;
+        }
+        self.clock.read(&self.http, clock::read(&*self.store, &self.folder, self.etags)).await;
+        let now = leases::now(&self.world);
+        let found = Stored { time_base: now, now, ..found };
+        self.leases.measured_at(name, found, self.clock.times(&self.http, written))
     }
 }
 
@@ -196,8 +224,8 @@ struct Object {
     name: String,
     record: String,
     tag: UpdateVersion,
-    /// When it was written, in seconds since 1970 by the store's clock.
-    written: i64,
+    /// When it was written, by the store's clock.
+    written: Option<Instant>,
 }
 
 async fn read(found: GetResult) -> Result<Object, Error> {
@@ -207,7 +235,8 @@ async fn read(found: GetResult) -> Result<Object, Error> {
         return Err(Error::config(format!("the object {location} is no lock: delete it")));
     };
     let (name, record) = (name.to_owned(), record.to_owned());
-    let (tag, written) = (UpdateVersion { e_tag, version }, last_modified.timestamp());
+    let (tag, written) =
+        (UpdateVersion { e_tag, version }, store_clock::stamp(last_modified.timestamp()));
     Ok(Object { write, name, record, tag, written })
 }
 
@@ -219,6 +248,12 @@ impl RecordStore for Objects {
     /// A lock that is held for a moment only is seen to be free soon. Each look costs money.
     const PACE: Pace =
         Pace { first: Duration::from_millis(100), last: Duration::from_secs(2), slows_down: true };
+
+    const QUEUE: QueueLimit = QueueLimit::HTTP;
+
+    fn likely(&self, name: &ResourceName, stored: &Stored) -> Option<Stored> {
+        self.leases.likely(name, stored, self.clock.times(&self.http, None))
+    }
 
     fn notifies(&self) -> bool {
         false
@@ -245,11 +280,11 @@ impl RecordStore for Objects {
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
-        let sent = leases::now(&self.world);
+        let (sent, text) = (leases::now(&self.world), self.leases.stamped(name, change.text));
         if self.known(name).is_some_and(|known| known.write == change.version)
-            && let Some(write) = self.put(name, change.text).await?
+            && let Some(write) = self.put(name, &text).await?
         {
-            self.leases.wrote(name, change.text, (write, change.time_base.unwrap_or(sent)));
+            self.leases.wrote(name, &text, (write, change.time_base.unwrap_or(sent)));
             return Ok(Write::Done(write));
         }
         self.load(name).await.map(Write::Conflict)
@@ -271,7 +306,7 @@ impl RecordStore for Objects {
             let why = format!("the lock {other:?} has the same object: take another name");
             return Err(Error::config(why));
         }
-        Ok(self.stored(name, object))
+        Ok(self.stored(name, object).await)
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {

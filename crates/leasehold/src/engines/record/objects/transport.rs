@@ -62,12 +62,13 @@ impl Transport {
 
     async fn answer(&self, request: HttpRequest) -> Result<HttpResponse, Error> {
         let place = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+        let has_body = request.method() != Method::GET;
         let gives_credentials =
             place.starts_with("169.254.") || place.starts_with("metadata.google.internal");
         let response = match self.0.client()?.call(request).await {
             Ok(response) => response,
             Err(_) if gives_credentials => return Err(without_credentials(self.0.has_answered())),
-            Err(error) => return Err(http::unanswered(&place, &error)),
+            Err(error) => return Err(http::unanswered(&place, &*error)),
         };
         let status = response.status();
         if status.is_success() || status == StatusCode::NOT_MODIFIED {
@@ -84,7 +85,9 @@ impl Transport {
         let (parts, body) = response.into_parts();
         let body = body.bytes().await.map_err(|error| http::unanswered(&place, &error))?;
         // Some servers close the connection a moment later, since they have not read the request.
-        self.0.reconnect();
+        if has_body {
+            self.0.reconnect();
+        }
         match refusal(status, &String::from_utf8_lossy(&body)) {
             Some(error) => Err(error.at(&place)),
             None => Ok(HttpResponse::from_parts(parts, body.into())),

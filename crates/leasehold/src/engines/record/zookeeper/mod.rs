@@ -13,7 +13,7 @@ mod opener;
 mod session;
 
 use super::RecordEngine;
-use super::leases::{self, Leases};
+use super::leases::{self, Leases, StoreTimes};
 use super::link::Link;
 use super::store::{Change, Claims, Notification, RecordStore, Stored, Write};
 use super::url::StoreUrl;
@@ -160,9 +160,16 @@ impl Zookeeper {
     ) -> Stored {
         let age = connection.clock.age(&stat, &self.world);
         let (version, now) = (self.remember(name, &stat), leases::now(&self.world));
-        let (token_base, time_base) = (version, now.before(age));
-        let stored = Stored { version, token_base, time_base, now, text, blocker: None };
-        self.leases.measured(name, stored)
+        let stored =
+            Stored { version, token_base: version, time_base: now, now, text, blocker: None };
+        // The server cuts its clock to milliseconds.
+        let written = leader_time(stat.mtime.saturating_add(1));
+        let now = if age.is_zero() { leader_time(stat.mtime) } else { written + age };
+        self.leases.measured_at(
+            name,
+            stored,
+            StoreTimes { written: Some(written), now, likely_now: now },
+        )
     }
 
     /// What a read has found. A node may be gone.
@@ -200,7 +207,8 @@ impl Zookeeper {
         let inboxes = Notification::by_client(change.notifications).into_iter();
         let mut writes: Vec<_> =
             inboxes.map(|(client, text)| (opener::inbox(&self.root, client), text, -1)).collect();
-        let record = (self.path(name.as_str()), change.text.to_owned(), count);
+        let text = self.leases.stamped(name, change.text);
+        let record = (self.path(name.as_str()), text.clone(), count);
         let twice = count % 2 == 0 && !change.text.is_empty();
         if twice {
             writes.push(record.clone());
@@ -227,7 +235,7 @@ impl Zookeeper {
         };
         connection.clock.set(&stat, &self.world);
         let write = self.remember(name, &stat);
-        self.leases.wrote(name, change.text, (write, change.time_base.unwrap_or(sent)));
+        self.leases.wrote(name, &text, (write, change.time_base.unwrap_or(sent)));
         Ok(Write::Done(write))
     }
 }

@@ -1,0 +1,39 @@
+//! The figures of a run in which many clients wait for one mutex.
+
+use crate::history::History;
+use std::time::Duration;
+
+/// How well a lock has coped with its waiters.
+#[derive(Clone, Copy, Debug)]
+pub struct CrowdFigures {
+    /// How many jobs got the lock.
+    pub granted: usize,
+    /// How many of them lost it.
+    pub lost: usize,
+    /// The share of the writes whose condition did not hold, from 0 to 1.
+    pub conflicts: f64,
+    /// The longest time from a release to the next grant.
+    pub longest_hand_off: Duration,
+    /// All requests, divided by the time that all jobs have waited.
+    pub requests_per_waiter_second: f64,
+}
+
+impl CrowdFigures {
+    /// Computes them from a finished run.
+    pub fn of(history: &History) -> CrowdFigures {
+        let attempts = history.attempts.iter();
+        let hold = |it: &crate::Attempt| Some((it.began?, it.granted()?, it.released?));
+        let mut holds: Vec<_> = attempts.clone().filter_map(hold).collect();
+        holds.sort_by_key(|(_, granted, _)| *granted);
+        let hand_offs = holds.windows(2).map(|pair| pair[1].1.saturating_sub(pair[0].2));
+        let waited: Duration = holds.iter().map(|(began, granted, _)| *granted - *began).sum();
+        let requests: u64 = history.requests.iter().sum();
+        CrowdFigures {
+            granted: holds.len(),
+            lost: attempts.filter(|attempt| attempt.lost.is_some()).count(),
+            conflicts: history.writes.conflicts as f64 / history.writes.total as f64,
+            longest_hand_off: hand_offs.max().unwrap_or_default(),
+            requests_per_waiter_second: requests as f64 / waited.as_secs_f64(),
+        }
+    }
+}

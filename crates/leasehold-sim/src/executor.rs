@@ -1,0 +1,281 @@
+//! Runs the tasks of all simulated processes on one thread, in virtual time.
+
+use crate::random::Random;
+use leasehold::Instant;
+use leasehold::simulation::{Boxed, NetworkRequest, NetworkResponse, Simulator};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+/// The stores' wall clock at the start of a scene, since 1970.
+pub(crate) const EPOCH: Duration = Duration::from_millis(1_800_000_000_377);
+
+/// A run that polls this many tasks without time passing is in a busy loop.
+const MOST_POLLS_AT_ONCE: u32 = 1_000_000;
+
+/// The clocks of a client's host.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct HostClock {
+    /// What the monotonic clock shows at the start.
+    pub uptime: Duration,
+    /// How much faster than the store's clock it runs, in parts per million.
+    pub drift_ppm: i64,
+    /// How far the wall clock is ahead, in seconds.
+    pub wall_offset_s: i64,
+}
+
+impl HostClock {
+    fn at(self, now: Duration) -> Instant {
+        let passed = now.as_nanos() * (1_000_000 + self.drift_ppm) as u128 / 1_000_000;
+        Instant::from_nanos(passed as u64) + self.uptime
+    }
+
+    /// The true length of a span on this clock, rounded up.
+    fn true_span(self, span: Duration) -> Duration {
+        let nanos = span.as_nanos() * 1_000_000 / (1_000_000 + self.drift_ppm) as u128 + 2;
+        Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
+    }
+}
+
+type LocalFuture = Pin<Box<dyn Future<Output = ()>>>;
+
+struct Process {
+    clock: HostClock,
+    /// It runs no task before this time; [`Duration::MAX`] once it has crashed.
+    resumes: Duration,
+}
+
+struct Task {
+    /// `None` for the network, the stores and the faults.
+    process: Option<usize>,
+    thread: u64,
+    future: Option<LocalFuture>,
+    waker: Waker,
+}
+
+#[derive(Default)]
+struct Executor {
+    now: Duration,
+    random: Random,
+    last_id: u64,
+    processes: Vec<Process>,
+    running: Option<usize>,
+    tasks: BTreeMap<u64, Task>,
+    timers: BTreeMap<(Duration, u64), Waker>,
+}
+
+thread_local! {
+    static EXECUTOR: RefCell<Executor> = RefCell::default();
+    static READY: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
+}
+
+impl Executor {
+    fn new_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    fn clock(&self) -> HostClock {
+        self.running.map(|process| self.processes[process].clock).unwrap_or_default()
+    }
+
+    /// Takes the future of a task out, unless its process is paused or has crashed.
+    fn begin(&mut self, id: u64) -> Option<(LocalFuture, Waker)> {
+        let task = self.tasks.get_mut(&id)?;
+        let resumes = task.process.map_or(Duration::ZERO, |it| self.processes[it].resumes);
+        if self.now < resumes {
+            self.timers.insert((resumes, id), task.waker.clone());
+            return None;
+        }
+        self.running = task.process;
+        Some((task.future.take()?, task.waker.clone()))
+    }
+}
+
+/// Starts a run with one process for each clock.
+pub(crate) fn start(seed: u64, clocks: impl Iterator<Item = HostClock>) {
+    let processes = clocks.map(|clock| Process { clock, resumes: Duration::ZERO }).collect();
+    EXECUTOR.set(Executor { random: Random(seed), processes, ..Executor::default() });
+    READY.take();
+    leasehold::simulation::install(Some(&VirtualWorld));
+}
+
+/// Runs tasks until `is_done`, or until the time `limit`.
+///
+/// # Panics
+/// If tasks keep waking each other while no time passes.
+pub(crate) fn run(limit: Duration, is_done: impl Fn() -> bool) {
+    let mut polls = 0;
+    while !is_done() {
+        let mut ready = READY.take();
+        if ready.is_empty() {
+            let due = EXECUTOR.with_borrow_mut(|executor| executor.timers.pop_first());
+            let Some(((at, _), waker)) = due.filter(|((at, _), _)| *at <= limit) else { return };
+            polls = if at > now() { 0 } else { polls };
+            EXECUTOR.with_borrow_mut(|executor| executor.now = at.max(executor.now));
+            waker.wake();
+            continue;
+        }
+        // The order of wake-ups may depend on addresses, or on tokio's own random numbers.
+        ready.sort_unstable();
+        ready.dedup();
+        let first = with_random(Random::next) as usize % ready.len();
+        ready.rotate_left(first);
+        polls += 1;
+        assert!(polls < MOST_POLLS_AT_ONCE, "a task is in a busy loop");
+        ready.into_iter().for_each(poll);
+    }
+}
+
+fn poll(id: u64) {
+    let Some((mut future, waker)) = EXECUTOR.with_borrow_mut(|it| it.begin(id)) else { return };
+    let is_done = future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready();
+    // Dropped outside of the borrow: a destructor may spawn tasks or cancel timers.
+    let _ended = EXECUTOR.with_borrow_mut(|executor| {
+        match executor.tasks.get_mut(&id).filter(|_| !is_done) {
+            Some(task) => return task.future.replace(future),
+            None => executor.tasks.remove(&id),
+        };
+        Some(future)
+    });
+}
+
+/// Drops all tasks, and those that their destructors spawn.
+pub(crate) fn finish() {
+    loop {
+        let tasks = EXECUTOR.with_borrow_mut(|executor| std::mem::take(&mut executor.tasks));
+        if tasks.is_empty() {
+            return leasehold::simulation::install(None);
+        }
+    }
+}
+
+/// The true time since the start of the scene.
+pub(crate) fn now() -> Duration {
+    EXECUTOR.with_borrow(|executor| executor.now)
+}
+
+/// What the monotonic clock of a process shows.
+pub(crate) fn clock_of(process: usize) -> Instant {
+    EXECUTOR.with_borrow(|executor| executor.processes[process].clock.at(executor.now))
+}
+
+pub(crate) fn with_random<T>(draw: impl FnOnce(&mut Random) -> T) -> T {
+    EXECUTOR.with_borrow_mut(|executor| draw(&mut executor.random))
+}
+
+/// Stops a process until this time; [`Duration::MAX`] is a crash.
+pub(crate) fn suspend(process: usize, until: Duration) {
+    EXECUTOR.with_borrow_mut(|executor| {
+        let resumes = &mut executor.processes[process].resumes;
+        *resumes = until.max(*resumes);
+    });
+}
+
+/// The time from which a process runs again.
+pub(crate) fn resumes(process: usize) -> Duration {
+    EXECUTOR.with_borrow(|executor| executor.processes[process].resumes)
+}
+
+/// Runs a task in a client's process, or outside of all clients.
+pub(crate) fn spawn(process: Option<usize>, future: impl Future<Output = ()> + 'static) {
+    spawn_on(process, 0, Box::pin(future));
+}
+
+fn spawn_on(process: Option<usize>, thread: u64, future: LocalFuture) {
+    EXECUTOR.with_borrow_mut(|executor| {
+        let id = executor.new_id();
+        let waker = Waker::from(Arc::new(TaskWaker(id)));
+        waker.wake_by_ref();
+        executor.tasks.insert(id, Task { process, thread, future: Some(future), waker });
+    });
+}
+
+struct TaskWaker(u64);
+
+impl Wake for TaskWaker {
+    fn wake(self: Arc<Self>) {
+        READY.with_borrow_mut(|ready| ready.push(self.0));
+    }
+}
+
+/// Completes at a true time.
+pub(crate) fn sleep_until(at: Duration) -> Sleep {
+    Sleep((at, EXECUTOR.with_borrow_mut(Executor::new_id)))
+}
+
+/// Completes after a true span.
+pub(crate) fn sleep(span: Duration) -> Sleep {
+    sleep_until(now().saturating_add(span))
+}
+
+/// A timer: its time and its id.
+pub(crate) struct Sleep((Duration, u64));
+
+impl Future for Sleep {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        EXECUTOR.with_borrow_mut(|executor| {
+            if executor.now >= self.0.0 {
+                return Poll::Ready(());
+            }
+            executor.timers.insert(self.0, context.waker().clone());
+            Poll::Pending
+        })
+    }
+}
+
+impl Drop for Sleep {
+    fn drop(&mut self) {
+        EXECUTOR.with_borrow_mut(|executor| executor.timers.remove(&self.0));
+    }
+}
+
+/// What the library sees of the simulation.
+struct VirtualWorld;
+
+impl Simulator for VirtualWorld {
+    fn now(&self) -> Instant {
+        EXECUTOR.with_borrow(|executor| executor.clock().at(executor.now))
+    }
+
+    fn wall_micros(&self) -> u64 {
+        let offset = EXECUTOR.with_borrow(Executor::clock).wall_offset_s * 1_000_000;
+        ((EPOCH + now()).as_micros() as u64).saturating_add_signed(offset)
+    }
+
+    fn random(&self) -> u64 {
+        with_random(Random::next)
+    }
+
+    fn sleep(&self, span: Duration) -> Boxed<()> {
+        Box::pin(sleep(EXECUTOR.with_borrow(Executor::clock).true_span(span)))
+    }
+
+    fn new_id(&self) -> u64 {
+        EXECUTOR.with_borrow_mut(Executor::new_id)
+    }
+
+    fn spawn(&self, thread: u64, task: Boxed<()>) {
+        spawn_on(EXECUTOR.with_borrow(|executor| executor.running), thread, task);
+    }
+
+    fn stop(&self, thread: u64) {
+        let _stopped: Vec<_> = EXECUTOR.with_borrow_mut(|executor| {
+            let on_thread = executor.tasks.iter().filter(|(_, task)| task.thread == thread);
+            let ids: Vec<u64> = on_thread.map(|(id, _)| *id).collect();
+            ids.iter().map(|id| executor.tasks.remove(id)).collect()
+        });
+    }
+
+    fn send(&self, pool: u64, request: NetworkRequest) -> Boxed<io::Result<NetworkResponse>> {
+        let client = EXECUTOR.with_borrow(|executor| executor.running);
+        crate::network::send(client.expect("only clients send requests"), pool, request)
+    }
+}

@@ -1,0 +1,172 @@
+//! Makes a random scene from a seed.
+
+use crate::executor::HostClock;
+use crate::random::Random;
+use crate::scene::{Fault, FaultKind, Host, Job, JobEnd, LockKind, LockOptions, Scene, StoreKind};
+use std::time::Duration;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// How many clients a scene has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Size {
+    /// 2 to 6.
+    Small,
+    /// 10 to 200.
+    Crowd,
+}
+
+/// The scene of a seed.
+pub fn generate(seed: u64, size: Size) -> Scene {
+    use StoreKind::{Bucket, Database, Etcd, Fallback, Kubernetes};
+    let random = &mut Random(seed);
+    let store = match random.pick(&[Database, Fallback, Etcd, Etcd, Bucket, Bucket, Kubernetes]) {
+        Bucket if random.percent(10) => StoreKind::BucketWithoutTimes,
+        Kubernetes if random.percent(30) => StoreKind::OldKubernetes,
+        store => store,
+    };
+    let round_trip = random.pick(&[200, 1_000, 5_000, 20_000, 60_000, 120_000, 250_000, 600_000]);
+    let mut scene = Scene::new(store, Duration::from_micros(round_trip));
+    (scene.seed, scene.handshake) = (seed, random.between(0, 3) as u32);
+    scene.permits = random.between(2, 4) as u32;
+    let workload = Workload::new(random, &scene);
+    let most = if size == Size::Small { 6 } else { random.pick(&[20, 50, 200]) };
+    for _ in 0..random.between(if size == Size::Small { 2 } else { 10 }, most) {
+        let host = workload.host(random);
+        let jobs = match size {
+            Size::Small if random.percent(25) => workload.periodic_jobs(random),
+            Size::Small => (0..random.between(1, 3)).map(|_| workload.job(random)).collect(),
+            Size::Crowd => vec![workload.job_in_crowd(random)],
+        };
+        scene.add(host, jobs);
+    }
+    for _ in 0..random.pick(&[0, 0, 0, 1, 2, 4]) {
+        scene.faults.push(fault(random, &scene, workload.options.ttl));
+    }
+    scene
+}
+
+/// What the clients of one scene have in common.
+struct Workload {
+    kinds: Vec<LockKind>,
+    names: u64,
+    options: LockOptions,
+    one_shot_percent: u64,
+    gateway_offset_s: i64,
+}
+
+impl Workload {
+    fn new(random: &mut Random, scene: &Scene) -> Workload {
+        use LockKind::{Downgrade, Leader, Mutex, Permits, Read, Set, Write};
+        let kinds: &[LockKind] = random.pick(&[
+            &[Mutex][..],
+            &[Mutex, Set, Leader],
+            &[Read, Read, Write],
+            &[Read, Read, Write, Downgrade, Mutex],
+            &[Permits(1), Permits(1), Permits(2)],
+            &[Permits(1), Permits(1), Permits(1), Read, Write],
+            &[Mutex, Set, Leader, Permits(1), Permits(2), Read, Write, Downgrade],
+        ]);
+        let has_gateway = scene.store.is_http() && random.percent(25);
+        Workload {
+            kinds: kinds.to_vec(),
+            names: random.pick(&[1, 1, 1, 2]),
+            options: options(random),
+            one_shot_percent: random.pick(&[0, 50, 100]),
+            gateway_offset_s: if has_gateway { random.pick(&[-45, 5, 45, 600]) } else { 0 },
+        }
+    }
+
+    fn host(&self, random: &mut Random) -> Host {
+        let clock = HostClock {
+            uptime: SECOND + random.up_to(SECOND * 1_000_000),
+            // Any two clocks stay within the 1 % that the guarantees assume.
+            drift_ppm: random.pick(&[-4_900, -50, 0, 50, 4_900]),
+            wall_offset_s: random.pick(&[0, 0, 0, -300, 2, 300]),
+        };
+        let gateway_offset_s = if random.percent(70) { self.gateway_offset_s } else { 0 };
+        Host { clock, is_one_shot: random.percent(self.one_shot_percent), gateway_offset_s }
+    }
+
+    fn job(&self, random: &mut Random) -> Job {
+        let options = if random.percent(10) { options(random) } else { self.options };
+        let (ttl, kind) = (self.options.ttl, random.pick(&self.kinds));
+        let longest = random.pick(&[SECOND / 100, ttl / 10, ttl / 2, ttl * 3 / 2]);
+        let timeout = random.up_to(ttl);
+        Job {
+            name: random.between(1, self.names) as usize - 1,
+            timeout: random.pick(&[None, None, None, Some(Duration::ZERO), Some(timeout)]),
+            end: match random.between(0, 9) {
+                0 | 1 => JobEnd::Crash,
+                2 => JobEnd::Drop,
+                _ => JobEnd::Release,
+            },
+            options,
+            ..Job::new(kind, random.up_to(ttl), random.up_to(longest))
+        }
+    }
+
+    /// Short jobs at regular intervals, as from cron.
+    fn periodic_jobs(&self, random: &mut Random) -> Vec<Job> {
+        let (first, ttl) = (self.job(random), self.options.ttl);
+        let period = ttl / random.pick(&[2, 4, 8]);
+        let timeout = Some(random.pick(&[Duration::ZERO, Duration::ZERO, period / 4]));
+        let job = |number| Job {
+            at: first.at + period * number,
+            kind: random.pick(&self.kinds),
+            work: SECOND / 100,
+            end: JobEnd::Release,
+            timeout,
+            ..first
+        };
+        (0..16).map(job).collect()
+    }
+
+    /// Most jobs of a crowd are short, so that its queue drains in minutes.
+    fn job_in_crowd(&self, random: &mut Random) -> Job {
+        let job = self.job(random);
+        if random.percent(5) {
+            return job;
+        }
+        let options = LockOptions { min_hold: Duration::ZERO, ..self.options };
+        Job { work: random.up_to(SECOND), end: JobEnd::Release, options, ..job }
+    }
+}
+
+fn options(random: &mut Random) -> LockOptions {
+    if random.percent(55) {
+        return LockOptions::default();
+    }
+    let ttl = SECOND * random.pick(&[1, 4, 10, 30, 60]);
+    let mut sometimes = |span| if random.percent(25) { span } else { Duration::ZERO };
+    let (min_hold, lock_delay) = (sometimes(ttl / 2), sometimes(ttl / 3));
+    LockOptions { ttl, min_hold, lock_delay, renews: random.percent(85) }
+}
+
+fn fault(random: &mut Random, scene: &Scene, ttl: Duration) -> Fault {
+    use FaultKind::{Crash, DelayReplies, DelayRequests, Duplicate, LoseReplies, Partition, Pause};
+    let mut kind = random.pick(&[
+        Crash,
+        DelayReplies,
+        DelayRequests,
+        Duplicate,
+        LoseReplies,
+        Partition,
+        Pause,
+        FaultKind::Throttle,
+        FaultKind::Unavailable,
+    ]);
+    let mut longest = ttl * 2;
+    if scene.store == StoreKind::Fallback && random.percent(60) {
+        (kind, longest) = (FaultKind::FirstStoreDown, SECOND * 120);
+    }
+    let host = random.between(1, scene.hosts.len() as u64) as usize - 1;
+    let host = (matches!(kind, Crash | Pause) || random.percent(50)).then_some(host);
+    let from = random.up_to(ttl * 2);
+    Fault {
+        kind,
+        host,
+        from,
+        until: if kind == Crash { from } else { from + random.up_to(longest) },
+    }
+}

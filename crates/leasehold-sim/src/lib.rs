@@ -1,0 +1,133 @@
+//! A deterministic simulator of the client, the driver and the record engine that ship.
+//!
+//! [`generate`] makes a [`Scene`] from a seed, and [`run`] plays it in virtual time and checks the
+//! guarantees. See `docs/simulator.md`.
+
+mod check;
+mod controls;
+mod crowd;
+mod executor;
+mod generate;
+mod history;
+mod jobs;
+mod network;
+mod random;
+mod scene;
+mod shrink;
+mod stores;
+mod timeline;
+
+pub use check::{Promise, Violation};
+pub use controls::Control;
+pub use crowd::CrowdFigures;
+pub use executor::HostClock;
+pub use generate::{Size, generate};
+pub use history::{AcquireAnswer, Attempt, History, HostEvent};
+pub use scene::{Fault, FaultKind, Host, Job, JobEnd, LockKind, LockOptions, Scene, StoreKind};
+pub use shrink::shrink;
+pub use stores::Writes;
+pub use timeline::Timeline;
+
+use clap::ValueEnum;
+use std::ops::Range;
+use std::panic::catch_unwind;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+/// Plays a scene and checks it.
+pub fn run(scene: &Scene) -> History {
+    play(scene, false)
+}
+
+/// The same, and each request is an event of the history.
+pub fn run_traced(scene: &Scene) -> History {
+    play(scene, true)
+}
+
+fn play(scene: &Scene, is_traced: bool) -> History {
+    executor::start(scene.seed, scene.hosts.iter().map(|host| host.clock));
+    history::start(scene, is_traced);
+    let panic = catch_unwind(|| {
+        let scene = Rc::new(scene.clone());
+        network::start(Rc::clone(&scene));
+        jobs::start(&scene);
+        executor::run(time_limit(&scene), || history::with(|history| history.unfinished == 0));
+    });
+    let mut history = history::finish();
+    check::safety::finish();
+    executor::finish();
+    history.writes = network::finish();
+    match panic {
+        Ok(()) => history.violations.extend(check::liveness::check(scene, &history)),
+        Err(_) => {
+            let details = "see the panic message".to_owned();
+            history.violations.push(Violation {
+                promise: Promise::NoPanic,
+                at: history.end,
+                details,
+            });
+        }
+    }
+    history.violations.sort_by_key(|violation| violation.at);
+    history
+}
+
+/// Enough for all jobs one after another, even if each of them left a lease behind.
+fn time_limit(scene: &Scene) -> Duration {
+    if !check::liveness::is_fast_enough(scene) {
+        // Its jobs may never finish.
+        return scene.jobs.iter().map(|job| job.at + job.options.ttl * 4).max().unwrap_or_default();
+    }
+    let jobs = scene.jobs.iter().map(|job| job.work + job.options.ttl * 2);
+    Duration::from_secs(600) + jobs.sum::<Duration>()
+}
+
+/// Which random scenes to play.
+#[derive(Clone, Copy, Debug)]
+pub struct Campaign {
+    /// The number of clients.
+    pub size: Size,
+    /// A deliberate bug in every client.
+    pub control: Option<Control>,
+}
+
+impl Campaign {
+    /// The scene of a seed.
+    pub fn scene(self, seed: u64) -> Scene {
+        Scene { control: self.control, ..generate(seed, self.size) }
+    }
+
+    /// Plays the seeds on all processors. Returns each failing seed with its first violation, in
+    /// the order of the seeds.
+    pub fn search(self, seeds: Range<u64>) -> Vec<(u64, Violation)> {
+        let next = AtomicU64::new(seeds.start);
+        let work = || {
+            let own = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+            let first = |seed| Some((seed, run(&self.scene(seed)).violations.into_iter().next()?));
+            own.take_while(|seed| *seed < seeds.end).filter_map(first).collect::<Vec<_>>()
+        };
+        let threads = thread::available_parallelism().map_or(1, usize::from);
+        let mut failures: Vec<_> = thread::scope(|scope| {
+            let workers: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
+            workers.into_iter().flat_map(|it| it.join().expect("`run` catches panics")).collect()
+        });
+        failures.sort_by_key(|(seed, _)| *seed);
+        failures
+    }
+
+    /// Describes a failure: its seed, the command that replays it, and the shrunk scene's timeline.
+    pub fn report(self, seed: u64, violation: &Violation) -> String {
+        let scene = shrink(self.scene(seed), violation.promise);
+        let crowds = if self.size == Size::Crowd { " --crowds" } else { "" };
+        let control = self.control.and_then(|control| control.to_possible_value());
+        let control = control.map(|it| format!(" --control {}", it.get_name())).unwrap_or_default();
+        format!(
+            "seed {seed} breaks {:?}: {}\nreplay: cargo xtask sim --seed {seed}{crowds}{control}\n\n{}",
+            violation.promise,
+            violation.details,
+            Timeline(&scene, &run(&scene))
+        )
+    }
+}

@@ -1,0 +1,110 @@
+//! The command behind `cargo xtask sim`.
+
+use clap::{Parser, Subcommand};
+use leasehold_sim::{
+    Campaign, Control, CrowdFigures, Scene, Size, StoreKind, Timeline, run, run_traced, shrink,
+};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+/// Plays random scenes in virtual time, and checks the guarantees.
+#[derive(Parser)]
+#[command(name = "cargo xtask sim", bin_name = "cargo xtask sim")]
+struct Args {
+    /// Replays this seed and prints its timeline, after shrinking the scene if it fails.
+    #[arg(long, conflicts_with_all = ["from", "seeds"])]
+    seed: Option<u64>,
+    /// Adds every request to the timeline.
+    #[arg(long, requires = "seed")]
+    trace: bool,
+    /// Replays the scene as it was generated.
+    #[arg(long, requires = "seed")]
+    no_shrink: bool,
+    /// The first seed.
+    #[arg(long, value_name = "SEED", default_value_t = 0)]
+    from: u64,
+    /// How many seeds to play.
+    #[arg(long, value_name = "N", default_value_t = 2000)]
+    seeds: u64,
+    /// Scenes of 10 to 200 clients, instead of 2 to 6.
+    #[arg(long)]
+    crowds: bool,
+    /// Gives every client a deliberate bug.
+    #[arg(long, value_enum, value_name = "BUG")]
+    control: Option<Control>,
+    #[command(subcommand)]
+    scene: Option<FixedScene>,
+}
+
+#[derive(Subcommand)]
+enum FixedScene {
+    /// Plays a crowd of waiters for one mutex instead, and prints its figures.
+    Crowd {
+        /// The store.
+        store: StoreKind,
+        /// Its round trip, in milliseconds.
+        round_trip_ms: u64,
+        /// How many clients wait.
+        waiters: u32,
+        /// How long each of them holds the lock, in milliseconds.
+        #[arg(default_value_t = 1000)]
+        work_ms: u64,
+    },
+}
+
+fn main() -> ExitCode {
+    let args = Args::parse();
+    let size = if args.crowds { Size::Crowd } else { Size::Small };
+    let campaign = Campaign { size, control: args.control };
+    let passed = match (&args.scene, args.seed) {
+        (Some(scene), seed) => crowd(scene, seed.unwrap_or(0), args.trace),
+        (None, Some(seed)) => replay(campaign, seed, &args),
+        (None, None) => search(campaign, &args),
+    };
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn crowd(scene: &FixedScene, seed: u64, is_traced: bool) -> bool {
+    let FixedScene::Crowd { store, round_trip_ms, waiters, work_ms } = *scene;
+    let [round_trip, work] = [round_trip_ms, work_ms].map(Duration::from_millis);
+    let scene = Scene { seed, ..Scene::crowd(store, round_trip, waiters, work) };
+    let history = if is_traced { run_traced(&scene) } else { run(&scene) };
+    if is_traced {
+        println!("{}", Timeline(&scene, &history));
+    }
+    history.violations.iter().take(5).for_each(|violation| println!("{violation:?}"));
+    println!("{:.3?} in {:.0?}", CrowdFigures::of(&history), history.end);
+    history.violations.is_empty()
+}
+
+fn replay(campaign: Campaign, seed: u64, args: &Args) -> bool {
+    let mut scene = campaign.scene(seed);
+    let violation = run(&scene).violations.into_iter().next();
+    if let Some(violation) = violation.as_ref().filter(|_| !args.no_shrink) {
+        scene = shrink(scene, violation.promise);
+    }
+    let history = if args.trace { run_traced(&scene) } else { run(&scene) };
+    let requests: u64 = history.requests.iter().sum();
+    let (writes, digest) = (history.writes, history.digest());
+    println!("{}{requests} requests, {writes:?}, digest {digest:016x}", Timeline(&scene, &history));
+    violation.is_none()
+}
+
+fn search(campaign: Campaign, args: &Args) -> bool {
+    let started = Instant::now();
+    let failures = campaign.search(args.from..args.from.saturating_add(args.seeds));
+    let took = started.elapsed();
+    for (seed, violation) in &failures {
+        let scene = campaign.scene(*seed);
+        let (store, round_trip) = (scene.store, scene.round_trip);
+        println!(
+            "seed {seed}: {store:?} at {round_trip:?}: {:?}: {}",
+            violation.promise, violation.details
+        );
+    }
+    println!("{} scenes in {took:.1?}, {} failed", args.seeds, failures.len());
+    if let Some((seed, violation)) = failures.first() {
+        println!("\n{}", campaign.report(*seed, violation));
+    }
+    failures.is_empty()
+}

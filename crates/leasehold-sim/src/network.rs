@@ -1,0 +1,189 @@
+//! Carries requests between clients and stores, with latency and faults.
+
+use crate::executor::{self, EPOCH, now, sleep, sleep_until, with_random};
+use crate::history;
+use crate::scene::{FaultKind, Scene};
+use crate::stores::{self, Store, Writes};
+use leasehold::simulation::{Boxed, NetworkRequest, NetworkResponse};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::sync::oneshot;
+
+/// An HTTP connection is closed after this time without a request.
+const IDLE: Duration = Duration::from_secs(5);
+
+/// The longest delay of a message.
+const LONGEST_DELAY: Duration = Duration::from_secs(12);
+
+struct Network {
+    scene: Rc<Scene>,
+    store: Box<dyn Store>,
+    /// When the last request of each connection pool arrives.
+    arrivals: BTreeMap<u64, Duration>,
+}
+
+thread_local! {
+    static NETWORK: RefCell<Option<Network>> = const { RefCell::new(None) };
+}
+
+pub(crate) fn start(scene: Rc<Scene>) {
+    let store = stores::new(scene.store);
+    NETWORK.set(Some(Network { scene, store, arrivals: BTreeMap::new() }));
+}
+
+/// Shuts the store down, and returns its counters.
+pub(crate) fn finish() -> Writes {
+    NETWORK.take().map(|network| network.store.writes()).unwrap_or_default()
+}
+
+fn with<T>(act: impl FnOnce(&mut Network) -> T) -> T {
+    NETWORK.with_borrow_mut(|network| act(network.as_mut().expect("a scene is running")))
+}
+
+/// The path between a host and a store.
+#[derive(Clone, Copy)]
+struct Route {
+    host: usize,
+    is_to_first_store: bool,
+}
+
+/// Sends a request. Once it has left, it is executed even if its sender gives up.
+pub(crate) fn send(
+    host: usize,
+    pool: u64,
+    request: NetworkRequest,
+) -> Boxed<io::Result<NetworkResponse>> {
+    let route = Route { host, is_to_first_store: request.target == stores::FIRST_DATABASE };
+    Box::pin(async move {
+        sleep(with(|network| network.handshake(pool))).await;
+        history::count_request(host, &request);
+        let arrival = with(|network| network.arrival(route, pool));
+        let (reply, response) = oneshot::channel();
+        executor::spawn(None, async move {
+            sleep_until(arrival).await;
+            let Some(mut response) = with(|network| network.execute(route, &request)) else {
+                return;
+            };
+            let arrival = now() + with(|network| network.latency(route, FaultKind::DelayReplies));
+            response.stream = response.stream.map(|stream| forward(route, stream, arrival));
+            sleep_until(arrival).await;
+            let _ = reply.send(response);
+        });
+        match response.await {
+            Ok(response) => Ok(response),
+            Err(_) if with_random(|random| random.percent(50)) => pending().await,
+            Err(_) => Err(io::ErrorKind::ConnectionReset.into()),
+        }
+    })
+}
+
+/// Delivers the messages of a subscription in order, none of them before `arrival`.
+fn forward(
+    route: Route,
+    mut messages: UnboundedReceiver<Vec<u8>>,
+    mut arrival: Duration,
+) -> UnboundedReceiver<Vec<u8>> {
+    let (sender, receiver) = unbounded_channel();
+    executor::spawn(None, async move {
+        while let Some(message) = messages.recv().await.filter(|_| !sender.is_closed()) {
+            let copies = with(|network| network.copies(route));
+            // Half of the losses break the connection, and the others go unnoticed.
+            if copies == 0 && with_random(|random| random.percent(50)) {
+                return;
+            }
+            for _ in 0..copies {
+                let latency = with(|network| network.latency(route, FaultKind::DelayReplies));
+                arrival = (now() + latency).max(arrival + Duration::from_nanos(1));
+                let (sender, message) = (sender.clone(), message.clone());
+                executor::spawn(None, async move {
+                    sleep_until(arrival).await;
+                    let _ = sender.send(message);
+                });
+            }
+        }
+    });
+    receiver
+}
+
+impl Network {
+    fn has(&self, route: Route, kind: FaultKind) -> bool {
+        let faults =
+            self.scene.faults.iter().filter(|it| it.kind == kind && it.affects(route.host));
+        faults.into_iter().any(|fault| (fault.from..fault.until).contains(&now()))
+    }
+
+    /// True for half of the messages while the fault lasts.
+    fn strikes(&self, route: Route, kind: FaultKind) -> bool {
+        self.has(route, kind) && with_random(|random| random.percent(50))
+    }
+
+    fn is_cut(&self, route: Route) -> bool {
+        self.has(route, FaultKind::Partition)
+            || route.is_to_first_store && self.has(route, FaultKind::FirstStoreDown)
+    }
+
+    fn handshake(&self, pool: u64) -> Duration {
+        let is_open = |last: &Duration| !self.scene.store.is_http() || now() < *last + IDLE;
+        if self.arrivals.get(&pool).is_some_and(is_open) {
+            return Duration::ZERO;
+        }
+        self.scene.round_trip * self.scene.handshake
+    }
+
+    /// The time for one direction: 40 to 60 % of the round trip, and the delay of a fault.
+    fn latency(&self, route: Route, delay: FaultKind) -> Duration {
+        let round_trip = self.scene.round_trip;
+        let extra = if self.strikes(route, delay) { LONGEST_DELAY } else { round_trip / 5 };
+        round_trip * 2 / 5 + with_random(|random| random.up_to(extra))
+    }
+
+    fn arrival(&mut self, route: Route, pool: u64) -> Duration {
+        let mut arrival = now() + self.latency(route, FaultKind::DelayRequests);
+        let last = self.arrivals.entry(pool).or_default();
+        if self.store.keeps_order() {
+            arrival = arrival.max(*last + Duration::from_nanos(1));
+        }
+        *last = arrival;
+        arrival
+    }
+
+    /// How often a notification arrives.
+    fn copies(&self, route: Route) -> usize {
+        if self.is_cut(route) || self.strikes(route, FaultKind::LoseReplies) {
+            return 0;
+        }
+        1 + usize::from(self.strikes(route, FaultKind::Duplicate))
+    }
+
+    /// `None` if the request or its response is lost.
+    fn execute(&mut self, route: Route, request: &NetworkRequest) -> Option<NetworkResponse> {
+        if self.is_cut(route) {
+            return None;
+        }
+        let mut response = if self.strikes(route, FaultKind::Throttle) {
+            NetworkResponse { headers: vec![("retry-after", "1".into())], ..stores::status(429) }
+        } else if self.strikes(route, FaultKind::Unavailable) {
+            if with_random(|random| random.percent(50)) {
+                self.store.execute(request);
+            }
+            stores::status(503)
+        } else {
+            if self.scene.store.is_http() && self.strikes(route, FaultKind::Duplicate) {
+                self.store.execute(request);
+            }
+            self.store.execute(request)
+        };
+        if self.scene.store.is_http() {
+            let offset = self.scene.hosts[route.host].gateway_offset_s;
+            let date = stores::date((EPOCH + now()).as_secs().saturating_add_signed(offset));
+            response.headers.push(("date", date.to_rfc2822()));
+        }
+        history::trace(route.host, request, &response);
+        (!self.strikes(route, FaultKind::LoseReplies)).then_some(response)
+    }
+}

@@ -1,0 +1,233 @@
+//! A scene: everything that determines one run.
+
+use crate::controls::Control;
+use crate::executor::HostClock;
+use std::time::Duration;
+
+/// A store, its clients, their work and the faults. Equal scenes give equal runs.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Scene {
+    /// Seeds the latencies, the task order and the clients' own random numbers.
+    pub seed: u64,
+    /// Where the locks are.
+    pub store: StoreKind,
+    /// The mean time from a request to its response.
+    pub round_trip: Duration,
+    /// How many round trips a new connection costs.
+    pub handshake: u32,
+    /// How many permits the semaphores have.
+    pub permits: u32,
+    /// The clients' hosts.
+    pub hosts: Vec<Host>,
+    /// The work, each part in a task of its own.
+    pub jobs: Vec<Job>,
+    /// What goes wrong.
+    pub faults: Vec<Fault>,
+    /// A deliberate bug in every client.
+    pub control: Option<Control>,
+}
+
+/// A simulated store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum StoreKind {
+    /// Has a clock and notifications, as PostgreSQL.
+    Database,
+    /// Two databases, of which the second is the fallback.
+    Fallback,
+    /// Has no clock.
+    Etcd,
+    /// S3.
+    Bucket,
+    /// S3 behind a proxy that strips `Last-Modified`.
+    BucketWithoutTimes,
+    /// Kubernetes 1.25 or newer.
+    Kubernetes,
+    /// Kubernetes 1.24, where an update does not move the time in `managedFields`.
+    OldKubernetes,
+}
+
+/// One client.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Host {
+    /// Its clocks.
+    pub clock: HostClock,
+    /// True if each job connects anew, as `leasehold run` does.
+    pub is_one_shot: bool,
+    /// By how many seconds the `Date` of its HTTP gateway is ahead.
+    pub gateway_offset_s: i64,
+}
+
+/// One acquire, and what follows it.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Job {
+    /// The index of its host.
+    pub host: usize,
+    /// When it starts.
+    pub at: Duration,
+    /// The index of the lock's name.
+    pub name: usize,
+    /// The kind of lock.
+    pub kind: LockKind,
+    /// How long it waits; zero for a non-blocking acquire, `None` for no timeout.
+    pub timeout: Option<Duration>,
+    /// How long it works under the lock.
+    pub work: Duration,
+    /// What it does then.
+    pub end: JobEnd,
+    /// The options of the lock.
+    pub options: LockOptions,
+}
+
+/// A kind of lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockKind {
+    /// One holder.
+    Mutex,
+    /// The mutexes of all names.
+    Set,
+    /// The leader of an election.
+    Leader,
+    /// So many permits of a semaphore.
+    Permits(u32),
+    /// A reader.
+    Read,
+    /// A writer.
+    Write,
+    /// A writer that becomes a reader halfway through its work.
+    Downgrade,
+}
+
+/// How a job ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobEnd {
+    /// It awaits the release.
+    Release,
+    /// It drops the guard.
+    Drop,
+    /// Its host crashes.
+    Crash,
+}
+
+/// The options of a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LockOptions {
+    /// The TTL.
+    pub ttl: Duration,
+    /// The cooldown after a release, counted from the grant.
+    pub min_hold: Duration,
+    /// The cooldown after a lost lease.
+    pub lock_delay: Duration,
+    /// False for a fixed lease.
+    pub renews: bool,
+}
+
+/// Something that goes wrong for a while.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Fault {
+    /// What happens.
+    pub kind: FaultKind,
+    /// The index of the affected host; `None` for all.
+    pub host: Option<usize>,
+    /// When it begins.
+    pub from: Duration,
+    /// When it ends.
+    pub until: Duration,
+}
+
+/// What a fault does. Those of the network affect about half of the messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FaultKind {
+    /// Requests arrive late, even after their sender has given up.
+    DelayRequests,
+    /// Responses and notifications arrive late.
+    DelayReplies,
+    /// Requests are executed, but responses and notifications are lost.
+    LoseReplies,
+    /// Notifications arrive twice, and a proxy sends HTTP requests twice.
+    Duplicate,
+    /// Requests are refused with 429.
+    Throttle,
+    /// Requests get 503, before or after they were executed.
+    Unavailable,
+    /// No message gets through.
+    Partition,
+    /// No message reaches the first store of a fallback.
+    FirstStoreDown,
+    /// The process is stopped.
+    Pause,
+    /// The process is killed.
+    Crash,
+}
+
+/// The names of the locks.
+pub(crate) const NAMES: [&str; 2] = ["a", "b"];
+
+impl Scene {
+    /// A scene without clients.
+    pub fn new(store: StoreKind, round_trip: Duration) -> Scene {
+        let (hosts, jobs, faults) = (Vec::new(), Vec::new(), Vec::new());
+        let (seed, handshake, permits, control) = (0, 2, 2, None);
+        Scene { seed, store, round_trip, handshake, permits, hosts, jobs, faults, control }
+    }
+
+    /// Adds a host with these jobs.
+    pub fn add(&mut self, host: Host, jobs: impl IntoIterator<Item = Job>) {
+        let index = self.hosts.len();
+        self.hosts.push(host);
+        self.jobs.extend(jobs.into_iter().map(|job| Job { host: index, ..job }));
+    }
+
+    /// One-shot clients that arrive five times a second and want one mutex. The first one holds it
+    /// for 100 s, and each of the others for `work`.
+    pub fn crowd(store: StoreKind, round_trip: Duration, waiters: u32, work: Duration) -> Scene {
+        let mut scene = Scene::new(store, round_trip);
+        for number in 0..=waiters {
+            let work = if number == 0 { Duration::from_secs(100) } else { work };
+            let at = Duration::from_secs(10 * u64::from(number > 0))
+                + Duration::from_millis(200) * number;
+            let job = Job::new(LockKind::Mutex, at, work);
+            scene.add(Host { is_one_shot: true, ..Host::default() }, [job]);
+        }
+        scene
+    }
+}
+
+impl StoreKind {
+    pub(crate) fn is_http(self) -> bool {
+        !matches!(self, StoreKind::Database | StoreKind::Fallback | StoreKind::Etcd)
+    }
+
+    /// The heartbeat interval of a waiter with this TTL.
+    pub(crate) fn heartbeat(self, ttl: Duration) -> Duration {
+        (ttl / 4).min(Duration::from_secs(if self.is_http() { 10 } else { 2 }))
+    }
+}
+
+impl Job {
+    /// A blocking acquire with the default options.
+    pub fn new(kind: LockKind, at: Duration, work: Duration) -> Job {
+        let (end, options) = (JobEnd::Release, LockOptions::default());
+        Job { host: 0, at, name: 0, kind, timeout: None, work, end, options }
+    }
+
+    pub(crate) fn uses(&self, name: usize) -> bool {
+        self.name == name || self.kind == LockKind::Set
+    }
+
+    pub(crate) fn meets(&self, other: &Job) -> bool {
+        self.uses(other.name) || other.uses(self.name)
+    }
+}
+
+impl Default for LockOptions {
+    fn default() -> LockOptions {
+        let (min_hold, lock_delay) = (Duration::ZERO, Duration::ZERO);
+        LockOptions { ttl: Duration::from_secs(30), min_hold, lock_delay, renews: true }
+    }
+}
+
+impl Fault {
+    pub(crate) fn affects(&self, host: usize) -> bool {
+        self.host.is_none_or(|affected| affected == host)
+    }
+}

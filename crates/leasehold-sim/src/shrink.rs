@@ -1,0 +1,73 @@
+//! Reduces a failing scene to a small one that breaks the same promise.
+
+use crate::check::Promise;
+use crate::executor::HostClock;
+use crate::scene::{Host, LockOptions, Scene};
+use std::time::Duration;
+
+/// Shrinking stops once its runs have sent this many requests.
+const MOST_REQUESTS: u64 = 200_000;
+
+/// Removes jobs and faults, and resets options and clocks, while the scene still fails.
+pub fn shrink(scene: Scene, promise: Promise) -> Scene {
+    let mut shrinker = Shrinker { scene, promise, requests: 0 };
+    loop {
+        let before = shrinker.scene.clone();
+        shrinker.remove_parts(|scene| &mut scene.faults);
+        shrinker.remove_parts(|scene| &mut scene.jobs);
+        shrinker.attempt(|scene| scene.handshake = 0);
+        shrinker.attempt(|scene| scene.round_trip = scene.round_trip.min(Duration::from_millis(1)));
+        shrinker.attempt(|scene| {
+            scene.jobs.iter_mut().for_each(|it| it.options = LockOptions::default())
+        });
+        shrinker.reset_hosts(|host| host.clock = HostClock::default());
+        shrinker.reset_hosts(|host| host.gateway_offset_s = 0);
+        shrinker.reset_hosts(|host| host.is_one_shot = false);
+        if shrinker.scene == before {
+            return before;
+        }
+    }
+}
+
+struct Shrinker {
+    scene: Scene,
+    promise: Promise,
+    requests: u64,
+}
+
+impl Shrinker {
+    /// Keeps a change if the scene still fails with it.
+    fn attempt(&mut self, change: impl FnOnce(&mut Scene)) -> bool {
+        let mut smaller = self.scene.clone();
+        change(&mut smaller);
+        if smaller == self.scene || self.requests > MOST_REQUESTS {
+            return false;
+        }
+        let history = crate::run(&smaller);
+        self.requests += history.requests.iter().sum::<u64>();
+        let fails = history.violations.iter().any(|violation| violation.promise == self.promise);
+        if fails {
+            self.scene = smaller;
+        }
+        fails
+    }
+
+    /// Removes halves of a list, then quarters, and so on.
+    fn remove_parts<T>(&mut self, list: fn(&mut Scene) -> &mut Vec<T>) {
+        let mut size = list(&mut self.scene).len();
+        while size > 0 {
+            let mut at = 0;
+            while at < list(&mut self.scene).len() {
+                let end = (at + size).min(list(&mut self.scene).len());
+                if !self.attempt(|scene| drop(list(scene).drain(at..end))) {
+                    at = end;
+                }
+            }
+            size /= 2;
+        }
+    }
+
+    fn reset_hosts(&mut self, reset: fn(&mut Host)) {
+        self.attempt(|scene| scene.hosts.iter_mut().for_each(reset));
+    }
+}

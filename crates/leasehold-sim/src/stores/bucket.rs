@@ -1,0 +1,67 @@
+//! Object storage with the conditional writes of S3.
+
+use super::{Store, Writes, current_second, ok, status};
+use leasehold::simulation::{NetworkRequest, NetworkResponse};
+use std::collections::BTreeMap;
+
+pub(super) struct Bucket {
+    /// False if responses lack `Last-Modified`.
+    has_times: bool,
+    objects: BTreeMap<String, Object>,
+    writes: Writes,
+}
+
+struct Object {
+    body: Vec<u8>,
+    etag: String,
+    last_modified: String,
+}
+
+impl Bucket {
+    pub(super) fn new(has_times: bool) -> Bucket {
+        Bucket { has_times, objects: BTreeMap::new(), writes: Writes::default() }
+    }
+
+    fn read(&self, url: &str) -> NetworkResponse {
+        let Some(object) = self.objects.get(url) else { return status(404) };
+        let mut headers =
+            vec![("etag", object.etag.clone()), ("content-length", object.body.len().to_string())];
+        headers.extend(self.has_times.then(|| ("last-modified", object.last_modified.clone())));
+        NetworkResponse { headers, ..ok(object.body.clone()) }
+    }
+
+    fn write(&mut self, request: &NetworkRequest) -> NetworkResponse {
+        let etag = self.objects.get(&request.target).map(|object| &object.etag);
+        let holds = request.headers.iter().all(|(name, value)| match name.as_str() {
+            "if-match" => etag == Some(value),
+            "if-none-match" => etag.is_none(),
+            _ => true,
+        });
+        // The probes of a bucket provoke conflicts on purpose.
+        if !request.target.contains("/.") {
+            self.writes.count(holds);
+        }
+        if !holds {
+            return status(412);
+        }
+        let etag = format!("\"{}-{}\"", self.writes.total, crate::executor::now().as_nanos());
+        let (body, last_modified) = (request.body.clone(), current_second().to_rfc2822());
+        let object = Object { body, etag: etag.clone(), last_modified };
+        self.objects.insert(request.target.clone(), object);
+        NetworkResponse { headers: vec![("etag", etag)], ..status(200) }
+    }
+}
+
+impl Store for Bucket {
+    fn execute(&mut self, request: &NetworkRequest) -> NetworkResponse {
+        match request.method.as_str() {
+            "GET" | "HEAD" => self.read(&request.target),
+            "PUT" => self.write(request),
+            _ => status(405),
+        }
+    }
+
+    fn writes(&self) -> Writes {
+        self.writes
+    }
+}

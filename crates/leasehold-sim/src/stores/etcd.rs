@@ -1,0 +1,144 @@
+//! An etcd server: keys, transactions, leases and watches.
+
+// A link to the messages of the library's client.
+#[allow(dead_code, reason = "the server has no users")]
+#[path = "etcd_messages.rs"]
+mod messages;
+
+use super::{Store, Subscriber, Writes, ok, status, subscription};
+use crate::executor::now;
+use leasehold::simulation::{NetworkRequest, NetworkResponse};
+use messages::{
+    Compare, GrantRequest, GrantResponse, Header, KeyValue, LeaseRequest, LeaseResponse, Operate,
+    PutRequest, RangeRequest, RangeResponse, ResponseOp, RevokeRequest, TxnRequest, TxnResponse,
+    WatchEvent, WatchResponse,
+};
+use prost::Message;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+#[derive(Default)]
+pub(super) struct Etcd {
+    revision: i64,
+    keys: BTreeMap<Vec<u8>, KeyValue>,
+    last_lease: i64,
+    /// When each lease expires.
+    leases: BTreeMap<i64, Duration>,
+    watchers: BTreeMap<Vec<u8>, Subscriber>,
+    writes: Writes,
+}
+
+impl Store for Etcd {
+    fn execute(&mut self, request: &NetworkRequest) -> NetworkResponse {
+        let now = now();
+        self.remove_leases(|_, expiry| expiry <= now);
+        match request.target.rsplit('/').next().unwrap_or_default() {
+            "Range" => ok(self.range(&decode(request)).encode_to_vec()),
+            "Txn" => self.transaction(decode(request)),
+            "LeaseGrant" => {
+                let ttl = decode::<GrantRequest>(request).ttl.max(1).unsigned_abs();
+                self.last_lease += 1;
+                self.leases.insert(self.last_lease, now + Duration::from_secs(ttl));
+                ok(GrantResponse { id: self.last_lease }.encode_to_vec())
+            }
+            "LeaseRevoke" => {
+                let revoked = decode::<RevokeRequest>(request).id;
+                self.remove_leases(|id, _| id == revoked);
+                status(200)
+            }
+            "LeaseTimeToLive" => {
+                let id = decode::<LeaseRequest>(request).id;
+                let ttl = self.leases.get(&id).map_or(-1, |end| (*end - now).as_secs() as i64);
+                let attached = self.keys.values().filter(|entry| entry.lease == id);
+                let keys = attached.map(|entry| entry.key.clone()).collect();
+                ok(LeaseResponse { ttl, keys }.encode_to_vec())
+            }
+            "Watch" => {
+                let (watcher, response) = subscription();
+                self.watchers.insert(request.body.clone(), watcher);
+                response
+            }
+            _ => status(405),
+        }
+    }
+
+    fn writes(&self) -> Writes {
+        self.writes
+    }
+}
+
+fn decode<T: Message + Default>(request: &NetworkRequest) -> T {
+    T::decode(&*request.body).expect("the client sends valid messages")
+}
+
+/// True if a key lies in a range; an empty end selects one key.
+fn is_within(key: &[u8], first: &[u8], end: &[u8]) -> bool {
+    if end.is_empty() { key == first } else { first <= key && key < end }
+}
+
+impl Etcd {
+    fn remove_leases(&mut self, is_over: impl Fn(i64, Duration) -> bool) {
+        let (leases, keys) = (self.leases.len(), self.keys.len());
+        self.leases.retain(|id, expiry| !is_over(*id, *expiry));
+        if self.leases.len() < leases {
+            self.keys.retain(|_, entry| entry.lease == 0 || self.leases.contains_key(&entry.lease));
+            self.revision += i64::from(self.keys.len() < keys);
+        }
+    }
+
+    fn header(&self) -> Option<Header> {
+        Some(Header { revision: self.revision })
+    }
+
+    fn range(&self, RangeRequest { key, range_end }: &RangeRequest) -> RangeResponse {
+        let found = self.keys.values().filter(|entry| is_within(&entry.key, key, range_end));
+        RangeResponse { header: self.header(), kvs: found.cloned().collect() }
+    }
+
+    /// Clients compare the revision of a creation only with zero, so that of the last change serves.
+    fn holds(&self, compare: &Compare) -> bool {
+        let range = RangeRequest { key: compare.key.clone(), range_end: compare.range_end.clone() };
+        let expected = compare.create_revision.or(compare.mod_revision).unwrap_or(0);
+        let newest = self.range(&range).kvs.iter().map(|entry| entry.mod_revision).max();
+        match compare.result {
+            0 => newest.unwrap_or(0) == expected,
+            1 => newest.unwrap_or(0) > expected,
+            _ => newest.unwrap_or(0) < expected,
+        }
+    }
+
+    fn transaction(&mut self, request: TxnRequest) -> NetworkResponse {
+        let succeeded = request.compare.iter().all(|compare| self.holds(compare));
+        let branch = if succeeded { request.success } else { request.failure };
+        let operations: Vec<Operate> = branch.into_iter().filter_map(|it| it.operate).collect();
+        let lacks_lease = |operation: &Operate| matches!(operation, Operate::Put(put) if put.lease != 0 && !self.leases.contains_key(&put.lease));
+        if operations.iter().any(lacks_lease) {
+            return NetworkResponse { status: 404, ..ok("etcdserver: requested lease not found") };
+        }
+        let writes = operations.iter().any(|operation| !matches!(operation, Operate::Range(_)));
+        self.revision += i64::from(self.writes.count(writes));
+        let mut responses = Vec::new();
+        for operation in operations {
+            match operation {
+                Operate::Range(range) => {
+                    responses.push(ResponseOp { range: Some(self.range(&range)) })
+                }
+                Operate::Put(put) => self.put(put),
+                Operate::Delete(it) => {
+                    self.keys.retain(|key, _| !is_within(key, &it.key, &it.range_end))
+                }
+            }
+        }
+        ok(TxnResponse { header: self.header(), succeeded, responses }.encode_to_vec())
+    }
+
+    fn put(&mut self, PutRequest { key, value, lease, ignore_lease }: PutRequest) {
+        let lease = self.keys.get(&key).filter(|_| ignore_lease).map_or(lease, |old| old.lease);
+        let entry = KeyValue { key: key.clone(), mod_revision: self.revision, value, lease };
+        if let Some(watcher) = self.watchers.get(&key) {
+            let events = vec![WatchEvent { kind: 0, kv: Some(entry.clone()) }];
+            let _ = watcher.send(WatchResponse { events, ..Default::default() }.encode_to_vec());
+        }
+        self.keys.insert(key, entry);
+    }
+}

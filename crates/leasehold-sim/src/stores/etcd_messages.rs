@@ -1,0 +1,1 @@
+../../../leasehold/src/engines/record/etcd/messages.rs

@@ -1,0 +1,100 @@
+//! The simulated servers. Each executes a request at once, at the current virtual time.
+
+mod bucket;
+mod database;
+mod etcd;
+mod kubernetes;
+
+use crate::executor::{EPOCH, now};
+use crate::scene::StoreKind;
+use chrono::{DateTime, Utc};
+use leasehold::simulation::{NetworkRequest, NetworkResponse};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+
+/// The URL of the first store of a fallback.
+pub(crate) const FIRST_DATABASE: &str = "simulated://first";
+
+/// The URL of a database that is used alone, or as the fallback.
+pub(crate) const DATABASE: &str = "simulated://database";
+
+/// A server.
+pub(crate) trait Store {
+    fn execute(&mut self, request: &NetworkRequest) -> NetworkResponse;
+
+    fn writes(&self) -> Writes;
+
+    /// True if the requests of one connection cannot overtake each other.
+    fn keeps_order(&self) -> bool {
+        false
+    }
+}
+
+/// The writes that a store has received.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Writes {
+    /// All of them.
+    pub total: u64,
+    /// Those whose condition did not hold.
+    pub conflicts: u64,
+}
+
+impl Writes {
+    /// Counts a write, and passes on whether its condition holds.
+    fn count(&mut self, holds: bool) -> bool {
+        self.total += 1;
+        self.conflicts += u64::from(!holds);
+        holds
+    }
+}
+
+pub(crate) fn new(kind: StoreKind) -> Box<dyn Store> {
+    match kind {
+        StoreKind::Database | StoreKind::Fallback => Box::<database::Databases>::default(),
+        StoreKind::Etcd => Box::<etcd::Etcd>::default(),
+        StoreKind::Bucket | StoreKind::BucketWithoutTimes => {
+            Box::new(bucket::Bucket::new(kind == StoreKind::Bucket))
+        }
+        StoreKind::Kubernetes => Box::new(kubernetes::ApiServer::new(31)),
+        StoreKind::OldKubernetes => Box::new(kubernetes::ApiServer::new(24)),
+    }
+}
+
+/// The URL that clients connect to.
+pub(crate) fn url(kind: StoreKind) -> &'static str {
+    match kind {
+        StoreKind::Database => DATABASE,
+        StoreKind::Fallback => FIRST_DATABASE,
+        StoreKind::Etcd => "etcd://etcd.invalid",
+        StoreKind::Bucket | StoreKind::BucketWithoutTimes => {
+            "s3://locks?endpoint=http://s3.invalid&region=simulated"
+        }
+        StoreKind::Kubernetes | StoreKind::OldKubernetes => {
+            concat!("kubernetes://jobs?kubeconfig=", env!("CARGO_MANIFEST_DIR"), "/kubeconfig.yml")
+        }
+    }
+}
+
+pub(crate) fn status(status: u16) -> NetworkResponse {
+    NetworkResponse { status, ..NetworkResponse::default() }
+}
+
+fn ok(body: impl Into<Vec<u8>>) -> NetworkResponse {
+    NetworkResponse { body: body.into(), ..status(200) }
+}
+
+/// Sends messages to one client.
+type Subscriber = UnboundedSender<Vec<u8>>;
+
+fn subscription() -> (Subscriber, NetworkResponse) {
+    let (subscriber, stream) = unbounded_channel();
+    (subscriber, NetworkResponse { stream: Some(stream), ..status(200) })
+}
+
+pub(crate) fn date(seconds: u64) -> DateTime<Utc> {
+    DateTime::from_timestamp(seconds as i64, 0).unwrap_or_default()
+}
+
+/// The servers' wall clock, cut to seconds.
+fn current_second() -> DateTime<Utc> {
+    date((EPOCH + now()).as_secs())
+}

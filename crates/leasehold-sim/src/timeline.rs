@@ -1,0 +1,58 @@
+//! Shows a run as text, with one lane for each client.
+
+use crate::history::History;
+use crate::scene::{LockOptions, Scene};
+use std::collections::BTreeSet;
+use std::fmt;
+
+/// The width of a lane. A longer entry runs into the lanes to its right.
+const LANE: usize = 26;
+
+/// With more clients than this, each entry names its client instead.
+const MOST_LANES: usize = 8;
+
+/// A scene and its run, for printing.
+pub struct Timeline<'a>(pub &'a Scene, pub &'a History);
+
+impl fmt::Display for Timeline<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Timeline(scene, history) = self;
+        let hosts = Vec::from_iter(scene.jobs.iter().map(|job| job.host).collect::<BTreeSet<_>>());
+        describe(f, scene, &hosts)?;
+        let has_lanes = hosts.len() <= MOST_LANES;
+        if has_lanes {
+            let heads: String =
+                hosts.iter().map(|host| format!("{:LANE$}", format!("| client {host}"))).collect();
+            writeln!(f, "\n{:>9} {}", "seconds", heads.trim_end())?;
+        }
+        for event in &history.events {
+            let Ok(lane) = hosts.binary_search(&event.host) else { continue };
+            let indent = match has_lanes {
+                true => format!("{:LANE$}", "|").repeat(lane),
+                false => format!("client {:<4}", event.host),
+            };
+            writeln!(f, "{:9.3} {indent}| {}", event.at.as_secs_f64(), event.text)?;
+        }
+        for violation in &history.violations {
+            let at = violation.at.as_secs_f64();
+            writeln!(f, "{at:9.3} VIOLATION {:?}: {}", violation.promise, violation.details)?;
+        }
+        Ok(())
+    }
+}
+
+fn describe(f: &mut fmt::Formatter<'_>, scene: &Scene, hosts: &[usize]) -> fmt::Result {
+    let Scene { store, round_trip, handshake, permits, .. } = scene;
+    writeln!(
+        f,
+        "{store:?}, round trip {round_trip:?}, {handshake} more to connect, semaphores of {permits}"
+    )?;
+    for index in hosts.iter().take(MOST_LANES) {
+        writeln!(f, "client {index}: {:?}", scene.hosts[*index])?;
+    }
+    let jobs = scene.jobs.iter().enumerate();
+    for (index, job) in jobs.filter(|(_, job)| job.options != LockOptions::default()) {
+        writeln!(f, "#{index}: {:?}", job.options)?;
+    }
+    scene.faults.iter().try_for_each(|fault| writeln!(f, "{fault:.3?}"))
+}

@@ -1,0 +1,40 @@
+//! Scenes with hundreds of clients.
+
+use leasehold_sim::{Campaign, CrowdFigures, Scene, Size, StoreKind, run};
+use std::time::Duration;
+
+fn assert_copes(store: StoreKind, round_trip_ms: u64, waiters: u32, work_s: u64) {
+    let (round_trip, work) = (Duration::from_millis(round_trip_ms), Duration::from_secs(work_s));
+
+    let history = run(&Scene::crowd(store, round_trip, waiters, work));
+
+    let figures = CrowdFigures::of(&history);
+    assert_eq!(history.violations, [], "{figures:?}");
+    assert_eq!((figures.granted, figures.lost), (waiters as usize + 1, 0), "{figures:?}");
+    assert!(figures.conflicts <= 0.2, "{figures:?}");
+    assert!(figures.longest_hand_off <= Duration::from_secs(10), "{figures:?}");
+}
+
+#[test]
+#[ignore = "run by `cargo xtask test --long`"]
+fn a_bucket_at_250_ms_copes_with_200_waiters() {
+    assert_copes(StoreKind::Bucket, 250, 200, 10);
+}
+
+#[test]
+#[ignore = "run by `cargo xtask test --long`"]
+fn kubernetes_at_20_ms_copes_with_1000_waiters() {
+    assert_copes(StoreKind::Kubernetes, 20, 1000, 1);
+}
+
+#[test]
+#[ignore = "run by `cargo xtask test --long`"]
+fn random_crowds_never_break_a_promise() {
+    let campaign = Campaign { size: Size::Crowd, control: None };
+
+    let failures = campaign.search(0..200);
+
+    if let Some((seed, violation)) = failures.first() {
+        panic!("{} scenes failed\n{}", failures.len(), campaign.report(*seed, violation));
+    }
+}

@@ -1,0 +1,181 @@
+//! Small scenes: random ones, the negative controls, and those that once showed a fault.
+
+use clap::ValueEnum;
+use leasehold_sim::{
+    Campaign, Control, Fault, FaultKind, History, Host, Job, JobEnd, LockKind, LockOptions, Scene,
+    Size, StoreKind, Timeline, run,
+};
+use std::time::Duration;
+
+const SMALL: Campaign = Campaign { size: Size::Small, control: None };
+const SECOND: Duration = Duration::from_secs(1);
+const MS: Duration = Duration::from_millis(1);
+
+fn one_shot() -> Host {
+    Host { is_one_shot: true, ..Host::default() }
+}
+
+fn non_blocking(kind: LockKind, at: Duration) -> Job {
+    Job { timeout: Some(Duration::ZERO), ..Job::new(kind, at, MS * 10) }
+}
+
+fn passing(scene: &Scene) -> History {
+    let history = run(scene);
+    assert!(history.violations.is_empty(), "{}", Timeline(scene, &history));
+    history
+}
+
+#[test]
+fn random_scenes_never_break_a_promise() {
+    let failures = SMALL.search(0..2000);
+
+    if let Some((seed, violation)) = failures.first() {
+        panic!("{} scenes failed\n{}", failures.len(), SMALL.report(*seed, violation));
+    }
+}
+
+/// A change of the generator gives these seeds other scenes. The tests below keep the faults.
+#[test]
+fn seeds_that_found_a_fault_pass() {
+    let seeds = [
+        (0, "a dead reader never expired while short readers came and went"),
+        (17, "Kubernetes 1.24 had two holders"),
+        (54, "the first client of a slow bucket never connected"),
+        (79, "a gateway's clock gave two holders"),
+        (82, "a missing Last-Modified gave two holders"),
+        (149, "a semaphore lost its limit"),
+        (254, "a waiter's unanswered requests made a record grow without end"),
+        (1368, "an acquire did not wait for a reading of the store's clock that was under way"),
+    ];
+
+    for (seed, fault) in seeds {
+        assert_eq!(run(&SMALL.scene(seed)).violations, [], "{fault}");
+    }
+}
+
+#[test]
+fn one_seed_always_gives_the_same_run() {
+    let digests = || (0..30).map(|seed| run(&SMALL.scene(seed)).digest()).collect::<Vec<_>>();
+
+    let (here, there) = (digests(), std::thread::spawn(digests).join().unwrap());
+
+    assert_eq!(here, there);
+    assert!(here.windows(2).all(|pair| pair[0] != pair[1]));
+}
+
+/// A scene in which a control may show. Few random ones have a late reply, a holder that does not
+/// renew and a punctual rival; and polling without a pause is expensive to simulate on a fast store.
+fn scene_for(control: Control, seed: u64) -> Scene {
+    let mut scene = Campaign { control: Some(control), ..SMALL }.scene(seed);
+    if control == Control::BusyPolling {
+        scene.round_trip = scene.round_trip.max(MS * 60);
+    }
+    if control == Control::DeadlineFromReply {
+        scene = Scene { seed, control: scene.control, ..Scene::new(StoreKind::Database, MS) };
+        let options = LockOptions { renews: false, ..LockOptions::default() };
+        scene.add(one_shot(), [Job { options, ..Job::new(LockKind::Mutex, SECOND, SECOND * 90) }]);
+        scene.add(one_shot(), [Job::new(LockKind::Mutex, SECOND * 20, SECOND)]);
+        let (from, until) = (Duration::ZERO, SECOND * 20);
+        scene.faults.push(Fault { kind: FaultKind::DelayReplies, host: Some(0), from, until });
+    }
+    scene
+}
+
+#[test]
+fn every_control_is_caught() {
+    for control in Control::value_variants() {
+        let catches =
+            |scene: &Scene| run(scene).violations.iter().any(|it| it.promise == control.breaks());
+
+        let scene = (0..200).map(|seed| scene_for(*control, seed)).find(catches);
+
+        let scene = scene.unwrap_or_else(|| panic!("no scene catches {control:?}"));
+        passing(&Scene { control: None, ..scene });
+    }
+}
+
+#[test]
+fn a_failure_names_its_seed_and_shows_a_shrunk_timeline() {
+    let campaign = Campaign { control: Some(Control::ForgottenRenewal), ..SMALL };
+    let (seed, violation) = (0..)
+        .filter(|seed| campaign.scene(*seed).jobs.len() > 3)
+        .find_map(|seed| Some((seed, run(&campaign.scene(seed)).violations.into_iter().next()?)))
+        .unwrap();
+
+    let report = campaign.report(seed, &violation);
+
+    let command = format!("cargo xtask sim --seed {seed} --control forgotten-renewal\n");
+    assert!(report.contains(&command) && report.contains("seconds | client"), "{report}");
+    assert!(report.contains("LOSES") && report.matches(" wants ").count() <= 2, "{report}");
+}
+
+#[test]
+fn a_dead_reader_expires_in_time_while_short_readers_come_and_go() {
+    use StoreKind::{Bucket, Database, Etcd, Kubernetes, OldKubernetes};
+    for (store, bound) in
+        [(Database, 30), (Etcd, 35), (Bucket, 33), (Kubernetes, 33), (OldKubernetes, 33)]
+    {
+        let mut scene = Scene::new(store, MS * 20);
+        let dead = Job { end: JobEnd::Crash, ..Job::new(LockKind::Read, Duration::ZERO, MS) };
+        scene.add(one_shot(), [dead]);
+        for (kind, offset) in [(LockKind::Read, SECOND), (LockKind::Write, SECOND * 2)] {
+            scene.add(one_shot(), (1..30).map(|n| non_blocking(kind, offset + SECOND * 2 * n)));
+        }
+
+        let history = passing(&scene);
+
+        let writers = history.attempts.iter().filter(|it| it.job.kind == LockKind::Write);
+        let first = writers.filter_map(|writer| writer.granted()).min().unwrap();
+        let after = first - history.crashes[0].unwrap();
+        // The writer tries every 2 s.
+        assert!((SECOND * 29..SECOND * (bound + 2)).contains(&after), "{store:?}: {after:?}");
+    }
+}
+
+/// Four calls in ten seconds. Each cooldown may last 3 s longer, and the next call comes within 0.5 s.
+#[test]
+fn a_rate_limit_lets_nearly_all_its_calls_through() {
+    for store in [StoreKind::Etcd, StoreKind::Bucket, StoreKind::Kubernetes] {
+        let mut scene = Scene { permits: 4, ..Scene::new(store, MS * 5) };
+        let options = LockOptions { min_hold: SECOND * 10, ..LockOptions::default() };
+        let call = |n| Job { options, ..non_blocking(LockKind::Permits(1), MS * 500 * n) };
+        scene.add(one_shot(), (0..140).map(call));
+
+        let calls = passing(&scene).attempts.iter().filter_map(|it| it.granted()).count();
+
+        assert!((21..=28).contains(&calls), "{store:?}: {calls} calls in 70 s");
+    }
+}
+
+#[test]
+fn a_newcomer_never_takes_a_live_holders_lock_whatever_the_stores_times_say() {
+    use StoreKind::{Bucket, BucketWithoutTimes, Kubernetes, OldKubernetes};
+    for store in [Bucket, BucketWithoutTimes, Kubernetes, OldKubernetes] {
+        for gateway_offset_s in [-45, 0, 45, 86_400] {
+            let mut scene = Scene::new(store, MS * 20);
+            scene.add(one_shot(), [Job::new(LockKind::Mutex, Duration::ZERO, SECOND * 90)]);
+            let tries = (1..12).map(|n| non_blocking(LockKind::Mutex, SECOND * 7 * n));
+            scene.add(Host { gateway_offset_s, ..one_shot() }, tries);
+
+            let history = passing(&scene);
+
+            assert_eq!(history.attempts.iter().filter_map(|it| it.granted()).count(), 1);
+        }
+    }
+}
+
+#[test]
+fn forty_waiters_on_a_slow_bucket_never_cost_the_holder_its_lock() {
+    let history = passing(&Scene::crowd(StoreKind::Bucket, MS * 250, 40, SECOND));
+
+    assert!(history.attempts.iter().all(|it| it.granted().is_some() && it.lost.is_none()));
+}
+
+#[test]
+fn waiters_that_fit_into_the_queue_are_served_in_order_of_arrival() {
+    for store in [StoreKind::Database, StoreKind::Etcd, StoreKind::Bucket] {
+        let history = passing(&Scene::crowd(store, MS * 10, 12, MS * 100));
+
+        assert!(history.attempts.iter().map(|it| it.granted().unwrap()).is_sorted(), "{store:?}");
+    }
+}

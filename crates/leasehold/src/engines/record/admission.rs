@@ -1,0 +1,156 @@
+//! Keeps the queue of a lock short enough for its holder to renew.
+//!
+//! A write succeeds only if no other write arrives during its round trip, and each waiter in the
+//! queue writes once per heartbeat. So the queue takes only as many waiters as the measured round
+//! trip allows. The others stay outside: they read once per heartbeat, and have no order.
+
+use super::locks::Locks;
+use super::store::RecordStore;
+use crate::engine::{Operation, Request};
+use leasehold_core::Instant;
+use leasehold_core::table::Record;
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// How many waiters the queue of a store takes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct QueueLimit {
+    /// One waiter for this many round trips in a heartbeat interval.
+    pub(crate) round_trips: u32,
+    /// At most this many.
+    pub(crate) most: usize,
+}
+
+impl QueueLimit {
+    /// For databases. A record has about 170 bytes for each waiter.
+    pub(crate) const DATABASE: QueueLimit = QueueLimit { round_trips: 4, most: 1000 };
+
+    /// For stores where a conflict costs a new connection, or each write goes to all waiters.
+    #[cfg(any(feature = "kubernetes", feature = "objects"))]
+    pub(crate) const HTTP: QueueLimit = QueueLimit { round_trips: 8, most: 32 };
+
+    /// The length of a full queue.
+    fn length(self, round_trip: Duration, heartbeat: Duration) -> usize {
+        let fits = |span: Duration| span.as_micros() / round_trip.as_micros().max(1);
+        // With so many attempts in one heartbeat, a holder gets through even a busy queue.
+        if fits(heartbeat) >= 400 {
+            return self.most;
+        }
+        // A few waiters keep their order even with a short TTL.
+        let least = fits(Duration::from_secs(1)).clamp(2, 8);
+        (fits(heartbeat / self.round_trips).max(least) as usize).min(self.most)
+    }
+}
+
+/// The round trip to the store, as one client measures it.
+#[derive(Debug, Default)]
+pub(super) struct RoundTrip(Mutex<(Duration, u32)>);
+
+impl RoundTrip {
+    fn state(&self) -> MutexGuard<'_, (Duration, u32)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds a sample. The estimate falls at once and rises slowly, since one slow request says little.
+    pub(super) fn note(&self, sample: Duration) {
+        let (estimate, samples) = &mut *self.state();
+        *estimate = if *samples == 0 { sample } else { sample.min(*estimate + *estimate / 16) };
+        *samples = samples.saturating_add(1);
+    }
+
+    fn estimate(&self) -> Duration {
+        self.state().0
+    }
+}
+
+impl<S: RecordStore> Locks<S> {
+    fn queue_length(&self, request: &Request) -> usize {
+        S::QUEUE.length(self.round_trip.estimate(), request.terms.place_margin)
+    }
+
+    /// True if the length of the queue matters to this request, and needs another sample.
+    pub(super) fn needs_sample(&self, record: &Record, request: &Request) -> bool {
+        let (round_trip, samples) = *self.round_trip.state();
+        let length = if samples == 0 { 2 } else { self.queue_length(request) };
+        let has_time = self.world.now() + round_trip * 8 < request.deadline;
+        samples < 3 && waits(request) && record.places.len() >= length && has_time
+    }
+
+    /// True if a waiting claim may take a place in the queue, or refresh the one that it has.
+    pub(super) fn admits(&self, record: &Record, now: Instant, request: &Request) -> bool {
+        let (claim, length) = (request.claim, self.queue_length(request));
+        let ahead = record.waiters_before(now, claim);
+        let mut claims = self.claims.open();
+        let Some(open) = claims.get_mut(&claim) else { return ahead < length };
+        if has_place(record, now, request) {
+            // A place is not given up just because the estimate has risen a little.
+            open.is_outside = ahead >= (length + length / 2).min(S::QUEUE.most);
+            return !open.is_outside;
+        }
+        // The tasks of one client must not keep all other clients out.
+        let has_room = ahead < length
+            || ahead < S::QUEUE.most && {
+                let clients: BTreeSet<u64> =
+                    record.places.iter().map(|it| it.claim.client()).collect();
+                clients.len() < length && !clients.contains(&claim.client())
+            };
+        // Hundreds may wait outside, and all see the same vacancy. The emptier the queue, the more of
+        // them try; so it settles at the length at which as many enter as leave.
+        let heartbeat = request.terms.place_margin.as_micros().max(1);
+        let slowness = self.round_trip.estimate().as_micros() * 384 / heartbeat;
+        let halvings = slowness.clamp(1, 8).ilog2() as usize + 6 * ahead.min(length) / length;
+        let tries = !open.is_outside || self.world.random().is_multiple_of(1 << halvings);
+        let is_admitted = has_room && tries;
+        open.is_outside |= !is_admitted;
+        is_admitted
+    }
+
+    /// True if a request that has met a conflict has no time for another attempt.
+    pub(super) fn is_out_of_time(&self, request: &Request) -> bool {
+        self.world.now() + self.round_trip.estimate() * 6 > request.deadline
+    }
+
+    /// True if requests pause after a conflict. Renewals, releases and the claims that `record` has
+    /// granted go first.
+    pub(super) fn gives_way(&self, requests: &[Request], record: &Record) -> bool {
+        let holds = |request: &Request| record.holds.iter().any(|it| it.claim == request.claim);
+        let is_claim = |request: &Request| matches!(request.operation, Operation::Claim(_));
+        requests.iter().all(|it| is_claim(it) && !holds(it)) && !self.is_out_of_time(&requests[0])
+    }
+
+    /// A random pause after a conflict, which leaves the record to its holders.
+    pub(super) fn backoff(&self, tries: usize, request: &Request) -> Duration {
+        let slow = (self.round_trip.estimate() * 2).saturating_sub(Duration::from_millis(10));
+        let longest = slow.max(Duration::from_micros(500)) * (1 << tries.min(5));
+        let longest = longest.min(request.deadline.since(self.world.now()) / 3);
+        longest / 1000 * (self.world.random() % 1000) as u32
+    }
+}
+
+/// True for the request of a claim that waits.
+pub(super) fn waits(request: &Request) -> bool {
+    matches!(request.operation, Operation::Claim(ask) if ask.wait)
+}
+
+/// True if the claim of this request is in the queue.
+pub(super) fn has_place(record: &Record, now: Instant, request: &Request) -> bool {
+    record.places.iter().any(|place| place.claim == request.claim && now < place.end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[cfg(feature = "objects")]
+    fn queues_have_the_documented_lengths_at_the_default_ttl() {
+        let lengths = |limit: QueueLimit, heartbeat| {
+            let ms = Duration::from_millis;
+            [5, 20, 60, 250].map(|round_trip| limit.length(ms(round_trip), ms(heartbeat)))
+        };
+
+        assert_eq!(lengths(QueueLimit::DATABASE, 2000), [1000, 25, 8, 4]);
+        assert_eq!(lengths(QueueLimit::HTTP, 7500), [32, 32, 15, 4]);
+    }
+}

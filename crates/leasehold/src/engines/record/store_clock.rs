@@ -1,0 +1,118 @@
+//! The clock of a store that is reached over HTTP.
+//!
+//! The `Date` header may come from a proxy with another clock, so it never ends a lease. It only
+//! suggests that a lease may have expired. The client then has the store stamp a write, and compares
+//! that with the stamp of the lease: two readings of one clock.
+
+use super::http::Http;
+use super::leases::StoreTimes;
+use crate::error::{Error, ErrorKind};
+use leasehold_core::Instant;
+use std::future::Future;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// A store's stamps are cut to seconds, and the clocks of two of its servers may differ by one more.
+const INEXACT: Duration = Duration::from_secs(2);
+
+/// How long a reading is used. The clock is read at most once in this time.
+const READING_LIFE: Duration = Duration::from_secs(5);
+
+/// How long a proxy's offset is remembered.
+const OFFSET_LIFE: Duration = Duration::from_secs(600);
+
+/// What one client knows of the store's clock.
+#[derive(Debug, Default)]
+pub(super) struct StoreClock {
+    /// When the last attempt began. Locked during an attempt.
+    asked: tokio::sync::Mutex<Option<Instant>>,
+    last: Mutex<Option<Reading>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Reading {
+    stamp: Instant,
+    /// When it arrived, by the client's clock.
+    seen: Instant,
+    /// How far `Date` was ahead of it.
+    date_ahead: Duration,
+}
+
+/// An instant of the store's clock. `None` for 1970, which stands for a missing header.
+pub(super) fn stamp(seconds: i64) -> Option<Instant> {
+    let seconds = u64::try_from(seconds).ok().filter(|seconds| *seconds > 0)?;
+    Some(Instant::from_nanos(seconds.checked_mul(1_000_000_000)?))
+}
+
+impl StoreClock {
+    fn last(&self) -> MutexGuard<'_, Option<Reading>> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The times for a record that the store has stamped with `written`.
+    pub(super) fn times(&self, http: &Http, written: Option<Instant>) -> StoreTimes {
+        let (now, date) = (http.world().now(), http.date());
+        let last = *self.last();
+        let recent = |life| last.filter(|reading| now.since(reading.seen) < life);
+        // A fast clock of this client must not end a lease early, nor must a store's clock that was
+        // set back after the reading.
+        let read = recent(READING_LIFE).map(|it| it.stamp + now.since(it.seen).mul_f64(0.99));
+        let read = read.map(|read| read.min(date + Duration::from_secs(1)));
+        let now = read.max(written).unwrap_or(Instant::from_nanos(0));
+        let date_ahead = recent(OFFSET_LIFE).map_or(Duration::ZERO, |reading| reading.date_ahead);
+        let likely_now = date.before(date_ahead).max(now);
+        StoreTimes { written: written.map(|written| written + INEXACT), now, likely_now }
+    }
+
+    /// Reads the clock by `probe`, unless that was tried just now; then waits for that attempt. After
+    /// an error, leases are measured by this client's clock alone.
+    pub(super) async fn read(
+        &self,
+        http: &Http,
+        probe: impl Future<Output = Result<Option<Instant>, Error>>,
+    ) {
+        let mut asked = self.asked.lock().await;
+        let now = http.world().now();
+        if asked.is_some_and(|asked| now.since(asked) < READING_LIFE) {
+            return;
+        }
+        *asked = Some(now);
+        let stamp = match http.world().until(now + READING_LIFE, probe).await {
+            Some(Ok(Some(stamp))) => stamp,
+            // A user that may only read must not fill the store's log with refused writes.
+            Some(Err(error)) if error.kind() == ErrorKind::Permission => {
+                *asked = Some(now + Duration::from_secs(60));
+                return;
+            }
+            _ => return,
+        };
+        let date_ahead = Some(http.date().since(stamp)).filter(|ahead| *ahead > INEXACT);
+        let (seen, date_ahead) = (http.world().now(), date_ahead.unwrap_or_default());
+        *self.last() = Some(Reading { stamp, seen, date_ahead });
+    }
+}
+
+/// Compares a fresh stamp of the store with the `Date` header of its response.
+#[cfg(feature = "diagnose")]
+pub(super) fn diagnose(
+    id: &'static str,
+    http: &Http,
+    stamp: Option<Instant>,
+) -> crate::finding::Finding {
+    use crate::finding::Finding;
+    let Some(stamp) = stamp else {
+        return Finding::warning(id, "the store does not say when it wrote a lock", "no time of writing")
+            .means("A dead holder's lock goes only to a client that waits for a full TTL. Earlier versions of Leasehold take a live holder's lock.")
+            .remedy("Let the proxy pass the store's response through unchanged.");
+    };
+    let (ahead, behind) = (http.date().since(stamp), stamp.since(http.date()));
+    let direction = if ahead.is_zero() { "behind" } else { "ahead of" };
+    let seconds = ahead.max(behind).as_secs();
+    let seen = format!("the Date header is {seconds} s {direction} the store's clock");
+    if Duration::from_secs(seconds) <= INEXACT {
+        return Finding::ok(id, "the store's clock and its Date header agree", seen);
+    }
+    Finding::warning(id, "a proxy in front of the store has a wrong clock", seen)
+        .means("If it is behind, a dead holder blocks non-blocking acquires that much longer. If it is ahead, earlier versions of Leasehold take a live holder's lock.")
+        .remedy("Synchronize the clocks of the proxy and the store.")
+}

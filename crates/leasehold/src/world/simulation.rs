@@ -1,0 +1,99 @@
+//! The seam through which a simulator replaces clock, threads, randomness and network.
+//!
+//! Only builds with the feature `_simulation` have it, and it affects only the threads that
+//! [`install`] a simulator.
+
+use leasehold_core::Instant;
+use std::cell::Cell;
+use std::future::Future;
+use std::io;
+use std::pin::Pin;
+use std::time::Duration;
+use tokio::sync::mpsc::UnboundedReceiver;
+
+/// A future of any type.
+pub type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// A simulated world. Each method applies to the simulated process whose task is running.
+pub trait Simulator: Sync {
+    /// The monotonic clock.
+    fn now(&self) -> Instant;
+    /// The wall clock, in microseconds since 1970.
+    fn wall_micros(&self) -> u64;
+    /// 64 seeded random bits.
+    fn random(&self) -> u64;
+    /// Completes after `span` on the monotonic clock.
+    fn sleep(&self, span: Duration) -> Boxed<()>;
+    /// Returns a new id for a thread or a connection pool.
+    fn new_id(&self) -> u64;
+    /// Runs a task on a thread.
+    fn spawn(&self, thread: u64, task: Boxed<()>);
+    /// Drops the tasks of a thread.
+    fn stop(&self, thread: u64);
+    /// Sends a request over a connection pool.
+    fn send(&self, pool: u64, request: NetworkRequest) -> Boxed<io::Result<NetworkResponse>>;
+}
+
+/// A request to a simulated store, in the form of HTTP.
+#[derive(Clone, Debug, Default)]
+pub struct NetworkRequest {
+    /// The verb.
+    pub method: String,
+    /// The URL, or the name of a remote procedure.
+    pub target: String,
+    /// The names are in lower case.
+    pub headers: Vec<(String, String)>,
+    /// The payload.
+    pub body: Vec<u8>,
+}
+
+/// The response of a simulated store.
+#[derive(Debug, Default)]
+pub struct NetworkResponse {
+    /// The HTTP status.
+    pub status: u16,
+    /// The names are in lower case.
+    pub headers: Vec<(&'static str, String)>,
+    /// The payload.
+    pub body: Vec<u8>,
+    /// The messages that follow, if the request subscribes to any.
+    pub stream: Option<UnboundedReceiver<Vec<u8>>>,
+}
+
+thread_local! {
+    static SIMULATOR: Cell<Option<&'static dyn Simulator>> = const { Cell::new(None) };
+}
+
+/// Makes all clients that the calling thread creates from now on run in `simulator`.
+pub fn install(simulator: Option<&'static dyn Simulator>) {
+    SIMULATOR.set(simulator);
+}
+
+/// The simulator of the calling thread.
+pub(crate) fn current() -> Option<&'static dyn Simulator> {
+    SIMULATOR.get()
+}
+
+/// Connections to a simulated store. The first request of a pool pays for the handshake.
+#[derive(Clone, Copy)]
+pub(crate) struct SimulatedPool {
+    simulator: &'static dyn Simulator,
+    id: u64,
+}
+
+impl SimulatedPool {
+    /// `None` outside of a simulation.
+    pub(crate) fn new() -> Option<SimulatedPool> {
+        current().map(|simulator| SimulatedPool { simulator, id: simulator.new_id() })
+    }
+
+    pub(crate) fn send(self, request: NetworkRequest) -> Boxed<io::Result<NetworkResponse>> {
+        self.simulator.send(self.id, request)
+    }
+
+    /// Calls a remote procedure.
+    pub(crate) fn call(self, target: &str, body: Vec<u8>) -> Boxed<io::Result<NetworkResponse>> {
+        let (method, target) = ("POST".to_owned(), target.to_owned());
+        self.send(NetworkRequest { method, target, headers: Vec::new(), body })
+    }
+}
