@@ -10,12 +10,13 @@ import time
 import weakref
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
+from types import ModuleType
 
 import pytest
 import uvloop
 
 import leasehold_lock
-from conftest import LIMIT
+from conftest import LIMIT, Start
 from leasehold_lock import AsyncHeld, Busy, InvalidRequest, Locks, Lost, Unavailable
 
 Runner = Callable[[Awaitable[None]], None]
@@ -284,6 +285,25 @@ def test_a_task_that_its_loop_left_behind_frees_its_lock(locks: Locks, name: str
     gc.collect()
     with locks.lock(name, timeout=10):  # far less than the ttl
         pass
+
+
+@pytest.mark.parametrize("module", [asyncio, uvloop], ids=["asyncio", "uvloop"])
+@pytest.mark.parametrize("is_granted", [False, True])
+def test_a_waiter_in_a_closed_loop_does_not_keep_the_lock(
+    start: Start, name: str, module: ModuleType, is_granted: bool
+) -> None:
+    child = start(f"""
+        import {module.__name__} as module
+        loop, lock = module.new_event_loop(), locks.lock({name!r})
+        with lock:
+            task = loop.create_task(lock.acquire_async())
+            for _ in range(10): loop.run_until_complete(asyncio.sleep(0.02))
+            if not {is_granted}: loop.close()
+        while {is_granted} and not lock.locked(): time.sleep(0.01)
+        loop.close()
+        say(lock.acquire())
+    """)
+    child.says("True")
 
 
 def test_each_thread_may_run_loop_after_loop(locks: Locks, name: str) -> None:

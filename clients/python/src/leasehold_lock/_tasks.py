@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 from _thread import get_ident
 from collections.abc import Callable
 from contextlib import suppress
@@ -52,7 +53,10 @@ class LoopConnection(Connection):
         self._timer: asyncio.TimerHandle | None = None
         self._planned = inf
         self._is_batching = False
-        self.loop.add_reader(self._descriptor, self.read)
+        # A loop has no hook for `close()`, but it drops its readers then.
+        reader = self.read
+        self._guard = weakref.ref(reader, self._end_waits)
+        self.loop.add_reader(self._descriptor, reader)
 
     def is_current(self) -> bool:
         """Return whether the caller runs in the loop of this connection."""
@@ -145,12 +149,16 @@ class LoopConnection(Connection):
             self._set_timer(when)
 
     def retire(self) -> None:
-        """Close once unused. If the loop is closed, no task can take a grant any more."""
+        """Close once unused."""
+        self._end_waits()
+        super().retire()
+
+    def _end_waits(self, _guard: object = None) -> None:
+        """Leave the queues if the loop is closed: no task can take a grant any more."""
         if self.loop.is_closed():
             for lease in list(self.leases.values()):
                 if not lease.is_granted:
                     lease.abandon()
-        super().retire()
 
     def _close_socket(self) -> None:
         if self.loop.is_running():
