@@ -188,6 +188,17 @@ def test_each_block_of_a_shared_object_releases_its_own_hold(
     blocks[2][1]()
 
 
+def test_a_dropped_exit_function_releases_nothing(locks: Locks, name: str) -> None:
+    stored: list[object] = [None]
+
+    def enter(lock: leasehold_lock.Lock) -> Held:
+        stored[0] = lock.__exit__  # drops the last one, in a frame at the same address
+        return lock.__enter__()
+
+    for held in [enter(locks.lock(f"{name}:{number}")) for number in range(5)]:
+        held.check()
+
+
 def by_hand(lock: leasehold_lock.Lock) -> tuple[Held, Callable[[], object]]:
     return lock.__enter__(), lambda: lock.__exit__(None, None, None)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dis
 import gc
 import sys
 import threading
@@ -25,6 +26,9 @@ Task = asyncio.Task[Any]
 
 _unentered: dict[FrameType, Section] = {}
 """The sections between the lookup of `__exit__` and the call of `__enter__`, by their frames."""
+
+_OF_WITH = ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
+"""The instructions by which a `with` statement looks up its exit function."""
 
 
 def thread_owner() -> object:
@@ -53,6 +57,8 @@ class Section:
     _task: weakref.ref[Task] | None = None
     _cancelled: weakref.ref[Task] | None = None
     _cancelled_before = 0
+    _instruction = 0
+    """Where in its frame's code `__exit__` was looked up."""
 
     def __init__(self) -> None:
         self.hold: Hold | None = None
@@ -111,7 +117,12 @@ class Section:
         in its own frame. If the garbage collector or other code drops it, the hold stays (rule 6).
         """
         frame = sys._getframe().f_back
-        if frame is not None and self._frame == (id(frame), frame.f_code):
+        # Only a `with` statement keeps its frame alive. After others, the id may have been reused.
+        if (
+            frame is not None
+            and self._frame == (id(frame), frame.f_code)
+            and dis.opname[frame.f_code.co_code[self._instruction]] in _OF_WITH
+        ):
             self.abort()
         self.disarm()
 
@@ -160,6 +171,7 @@ class PairedExit:
         else:
             function = partial(self._method, instance, section)
         section._frame = frame = sys._getframe(1)
+        section._instruction = frame.f_lasti
         section._guard = weakref.ref(function, section._on_dropped)
         _unentered[frame] = section
         return function
