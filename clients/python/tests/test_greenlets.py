@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from conftest import LIMIT
+from conftest import LIMIT, Start
 
 PATCHES = {
     "gevent": "from gevent import monkey; monkey.patch_all()",
@@ -58,3 +58,20 @@ def test_greenlets_take_turns_fork_and_learn_of_a_loss(patch: str) -> None:
 
     assert ended.stdout.split() == ["40", "0.0", "True", "revoked"], ended.stderr
     assert "Traceback" not in ended.stderr
+
+
+def test_a_loss_is_reported_after_a_lock_in_the_thread_pool_of_gevent(
+    start: Start, name: str
+) -> None:
+    child = start(f"""
+        from gevent import monkey; monkey.patch_all()
+        import gevent
+        def in_worker():
+            with lock as held: time.sleep(0.1); held.check()
+        lock = locks.lock({name!r}, on_lost=lambda error: say(error.reason))
+        gevent.get_hub().threadpool.spawn(in_worker).get()
+        lock.acquire()
+        leasehold_lock.connect().revoke({name!r})
+        time.sleep(60)
+    """)
+    child.says("revoked")

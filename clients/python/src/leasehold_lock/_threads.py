@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _socket
 import _thread
+import sys
 import threading
 import time
 from collections.abc import Callable, Generator
@@ -38,6 +39,17 @@ def run(flow: Flow[T]) -> T:
         raise
 
 
+def _start_thread(work: Callable[[], None]) -> None:
+    """Start a thread, or under monkey patches a greenlet."""
+    # Not `threading.Thread`, which fails if it is a greenlet that ends in a forked child.
+    start = _thread.start_new_thread
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey and monkey.is_anything_patched() and not sys.modules["gevent"].get_hub().main_hub:
+        # A greenlet in a worker of gevent's thread pool would stop running when the task ends.
+        start = monkey.get_original("_thread", "start_new_thread")
+    start(work, ())
+
+
 class ThreadConnection(Connection):
     """A connection for threads and greenlets.
 
@@ -55,8 +67,7 @@ class ThreadConnection(Connection):
         with self.mutex:
             if self.has_reader or self.ended:
                 return
-        # Not `threading.Thread`, which fails if it is a greenlet that ends in a forked child.
-        _thread.start_new_thread(self._serve, ())
+        _start_thread(self._serve)
 
     def _serve(self) -> None:
         with self.mutex:
