@@ -95,10 +95,15 @@ class Hold(Lease):
             call = self._ask("check", self.patience(now()))
             yield call
             if call.answer is None or "error" in call.answer:
-                self._step(self.miss)
+                self._step(partial(self._miss, call))
             if self.left(now()):
                 return
             # Otherwise, if it is live, this process was paused before it read the answer.
+
+    def _miss(self, call: Call, when: float) -> None:
+        # Another thread may have read the answer just now, and then no other answer would follow.
+        if call.answer is None or "error" in call.answer:
+            self.miss(when)
 
     def check(self, min_left: float) -> Flow[None]:
         """Raise `Lost` unless the lock is held for so many seconds more."""
