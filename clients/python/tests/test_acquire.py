@@ -8,6 +8,7 @@ import pickle
 import queue
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
@@ -15,7 +16,7 @@ import pytest
 
 import leasehold_lock
 from conftest import KINDS, LIMIT, MakeLock, Start, eventually
-from leasehold_lock import Busy, Locks, Lost, NotHeld, Unsupported
+from leasehold_lock import Busy, Locks, Lost, NotHeld, Unsupported, _flows, _protocol
 
 
 @pytest.mark.parametrize("make", KINDS.values(), ids=KINDS)
@@ -79,6 +80,55 @@ def test_a_lock_of_a_finished_thread_stays_held_and_can_be_released(
     with ThreadPoolExecutor(1) as pool:  # its thread probably has the same id
         assert pool.submit(lock.acquire, False).result() is False
     lock.release()
+
+    assert not lock.locked()
+
+
+def test_the_permits_of_several_finished_tasks_can_be_released(locks: Locks, name: str) -> None:
+    lock = locks.semaphore(name, 3)
+
+    async def take() -> None:
+        await lock.acquire_async()
+
+    async def main() -> None:
+        await asyncio.gather(take(), take())
+        for left in (1, 0):
+            await lock.release_async()
+            assert len(locks.inspect(name).holders) == left
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("has_first_ended", [True, False])
+def test_a_late_release_never_frees_the_hold_of_a_finished_thread(
+    locks: Locks, name: str, has_first_ended: bool
+) -> None:
+    lock = locks.lock(name)
+    first, second = ThreadPoolExecutor(1), ThreadPoolExecutor(1)
+    with first, second:
+        first.submit(lock.acquire).result()
+        first.submit(lambda: lock.held._hold.connection.close()).result()
+        if has_first_ended:
+            first.shutdown()
+        second.submit(lock.acquire).result()
+        second.shutdown()
+
+        with pytest.raises(Lost if has_first_ended else NotHeld):
+            lock.release()
+        assert lock.locked()
+
+        if not has_first_ended:
+            assert isinstance(first.submit(lock.release).exception(), Lost)
+    lock.release()
+    assert not lock.locked()
+
+
+def test_a_lock_serves_a_condition_variable(locks: Locks, name: str) -> None:
+    lock: Any = locks.lock(name)
+
+    with (condition := threading.Condition(lock)):
+        assert not condition.wait(0.01)
+        assert lock.owned()
 
     assert not lock.locked()
 
@@ -242,6 +292,41 @@ def test_busy_names_the_holder(locks: Locks, url: str, name: str) -> None:
                 attempt()
             holder = pickle.loads(pickle.dumps(caught.value)).holder
             assert (holder.label, holder.claim) == ("import 7", held.claim)
+
+
+@pytest.mark.parametrize("timeout", [0.2, None])
+def test_a_crowd_of_waiters_shares_its_questions_to_the_store(
+    locks: Locks, url: str, name: str, timeout: float | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    inspect, counts = _flows.inspect, []
+    in_flight: list[None] = []
+
+    def counted(*arguments: Any) -> Any:
+        in_flight.append(None)
+        counts.append(len(in_flight))
+        try:
+            return (yield from inspect(*arguments))
+        finally:
+            in_flight.pop()
+
+    async def wait() -> None:
+        with suppress(Busy):
+            async with locks.read_lock(name, timeout=timeout):
+                pass
+
+    async def main() -> None:
+        with leasehold_lock.connect(url) as others, others.write_lock(name):
+            crowd = asyncio.gather(*(wait() for _ in range(100)))
+            await asyncio.to_thread(eventually, lambda: counts)
+        await crowd
+
+    monkeypatch.setattr(_flows, "inspect", counted)
+    monkeypatch.setattr(_flows, "FIRST_CONTACT_LIMIT", 0.2)
+    began = _protocol.now()
+    monkeypatch.setattr(_flows, "now", lambda: began)  # no lookup is overdue on a slow machine
+    asyncio.run(main())
+
+    assert max(counts) == 1
 
 
 def test_waits_grants_and_losses_are_logged(

@@ -35,6 +35,21 @@ def client(url: str) -> Iterator[Client]:
         yield client
 
 
+def test_a_lock_works_where_no_thread_can_be_started(start: Start, name: str) -> None:
+    """As in an `atexit` handler of Python 3.12."""
+    child = start(f"""
+        import _thread, redis
+        from leasehold_lock.compat.redis import Lock
+        def refuse(*_): raise RuntimeError("can't create new thread at interpreter shutdown")
+        _thread.start_new_thread = refuse
+        with Lock(redis.Redis.from_url(os.environ["LEASEHOLD_URL"]), {name!r}) as lock:
+            say(lock.owned())
+        say(lock.locked())
+    """)
+    child.says("True")
+    child.says("False")
+
+
 def test_old_and_new_locks_exclude_each_other(client: Client, name: str) -> None:
     old, new = client.lock(name), client.lock(name, lock_class=Lock)
     assert old.acquire(blocking=False)

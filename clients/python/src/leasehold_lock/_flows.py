@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from copy import copy
 from logging import DEBUG, INFO
 from math import ceil, inf
 
@@ -14,7 +15,7 @@ from ._connection import Call, Connection
 from ._errors import Busy, LockError, NoAgent, Unavailable
 from ._hold import Hold
 from ._lease import HELD
-from ._pool import Pool
+from ._pool import Lookup, Pool
 from ._protocol import Message, encode, log, now
 from ._tasks import LoopConnection
 from ._threads import Flow
@@ -32,6 +33,9 @@ _NOTABLE_WAIT = 0.1
 
 _LEAST_LEFT = 0.05
 """A grant with fewer seconds left is checked before user code starts."""
+
+_LOOKUP_PAUSE = 0.01
+"""How many seconds pass between two looks at another caller's `inspect`."""
 
 _MOST_STALE = 10
 """How many grants in a row may expire unused, as with a `max_hold` of 0."""
@@ -120,11 +124,15 @@ class Acquisition:
 
     def _probe_store(self, call: Call) -> Flow[None]:
         """Raise `Unavailable` if the wait is for the store. The request keeps its place."""
-        if not call.is_done:
-            probe = Call(call.connection, protocol.ANSWER_LIMIT)
-            yield call.connection.send(probe, "inspect", encode({"name": names(self._request)[0]}))
-            if not call.is_done and probe.answer and probe.answer.get("error") == "unavailable":
-                probe.result()
+        if call.is_done or self._pool.has_seen_store:
+            return
+        name = names(self._request)[0]
+        try:
+            yield from _look_up(self._pool, self._connect, name, protocol.ANSWER_LIMIT)
+            self._pool.has_seen_store = True
+        except LockError as error:
+            if type(error) is Unavailable and not call.is_done:
+                raise
 
     def _is_grant(self, answer: Message) -> bool:
         self._pool.has_seen_store = True
@@ -222,6 +230,30 @@ def inspect(pool: Pool, connect: Connect, name: str, limit: float = 0.0) -> Flow
     return LockInfo.read(answer["lock"])
 
 
+def _look_up(pool: Pool, connect: Connect, name: str, limit: float) -> Flow[LockInfo]:
+    """Inspect a lock, or share the answer to a request that is in flight.
+
+    An answer lists the waiters, so one for each of a crowd would delay all other messages.
+    """
+    until = now() + limit
+    while (lookup := pool.lookups.get(name)) and now() < min(lookup.until, until):
+        yield _LOOKUP_PAUSE
+        if isinstance(lookup.result, LockError):
+            raise copy(lookup.result)
+        if lookup.result:
+            return lookup.result
+    lookup = pool.lookups[name] = Lookup(until)
+    try:
+        lock = lookup.result = yield from inspect(pool, connect, name, max(until - now(), 0.001))
+        return lock
+    except LockError as error:
+        lookup.result = copy(error)
+        raise
+    finally:
+        if pool.lookups.get(name) is lookup:
+            pool.lookups.pop(name, None)
+
+
 def busy(pool: Pool, connect: Connect, name: str, request: Message) -> Flow[Busy]:
     """Return the error for a timeout, with the holders if the store names them quickly."""
     holders: tuple[ClaimInfo, ...] = ()
@@ -230,7 +262,7 @@ def busy(pool: Pool, connect: Connect, name: str, request: Message) -> Flow[Busy
         for each in names(request):
             if holders or now() >= until:
                 break
-            holders = (yield from inspect(pool, connect, each, 1.0)).holders
+            holders = (yield from _look_up(pool, connect, each, 1.0)).holders
     who = ", ".join(holder.describe() for holder in holders[:3]) or "others"
     more = f" and {len(holders) - 3} more" if len(holders) > 3 else ""
     error = Busy(f"the lock {name!r} was held by {who}{more} until the end of the wait")

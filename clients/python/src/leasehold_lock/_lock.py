@@ -328,7 +328,7 @@ class Lock(BaseLock):
         return leaving
 
     def _releasable(self) -> Section:
-        if section := self._current():
+        if section := self._current() or _choose_orphan(list(self._sections)):
             return section
         raise NotHeld(
             f"the lock {self.name!r} was not acquired by this thread or task, or is released "
@@ -340,8 +340,7 @@ class Lock(BaseLock):
         sections = [each for each in list(self._sections) if not _is_stale(each)]
         if own := _own(sections):
             return own[-1]
-        is_orphan = len(sections) == 1 and not sections[0].is_paired and _has_ended(sections[0])
-        return sections[0] if is_orphan else None
+        return sections[0] if len(sections) == 1 and _is_orphan(sections[0]) else None
 
     @property
     def held(self) -> Any:
@@ -351,13 +350,13 @@ class Lock(BaseLock):
 
     def owned(self) -> bool:
         """Return whether this thread holds the lock through this object. This asks the agent."""
-        return run(self._is_owned(self._current()))
+        return run(self._confirm_owned(self._current()))
 
     def owned_async(self) -> Coroutine[Any, Any, bool]:
         """Do what `owned` does, in asyncio."""
-        return run_async(self._is_owned(self._current()))
+        return run_async(self._confirm_owned(self._current()))
 
-    def _is_owned(self, section: Section | None) -> Flow[bool]:
+    def _confirm_owned(self, section: Section | None) -> Flow[bool]:
         if section is None or section.hold is None:
             return False
         yield from section.hold.refresh()
@@ -437,9 +436,19 @@ def _own(sections: list[Section]) -> list[Section]:
 
 def _choose(sections: list[Section]) -> Section | None:
     """Return the innermost section. If one has lost its hold, it goes first (rule 7)."""
-    ended = (each for each in sections if each.hold and not each.hold.remaining())
-    lost = next((each for each in ended if each.hold and each.hold.state is LOST), None)
-    return lost or (sections[-1] if sections else None)
+    return next(filter(_is_lost, sections), sections[-1] if sections else None)
+
+
+def _choose_orphan(sections: list[Section]) -> Section | None:
+    """Return one of the sections whose owners have ended, unless the release may be a late one."""
+    if any(_is_lost(each) and not _is_orphan(each) for each in sections):
+        return None
+    return _choose(list(filter(_is_orphan, sections)))
+
+
+def _is_lost(section: Section) -> bool:
+    hold = section.hold
+    return hold is not None and not hold.remaining() and hold.state is LOST
 
 
 def _is_stale(section: Section) -> bool:
@@ -450,7 +459,10 @@ def _is_stale(section: Section) -> bool:
     return False
 
 
-def _has_ended(section: Section) -> bool:
+def _is_orphan(section: Section) -> bool:
+    """Return whether no block will release it, and its thread, greenlet or task has ended."""
+    if section.is_paired:
+        return False
     owner = section.owner()
     if isinstance(owner, asyncio.Task):
         return owner.done()

@@ -6,18 +6,30 @@ import asyncio
 import os
 import sys
 import weakref
+from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from . import _agent
 from ._agent import Agent, new_mutex
+from ._claims import LockInfo
 from ._connection import Connection
+from ._errors import LockError
 from ._protocol import NEWEST_VERSION, Message, log
 from ._tasks import LoopConnection
 from ._threads import ThreadConnection
 
 MOST_PRIVATE = 16
 """How many synchronous holds and waits get a connection of their own. Further ones share one."""
+
+
+@dataclass
+class Lookup:
+    """An `inspect` in flight, whose result several callers share."""
+
+    until: float
+    result: LockInfo | LockError | None = None
 
 
 class Pool:
@@ -40,6 +52,7 @@ class Pool:
         self._private: weakref.WeakSet[ThreadConnection] = weakref.WeakSet()
         self._shared: ThreadConnection | None = None
         self.loops: dict[asyncio.AbstractEventLoop, LoopConnection] = {}
+        self.lookups: dict[str, Lookup] = {}
 
     def for_thread(self) -> Connection:
         """Return a connection for a blocking request. Pass it to `give_back` afterwards."""
@@ -68,7 +81,9 @@ class Pool:
             if self._shared is None or self._shared.ended:
                 self._shared = self.open()
             connection = self._shared
-        connection.start_reader()
+        # Python 3.12 starts no thread in `atexit`. Then the waiting threads read for themselves.
+        with suppress(RuntimeError):
+            connection.start_reader()
         return connection
 
     def for_task(self) -> LoopConnection:
