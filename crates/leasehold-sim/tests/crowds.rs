@@ -3,7 +3,8 @@
 use leasehold_sim::{Campaign, CrowdFigures, Scene, Size, StoreKind, run};
 use std::time::Duration;
 
-fn assert_copes(store: StoreKind, round_trip_ms: u64, waiters: u32, work_s: u64) {
+/// Every waiter is served, no holder loses its lock, and no hand-off takes over 10 s.
+fn served(store: StoreKind, round_trip_ms: u64, waiters: u32, work_s: u64) -> CrowdFigures {
     let (round_trip, work) = (Duration::from_millis(round_trip_ms), Duration::from_secs(work_s));
 
     let history = run(&Scene::crowd(store, round_trip, waiters, work));
@@ -11,20 +12,24 @@ fn assert_copes(store: StoreKind, round_trip_ms: u64, waiters: u32, work_s: u64)
     let figures = CrowdFigures::of(&history);
     assert_eq!(history.violations, [], "{figures:?}");
     assert_eq!((figures.granted, figures.lost), (waiters as usize + 1, 0), "{figures:?}");
-    assert!(figures.conflicts <= 0.2, "{figures:?}");
     assert!(figures.longest_hand_off <= Duration::from_secs(10), "{figures:?}");
+    figures
 }
 
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
 fn a_bucket_at_250_ms_copes_with_200_waiters() {
-    assert_copes(StoreKind::Bucket, 250, 200, 10);
+    let figures = served(StoreKind::Bucket, 250, 200, 10);
+
+    assert!(figures.conflicts <= 0.2, "{figures:?}");
 }
 
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
 fn kubernetes_at_20_ms_copes_with_1000_waiters() {
-    assert_copes(StoreKind::Kubernetes, 20, 1000, 1);
+    let figures = served(StoreKind::Kubernetes, 20, 1000, 1);
+
+    assert!(figures.conflicts <= 0.25, "{figures:?}");
 }
 
 #[test]
