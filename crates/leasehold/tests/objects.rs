@@ -80,13 +80,41 @@ async fn use_a_lock(url: &str, name: &str) {
 }
 
 /// Google Cloud Storage and Cloudflare R2 have this limit.
+fn allow_one_write_per_second(contents: &mut Contents, request: &WebRequest) -> WebResponse {
+    match contents.objects.get(&request.path) {
+        Some(old) if request.method == "PUT" && old.written.elapsed().as_secs() < 1 => status(429),
+        _ => contents.execute(request),
+    }
+}
+
+#[tokio::test]
+async fn waiters_stay_outside_the_queue_once_the_store_has_limited_their_writes() {
+    let bucket = FakeBucket::start();
+    let holder = Client::connect(&bucket.url()).await.unwrap();
+    let _guard = holder.mutex("a").unwrap().ttl(Duration::from_secs(3600)).acquire().await.unwrap();
+    let mut waits = Vec::new();
+    for name in ["b", "c", "d"] {
+        let (client, mut refusal) =
+            (Client::connect(&bucket.url()).await.unwrap(), Some(status(429)));
+        bucket.set_quirk(move |contents, request| {
+            refusal
+                .take_if(|_| request.method == "PUT")
+                .unwrap_or_else(|| contents.execute(request))
+        });
+        client.mutex(name).unwrap().acquire().await.unwrap().release().await.unwrap();
+
+        waits.push(tokio::spawn(async move { client.mutex("a").unwrap().acquire().await }));
+    }
+
+    let waiters = async || holder.inspect("a").await.unwrap().waiters.len();
+    scenes::until("no waiter is queued", async || waiters().await > 0).await;
+    assert_eq!(waiters().await, 1);
+}
+
 #[tokio::test]
 async fn first_clients_connect_together_to_a_store_with_one_write_per_second_and_object() {
     let bucket = FakeBucket::start();
-    bucket.set_quirk(|contents, request| match contents.objects.get(&request.path) {
-        Some(old) if request.method == "PUT" && old.written.elapsed().as_secs() < 1 => status(429),
-        _ => contents.execute(request),
-    });
+    bucket.set_quirk(allow_one_write_per_second);
     let url = bucket.url();
 
     let clients = ["a", "b", "c", "d", "e", "f"].map(|name| use_a_lock(&url, name));

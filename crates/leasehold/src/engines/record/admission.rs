@@ -66,6 +66,10 @@ impl RoundTrip {
 
 impl<S: RecordStore> Locks<S> {
     fn queue_length(&self, request: &Request) -> usize {
+        if self.store.limits_writes() {
+            // The heartbeats of more waiters would leave no write for the holder.
+            return 1;
+        }
         S::QUEUE.length(self.round_trip.estimate(), request.terms.place_margin)
     }
 

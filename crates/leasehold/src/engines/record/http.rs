@@ -44,6 +44,8 @@ struct ServiceState {
     told: Option<(i64, Instant)>,
     /// The service has asked for a pause until then.
     pause_end: Instant,
+    /// Until then, the service is assumed to limit the rate of writes to an object.
+    write_limit_end: Instant,
 }
 
 impl Http {
@@ -57,6 +59,7 @@ impl Http {
             client: HttpPool::new(&trust, is_local)?,
             told: None,
             pause_end: Instant::from_nanos(0),
+            write_limit_end: Instant::from_nanos(0),
         };
         Ok(Http { trust, is_local, world: world.clone(), state: Mutex::new(state) })
     }
@@ -79,6 +82,20 @@ impl Http {
             return Err(Error::unavailable(format!("the server {TOO_MANY_REQUESTS}")));
         }
         Ok(state.client.clone())
+    }
+
+    /// Notes that a write was refused with 429. If the service asks for a pause with that, its limit
+    /// is on all requests, and the pause keeps to it.
+    pub(super) fn note_write_limit(&self) {
+        let (now, mut state) = (self.world.now(), self.state());
+        if state.pause_end <= now {
+            state.write_limit_end = now + Duration::from_secs(300);
+        }
+    }
+
+    /// True for five minutes after [`Http::note_write_limit`].
+    pub(super) fn limits_writes(&self) -> bool {
+        self.world.now() < self.state().write_limit_end
     }
 
     /// True if the service has answered this client before.

@@ -84,6 +84,11 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         None
     }
 
+    /// True if the store allows only about one write per second to a record.
+    fn limits_writes(&self) -> bool {
+        false
+    }
+
     /// True if the store delivers notifications. Otherwise waiters find their grants by their next
     /// request.
     fn notifies(&self) -> bool;

@@ -255,6 +255,10 @@ impl RecordStore for Objects {
         self.leases.likely(name, stored, self.clock.times(&self.http, None))
     }
 
+    fn limits_writes(&self) -> bool {
+        self.http.limits_writes()
+    }
+
     fn notifies(&self) -> bool {
         false
     }

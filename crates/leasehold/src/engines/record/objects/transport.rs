@@ -53,6 +53,7 @@ impl Transport {
         let repetition = (request.method() == Method::PUT).then(|| request.clone());
         match (self.answer(request).await, repetition) {
             (Err(error), Some(request)) if http::is_rate_limit(&error) => {
+                self.0.note_write_limit();
                 self.0.world().sleep(WRITE_INTERVAL).await;
                 self.answer(request).await
             }
