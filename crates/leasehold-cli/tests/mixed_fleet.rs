@@ -180,7 +180,8 @@ fn add_often(program: &str, (place, url): (&Place, &str), taken: &AtomicUsize) -
             .current_dir(place.path(""))
             .env("LEASEHOLD_URL", url)
             .stdin(Stdio::null());
-        assert!(run.status().unwrap().success());
+        let output = run.output().unwrap();
+        assert!(output.status.success(), "{program}: {output:?}");
         taken.fetch_add(1, Ordering::Relaxed);
         own += 1;
     }
