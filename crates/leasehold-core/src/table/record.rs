@@ -377,6 +377,12 @@ impl Record {
         if before == 1 && self.places.iter().any(|place| place.asked.is_none()) {
             return;
         }
+        // A waiting semaphore may belong to an earlier version, which would go on as a reader. So
+        // readers take its permits until none waits.
+        let is_part = |place: &Place| place.asked.is_none() && place.permits < before;
+        if before != Want::READERS && self.places.iter().any(is_part) {
+            return;
+        }
         let capacity = want.capacity();
         self.capacity = capacity;
         for place in &mut self.places {

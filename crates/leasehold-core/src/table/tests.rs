@@ -481,3 +481,21 @@ fn a_detached_hold_says_so() {
     table.renew(at(2), &name(), &upkeep(&wish(1, 1)));
     assert_eq!(table.inspect(at(2), &name()).holders[0].standing, HoldState::Detached);
 }
+
+/// Earlier versions would turn a waiting semaphore into a reader at its next request.
+#[test]
+fn readers_take_the_permits_of_a_semaphore_while_one_of_its_claims_waits() {
+    let holders_after = |last: ClaimRequest| {
+        let mut table = Table::new(0);
+        claim(&mut table, 0, &permits(1, 2, 2));
+        for serial in 2..5 {
+            claim(&mut table, 1, &permits(serial, 1, Want::READERS));
+        }
+        claim(&mut table, 1, &last);
+        table.release(at(2), &name(), id(1), OWN);
+        table.inspect(at(2), &name()).holders.len()
+    };
+
+    assert_eq!(holders_after(permits(5, 1, 2)), 2);
+    assert_eq!(holders_after(permits(5, 2, 2)), 3, "an exclusive claim stays one");
+}

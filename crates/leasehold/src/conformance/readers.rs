@@ -113,7 +113,7 @@ pub async fn each_kind_keeps_its_limit_after_any_other(store: &dyn Store) {
         return;
     }
     let (reader, writer) = ((1, Want::READERS), (Want::READERS, Want::READERS));
-    for (first, readers) in [(reader, 0), (writer, 0), (writer, 3), ((1, 1), 3), ((2, 2), 3)] {
+    for (first, readers) in [(reader, 0), (writer, 0), (writer, 3), ((1, 1), 3), ((2, 2), 0)] {
         let resource = fresh_name(store);
         let attempt = |(permits, capacity)| actor.attempt(&resource).wanting(permits, capacity);
         let mut holder = attempt(first);
