@@ -138,6 +138,8 @@ class Acquisition:
         self._pool.has_seen_store = True
         if "capacities" in answer:
             protocol.log_capacities(answer)
+        for warning in answer.get("warnings", ()):
+            protocol.log.warning("%s", warning)
         return "token" in answer
 
     def _recover(self, hold: Hold, call: Call) -> Flow[None]:

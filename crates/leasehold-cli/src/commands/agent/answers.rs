@@ -44,6 +44,9 @@ pub struct GrantAnswer<'a> {
     /// Locks whose number of permits differs from the client's.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub capacities: Vec<OtherCapacity>,
+    /// Surprising effects that the names have in this store, for people.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The answer to an `acquire` that was not granted in time.

@@ -2,7 +2,7 @@
 
 use super::capacities::CapacityNews;
 use crate::store::Store;
-use leasehold::{Client, Error, ErrorKind};
+use leasehold::{Client, Error, ErrorKind, Guard};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
@@ -32,6 +32,16 @@ pub struct Connected {
     pub client: Client,
     /// The differences in permits that it has met.
     pub capacities: CapacityNews,
+    /// True once the process was warned about the name of a lock.
+    is_warned: Cell<bool>,
+}
+
+impl Connected {
+    /// Returns the first warning about the name of a lock, once for each process.
+    pub fn warning(&self, guards: &[Guard]) -> Option<String> {
+        let warning = guards.iter().find_map(|guard| self.client.lock_warning(guard.resource()))?;
+        (!self.is_warned.replace(true)).then_some(warning)
+    }
 }
 
 /// The library client of one process, or the attempts to get one.
@@ -112,7 +122,11 @@ impl StoreLink {
         let client = Client::builder().label(label.clone()).pid(*pid).program(program.clone());
         let (client, capacities) = CapacityNews::of(client);
         match store.connect_by(client).await {
-            Ok(client) => drop(self.connected.set(Connected { client, capacities })),
+            Ok(client) => drop(self.connected.set(Connected {
+                client,
+                capacities,
+                is_warned: Cell::new(false),
+            })),
             Err(error) => drop(self.failure.replace(Some(error))),
         }
         self.is_connecting.set(false);

@@ -21,7 +21,7 @@ use crate::store::{Fault, Store};
 use crate::sys;
 use host::ClientProcess;
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
-use rustix::process::{Resource, Rlimit, getppid, getrlimit, setrlimit, setsid};
+use rustix::process::{Resource, Rlimit, getppid, getrlimit, setpgid, setrlimit};
 use server::{AgentServer, HostSocket};
 use session::Session;
 use std::cell::Cell;
@@ -51,8 +51,9 @@ pub fn agent(args: Agent) -> Result<Code, Fault> {
     }
     if args.socket.is_none() && !io::stdin().is_terminal() && !io::stdout().is_terminal() {
         // Signals to the client's process group, SIGKILL and SIGSTOP too, then reach the client alone,
-        // and the agent is left to release its locks. This fails if it leads a group already.
-        let _ = setsid();
+        // and the agent is left to release its locks. A session of its own would also give it a
+        // scheduling group of its own on Linux, which wakes it for single requests instead of batches.
+        let _ = setpgid(None, None);
     }
     // Each client needs a file, and its connections to the store need some more.
     let files = getrlimit(Resource::Nofile);

@@ -197,6 +197,7 @@ impl Session {
                 .map(|guard| (guard.resource().as_str(), AsText(guard.token())))
                 .collect(),
             capacities: self.capacities(),
+            warnings: Vec::from_iter(self.store.connected().and_then(|it| it.warning(guards))),
         };
         self.outbox.answer(id, answer);
         self.claims.borrow_mut().insert(id, SessionClaim::Holds(hold));
