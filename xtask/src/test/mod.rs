@@ -29,8 +29,17 @@ const LONG_CONTENTION: &str = "60";
 const AT_ONCE: &str = "4";
 
 /// Tests that fill the machine by themselves, or measure it.
-const BUSY: [&str; 8] =
-    ["chaos", "cross_process", "faults", "figures", "kinds", "page", "redlock_speed", "rivals"];
+const BUSY: [&str; 9] = [
+    "chaos",
+    "cross_process",
+    "faults",
+    "figures",
+    "kinds",
+    "page",
+    "redlock_speed",
+    "rivals",
+    "simulation",
+];
 
 /// Suites that send thousands of requests, on stores where each takes milliseconds: for `--long`.
 const SLOW: [&str; 4] = [

@@ -43,7 +43,7 @@ fn version(stamps_updates: bool) -> Finding {
         return Finding::ok(id, "the server records the time of each update", "1.25 or newer");
     }
     Finding::warning(id, "the server may not record the time of an update", "older than 1.25, or unknown")
-        .means("If another election or an earlier version of Leasehold has died holding a lease, only a client that waits for the full duration gets it. Earlier versions of Leasehold take each other's locks.")
+        .means("If another election or an earlier version of Leasehold has died holding a lease, only a client that waits for the full duration gets it. Earlier versions of Leasehold can take a live holder's lock.")
         .remedy("Upgrade the cluster, or at least all clients of Leasehold.")
 }
 
