@@ -186,7 +186,14 @@ impl Checker<'_> {
         let for_newcomer = last_sign + self.recovery(left);
         let for_waiter = watched
             .map_or(NEVER, |since| since.max(last_sign + self.blind_spot()) + left.mul_f64(1.01));
-        for_newcomer.min(for_waiter) + self.slack()
+        // A waiter learns of a holder that came after its last request only at its next heartbeat.
+        let came = attempt.granted().or(self.crash(attempt));
+        let is_unseen = |came: &Duration| {
+            self.crash(attempt).is_some() && watched.is_some_and(|since| since < *came)
+        };
+        let heartbeat = heartbeats(self.scene).max().unwrap_or_default().mul_f64(1.1);
+        let seen = came.filter(is_unseen).map_or(Duration::ZERO, |came| came + heartbeat);
+        for_newcomer.min(for_waiter).max(seen) + self.slack()
     }
 
     /// Without a clock in the store, a waiter counts a lease from its next look after the renewal.
