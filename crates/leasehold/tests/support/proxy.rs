@@ -47,6 +47,8 @@ struct Shared {
 /// What has become of one connection.
 #[derive(Default)]
 struct Flow {
+    /// The client has closed it.
+    closed: AtomicBool,
     /// Its replies are lost.
     mute: AtomicBool,
     /// Nothing passes, and nothing is closed.
@@ -120,6 +122,12 @@ impl Proxy {
     /// How many connections there were since they were last cut.
     pub fn connections(&self) -> usize {
         self.shared.connections.lock().unwrap().len()
+    }
+
+    /// How many connections are open now.
+    pub fn open_connections(&self) -> usize {
+        let all = self.shared.connections.lock().unwrap();
+        all.iter().filter(|(.., flow)| !flow.closed.load(Ordering::SeqCst)).count()
     }
 
     /// How many round trips there were.
@@ -204,7 +212,10 @@ impl Shared {
         }
         let ((from_client, to_server), (to_client, from_server)) = (ends(), ends());
         let (there, back, flow_back) = (self.clone(), self.clone(), flow.clone());
-        thread::spawn(move || there.pump(from_client, to_server, &flow, true));
+        thread::spawn(move || {
+            there.pump(from_client, to_server, &flow, true);
+            flow.closed.store(true, Ordering::SeqCst);
+        });
         thread::spawn(move || back.pump(from_server, to_client, &flow_back, false));
     }
 

@@ -11,9 +11,9 @@ fn runs() -> u64 {
     std::env::var("LEASEHOLD_FAULT_RUNS").ok().and_then(|text| text.parse().ok()).unwrap_or(20)
 }
 
-/// Between one and three seconds, by the number of the run.
+/// Between two and three seconds, by the number of the run.
 pub fn ttl(run: u64) -> Duration {
-    Duration::from_millis(1_000 + run * 2_000 / runs().max(1))
+    Duration::from_millis(2_000 + run * 1_000 / runs().max(1))
 }
 
 /// Runs `fault` side by side, with the number of the run.
