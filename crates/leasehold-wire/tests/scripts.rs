@@ -204,6 +204,14 @@ impl Walk {
         let no = ReqNo(if overtaken { number.saturating_sub(2) } else { *number });
         let (id, ask) = (*id, ClaimOptions { no, first: false, wait, spare: 0 });
 
+        // An expired place regains its rank on Redis alone, which `queue.rs` tests. The reference
+        // has forgotten it, so the server must too.
+        let waiters = self.table.inspect(now, &resource.name).waiters;
+        if waiters.iter().all(|waiter| waiter.claim != id) {
+            self.connection.send(&["LREM", &resource.keys.queue, "1", &id.to_string()]);
+            self.connection.send(&["HDEL", &resource.keys.places, &id.to_string()]);
+        }
+
         let wish = ClaimRequest { claim: id, want: Want::ALL_OF_ONE, terms, ask };
         let expected = self.table.claim(now, &resource.name, &wish).unwrap();
         let reply = self.connection.call(&claim(resource.keys.clone(), id, terms, ask));
