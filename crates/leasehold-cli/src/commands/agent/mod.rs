@@ -51,8 +51,7 @@ pub fn agent(args: Agent) -> Result<Code, Fault> {
     }
     if args.socket.is_none() && !io::stdin().is_terminal() && !io::stdout().is_terminal() {
         // Signals to the client's process group, SIGKILL and SIGSTOP too, then reach the client alone,
-        // and the agent is left to release its locks. A session of its own would also give it a
-        // scheduling group of its own on Linux, which wakes it for single requests instead of batches.
+        // and the agent is left to release its locks.
         let _ = setpgid(None, None);
     }
     // Each client needs a file, and its connections to the store need some more.
