@@ -624,7 +624,8 @@ fn a_verb_may_be_polled_without_any_runtime() {
             .filter(|line| line.contains("name=leasehold"))
             .count()
     };
-    assert_eq!(connections(), 1, "a dead runtime keeps no connection open");
+    // The server notices a closed socket in its own time.
+    support::process::wait_until("a dead runtime keeps no connection open", || connections() == 1);
 }
 
 /// Polls a future on this thread alone.
