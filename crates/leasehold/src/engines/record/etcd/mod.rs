@@ -258,7 +258,10 @@ impl Etcd {
         };
         let token_base = write_number(record.mod_revision);
         let mut text = text_of(record)?.to_owned();
-        let mut places: Vec<&KeyValue> = kvs.iter().filter(|kv| kv.key.len() > key.len()).collect();
+        // A write of the record deletes the places. An older one has outlived a record that expired,
+        // and its waiter could not withdraw it.
+        let mut places: Vec<&KeyValue> =
+            kvs.iter().filter(|kv| kv.mod_revision > record.mod_revision).collect();
         places.sort_by_key(|place| place.mod_revision);
         for place in places {
             text.push_str(&format!("+0 {}", text_of(place)?));
