@@ -46,6 +46,9 @@ fn seeds_that_found_a_fault_pass() {
         (149, "a semaphore lost its limit"),
         (254, "a waiter's unanswered requests made a record grow without end"),
         (1368, "an acquire did not wait for a reading of the store's clock that was under way"),
+        (30009, "etcd granted a lock to a place that had outlived its record and its waiter"),
+        (46276, "the checker did not allow for a hand-off to a waiter that then gave up"),
+        (59061, "a set that ran out of time blamed a healthy store"),
     ];
 
     for (seed, fault) in seeds {
@@ -107,6 +110,32 @@ fn a_failure_names_its_seed_and_shows_a_shrunk_timeline() {
     let command = format!("cargo xtask sim --seed {seed} --control forgotten-renewal\n");
     assert!(report.contains(&command) && report.contains("seconds | client"), "{report}");
     assert!(report.contains("LOSES") && report.matches(" wants ").count() <= 2, "{report}");
+}
+
+/// The record of the first job expires with its `min_hold`, while the second job waits.
+#[test]
+fn a_waiter_that_gave_up_is_never_granted_a_later_record() {
+    let mut scene = Scene::new(StoreKind::Etcd, MS);
+    let options = LockOptions { min_hold: SECOND * 5, ..LockOptions::default() };
+    let job = |at| Job { options, timeout: Some(SECOND), ..Job::new(LockKind::Mutex, at, MS * 10) };
+    scene.add(one_shot(), [0, 5, 10, 20].map(|seconds| job(SECOND * seconds)));
+
+    let history = passing(&scene);
+
+    let granted: Vec<bool> = history.attempts.iter().map(|it| it.granted().is_some()).collect();
+    assert_eq!(granted, [true, false, true, true]);
+}
+
+#[test]
+fn a_set_whose_first_lock_used_up_the_timeout_reports_no_outage() {
+    for spare in (0..30).map(|step| MS * 100 * step) {
+        let mut scene = Scene::new(StoreKind::Bucket, MS * 250);
+        scene.add(one_shot(), [Job::new(LockKind::Mutex, Duration::ZERO, SECOND * 20)]);
+        let timeout = Some(SECOND * 18 + spare * 2);
+        scene.add(one_shot(), [Job { timeout, ..Job::new(LockKind::Set, SECOND * 4, MS) }]);
+
+        passing(&scene);
+    }
 }
 
 #[test]

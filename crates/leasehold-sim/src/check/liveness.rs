@@ -112,7 +112,17 @@ impl Checker<'_> {
             let from = rival.granted().into_iter().chain(unseen).min()?;
             rival.began.map(|_| from..self.end_of(rival, Some(wait.start)))
         });
-        let mut excused: Vec<_> = holds.chain(self.recoveries()).collect();
+        // A waiter that polls may be granted the lock, and give up before its next look. A second
+        // hand-off begins then.
+        let withdrawals = self.rivals(attempt).filter_map(|rival| match rival.answer {
+            Some((at, AcquireAnswer::Busy))
+                if self.scene.store.is_http() && rival.job.timeout != Some(Duration::ZERO) =>
+            {
+                Some(at..at)
+            }
+            _ => None,
+        });
+        let mut excused: Vec<_> = holds.chain(withdrawals).chain(self.recoveries()).collect();
         excused.push(wait.end..NEVER);
         excused.sort_by_key(|span| span.start);
         let mut free_since = wait.start;
