@@ -1,26 +1,18 @@
 //! The program: puts any command under a distributed lock.
 
-mod acquire;
 mod args;
-mod child_process;
+mod checkup;
 mod commands;
-mod detached;
-mod exit;
-mod hints;
 mod keeper;
 mod lease;
-mod lease_set;
-mod metrics;
-mod nested;
-mod outages;
-mod permits;
-mod run_report;
-mod signals;
-mod stderr;
+mod monitor;
+mod os;
+mod output;
 mod store;
-mod sys;
 
+use args::hints;
 use clap::Parser;
+use output::{exit, stderr};
 use std::ffi::OsString;
 use std::process::ExitCode;
 

@@ -1,24 +1,21 @@
 //! `leasehold acquire`: a lock that outlives this process, for steps in different processes.
 
-use super::view::millis;
-use super::{claim, json, on_runtime, print, write_all};
-use crate::acquire::{
-    Granted, LockRequest, acquire_lock, disconnect, refused, silent, unless_signalled,
-};
-use crate::args::{Acquire, DEFAULT_TTL, Wait};
-use crate::exit::{self, Code};
-use crate::keeper;
-use crate::signals::{self, Signals};
-use crate::store::{Fault, Store};
-use leasehold::{ClaimInfo, Detached, Renewal};
+use crate::args::{Acquire, Wait, claim};
+use crate::lease::acquire::{Granted, LockRequest, acquire_lock, silent, unless_signalled};
+use crate::lease::detached::PROGRAM;
+use crate::os;
+use crate::os::signals::{self, Signals};
+use crate::output::exit::{self, Code};
+use crate::output::fault::{Fault, refused};
+use crate::output::stdout::{json, print, write_all};
+use crate::output::view::millis;
+use crate::store::Store;
+use crate::store::client::{disconnect, on_runtime};
+use leasehold::{Detached, Renewal};
 use rustix::fs::{FileType, fstat};
 use serde::Serialize;
 use std::time::Duration;
 use tokio::time::timeout;
-
-/// The start of the program name that the store shows for a lock from `acquire`. The options
-/// `--shared` or `--permits` follow, then the ttl: `renew` and `run --claim` read them there.
-const PROGRAM: &str = "leasehold acquire ";
 
 /// How long after `--wait` the store may confirm that the lock outlives this process.
 const CONFIRMED: Duration = Duration::from_secs(5);
@@ -90,24 +87,6 @@ pub fn fail_eval(code: Code) -> Result<(), Fault> {
     print(&if code == exit::OK { "exit 0\n".into() } else { format!("(exit {code})\n") })
 }
 
-/// Returns the ttl that `acquire` was given for this hold, or the default ttl if the store does not
-/// know it.
-pub fn ttl_of(holder: Option<&ClaimInfo>) -> Duration {
-    let ttl = options_of(holder).and_then(|(_, ttl)| humantime::parse_duration(ttl).ok());
-    ttl.unwrap_or(DEFAULT_TTL)
-}
-
-/// Returns how many permits this hold has if `acquire` was told to leave others; `None` for all.
-pub fn part_of(holder: Option<&ClaimInfo>) -> Option<u32> {
-    let (share, _) = options_of(holder)?;
-    (!share.is_empty()).then(|| holder.and_then(|holder| holder.permits).unwrap_or(1))
-}
-
-/// Returns the text before `--ttl`, and the ttl.
-fn options_of(holder: Option<&ClaimInfo>) -> Option<(&str, &str)> {
-    holder?.about.as_ref()?.program.strip_prefix(PROGRAM)?.split_once("--ttl ")
-}
-
 fn grant(args: &Acquire) -> Result<AcquireOutput, Fault> {
     signals::block(&signals::FORWARDED).map_err(refused)?;
     let store = Store::choose(&args.store)?;
@@ -120,13 +99,13 @@ fn grant(args: &Acquire) -> Result<AcquireOutput, Fault> {
         name: detached.resource.to_string(),
         claim: detached.claim.to_string(),
         token: detached.token.as_u64(),
-        lease_left_ms: millis(detached.deadline.since(keeper::now())),
+        lease_left_ms: millis(detached.deadline.since(os::now())),
         store,
     })
 }
 
 async fn detach(args: &Acquire, store: &Store) -> Result<Detached, Fault> {
-    let (signals, begun) = (Signals::open().map_err(refused)?, keeper::now());
+    let (signals, begun) = (Signals::open().map_err(refused)?, os::now());
     let ttl = humantime::format_duration(args.policy.ttl());
     let request = LockRequest {
         name: &args.name,
@@ -140,7 +119,7 @@ async fn detach(args: &Acquire, store: &Store) -> Result<Detached, Fault> {
         quiet: args.store.quiet,
     };
     let Granted { client, guard, .. } = acquire_lock(&request, &signals).await?;
-    let waited = keeper::now().since(begun);
+    let waited = os::now().since(begun);
     let limit = match args.waiting.wait {
         Wait::Forever => Duration::MAX,
         Wait::For(wait) => wait.saturating_sub(waited).saturating_add(CONFIRMED),

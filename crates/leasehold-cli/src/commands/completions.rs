@@ -1,9 +1,9 @@
 //! `leasehold completions`: prints the completion script for a shell.
 
-use super::print;
 use crate::args::{Cli, Completions};
-use crate::exit::{self, Code};
-use crate::store::Fault;
+use crate::output::exit::{self, Code};
+use crate::output::fault::Fault;
+use crate::output::stdout::print;
 use clap::CommandFactory;
 
 /// Prints the completion script.

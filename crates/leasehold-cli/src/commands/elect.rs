@@ -1,9 +1,9 @@
 //! `leasehold elect`: runs a command whenever this process leads, until the command ends.
 
-use super::run;
 use crate::args::{Elect, OnLost, Run, ShareArgs, Wait, WaitArgs};
-use crate::exit::Code;
-use crate::store::Fault;
+use crate::lease::run;
+use crate::output::exit::Code;
+use crate::output::fault::Fault;
 
 /// Runs the command under the election's lock, again after each lost one.
 pub fn elect(args: Elect) -> Result<Code, Fault> {

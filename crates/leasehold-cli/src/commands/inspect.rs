@@ -1,11 +1,12 @@
 //! `leasehold inspect`: shows the holders and the waiters of a lock.
 
-use super::view::{self, LockView};
-use super::{print, print_json, with_client};
 use crate::args::Inspect;
-use crate::exit::{self, Code};
-use crate::stderr::print_message;
-use crate::store::Fault;
+use crate::output::exit::{self, Code};
+use crate::output::fault::Fault;
+use crate::output::stderr::print_message;
+use crate::output::stdout::{print, print_json};
+use crate::output::view::{self, LockView};
+use crate::store::client::with_client;
 use leasehold::diagnose::text::quoted;
 
 /// Prints one lock.

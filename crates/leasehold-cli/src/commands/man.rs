@@ -1,10 +1,9 @@
 //! `leasehold man`: the manual pages.
 
-use super::print;
-use crate::acquire::refused;
 use crate::args::{self, Cli};
-use crate::exit::{self, Code};
-use crate::store::Fault;
+use crate::output::exit::{self, Code};
+use crate::output::fault::{Fault, refused};
+use crate::output::stdout::print;
 use clap::CommandFactory;
 use clap_mangen::Man;
 

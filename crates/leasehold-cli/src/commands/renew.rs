@@ -1,10 +1,13 @@
 //! `leasehold renew`: extends a lock from `acquire`.
 
-use super::view::millis;
-use super::{acquire, claim, print, print_json, release, with_client};
-use crate::args::Renew;
-use crate::exit::{self, Code};
-use crate::store::Fault;
+use crate::args::{Renew, claim};
+use crate::lease::detached::ttl_of;
+use crate::output::exit::{self, Code};
+use crate::output::fault::Fault;
+use crate::output::released::NOT_HELD;
+use crate::output::stdout::{print, print_json};
+use crate::output::view::millis;
+use crate::store::client::with_client;
 use leasehold::diagnose::text::humane;
 use leasehold::{ClaimId, Client, Error};
 use serde::Serialize;
@@ -36,7 +39,7 @@ pub fn renew(args: Renew) -> Result<Code, Fault> {
             lease_left_ms: left.map(millis),
         })?;
     } else {
-        let lost = || format!("lost ({})\n", release::NOT_HELD);
+        let lost = || format!("lost ({})\n", NOT_HELD);
         print(&left.map_or_else(lost, |left| format!("renewed for {}\n", humane(left))))?;
     }
     Ok(if left.is_some() { exit::OK } else { exit::LOST })
@@ -50,7 +53,7 @@ async fn lengthen(
 ) -> Result<Option<Duration>, Error> {
     let before = client.inspect(name).await?;
     let holder = before.holders.iter().find(|holder| holder.claim == Some(claim));
-    let ttl = ttl.unwrap_or_else(|| acquire::ttl_of(holder));
+    let ttl = ttl.unwrap_or_else(|| ttl_of(holder));
     let renewed = client.claimed(name, claim)?.renew(ttl).await?;
     // The store keeps the remaining time of a longer lease.
     let left = holder.and_then(|holder| holder.lease_left).unwrap_or_default();

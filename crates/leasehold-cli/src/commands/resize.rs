@@ -1,9 +1,10 @@
 //! `leasehold resize`: changes how many permits a lock has while it is in use.
 
-use super::{print, print_json, with_client};
 use crate::args::Resize;
-use crate::exit::{self, Code};
-use crate::store::Fault;
+use crate::output::exit::{self, Code};
+use crate::output::fault::Fault;
+use crate::output::stdout::{print, print_json};
+use crate::store::client::with_client;
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]

@@ -1,13 +1,13 @@
 //! `leasehold watch`: prints each change of a lock's holder.
 
-use super::view::{self, ClaimView};
-use super::{on_runtime, write_all};
-use crate::acquire::{disconnect, refused};
 use crate::args::Watch;
-use crate::exit::{self, Code};
-use crate::outages::Outages;
-use crate::run_report::timestamp;
-use crate::store::{Fault, Store};
+use crate::output::exit::{self, Code};
+use crate::output::fault::{Fault, refused};
+use crate::output::stdout::write_all;
+use crate::output::view::{self, ClaimView, timestamp};
+use crate::store::Store;
+use crate::store::client::{disconnect, on_runtime};
+use crate::store::outages::Outages;
 use leasehold::{ClaimInfo, Client, Error, ErrorKind, LeaderChanges};
 use serde::Serialize;
 use std::io;

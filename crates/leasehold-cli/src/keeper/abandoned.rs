@@ -1,9 +1,8 @@
 //! The release of a lock whose `leasehold` was killed.
 
 use super::messages::HeldLock;
-use super::now;
-use crate::commands::runtime;
-use crate::store::Fault;
+use crate::os::{now, runtime};
+use crate::output::fault::Fault;
 use leasehold::Instant;
 use std::time::Duration;
 use tokio::time::timeout;

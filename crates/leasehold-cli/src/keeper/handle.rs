@@ -1,10 +1,9 @@
 //! The keeper as seen by `leasehold`: start, orders, events, and the cleanup after its death.
 
-use super::HIDDEN;
 use super::messages::{KeeperEvent, KeeperOrder, KeeperSetup};
 use super::signal_target::SignalTarget;
-use super::tree;
-use crate::{child_process, sys};
+use super::{HIDDEN, tree};
+use crate::os::{self, child_process};
 use rustix::process::{Pid, Signal, WaitOptions, getpid, waitpid};
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -42,7 +41,7 @@ impl KeeperHandle {
     ) -> io::Result<KeeperHandle> {
         catch_child_exits()?;
         // If the keeper dies, the command's orphans become our children instead of those of init.
-        sys::adopt_orphans()?;
+        os::adopt_orphans()?;
         let spared = tree::children_of(getpid());
         let (process, stream) = child_process::start(HIDDEN, setup, |keeper| {
             let env = env.iter().map(|(key, value)| (key, value));

@@ -92,3 +92,29 @@ pub enum KeeperEvent {
     /// No process of the tree is left. True if the lease was lost before.
     Gone(bool),
 }
+
+/// How the command ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CommandEnd {
+    /// The command exited with this code.
+    Exited(i32),
+    /// This signal ended the command.
+    Killed(i32),
+    /// The command never started, because of this error of the system.
+    NotStarted(i32),
+}
+
+impl CommandEnd {
+    /// True if the command did its job, so that `--min-hold` keeps others out. A failure counts as
+    /// done if `with_failures`.
+    pub fn is_done(self, with_failures: bool) -> bool {
+        match self {
+            CommandEnd::Exited(0) => true,
+            // This is how a shell reports that a signal ended its program.
+            CommandEnd::Exited(129..=159) => false,
+            CommandEnd::Exited(_) => with_failures,
+            CommandEnd::Killed(_) | CommandEnd::NotStarted(_) => false,
+        }
+    }
+}

@@ -24,12 +24,10 @@ pub mod standby;
 pub mod terminal;
 pub mod tree;
 
-use crate::child_process;
-use crate::run_report::CommandEnd;
-use crate::signals::{self, SignalFile};
-use crate::sys::{self, PollTimer};
+use crate::os::signals::{self, SignalFile};
+use crate::os::{self, PollTimer, child_process, now};
 use leasehold::Instant;
-use messages::{HeldLock, KeeperEvent, KeeperOrder, KeeperSetup};
+use messages::{CommandEnd, HeldLock, KeeperEvent, KeeperOrder, KeeperSetup};
 use nix::sys::signal::SigSet;
 use rules::{TreeAction, TreeRules};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -49,8 +47,6 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 use terminal::{Terminal, TerminalRole};
 
-pub use crate::sys::now;
-
 /// The hidden command that makes this program a keeper:
 /// `leasehold __keeper FD CLAIM… -- COMMAND ARG…`.
 pub const HIDDEN: &str = "__keeper";
@@ -61,7 +57,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
         Ok(keeper) => keeper.run(),
         Err(error) => {
             eprintln!("leasehold: internal command, not for use by hand: {error}");
-            return crate::exit::USAGE.into();
+            return crate::output::exit::USAGE.into();
         }
     }
     ExitCode::SUCCESS
@@ -103,7 +99,7 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
     // before the tree.
     SigSet::all().thread_block()?;
     let signals = SignalFile::open(&[libc::SIGCHLD])?;
-    sys::adopt_orphans()?;
+    os::adopt_orphans()?;
     let timer = PollTimer::new()?;
     socket.set_nonblocking(true)?;
     let job = Pid::from_raw(setup.job_group);
@@ -118,7 +114,7 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
         main: getpid(),
         target: SignalTarget::Nothing,
         // On a busy machine, a keeper with normal priority could be late for the kill.
-        niceness: sys::raise_priority(None),
+        niceness: os::raise_priority(None),
         main_ended: false,
         is_done: false,
         stopped: false,
@@ -158,10 +154,10 @@ impl Keeper {
         let addressed = service_manager::variables();
         let mask = signals::set_of(setup.mask.iter().copied());
         // If the keeper is killed, the kernel kills the command. `leasehold` then ends the rest.
-        sys::before_exec(&mut command, mask, move || {
-            sys::restore_priority(niceness);
-            sys::set_to_own_pid(&addressed);
-            if let (Some(tty), Some(group)) = (&tty, sys::group()) {
+        os::before_exec(&mut command, mask, move || {
+            os::restore_priority(niceness);
+            os::set_to_own_pid(&addressed);
+            if let (Some(tty), Some(group)) = (&tty, os::group()) {
                 // The keeper blocks SIGTTOU, so a background process may do this.
                 let _ = tcsetpgrp(tty, group);
             }

@@ -5,7 +5,7 @@
 use super::abandoned;
 use super::handle::catch_child_exits;
 use super::messages::HeldLock;
-use crate::child_process;
+use crate::os::child_process;
 use nix::sys::signal::SigSet;
 use std::ffi::OsString;
 use std::io::{self, ErrorKind, Read, Write};
@@ -60,7 +60,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
         Ok(received) => received,
         Err(error) => {
             eprintln!("leasehold: internal command, not for use by hand: {error}");
-            return crate::exit::USAGE.into();
+            return crate::output::exit::USAGE.into();
         }
     };
     while let Some(hold) = child_process::next::<HeldLock>(&mut received) {

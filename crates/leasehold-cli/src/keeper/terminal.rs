@@ -1,6 +1,6 @@
 //! The terminal's foreground: given to the command, and taken back when it stops or ends.
 
-use crate::sys;
+use crate::os;
 use rustix::fs::{Mode, OFlags, open};
 use rustix::process::Pid;
 use rustix::termios::{
@@ -75,7 +75,7 @@ impl Terminal {
     pub fn take_back(&self, group: Pid, killed: bool) {
         let Some(tty) = &self.tty else { return };
         let ours =
-            [Some(group), self.job, sys::group()].into_iter().any(|group| is_front(tty, group));
+            [Some(group), self.job, os::group()].into_iter().any(|group| is_front(tty, group));
         if let Some(modes) = self.modes.as_ref().filter(|_| killed && ours) {
             let _ = tcsetattr(tty, OptionalActions::Now, modes);
         }

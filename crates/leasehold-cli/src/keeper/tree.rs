@@ -6,7 +6,7 @@
 //! then `signal_target` reaches some.
 
 use super::HIDDEN;
-use crate::sys;
+use crate::os;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, geteuid, getpid, kill_process};
 use std::collections::{HashMap, HashSet};
@@ -19,7 +19,7 @@ use std::sync::LazyLock;
 /// with other numbers.
 static IS_SHOWN: LazyLock<bool> = LazyLock::new(|| {
     let own_number = fs::read_link("/proc/self").unwrap_or_default();
-    sys::uses_linux() && own_number == Path::new(&getpid().to_string())
+    os::uses_linux() && own_number == Path::new(&getpid().to_string())
 });
 
 /// Returns true if this system shows which processes another one has started.
@@ -49,7 +49,7 @@ pub fn signal_all(root: Pid, signal: Signal, spared: &HashSet<Pid>) -> SignalCou
                 if signal == Signal::KILL {
                     // A killed process must run once more to end. On a busy machine it should not
                     // wait for that.
-                    sys::raise_priority(Some(pid));
+                    os::raise_priority(Some(pid));
                 }
             }
             Err(Errno::PERM) => round.immune += 1,
@@ -116,7 +116,7 @@ const LOST: &str = "leasehold-lost";
 /// Shows others that the lease of this keeper is over.
 pub fn mark_as_lost() {
     // Without the mark, an inner run may join for the rest of the grace.
-    sys::rename(LOST);
+    os::rename(LOST);
 }
 
 /// True if `pid` is a keeper of this user and of this network, whose command runs under `claim`,

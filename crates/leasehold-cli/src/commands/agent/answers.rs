@@ -1,6 +1,6 @@
 //! The answers and notifications of the agent's protocol, which `docs/agent.md` describes.
 
-use crate::commands::view::{LockView, millis};
+use crate::output::view::{LockView, millis};
 use leasehold::{ClaimId, Error, ErrorKind, Token};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! The locks of one `acquire`, which the agent holds for a client, and the reasons to lose them.
 
 use super::requests::AcquireOrder;
-use crate::sys::now;
+use crate::os::now;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use leasehold::{Client, Error, Guard, GuardSet, Instant, LostWhy, Released};

@@ -12,13 +12,13 @@ mod requests;
 mod server;
 mod session;
 
-use super::on_runtime;
-use crate::acquire::refused;
 use crate::args::Agent;
-use crate::exit::{self, Code};
-use crate::stderr::print_message;
-use crate::store::{Fault, Store};
-use crate::sys;
+use crate::os;
+use crate::output::exit::{self, Code};
+use crate::output::fault::{Fault, refused};
+use crate::output::stderr::print_message;
+use crate::store::Store;
+use crate::store::client::on_runtime;
 use host::ClientProcess;
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::process::{Resource, Rlimit, getppid, getrlimit, setpgid, setrlimit};
@@ -69,8 +69,8 @@ pub fn agent(args: Agent) -> Result<Code, Fault> {
 fn detach() -> io::Result<Code> {
     let words = std::env::args_os().skip(1).filter(|word| word != "--detach");
     // By its own path, the agent has the program's name in lists of processes. That needs /proc.
-    let mut command = Command::new(std::env::current_exe().unwrap_or_else(|_| sys::own_program()));
-    command.args(words).stdin(Stdio::inherit()).stdout(sys::null()?).stderr(sys::null()?);
+    let mut command = Command::new(std::env::current_exe().unwrap_or_else(|_| os::own_program()));
+    command.args(words).stdin(Stdio::inherit()).stdout(os::null()?).stderr(os::null()?);
     command.process_group(0).spawn()?;
     Ok(exit::OK)
 }

@@ -3,13 +3,11 @@
 use super::messages::{BuyerMessage, BuyerSetup, ShopMessage};
 use super::protocols::{BenchHold, BenchLock, Connection, believed_until};
 use super::shop::Proof;
-use crate::acquire::{disconnect, refused};
-use crate::child_process;
-use crate::commands::on_runtime;
-use crate::exit;
-use crate::keeper;
-use crate::signals;
-use crate::store::{Fault, Store};
+use crate::os::{self, child_process, signals};
+use crate::output::exit;
+use crate::output::fault::{Fault, refused};
+use crate::store::Store;
+use crate::store::client::{disconnect, on_runtime};
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -118,9 +116,9 @@ async fn first_fault(buyers: &mut JoinSet<Result<(), Fault>>) -> Fault {
 /// One buyer, until the stock is sold out.
 async fn buy(lock: BenchLock, mut shop: ShopConnection) -> Result<(), Fault> {
     loop {
-        let asked = keeper::now();
+        let asked = os::now();
         let hold = lock.acquire().await?;
-        let entered_ns = keeper::now().as_nanos();
+        let entered_ns = os::now().as_nanos();
         let mut goes_on = true;
         if hold.is_held() {
             let waited_ns = entered_ns.saturating_sub(asked.as_nanos());

@@ -2,9 +2,8 @@
 
 use super::buyer::HIDDEN;
 use super::messages::{BuyerMessage, BuyerSetup, ShopMessage};
-use crate::child_process;
 use crate::keeper::handle::catch_child_exits;
-use crate::sys;
+use crate::os::{self, child_process};
 use nix::sys::signal::SigSet;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io;
@@ -138,10 +137,10 @@ impl Drop for BuyerProcess {
 
 fn spawn(setup: &BuyerSetup) -> io::Result<(Child, UnixStream)> {
     let mask = SigSet::thread_get_mask()?;
-    let (input, output) = (sys::null()?, sys::null()?);
+    let (input, output) = (os::null()?, os::null()?);
     child_process::start(HIDDEN, setup, |command| {
         // The buyers end with this program, even if it is killed.
-        sys::before_exec(command, mask, || {});
+        os::before_exec(command, mask, || {});
         command.stdin(input).stdout(output);
     })
 }

@@ -5,8 +5,8 @@ use super::fresh_name;
 use super::measure::{MeasureSetup, SharedOverlapCheck, all};
 use super::report::Contended;
 use super::workers::{PhaseSignal, Worker, side_by_side};
-use crate::keeper;
-use crate::store::Fault;
+use crate::os;
+use crate::output::fault::Fault;
 use leasehold::Mutex;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -65,7 +65,7 @@ impl ContendedTask {
     async fn repeat(mut self, lock: Mutex) -> Result<u64, Fault> {
         let mut turns = 0;
         while !self.phase.is_over() {
-            let asked = keeper::now();
+            let asked = os::now();
             let guard = tokio::select! {
                 guard = lock.acquire() => guard?,
                 () = self.phase.long_over() => break,
@@ -73,7 +73,7 @@ impl ContendedTask {
             // Tasks that still wait at the end get the lock as well, but are not counted.
             let counts = u64::from(!self.phase.is_over());
             if counts > 0 {
-                self.waits.borrow_mut().record(keeper::now().since(asked));
+                self.waits.borrow_mut().record(os::now().since(asked));
             }
             if let Some(ticket) = self.check.enter(&guard) {
                 turns += counts;

@@ -5,8 +5,8 @@ use super::fresh_name;
 use super::measure::{MeasureSetup, SharedOverlapCheck};
 use super::report::HandOff;
 use super::workers::{PhaseSignal, Worker, side_by_side};
-use crate::keeper;
-use crate::store::Fault;
+use crate::os;
+use crate::output::fault::Fault;
 use leasehold::{Client, Instant, Mutex};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex as StdMutex, PoisonError};
@@ -84,7 +84,7 @@ impl HandOffTest {
             if let Some(ticket) = ticket {
                 self.check.leave(ticket, &guard);
             }
-            self.released_ns.store(keeper::now().as_nanos(), Ordering::SeqCst);
+            self.released_ns.store(os::now().as_nanos(), Ordering::SeqCst);
             let _ = guard.release().await;
             await_one(&self.done).await;
         }
@@ -97,7 +97,7 @@ impl HandOffTest {
         let lock = self.lock(client)?;
         while await_one(&self.turn).await {
             let guard = lock.acquire().await?;
-            let granted = keeper::now();
+            let granted = os::now();
             let released = self.released_ns.load(Ordering::SeqCst);
             // Before that release the lock becomes free only if it is lost. Lost leases are counted
             // elsewhere.

@@ -5,11 +5,12 @@ use super::report::MeasureReport;
 use super::workers::BenchContext;
 use super::{contended, fresh_name, hand_off, uncontended};
 use crate::args::Bench;
-use crate::commands::view::millis;
-use crate::exit;
-use crate::keeper;
-use crate::signals::Signals;
-use crate::store::{Fault, Store};
+use crate::os;
+use crate::os::signals::Signals;
+use crate::output::exit;
+use crate::output::fault::Fault;
+use crate::output::view::millis;
+use crate::store::Store;
 use leasehold::{Guard, HoldPolicy};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -103,7 +104,7 @@ impl SharedOverlapCheck {
     /// Records that a hold begins, unless its lease is over already.
     pub fn enter(&self, guard: &Guard) -> Option<u64> {
         let mut door = self.door();
-        let now = keeper::now();
+        let now = os::now();
         // Checked after the clock was read: a guard that holds now also held then.
         if guard.check(Duration::ZERO).is_err() {
             self.faults.lost();
@@ -114,7 +115,7 @@ impl SharedOverlapCheck {
 
     /// Records that the hold ends, before its release.
     pub fn leave(&self, ticket: u64, guard: &Guard) {
-        let until = keeper::now().min(guard.deadline());
+        let until = os::now().min(guard.deadline());
         self.door().leave(ticket, until);
     }
 

@@ -2,7 +2,7 @@
 
 use super::shop::Proof;
 use crate::args::Protocol;
-use crate::exit::Code;
+use crate::output::exit::Code;
 use serde::{Deserialize, Serialize};
 
 /// The setup of a process: the first line to it. It goes over the socket because a URL may hold a

@@ -18,12 +18,13 @@ mod uncontended;
 mod verify;
 mod workers;
 
-use super::{on_runtime, print, print_json};
-use crate::acquire::refused;
 use crate::args::Bench;
-use crate::exit::{self, Code};
-use crate::signals::{self, ReceivedSignal, Signals};
-use crate::store::{Fault, Store};
+use crate::os::signals::{self, ReceivedSignal, Signals};
+use crate::output::exit::{self, Code};
+use crate::output::fault::{Fault, refused};
+use crate::output::stdout::{print, print_json};
+use crate::store::Store;
+use crate::store::client::on_runtime;
 use std::hash::{BuildHasher, Hasher, RandomState};
 
 /// Measures or verifies, and prints the results.

@@ -2,9 +2,10 @@
 
 use super::shop::Proof;
 use crate::args::Protocol;
-use crate::exit::{self, Code};
-use crate::keeper;
-use crate::store::{Fault, Store};
+use crate::os;
+use crate::output::exit::{self, Code};
+use crate::output::fault::Fault;
+use crate::store::Store;
 use leasehold::engines::redis::quorum::servers as servers_of;
 use leasehold::{Client, Guard, Instant, Mutex};
 use redis::aio::MultiplexedConnection;
@@ -178,13 +179,13 @@ pub struct Textbook {
 impl Textbook {
     async fn acquire(&self) -> Result<String, Fault> {
         loop {
-            let (value, begun) = (super::random(), keeper::now());
+            let (value, begun) = (super::random(), os::now());
             let mut votes = 0;
             for connection in &self.connections {
                 votes += usize::from(self.try_acquire(connection, &value).await.map_err(fault)?);
             }
             // As published: the holder has the ttl minus the time that the requests took.
-            if votes > self.connections.len() / 2 && keeper::now().since(begun) < self.ttl {
+            if votes > self.connections.len() / 2 && os::now().since(begun) < self.ttl {
                 return Ok(value);
             }
             if votes > 0 {
@@ -272,5 +273,5 @@ fn fault(error: RedisError) -> Fault {
 
 /// Returns until when the holder believes to hold, as of now.
 pub fn believed_until(hold: &BenchHold) -> Instant {
-    keeper::now().min(hold.deadline())
+    os::now().min(hold.deadline())
 }

@@ -3,7 +3,7 @@
 use super::figures::{Percentiles, humane};
 use super::shop::DoubleSale;
 use crate::args::Protocol;
-use crate::commands::view::table;
+use crate::output::view::table;
 use leasehold::diagnose::text;
 use serde::Serialize;
 use std::fmt;

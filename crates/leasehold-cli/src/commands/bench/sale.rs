@@ -8,10 +8,10 @@ use super::overlap::{BelievedHold, audit};
 use super::report::{SaleMode, SaleReport};
 use super::shop::{Buyer, Proof, Shop};
 use crate::args::{Protocol, SaleArgs};
-use crate::commands::view::millis;
-use crate::exit;
-use crate::keeper;
-use crate::store::Fault;
+use crate::os;
+use crate::output::exit;
+use crate::output::fault::Fault;
+use crate::output::view::millis;
 use leasehold::Instant;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -86,7 +86,7 @@ impl Sale {
             paused: 0,
             opened: None,
             idle: Duration::ZERO,
-            checked_at: keeper::now(),
+            checked_at: os::now(),
         }
     }
 
@@ -109,7 +109,7 @@ impl Sale {
             (process, message) = self.children.next_message() => self.handle(process, message)?,
             () = tokio::time::sleep(LOOK) => {}
         }
-        let now = keeper::now();
+        let now = os::now();
         // A longer gap is our own: this process was stopped, or the host slept.
         self.idle += now.since(self.checked_at).min(LOOK * 5);
         self.checked_at = now;
@@ -147,7 +147,7 @@ impl Sale {
     fn is_up(&mut self) {
         self.up += 1;
         if self.up == self.processes {
-            self.opened = Some(keeper::now());
+            self.opened = Some(os::now());
             self.idle = Duration::ZERO;
             self.children.send_all(&ShopMessage::Open);
         }
@@ -170,11 +170,7 @@ impl Sale {
             Some(InjectedFault::PausedProcess) => {
                 self.children.stop(buyer.0);
                 self.paused += 1;
-                self.plan.pause(PausedProcess {
-                    buyer,
-                    since: keeper::now(),
-                    sold: self.shop.sold,
-                });
+                self.plan.pause(PausedProcess { buyer, since: os::now(), sold: self.shop.sold });
             }
             None => self.children.send(buyer.0, &ShopMessage::Go { buyer: buyer.1 }),
         }
@@ -183,7 +179,7 @@ impl Sale {
     fn kill(&mut self, process: usize) {
         self.children.kill(process);
         self.killed += 1;
-        let now = keeper::now();
+        let now = os::now();
         self.last_death = Some(now);
         let dead: Vec<Buyer> =
             self.inside.keys().copied().filter(|buyer| buyer.0 == process).collect();
@@ -240,7 +236,7 @@ impl Sale {
 
     /// Ends the processes, and returns the results.
     pub async fn close(mut self, end: SaleEnd) -> SaleReport {
-        let now = keeper::now();
+        let now = os::now();
         let elapsed = now.since(self.opened.unwrap_or(now));
         let inside: Vec<(Buyer, Instant)> =
             self.inside.iter().map(|(buyer, visit)| (*buyer, visit.deadline.min(now))).collect();

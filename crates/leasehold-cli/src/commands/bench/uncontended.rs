@@ -5,8 +5,8 @@ use super::fresh_name;
 use super::measure::{FaultCounts, MeasureSetup, all};
 use super::report::Uncontended;
 use super::workers::{PhaseSignal, Worker, side_by_side};
-use crate::keeper;
-use crate::store::Fault;
+use crate::os;
+use crate::output::fault::Fault;
 use leasehold::{Mutex, Released};
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -72,19 +72,19 @@ struct CycleTask {
 impl CycleTask {
     async fn repeat(mut self, lock: Mutex) -> Result<(), Fault> {
         while !self.phase.is_over() {
-            let asked = keeper::now();
+            let asked = os::now();
             let guard = tokio::select! {
                 guard = lock.acquire() => guard?,
                 () = self.phase.long_over() => break,
             };
-            let granted = keeper::now();
+            let granted = os::now();
             let token = guard.token().as_u64();
             if token <= std::mem::replace(&mut self.greatest, token) {
                 self.faults.disorder();
             }
-            let released_from = keeper::now();
+            let released_from = os::now();
             let answer = guard.release().await;
-            let released = keeper::now();
+            let released = os::now();
             if !matches!(answer, Ok(Released::Released)) {
                 self.faults.lost();
                 continue;

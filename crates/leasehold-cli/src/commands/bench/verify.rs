@@ -7,12 +7,13 @@ use super::protocols::{BenchLock, Connection};
 use super::report::{SaleMode, SaleReport, VerifyReport};
 use super::sale::{Sale, SaleEnd};
 use super::{fresh_name, interrupted};
-use crate::acquire::{disconnect, refused};
 use crate::args::{Bench, Protocol};
-use crate::commands::view::millis;
-use crate::keeper;
-use crate::signals::Signals;
-use crate::store::{Fault, Store};
+use crate::os;
+use crate::os::signals::Signals;
+use crate::output::fault::{Fault, refused};
+use crate::output::view::millis;
+use crate::store::Store;
+use crate::store::client::disconnect;
 use leasehold::{Client, HoldPolicy, Instant, Mutex};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -151,8 +152,7 @@ impl SaleRun<'_> {
                 if let Some(death) = last_death {
                     // A store may remember a dead client for this long.
                     sleep(
-                        (death + self.ttl * 4 / 3 + Duration::from_millis(1_200))
-                            .since(keeper::now()),
+                        (death + self.ttl * 4 / 3 + Duration::from_millis(1_200)).since(os::now()),
                     )
                     .await;
                 }

@@ -3,13 +3,13 @@
 use super::interrupted;
 use super::measure::all;
 use super::progress::bar;
-use crate::acquire::disconnect;
 use crate::args::Bench;
-use crate::commands::{on_runtime, view};
-use crate::exit;
-use crate::keeper;
-use crate::signals::Signals;
-use crate::store::{Fault, Store};
+use crate::os;
+use crate::os::signals::Signals;
+use crate::output::fault::Fault;
+use crate::output::{exit, view};
+use crate::store::Store;
+use crate::store::client::{disconnect, on_runtime};
 use leasehold::Client;
 use std::future::Future;
 use std::sync::Arc;
@@ -138,11 +138,11 @@ async fn measure(
     begun: impl Future<Output = ()>,
 ) -> Duration {
     begun.await;
-    let begun = keeper::now();
+    let begun = os::now();
     let whole = context.args.load.seconds;
     let bar = bar(context.args, view::millis(whole), what);
     loop {
-        let lasted = keeper::now().since(begun);
+        let lasted = os::now().since(begun);
         bar.set_position(view::millis(lasted));
         if lasted >= whole {
             bar.finish_and_clear();

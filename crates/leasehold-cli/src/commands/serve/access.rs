@@ -2,7 +2,7 @@
 
 use super::listener::Peer;
 use crate::args::Serve;
-use crate::store::Fault;
+use crate::output::fault::Fault;
 use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
 use axum::http::{HeaderMap, StatusCode};
 use std::fs;

@@ -1,7 +1,7 @@
 //! Holds and waits as the page gets them and a file keeps them: bars of a timeline.
 
-use crate::commands::figures::{ClaimEnd, ClaimRole, EndedClaim, SeenClaim};
-use crate::commands::view::millis;
+use crate::monitor::{ClaimEnd, ClaimRole, EndedClaim, SeenClaim};
+use crate::output::view::millis;
 use leasehold::ClaimState;
 use serde::{Deserialize, Serialize};
 

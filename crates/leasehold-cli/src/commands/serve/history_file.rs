@@ -3,9 +3,9 @@
 use super::bars::ClaimBar;
 use super::past::Past;
 use super::troubles::{Trouble, Troubles};
-use crate::run_report::write_file;
-use crate::stderr::print_message;
-use crate::store::Fault;
+use crate::output::fault::Fault;
+use crate::output::file::write_file;
+use crate::output::stderr::print_message;
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
 use std::fs;

@@ -1,11 +1,12 @@
 //! Inspects the store. Keeps trying to connect, and waits for each answer for a limited time only.
 
 use super::watcher::SteadyClock;
-use crate::acquire::disconnect;
-use crate::commands::figures::{Snapshot, look};
-use crate::commands::release::{Revoked, revoke};
-use crate::stderr::print_message;
-use crate::store::{Fault, Store};
+use crate::monitor::{Snapshot, look};
+use crate::output::fault::Fault;
+use crate::output::stderr::print_message;
+use crate::store::Store;
+use crate::store::client::disconnect;
+use crate::store::revoke::{Revoked, revoke};
 use leasehold::observers::Metrics;
 use leasehold::{Client, Error, ErrorKind, Inspection};
 use metrics::{Counter, Key, KeyName, Level, Metadata, Recorder};

@@ -2,8 +2,8 @@
 
 use super::bars::ClaimBar;
 use super::order::in_order;
-use crate::commands::figures::{ClaimEnd, ClaimRole, EndedClaim};
-use crate::commands::view::millis;
+use crate::monitor::{ClaimEnd, ClaimRole, EndedClaim};
+use crate::output::view::millis;
 use serde::Serialize;
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -117,7 +117,7 @@ fn shorten(bars: &mut VecDeque<ClaimBar>, share: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::figures::{History, SnapshotTime};
+    use crate::monitor::{History, SnapshotTime};
     use leasehold::{ClaimId, ClaimInfo, Inspection, ResourceName};
 
     /// Returns a hold of `name` that lasted from second `from` to second `to`.

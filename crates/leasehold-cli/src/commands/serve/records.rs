@@ -2,10 +2,10 @@
 
 use super::past::Past;
 use super::troubles::{Sighting, TroubleKind, Troubles};
-use crate::commands::figures::{
+use crate::monitor::{
     ClaimEnd, ClaimRole, EndedClaim, History, LockHistory, SeenClaim, Snapshot, SnapshotTime,
 };
-use crate::commands::view;
+use crate::output::view;
 use leasehold::diagnose::text::humane;
 use leasehold::{ClaimState, Inspection, ResourceName};
 use std::time::Duration;

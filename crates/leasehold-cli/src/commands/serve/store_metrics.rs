@@ -3,7 +3,7 @@
 
 use super::monitor::StoreSnapshot;
 use super::records::Records;
-use crate::metrics::{label, rendered as render};
+use crate::output::metrics::{label, rendered as render};
 use leasehold::{ClaimInfo, Inspection};
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use std::cmp::Reverse;

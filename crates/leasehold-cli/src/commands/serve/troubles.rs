@@ -2,7 +2,7 @@
 
 use super::order::in_order;
 use super::past::KEPT;
-use crate::commands::view::millis;
+use crate::output::view::millis;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::time::Duration;

@@ -5,8 +5,8 @@ use super::order::in_order;
 use super::past::UsualTime;
 use super::records::Records;
 use super::troubles::{Trouble, TroubleKind};
-use crate::commands::figures::{ChangeRate, ClaimRole, Filter, LockHistory};
-use crate::commands::view::millis;
+use crate::monitor::{ChangeRate, ClaimRole, Filter, LockHistory};
+use crate::output::view::millis;
 use leasehold::ResourceName;
 use leasehold::diagnose::text;
 use serde::Serialize;
@@ -254,9 +254,9 @@ impl<'r> StoreView<'r> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::figures::{Snapshot, SnapshotTime};
     use crate::commands::serve::past::Past;
     use crate::commands::serve::troubles::Troubles;
+    use crate::monitor::{Snapshot, SnapshotTime};
     use leasehold::{ClaimId, ClaimInfo, Inspection};
 
     fn lock(name: &str, age: u64, waiters: u64) -> Inspection {

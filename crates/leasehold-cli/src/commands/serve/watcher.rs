@@ -5,10 +5,9 @@ use super::monitor::StoreMonitor;
 use super::past::Past;
 use super::records::Records;
 use super::troubles::Troubles;
-use crate::commands::figures::SnapshotTime;
-use crate::commands::list::matches;
-use crate::store::Fault;
-use crate::sys;
+use crate::monitor::{SnapshotTime, matches};
+use crate::os;
+use crate::output::fault::Fault;
 use leasehold::{Instant, ResourceName};
 use std::convert::Infallible;
 use std::future::pending;
@@ -42,12 +41,12 @@ pub struct SteadyClock {
 impl SteadyClock {
     fn new() -> SteadyClock {
         let start = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        SteadyClock { start, begun: sys::now() }
+        SteadyClock { start, begun: os::now() }
     }
 
     /// Returns the current time.
     pub fn now(self) -> Duration {
-        self.start + sys::now().since(self.begun)
+        self.start + os::now().since(self.begun)
     }
 }
 

@@ -2,9 +2,9 @@
 
 use super::model::Row;
 use super::view::TextKind;
-use crate::commands::figures::ChangeRate;
-use crate::commands::view;
-use crate::stderr::printable;
+use crate::monitor::ChangeRate;
+use crate::output::stderr::printable;
+use crate::output::view;
 use leasehold::ClaimState;
 use leasehold::diagnose::text::humane;
 use ratatui::text::Span;

@@ -1,10 +1,11 @@
 //! The thread that inspects the store repeatedly.
 
 use super::Event;
-use crate::acquire::disconnect;
-use crate::commands::figures::{Snapshot, look};
-use crate::commands::runtime;
-use crate::store::{Fault, Store};
+use crate::monitor::{Snapshot, look};
+use crate::os::runtime;
+use crate::output::fault::Fault;
+use crate::store::Store;
+use crate::store::client::disconnect;
 use leasehold::{Client, Error, ErrorKind};
 use std::io;
 use std::sync::mpsc::Sender;

@@ -1,7 +1,7 @@
 //! The state of the screen and the effects of keys: rows, filter, sort, selection.
 //! Pure: uses neither a terminal nor a store.
 
-use crate::commands::figures::{ChangeRate, Filter, History, Snapshot, SnapshotTime};
+use crate::monitor::{ChangeRate, Filter, History, Snapshot, SnapshotTime};
 use leasehold::ResourceName;
 use leasehold::engine::Inspection;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};

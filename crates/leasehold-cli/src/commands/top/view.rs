@@ -3,8 +3,8 @@
 use super::columns::{Cells, columns, count, short_rate};
 use super::model::{Model, Pane};
 use crate::args::COLUMNS;
-use crate::commands::view;
-use crate::stderr::printable;
+use crate::output::stderr::printable;
+use crate::output::view;
 use leasehold::diagnose::text::humane;
 use leasehold::engine::Inspection;
 use ratatui::buffer::Buffer;
@@ -345,7 +345,7 @@ fn tail(text: &str, width: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::figures::{Snapshot, SnapshotTime};
+    use crate::monitor::{Snapshot, SnapshotTime};
     use leasehold::{ClaimId, ClaimInfo, ClientInfo, ResourceName, Token};
     use ratatui::crossterm::event::{KeyCode, KeyEvent};
 

@@ -13,8 +13,8 @@ use super::lines::{Outbox, RequestReader};
 use super::link::{Connected, StoreLink};
 use super::requests::{AcquireOrder, AgentRequest, CheckOrder, OfHold, OfName, ResizeOrder};
 use super::server::AgentServer;
-use crate::commands::view::{LockView, millis};
-use crate::sys::now;
+use crate::os::now;
+use crate::output::view::{LockView, millis};
 use futures_util::future::join_all;
 use leasehold::{
     ClaimId, ClaimState, Client, ClientInfo, Error, GuardSet, Inspection, Instant, LostWhy,

@@ -5,7 +5,7 @@ use crate::commands::agent::claims::SessionClaim;
 use crate::commands::agent::hold::LossReason;
 use crate::commands::agent::host::{ClientProcess, ProcessState, state_of};
 use crate::commands::agent::server::AgentServer;
-use crate::sys::now;
+use crate::os::now;
 use leasehold::{Client, Instant, LostWhy};
 use std::rc::Rc;
 use std::time::Duration;

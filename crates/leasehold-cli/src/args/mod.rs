@@ -1,0 +1,409 @@
+//! The command line, as people write it.
+
+mod agent;
+mod bench;
+mod doctor;
+pub mod hints;
+mod kinds;
+mod run;
+mod serve;
+mod share;
+mod times;
+mod top;
+
+pub use agent::Agent;
+pub use bench::{Bench, Protocol, SaleArgs};
+pub use doctor::Doctor;
+pub use kinds::{Elect, Resize, Watch};
+pub use run::{OnLost, Run};
+pub use serve::Serve;
+pub use share::ShareArgs;
+pub use times::Wait;
+pub use top::{COLUMNS, Top};
+
+use crate::output::exit::{self, Code};
+use crate::output::fault::Fault;
+use clap::{Args, Parser, Subcommand};
+use clap_complete::Shell;
+use leasehold::{ClaimId, Durability};
+use std::path::PathBuf;
+use std::time::Duration;
+use times::{span, ttl, up_to_a_day, wait};
+
+/// Puts any command under a distributed lock.
+#[derive(Debug, Parser)]
+#[command(name = "leasehold", version, after_help = AFTER, max_term_width = 100)]
+pub struct Cli {
+    /// The command.
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+const AFTER: &str = "\
+The store is named by --url, by the first line of --url-file, or by LEASEHOLD_URL; without any, it \
+is a file of this user on this host. A URL with a password belongs in LEASEHOLD_URL or in a file: \
+everybody on the host can read command lines.
+
+Exit codes: 0 done · 1 `doctor` warns, `bench --verify` found a fault · 2 `doctor` found a danger · \
+64 bad usage · 69 store unreachable · 70 lease lost · 75 not granted in time · \
+77 permission refused; `run` otherwise exits as its command does (128+N if signal N ended it, 126 or \
+127 if it cannot be started).";
+
+/// The commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Run a command while holding a lock
+    ///
+    /// When the command ends, processes that it left running in the background are ended too,
+    /// before the lock is released. With `--leave-tree` they go on without the lock, and with
+    /// `--wait-tree` the lock is held until they end by themselves.
+    Run(Run),
+    /// Run a command on one of several hosts: on the one that leads
+    Elect(Elect),
+    /// Acquire a lock that outlives this process, and print its claim and token
+    Acquire(Acquire),
+    /// Renew a lock that `acquire` got
+    Renew(Renew),
+    /// Release a lock that `acquire` got, or take one away from its holder
+    Release(Release),
+    /// List the locks that are held or waited for
+    List(List),
+    /// Show who holds a lock and who waits for it
+    Inspect(Inspect),
+    /// Print each change of a lock's holder
+    Watch(Watch),
+    /// Change how many permits a lock has while it is in use
+    Resize(Resize),
+    /// Watch all locks of a store live, on a terminal
+    Top(Top),
+    /// Show a store's locks on a web page, and to Prometheus
+    Serve(Serve),
+    /// Hold locks for programs in other languages, such as Python
+    Agent(Agent),
+    /// Measure a store, or verify that nothing is sold twice under its locks
+    Bench(Bench),
+    /// Find settings of a store and of this host that endanger locks
+    Doctor(Doctor),
+    /// Print completions for a shell
+    Completions(Completions),
+    /// Print the manual page, or write all of them into a directory
+    Man(Man),
+}
+
+/// The choice of a store.
+#[derive(Clone, Debug, Default, Args)]
+pub struct StoreArgs {
+    /// The store: sqlite:PATH, redis://HOST, postgres://HOST/DB, … [default: $LEASEHOLD_URL]
+    #[arg(long, value_name = "URL", conflicts_with = "url_file")]
+    pub url: Option<String>,
+    /// Read the store's URL from the first line of a file, so that its password stays off the
+    /// command line
+    #[arg(long, value_name = "FILE")]
+    pub url_file: Option<PathBuf>,
+    /// A database that serves while Redis is down, and must always be up [default:
+    /// $LEASEHOLD_FALLBACK]
+    ///
+    /// All clients must name the same two stores. `local-unsafe` goes on without a database: then
+    /// the lock excludes no other process.
+    #[arg(long, value_name = "URL")]
+    pub fallback: Option<String>,
+    /// Print errors only
+    #[arg(short, long)]
+    pub quiet: bool,
+}
+
+/// The hold's policy.
+#[derive(Clone, Debug, Args)]
+pub struct PolicyArgs {
+    /// How long the store keeps the lock without a renewal: 400ms to 24h [default: 30s]
+    #[arg(long, value_name = "TIME", value_parser = ttl)]
+    pub ttl: Option<Duration>,
+    /// Send no renewal later than this after the grant; the lease then runs out
+    #[arg(long, value_name = "TIME", value_parser = span)]
+    pub max_hold: Option<Duration>,
+    /// Keep others out until this long after the grant, even if released earlier; `run` opens the
+    /// lock at once if its command was killed, or never ran
+    #[arg(long, value_name = "TIME", value_parser = up_to_a_day)]
+    pub min_hold: Option<Duration>,
+    /// Make others wait this much longer after the lock was lost
+    #[arg(long, value_name = "TIME", value_parser = up_to_a_day)]
+    pub lock_delay: Option<Duration>,
+    /// Count the lock as held only once this many replicas have it (Redis with replicas only)
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
+    pub replicas: Option<u8>,
+    /// Count the lock as held only once it is on the server's disk (Redis 7.2 or Valkey only)
+    #[arg(long, conflicts_with = "replicas")]
+    pub fsync: bool,
+}
+
+impl PolicyArgs {
+    /// What must have the lock before it counts as held.
+    pub fn durability(&self) -> Durability {
+        match self.replicas {
+            Some(replicas) => Durability::Replicas(replicas),
+            None if self.fsync => Durability::Fsync,
+            None => Durability::Server,
+        }
+    }
+
+    /// The ttl of a new lock.
+    pub fn ttl(&self) -> Duration {
+        self.ttl.unwrap_or(DEFAULT_TTL)
+    }
+}
+
+/// The ttl of a lock if none is given.
+pub const DEFAULT_TTL: Duration = Duration::from_secs(30);
+
+/// How to wait for the lock.
+#[derive(Clone, Debug, Args)]
+pub struct WaitArgs {
+    /// How long to wait for the lock: `forever`, `0s` to ask exactly once, or a time such as 10s
+    #[arg(long, value_name = "TIME", default_value = "forever", value_parser = wait)]
+    pub wait: Wait,
+    /// Exit with this code instead of 75 if the lock is not granted in time; with --quiet, print
+    /// nothing then
+    #[arg(long, value_name = "CODE")]
+    pub busy_exit: Option<u8>,
+    /// A word of yours that `list` and `inspect` show to others
+    #[arg(long, value_name = "TEXT")]
+    pub label: Option<String>,
+}
+
+impl WaitArgs {
+    /// Returns `fault` with the exit code that the user chose for a lock that was not granted in
+    /// time.
+    pub fn as_asked(&self, fault: Fault) -> Fault {
+        match self.busy_exit {
+            Some(code) if fault.code == exit::BUSY => Fault { code: Code::asked(code), ..fault },
+            _ => fault,
+        }
+    }
+
+    /// Returns true if nothing is printed when the lock is not granted in time: the user expects
+    /// that, and asked for silence.
+    pub fn hides_busy(&self, quiet: bool) -> bool {
+        quiet && self.busy_exit.is_some()
+    }
+}
+
+/// `leasehold acquire`
+#[derive(Clone, Debug, Args)]
+#[command(after_help = ACQUIRE)]
+pub struct Acquire {
+    /// The lock's name
+    pub name: String,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub share: ShareArgs,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub store: StoreArgs,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub policy: PolicyArgs,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub waiting: WaitArgs,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+const ACQUIRE: &str = "\
+The lock is not renewed by itself: it ends one ttl after the grant, unless you renew or release it, or run a command under it.
+
+Examples, for a script that ends at the first error (`set -e`):
+  lock=$(leasehold acquire build --ttl 10m)
+  eval \"$lock\"                                # sets $claim and $token
+  leasehold run build --claim $claim -- make test
+  leasehold renew build --claim $claim
+  leasehold release build --claim $claim
+
+Keep the first two lines apart: the script then ends if the lock is not granted. If `acquire` fails, it \
+prints `(exit CODE)` into a pipe, so that `eval` fails too. So look at its exit code, never at whether it \
+printed something.
+
+JSON: {\"name\", \"claim\", \"token\", \"lease_left_ms\"}";
+
+/// `leasehold renew`
+#[derive(Clone, Debug, Args)]
+#[command(
+    after_help = "Exit codes: 0 renewed · 70 the lock is lost\n\nJSON: {\"name\", \"claim\", \"answer\": \"renewed\" | \"lost\", \"lease_left_ms\"}"
+)]
+pub struct Renew {
+    /// The lock's name
+    pub name: String,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub store: StoreArgs,
+    /// The claim that `acquire` printed
+    #[arg(long, value_name = "CLAIM")]
+    pub claim: String,
+    /// How long the lock lasts from now; never shortens it [default: the ttl that `acquire` was
+    /// given]
+    #[arg(long, value_name = "TIME", value_parser = ttl)]
+    pub ttl: Option<Duration>,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// `leasehold release`
+#[derive(Clone, Debug, Args)]
+#[command(after_help = RELEASE)]
+pub struct Release {
+    /// The lock's name
+    pub name: String,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub store: StoreArgs,
+    /// The claim that `acquire` printed
+    #[arg(long, value_name = "CLAIM", conflicts_with_all = ["force", "now"], required_unless_present = "force")]
+    pub claim: Option<String>,
+    /// Take the lock away from its holder, which is told; others wait until it lets go or its lease
+    /// ends
+    #[arg(long)]
+    pub force: bool,
+    /// With --force: let others in at once. This breaks exclusion: the holder may still be at work
+    #[arg(long, requires = "force")]
+    pub now: bool,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+const RELEASE: &str = "\
+Examples:
+  leasehold release build --claim $claim
+  leasehold release build --force
+      the holder is told, `leasehold run` ends its command
+  leasehold release build --force --now
+      only if you know that the holder is dead
+
+Exit codes: 0 released, or with --force taken away · 64 with --force: another program's key, which is \
+left as it is · 70 the lock had been lost before
+
+JSON: {\"name\", \"answer\": \"released\" | \"gone\" | \"expired\" | \"taken\", \"by\"},
+with --force {\"name\", \"answer\": \"revoked\" | \"foreign\", \"holds\"}";
+
+/// `leasehold list`
+#[derive(Clone, Debug, Args)]
+#[command(after_help = LIST)]
+pub struct List {
+    /// Only names that match: * stands for any text, ? for one character
+    pub pattern: Option<String>,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub store: StoreArgs,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+const LIST: &str = "\
+Examples:
+  leasehold list 'order:*'
+  leasehold list --json | jq -r '.[] | select(.waiters | length > 3) | .name'
+
+JSON: an array of what `inspect --json` prints";
+
+/// `leasehold inspect`
+#[derive(Clone, Debug, Args)]
+#[command(after_help = INSPECT)]
+pub struct Inspect {
+    /// The lock's name
+    pub name: String,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub store: StoreArgs,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+const INSPECT: &str = "\
+JSON: {\"name\", \"holders\": [PARTY], \"waiters\": [PARTY]}, first in line first, where PARTY is
+  {\"claim\", \"foreign\", \"token\", \"since_ms\", \"lease_left_ms\", \"state\",
+   \"host\", \"pid\", \"program\", \"label\", \"permits\"}
+with null for what the store does not know; \"lease_left_ms\" is null for a lease without an end. \
+\"state\" is \"live\", \"detached\" (`acquire`), \"cooldown\" (kept by --min-hold or --lock-delay) or \
+\"revoked\" (`release --force`).";
+
+/// `leasehold completions`
+#[derive(Clone, Debug, Args)]
+pub struct Completions {
+    /// The shell
+    pub shell: Shell,
+}
+
+/// `leasehold man`
+#[derive(Clone, Debug, Args)]
+pub struct Man {
+    /// Write leasehold.1 and a page for each command into this directory
+    pub dir: Option<PathBuf>,
+}
+
+/// Parses a claim from the command line.
+pub fn claim(text: &str) -> Result<ClaimId, Fault> {
+    text.parse().map_err(|error| Fault::usage(format!("--claim: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory;
+
+    fn run(words: &[&str]) -> Result<Run, String> {
+        let words = ["leasehold", "run"].iter().chain(words);
+        match Cli::try_parse_from(words).map_err(|error| error.to_string())?.command {
+            Command::Run(run) => Ok(run),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn the_command_line_is_consistent() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn waits_are_forever_or_a_time_with_a_unit() {
+        assert_eq!(run(&["a", "--", "true"]).unwrap().waiting.wait, Wait::Forever);
+        for (text, millis) in [("0s", 0), ("10s", 10_000), ("1m 30s", 90_000), ("250ms", 250)] {
+            assert_eq!(wait(text), Ok(Wait::For(Duration::from_millis(millis))));
+        }
+        for endless in ["forever", "inf", "Infinity"] {
+            assert_eq!(wait(endless), Ok(Wait::Forever));
+        }
+        let error = run(&["a", "--wait", "10", "--", "true"]).unwrap_err();
+        assert!(error.contains("a time needs a unit: 10s"), "{error}");
+    }
+
+    #[test]
+    fn options_after_the_dashes_belong_to_the_command() {
+        let run = run(&["a", "--", "ls", "--url", "x"]).unwrap();
+        assert_eq!(run.command, ["ls", "--url", "x"]);
+        assert_eq!(run.store.url, None);
+    }
+
+    #[test]
+    fn all_words_before_the_dashes_are_names() {
+        let run = run(&["b", "--wait", "5s", "a", "--permits", "5", "--", "ls", "c"]).unwrap();
+        assert_eq!(run.names, ["b", "a"]);
+        assert_eq!(run.command, ["ls", "c"]);
+        assert_eq!(run.share.part(), Some(1));
+    }
+
+    #[test]
+    fn now_needs_force_and_release_needs_a_claim_or_force() {
+        let parse = |words: &[&str]| {
+            Cli::try_parse_from(["leasehold", "release", "a"].iter().chain(words)).is_ok()
+        };
+        assert!(parse(&["--claim", "x"]));
+        assert!(parse(&["--force", "--now"]));
+        assert!(!parse(&["--now"]));
+        assert!(!parse(&[]));
+        assert!(!parse(&["--claim", "x", "--force"]));
+    }
+}

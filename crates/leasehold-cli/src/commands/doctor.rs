@@ -1,0 +1,35 @@
+//! `leasehold doctor`: finds dangers for locks in a store and on this host, and proposes remedies.
+
+use crate::args::Doctor;
+use crate::checkup::checks;
+use crate::checkup::report::{Detail, Report};
+use crate::output::exit::Code;
+use crate::output::fault::Fault;
+use crate::output::stdout::{print, print_json};
+use crate::store::Store;
+
+/// Runs the checks, and prints the findings.
+pub fn doctor(args: Doctor) -> Result<Code, Fault> {
+    let store = Store::choose_any(&args.store)?;
+    let report = match checks(&store) {
+        Ok(checks) => Report::new(&store, checks),
+        // A program that asked for JSON gets JSON. The error message goes to stderr, as without
+        // `--json`.
+        Err(fault) if args.json => {
+            print_json(&Report::of_fault(&store, &fault))?;
+            return Err(fault);
+        }
+        Err(fault) => return Err(fault),
+    };
+    let detail = match (args.store.quiet, args.verbose) {
+        (true, _) => Detail::Quiet,
+        (_, true) => Detail::Verbose,
+        _ => Detail::Plain,
+    };
+    if args.json {
+        print_json(&report)?;
+    } else {
+        print(&report.text(detail))?;
+    }
+    Ok(report.exit_code())
+}

@@ -1,0 +1,158 @@
+//! `leasehold serve`: shows the holders and waiters of a store on a page, and to Prometheus.
+
+mod access;
+mod bars;
+mod history_file;
+mod listener;
+mod monitor;
+mod order;
+mod page;
+mod past;
+mod records;
+mod store_metrics;
+mod troubles;
+mod views;
+mod watcher;
+
+use crate::args::Serve;
+use crate::output::exit::{self, Code};
+use crate::output::fault::{Fault, refused};
+use crate::output::stderr::print_message;
+use crate::store::Store;
+use crate::store::client::on_runtime;
+use access::Access;
+use axum::Router;
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use futures_util::future::join;
+use listener::{LimitedListener, Peer};
+use monitor::StoreMonitor;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Mutex;
+use tokio::time::sleep;
+use watcher::Watcher;
+
+/// The text format of Prometheus.
+const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// How long answers in progress may take after a signal to end.
+const FAREWELL: Duration = Duration::from_secs(5);
+
+/// The state that all requests share.
+struct ServerState {
+    watcher: Arc<Watcher>,
+    /// The number of locks that have metrics of their own.
+    max: usize,
+    access: Access,
+    store: Store,
+    /// The findings of `leasehold doctor` as JSON, and when they were made.
+    findings: Mutex<Option<(Instant, String)>>,
+}
+
+/// Serves until a signal ends it.
+pub fn serve(args: Serve) -> Result<Code, Fault> {
+    let access = Access::new(&args)?;
+    check_address(&args.listen)?;
+    let store = Store::choose(&args.store)?;
+    on_runtime(run(args, access, store))
+}
+
+/// Refuses `9464` and `:9464`, which do not tell which hosts may connect.
+fn check_address(listen: &str) -> Result<(), Fault> {
+    let is_whole = listen
+        .rsplit_once(':')
+        .is_some_and(|(host, port)| !["", "*"].contains(&host) && port.parse::<u16>().is_ok());
+    if is_whole {
+        return Ok(());
+    }
+    Err(Fault::usage(format!(
+        "--listen {listen}: name an address and a port: 127.0.0.1:9464 for this host alone, 0.0.0.0:9464 for all"
+    )))
+}
+
+async fn run(args: Serve, access: Access, store: Store) -> Result<Code, Fault> {
+    let ended = ended().map_err(refused)?;
+    let wrong = |error| Fault::usage(format!("--listen {}: {error}", args.listen));
+    let listener = TcpListener::bind(&args.listen).await.map_err(wrong)?;
+    let address = listener.local_addr().map_err(wrong)?;
+    let monitor = StoreMonitor::start(store.clone()).await?;
+    let (watcher, file) = Watcher::new(monitor, args.pattern, args.history.as_deref())?;
+    if !args.store.quiet {
+        print_message(format_args!("serving http://{address}/metrics"));
+        print_message(format_args!("the page is http://{address}/"));
+    }
+    let server = ServerState {
+        watcher: Arc::clone(&watcher),
+        max: args.max,
+        access,
+        store,
+        findings: Mutex::default(),
+    };
+    let (notify, notified) = tokio::sync::oneshot::channel();
+    let ending = Arc::clone(&watcher);
+    let code = Arc::new(OnceLock::new());
+    let found = Arc::clone(&code);
+    let graceful = async move {
+        let _ = found.set(ended.await);
+        ending.end();
+        // A request in progress may be answered, but must not delay the end.
+        let _ = notify.send(());
+    };
+    let service = routes(server).into_make_service_with_connect_info::<Peer>();
+    let serving =
+        axum::serve(LimitedListener::new(listener), service).with_graceful_shutdown(graceful);
+    let limit = async {
+        let _ = notified.await;
+        sleep(FAREWELL).await;
+    };
+    let answering = async {
+        let done = tokio::select! {
+            done = serving => done,
+            () = limit => Ok(()),
+        };
+        watcher.end();
+        done
+    };
+    let (done, ()) = join(answering, watcher.run(file)).await;
+    done.map_err(refused)?;
+    watcher.monitor.disconnect().await;
+    Ok(code.get().copied().unwrap_or(exit::OK))
+}
+
+/// Waits for the first SIGTERM or SIGINT from now on. Returns the exit code.
+fn ended() -> std::io::Result<impl Future<Output = Code>> {
+    let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    Ok(async move {
+        tokio::select! {
+            _ = term.recv() => exit::OK,
+            _ = int.recv() => Code::of_interrupted_service(),
+        }
+    })
+}
+
+fn routes(server: ServerState) -> Router {
+    let routes = Router::new().route("/metrics", get(metrics)).route("/healthz", get(health));
+    routes.fallback(page::page).with_state(Arc::new(server))
+}
+
+async fn metrics(State(server): State<Arc<ServerState>>) -> Response {
+    let mut snapshot = server.watcher.monitor.inspect().await;
+    if let Ok(locks) = &mut snapshot.seen {
+        locks.retain(|lock| server.watcher.shows(lock.resource.as_str()));
+    }
+    let text = store_metrics::rendered(&snapshot, &server.watcher.records(), server.max)
+        + &server.watcher.monitor.own_metrics();
+    ([(header::CONTENT_TYPE, TEXT)], text).into_response()
+}
+
+async fn health(State(server): State<Arc<ServerState>>) -> Response {
+    match server.watcher.monitor.is_up().await {
+        Ok(()) => "ok\n".into_response(),
+        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, why + "\n").into_response(),
+    }
+}

@@ -1,0 +1,357 @@
+//! The page for people: its files, its stream of events, and its one action.
+
+use super::ServerState;
+use super::access::Refusal;
+use super::listener::Peer;
+use super::views::{LockPage, Overview, StoreView, Wanted};
+use super::watcher::PageNews;
+use crate::checkup;
+use crate::output::stderr::print_message;
+use crate::output::stdout::json;
+use crate::output::view::{self, timestamp};
+use crate::store::revoke::{FOREIGN, revoked_text};
+use axum::body::Body;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderName, Method, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use futures_util::stream::unfold;
+use leasehold::ResourceName;
+use leasehold::diagnose::{Finding, Severity};
+use percent_encoding::percent_decode_str;
+use serde::Serialize;
+use std::convert::Infallible;
+use std::future::pending;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+use tokio::sync::{oneshot, watch};
+use tokio::time::{sleep, timeout};
+
+const HTML: &str = "text/html; charset=utf-8";
+const CSS: &str = "text/css; charset=utf-8";
+const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
+
+/// The files of the page, each with its path and type.
+const FILES: [(&str, &str, &str); 7] = [
+    ("/", HTML, include_str!("page.html")),
+    ("/page.css", CSS, include_str!("page.css")),
+    ("/page.js", JAVASCRIPT, include_str!("page.js")),
+    ("/release.js", JAVASCRIPT, include_str!("release.js")),
+    ("/show.js", JAVASCRIPT, include_str!("show.js")),
+    ("/stream.js", JAVASCRIPT, include_str!("stream.js")),
+    ("/timeline.js", JAVASCRIPT, include_str!("timeline.js")),
+];
+
+/// The page runs its own files only, and sends requests to this server only.
+const GUARDS: [(HeaderName, &str); 4] = [
+    (
+        header::CONTENT_SECURITY_POLICY,
+        "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
+         base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+    ),
+    (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    (header::REFERRER_POLICY, "no-referrer"),
+    (header::CACHE_CONTROL, "no-cache"),
+];
+
+/// The least time between two events of a page.
+const EVENT_PAUSE: Duration = Duration::from_millis(200);
+
+/// A silent stream sends a sign of life after this time.
+const SIGN_OF_LIFE: Duration = Duration::from_secs(15);
+
+/// The number of rows, unless a page asks for more.
+const ROWS: usize = 200;
+
+/// How long the findings of `leasehold doctor` are shown before it runs again.
+const FINDINGS_KEPT: Duration = Duration::from_secs(600);
+
+/// The longest name of a person, in characters.
+const PERSON_MAX: usize = 100;
+
+/// The paths without a file.
+const DATA: [&str; 3] = ["/events", "/doctor", "/release"];
+
+/// Answers each request for the page. One handler for all paths keeps the program small.
+pub async fn page(State(server): State<Arc<ServerState>>, request: Request) -> Response {
+    answer(server, request).await.unwrap_or_else(IntoResponse::into_response)
+}
+
+async fn answer(server: Arc<ServerState>, request: Request) -> Result<Response, Refusal> {
+    // The body of a request tells nothing.
+    let (request, _) = request.into_parts();
+    let path = request.uri.path();
+    let file = FILES.iter().find(|(own, ..)| *own == path);
+    if file.is_none() && !DATA.contains(&path) {
+        return Err((StatusCode::NOT_FOUND, String::new()));
+    }
+    let is_right = match &request.method {
+        &Method::POST => path == "/release",
+        method => path != "/release" && [Method::GET, Method::HEAD].contains(method),
+    };
+    if !is_right {
+        return Err((StatusCode::METHOD_NOT_ALLOWED, String::new()));
+    }
+    match (path, file) {
+        ("/events", _) => events(server, &request),
+        ("/doctor", _) => findings(&server, &request).await,
+        (_, None) => release(&server, &request).await,
+        (_, Some((_, kind, text))) => {
+            server.access.check_page(&request.headers)?;
+            Ok((GUARDS, [(header::CONTENT_TYPE, *kind)], *text).into_response())
+        }
+    }
+}
+
+/// Returns the client that sent a request.
+fn peer(request: &Parts) -> &Peer {
+    let info = request.extensions.get::<ConnectInfo<Peer>>();
+    &info.expect("the server adds it to each request").0
+}
+
+/// The view that a page shows.
+enum PageView {
+    /// All locks.
+    All(Wanted),
+    /// One lock.
+    One(ResourceName),
+}
+
+/// The stream of one page.
+struct PageStream {
+    server: Arc<ServerState>,
+    news: watch::Receiver<PageNews>,
+    view: PageView,
+    /// Follows the changes of one lock, as long as the stream is open.
+    following: Pin<Box<dyn Future<Output = Infallible> + Send>>,
+    /// The view as it was sent last.
+    sent: String,
+}
+
+/// Streams a view: an event after each inspection of the store. The view itself is only in an event
+/// if it has changed.
+fn events(server: Arc<ServerState>, request: &Parts) -> Result<Response, Refusal> {
+    let peer = peer(request);
+    server.access.check_data(peer, &request.headers)?;
+    let query = |key| parameter(&request.uri, key);
+    let view = match query("lock") {
+        Some(name) => {
+            let resource = ResourceName::new(&name).map_err(|error| bad(error.to_string()))?;
+            if !server.watcher.shows(&name) {
+                return Err(bad("this server does not show locks of this name".into()));
+            }
+            PageView::One(resource)
+        }
+        None => PageView::All(Wanted {
+            search: query("search").unwrap_or_default(),
+            sort: query("sort").unwrap_or_default(),
+            rows: query("rows").and_then(|rows| rows.parse().ok()).unwrap_or(ROWS),
+        }),
+    };
+    peer.lift_limit();
+    let following: Pin<Box<dyn Future<Output = Infallible> + Send>> = match &view {
+        PageView::All(_) => Box::pin(pending()),
+        PageView::One(resource) => Box::pin(Arc::clone(&server.watcher).follow(resource.clone())),
+    };
+    let news = server.watcher.open_page();
+    let stream = PageStream { server, news, view, following, sent: String::new() };
+    let events = unfold(stream, |mut stream| async move {
+        let event = stream.next().await?;
+        Some((Ok::<_, Infallible>(event), stream))
+    });
+    // nginx would keep small events back.
+    let unbuffered = (HeaderName::from_static("x-accel-buffering"), "no");
+    let kind = [(header::CONTENT_TYPE, "text/event-stream"), unbuffered];
+    Ok((GUARDS, kind, Body::from_stream(events)).into_response())
+}
+
+impl PageStream {
+    /// Waits for news, and returns them as an event. `None` once the server ends.
+    async fn next(&mut self) -> Option<String> {
+        let pause = if self.sent.is_empty() { Duration::ZERO } else { EVENT_PAUSE };
+        let news = async {
+            sleep(pause).await;
+            timeout(SIGN_OF_LIFE, self.news.changed()).await
+        };
+        let changed = tokio::select! {
+            changed = news => changed,
+            never = &mut self.following => match never {},
+        };
+        match changed {
+            Ok(changed) => changed.ok()?,
+            // A comment tells the page, and the proxies on the way, that the stream is alive.
+            Err(_) => return Some(":\n\n".into()),
+        }
+        if *self.news.borrow_and_update() == PageNews::Ending {
+            return None;
+        }
+        let (store, view) = self.read();
+        let text = if view == self.sent {
+            format!("data: {{\"store\":{store}}}\n\n")
+        } else {
+            format!("data: {{\"store\":{store},\"view\":{view}}}\n\n")
+        };
+        self.sent = view;
+        Some(text)
+    }
+
+    fn read(&self) -> (String, String) {
+        let records = self.server.watcher.records();
+        let store = text(&StoreView::new(&records, self.server.watcher.clock.now()));
+        let view = match &self.view {
+            PageView::All(wanted) => text(&Overview::new(&records, wanted)),
+            PageView::One(resource) => {
+                text(&LockPage::new(&records, resource, self.server.store.url()))
+            }
+        };
+        (store, view)
+    }
+}
+
+/// Returns the store's name, the rules of this server, and the findings of `leasehold doctor`.
+async fn findings(server: &ServerState, request: &Parts) -> Result<Response, Refusal> {
+    let peer = peer(request);
+    server.access.check_data(peer, &request.headers)?;
+    peer.lift_limit();
+    let mut known = server.findings.lock().await;
+    let text = match &*known {
+        Some((at, text)) if at.elapsed() < FINDINGS_KEPT => text.clone(),
+        _ => {
+            let checked = server.check_store().await;
+            let text = json(&checked);
+            // A store that could not be checked may be back at the next request.
+            *known = checked.error.is_none().then(|| (Instant::now(), text.clone()));
+            text
+        }
+    };
+    Ok((GUARDS, [(header::CONTENT_TYPE, "application/json")], text).into_response())
+}
+
+/// The store's name, the rules of this server, and the findings of `leasehold doctor`.
+#[derive(Debug, Serialize)]
+struct CheckedStore {
+    title: String,
+    allows_release: bool,
+    findings: Vec<Finding>,
+    error: Option<String>,
+}
+
+impl ServerState {
+    async fn check_store(&self) -> CheckedStore {
+        let store = self.store.clone();
+        let (sender, checked) = oneshot::channel();
+        // A thread of the runtime would delay the end of the server.
+        thread::spawn(move || sender.send(checkup::checks(&store)));
+        let checked = checked.await;
+        let (findings, error) = match checked {
+            Ok(Ok(mut findings)) => {
+                findings.retain(|finding| finding.severity > Severity::Ok);
+                (findings, None)
+            }
+            Ok(Err(fault)) => (Vec::new(), Some(fault.message)),
+            Err(error) => (Vec::new(), Some(error.to_string())),
+        };
+        CheckedStore {
+            title: self.store.title(),
+            allows_release: self.access.allows_release,
+            findings,
+            error,
+        }
+    }
+}
+
+/// Takes the lock `name` away, and logs the name of the person. With `now`, others may hold it at
+/// once.
+async fn release(server: &ServerState, request: &Parts) -> Result<Response, Refusal> {
+    server.access.check_release(&request.headers)?;
+    let query = |key| parameter(&request.uri, key).unwrap_or_default();
+    let (name, by, now) = (query("name"), query("by"), query("now") == "true");
+    let by = by.trim();
+    if by.is_empty() || by.chars().count() > PERSON_MAX {
+        return Err(bad(format!("give your name, for the log: {PERSON_MAX} characters at most")));
+    }
+    if !server.watcher.shows(&name) {
+        return Err(bad("this server does not show locks of this name".into()));
+    }
+    let shown = query("holders");
+    if !shown.is_empty() && !server.is_held_by(&name, &shown) {
+        let why = "its holder has changed, so it was not taken away: close this, and look again";
+        return Err((StatusCode::CONFLICT, why.into()));
+    }
+    let holders = server.holders(&name);
+    let answer = server.watcher.monitor.revoke(name.clone(), now).await;
+    if answer.as_ref().is_ok_and(|revoked| !revoked.is_foreign)
+        && let Ok(resource) = ResourceName::new(&name)
+    {
+        server.watcher.records().history.revoke(&resource);
+    }
+    let result = match &answer {
+        Ok(revoked) if revoked.is_foreign => FOREIGN,
+        Ok(revoked) => revoked_text(*revoked, now),
+        Err(why) => why.as_str(),
+    };
+    print_message(format_args!(
+        "{} {by:?} at {} takes the lock {name:?} away{}{holders}: {result}",
+        timestamp(),
+        peer(request).address,
+        if now { " at once" } else { "" },
+    ));
+    let status = match &answer {
+        Ok(revoked) if revoked.is_foreign => StatusCode::CONFLICT,
+        Ok(_) => StatusCode::OK,
+        Err(_) => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    Ok((status, result.to_owned()).into_response())
+}
+
+impl ServerState {
+    /// Returns true if one of these claims holds the lock. The person may have read for minutes what
+    /// the page asks, and another client may have the lock since.
+    fn is_held_by(&self, name: &str, claims: &str) -> bool {
+        let records = self.watcher.records();
+        let lock = ResourceName::new(name).ok().and_then(|name| records.history.lock(&name));
+        let held = lock.into_iter().flat_map(|lock| &lock.holds).filter_map(|hold| hold.info.claim);
+        held.map(|claim| claim.to_string()).any(|claim| claims.contains(&claim))
+    }
+
+    /// Names the holders of a lock, for the log.
+    fn holders(&self, name: &str) -> String {
+        let records = self.watcher.records();
+        let lock = ResourceName::new(name).ok().and_then(|name| records.history.lock(&name));
+        let holds = lock.into_iter().flat_map(|lock| &lock.holds);
+        let holders: Vec<String> = holds.map(|hold| view::client_text(&hold.info)).collect();
+        if holders.is_empty() { String::new() } else { format!(" from {}", holders.join(", ")) }
+    }
+}
+
+fn bad(why: String) -> Refusal {
+    (StatusCode::BAD_REQUEST, why)
+}
+
+fn text(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("texts and numbers always serialise")
+}
+
+/// Returns a parameter of the query, decoded.
+fn parameter(uri: &Uri, key: &str) -> Option<String> {
+    let pairs = uri.query()?.split('&').filter_map(|pair| pair.split_once('='));
+    let value = pairs.filter(|(name, _)| *name == key).map(|(_, value)| value).next()?;
+    Some(percent_decode_str(value).decode_utf8_lossy().into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_parameter_is_any_text() {
+        let uri: Uri = "/events?sort=name&lock=a%26b%3D%E9%8E%96%2F..&rows=".parse().unwrap();
+
+        assert_eq!(parameter(&uri, "lock").unwrap(), "a&b=鎖/..");
+        assert_eq!(parameter(&uri, "rows").unwrap(), "");
+        assert_eq!(parameter(&uri, "search"), None);
+        assert_eq!(parameter(&"/events".parse().unwrap(), "lock"), None);
+    }
+}

@@ -1,0 +1,109 @@
+//! The report of one run, for `--report`.
+
+use crate::keeper::messages::CommandEnd;
+use crate::output::exit::{self, Code};
+use crate::output::file::write_file;
+use crate::output::view::timestamp;
+use leasehold::Instant;
+use serde::Serialize;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+/// The report of a run, in a stable format: `null` for events that did not happen. Times are RFC
+/// 3339 by this host's wall clock.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct RunReport {
+    /// The lock. Of several, the first that the user named: `claim`, `token` are its own, too.
+    pub name: String,
+    /// All locks.
+    pub names: Vec<String>,
+    /// The time of the request.
+    pub asked_at: String,
+    /// The time when the lock was granted, or joined.
+    pub granted_at: Option<String>,
+    /// The time from the request to the grant.
+    pub waited_ms: Option<u64>,
+    /// True if a lock of an outer run was joined.
+    pub joined: bool,
+    /// The claim that held the lock.
+    pub claim: Option<String>,
+    /// Its token.
+    pub token: Option<u64>,
+    /// How the command ended.
+    pub command: Option<CommandEnd>,
+    /// The time when the last process of the command's tree had ended.
+    pub ended_at: Option<String>,
+    /// The reason why the lock was lost.
+    pub lost: Option<String>,
+    /// The store's answer to the release: released, expired, gone, taken, joined, kept (a lock from
+    /// `acquire`) or failed.
+    pub release: Option<String>,
+    /// The reason why the run could not continue.
+    pub error: Option<String>,
+    /// Our own exit code.
+    pub exit_code: Option<Code>,
+    /// True while the job is not done, so that `--min-hold` must not keep others out.
+    #[serde(skip)]
+    pub leaves_open: bool,
+    /// True once a signal told the command to end.
+    #[serde(skip)]
+    pub told_to_end: bool,
+    /// How long the run waited for the lock, granted or not.
+    #[serde(skip)]
+    pub waited: Option<Duration>,
+    /// True if others held the lock until the end of the wait.
+    #[serde(skip)]
+    pub refused: bool,
+    /// The begin of the hold.
+    #[serde(skip)]
+    pub held_since: Option<Instant>,
+    /// The length of the hold.
+    #[serde(skip)]
+    pub held: Option<Duration>,
+}
+
+impl RunReport {
+    /// Returns the report of a run that begins now.
+    pub fn begin(names: &[String]) -> RunReport {
+        let (name, names) = (names[0].clone(), names.to_vec());
+        RunReport { name, names, asked_at: timestamp(), ..RunReport::default() }
+    }
+
+    /// True if the run ended with `code` because of its lock, and not by its command or a signal.
+    pub fn may_stand_again(&self, code: Code) -> bool {
+        let is_lost = self.lost.is_some() || self.command.is_none();
+        code == exit::LOST && is_lost && !self.told_to_end
+    }
+
+    /// Keeps the answer to an earlier release, if that tells more than the last one: trouble before
+    /// success, and a release before a lock that goes on.
+    pub fn keep_worse_release(&mut self, before: Option<String>) {
+        let weight = |answer: &Option<String>| match answer.as_deref() {
+            None => 0,
+            Some("joined" | "kept") => 1,
+            Some("released") => 2,
+            Some(_) => 3,
+        };
+        if weight(&before) > weight(&self.release) {
+            self.release = before;
+        }
+    }
+
+    /// Records that the lock is not held any more, if it was held until now.
+    pub fn not_held(&mut self, now: Instant) {
+        if let (Some(since), None) = (self.held_since, self.held) {
+            self.held = Some(now.since(since));
+        }
+    }
+
+    /// Writes the report to `file`, in one step.
+    ///
+    /// # Errors
+    /// Errors of the operating system.
+    pub fn write(&self, file: &Path) -> io::Result<()> {
+        let mut text = serde_json::to_vec_pretty(self)?;
+        text.push(b'\n');
+        write_file(file, &text, None)
+    }
+}

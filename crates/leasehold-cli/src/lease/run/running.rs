@@ -1,0 +1,239 @@
+//! Handles events while the command runs: those of the keeper, changes of the lease, signals.
+
+use crate::args::{OnLost, Run, hints};
+use crate::keeper::handle::KeeperHandle;
+use crate::keeper::messages::{CommandEnd, KeeperEvent, KeeperOrder};
+use crate::lease::LeaseChange;
+use crate::lease::nested::inner_runs_ended;
+use crate::lease::run::report::RunReport;
+use crate::lease::set::LeaseSet;
+use crate::os;
+use crate::os::signals::{self, ReceivedSignal, Signals};
+use crate::output::exit::{self, Code};
+use crate::output::stderr::{print_message, printable};
+use crate::output::view::timestamp;
+use leasehold::Instant;
+use leasehold::diagnose::text::humane;
+use std::io;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// One run, from the start of the keeper to the end of the command's process tree.
+pub struct RunningCommand<'a> {
+    /// The options of the user.
+    pub args: &'a Run,
+    /// The signals that reach this process.
+    pub signals: &'a Signals,
+    /// The leases under which the command runs.
+    pub leases: LeaseSet,
+    /// The report of the run.
+    pub report: &'a mut RunReport,
+    /// When the keeper was started.
+    pub begun: Instant,
+    /// The state of the run.
+    pub state: RunState,
+}
+
+/// The state of a run.
+#[derive(Debug, Default)]
+pub struct RunState {
+    /// How the command ended.
+    end: Option<CommandEnd>,
+    /// True once the keeper told the tree to end because of the lease.
+    ending: bool,
+    /// True if the command shares our process group.
+    shared: bool,
+    /// True if another process sent a SIGINT, which is no Ctrl-C.
+    interrupted: bool,
+    /// True if Ctrl-C ended the command.
+    by_ctrl_c: bool,
+    /// The keeper was told what to do with the processes that the command left behind.
+    swept: bool,
+    /// The names of these processes, if they were ended.
+    left_running: Vec<String>,
+}
+
+impl RunningCommand<'_> {
+    /// Handles events until all processes of the command have ended.
+    pub async fn wait(&mut self, mut keeper: KeeperHandle) -> Code {
+        let (pid, claims) = (keeper.pid(), self.leases.claims());
+        loop {
+            let to_sweep = self.state.end.is_some() && !self.state.swept && !self.args.wait_tree;
+            tokio::select! {
+                // A Ctrl-C from before the command's start has not reached it. So it must be seen
+                // before the event that the command shares the terminal's signals.
+                biased;
+                arrival = self.signals.next() => self.pass_on(arrival, &mut keeper),
+                event = keeper.event() => match event {
+                    Some(KeeperEvent::Gone(lost)) => {
+                        keeper.finish();
+                        return self.tree_ended(lost);
+                    }
+                    Some(event) => self.handle(event, &mut keeper).await,
+                    None => return self.keeper_died(keeper).await,
+                },
+                change = self.leases.changed() => self.lease_changed(change, &mut keeper),
+                () = inner_runs_ended(pid, &claims), if to_sweep => {
+                    self.state.swept = true;
+                    if self.args.leave_tree {
+                        keeper.send(KeeperOrder::Leave);
+                    } else {
+                        self.state.left_running = keeper.names();
+                        keeper.send(KeeperOrder::Sweep);
+                    }
+                }
+            }
+        }
+    }
+
+    async fn handle(&mut self, event: KeeperEvent, keeper: &mut KeeperHandle) {
+        match event {
+            KeeperEvent::Started(_) | KeeperEvent::Gone(_) => {}
+            KeeperEvent::NotStarted(errno) => {
+                self.command_ended(CommandEnd::NotStarted(errno));
+                let command = self.args.command[0].to_string_lossy();
+                let advice = hints::by_shell(&self.args.command)
+                    .map_or(String::new(), |line| format!("; for a line of shell: -- {line}"));
+                let error = io::Error::from_raw_os_error(errno);
+                print_message(format_args!("{command}: {error}{advice}"));
+            }
+            KeeperEvent::Shared => self.state.shared = true,
+            KeeperEvent::Stopped => {
+                signals::stop(true);
+                // We were continued, or were never stopped because no shell could continue us. The
+                // pause leaves time for the stop.
+                sleep(Duration::from_millis(100)).await;
+                keeper.send(KeeperOrder::Continue);
+            }
+            KeeperEvent::Exited(code) => self.command_ended(CommandEnd::Exited(code)),
+            KeeperEvent::Killed { signal, in_front } => {
+                let is_interrupt = signal == libc::SIGINT;
+                self.state.by_ctrl_c = is_interrupt && in_front && !self.state.interrupted;
+                self.command_ended(CommandEnd::Killed(signal));
+            }
+            KeeperEvent::Ending => self.lease_ends(),
+            KeeperEvent::Killing => {
+                if self.state.ending {
+                    print_message("killing what is left of the command");
+                }
+            }
+            KeeperEvent::Immune(count) => {
+                let is_held = self.report.lost.is_none();
+                let so = if is_held { "; the lock is held while they run" } else { "" };
+                print_message(format_args!(
+                    "{count} of the command's processes cannot be killed by this user{so}"
+                ));
+            }
+        }
+    }
+
+    fn command_ended(&mut self, end: CommandEnd) {
+        self.state.end = Some(end);
+        self.report.command = Some(end);
+    }
+
+    fn lease_ends(&mut self) {
+        self.state.ending = true;
+        if self.report.lost.is_some() {
+            print_message("ending the command");
+            return;
+        }
+        let why = self.why_unrenewed();
+        let (name, end) = self.leases.next_end();
+        let left = humane(end.since(os::now()));
+        print_message(format_args!("the lock {name} ends in {left}: {why}; ending the command"));
+        self.report.lost = Some(why.into());
+    }
+
+    fn why_unrenewed(&self) -> &'static str {
+        let held = os::now().since(self.begun);
+        match self.args.policy.max_hold {
+            _ if self.args.no_renew => "the ttl is nearly over, and --no-renew is set",
+            Some(max_hold) if held >= max_hold => "--max-hold is reached",
+            _ => "no renewal came through in time",
+        }
+    }
+
+    fn lease_changed(&mut self, (name, change): (String, LeaseChange), keeper: &mut KeeperHandle) {
+        match change {
+            LeaseChange::Until(_) => {
+                keeper.send(KeeperOrder::Renewed(self.leases.next_end().1.as_nanos()));
+            }
+            LeaseChange::Lost(why) => {
+                self.report.not_held(os::now());
+                keeper.send(KeeperOrder::Lost);
+                let ends = if self.args.on_lost == OnLost::Warn {
+                    ", and the command runs on without it"
+                } else {
+                    ""
+                };
+                print_message(format_args!("lost the lock {name}: {why}{ends}"));
+                let is_only = self.args.names.len() == 1;
+                self.report.lost = Some(if is_only { why } else { format!("{name}: {why}") });
+            }
+        }
+    }
+
+    fn pass_on(&mut self, arrival: ReceivedSignal, keeper: &mut KeeperHandle) {
+        self.report.told_to_end |= arrival.ends();
+        self.state.interrupted |= arrival.signal == libc::SIGINT && !arrival.from_terminal;
+        // In a shared group, the terminal has already signalled the command itself.
+        if !(self.state.shared && arrival.from_terminal) {
+            keeper.send(KeeperOrder::Signal(arrival.signal));
+        }
+        if self.state.shared && arrival.signal == libc::SIGTSTP {
+            signals::stop(false);
+        }
+    }
+
+    /// The process tree is gone.
+    fn tree_ended(&mut self, lost: bool) -> Code {
+        self.report.ended_at = Some(timestamp());
+        let with_failures = !self.args.reopen_on_failure && !self.report.told_to_end;
+        let is_done = !lost && self.state.end.is_some_and(|end| end.is_done(with_failures));
+        self.report.leaves_open &= !is_done;
+        if lost && self.state.end.is_none() && !self.state.ending {
+            print_message(format_args!(
+                "too little was left of the lock {} to start the command",
+                self.leases.next_end().0
+            ));
+        }
+        if !self.state.left_running.is_empty() && !self.args.store.quiet {
+            // `elect` has no such option.
+            let advice =
+                if self.args.is_candidate { "" } else { "; --leave-tree spares such processes" };
+            print_message(left_running_text(&self.state.left_running) + advice);
+        }
+        match self.state.end {
+            _ if lost => exit::LOST,
+            _ if self.state.by_ctrl_c => Code::CTRL_C,
+            Some(CommandEnd::Exited(code)) => Code::of_command(code),
+            Some(CommandEnd::Killed(signal)) => Code::of_signal(signal),
+            Some(CommandEnd::NotStarted(errno)) => Code::of_start(errno),
+            None => exit::LOST,
+        }
+    }
+
+    /// Handles the death of the keeper.
+    async fn keeper_died(&mut self, keeper: KeeperHandle) -> Code {
+        print_message("the keeper was killed: killing the command");
+        self.report.lost.get_or_insert_with(|| "the keeper was killed".into());
+        let immune = keeper.clean_up().await;
+        if immune > 0 {
+            print_message(format_args!(
+                "{immune} of the command's processes cannot be killed by this user"
+            ));
+        }
+        self.report.ended_at = Some(timestamp());
+        exit::LOST
+    }
+}
+
+/// Names the processes that were ended with the run, after the command itself had ended.
+fn left_running_text(names: &[String]) -> String {
+    const MOST: usize = 5;
+    let shown = names.iter().take(MOST).map(|name| printable(name)).collect::<Vec<_>>().join(", ");
+    let more = if names.len() > MOST { ", …" } else { "" };
+    let processes = if names.len() == 1 { "process" } else { "processes" };
+    format!("ended {} {processes} that the command left running: {shown}{more}", names.len())
+}

@@ -1,0 +1,187 @@
+//! The signals that reach this process: blocked at first, then read one after the other.
+
+use crate::os::{self, SIGNAL_RECORD};
+use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill, raise};
+use nix::unistd::Pid;
+use std::fs::File;
+use std::future::pending;
+use std::io::{self, Read};
+use std::os::fd::{AsFd, BorrowedFd};
+use tokio::net::unix::pipe::Receiver;
+
+/// Signals that are passed on to the command.
+pub const FORWARDED: [i32; 8] = [
+    libc::SIGINT,
+    libc::SIGTERM,
+    libc::SIGHUP,
+    libc::SIGQUIT,
+    libc::SIGUSR1,
+    libc::SIGUSR2,
+    libc::SIGWINCH,
+    libc::SIGTSTP,
+];
+
+/// A received signal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReceivedSignal {
+    /// Its number.
+    pub signal: i32,
+    /// True if a key of the terminal sent it, to the whole foreground group.
+    pub from_terminal: bool,
+}
+
+impl ReceivedSignal {
+    /// True for Ctrl-C on the terminal.
+    pub fn is_ctrl_c(self) -> bool {
+        self.signal == libc::SIGINT && self.from_terminal
+    }
+
+    /// True for signals that end a program, or a wait.
+    pub fn ends(self) -> bool {
+        matches!(self.signal, libc::SIGINT | libc::SIGTERM | libc::SIGHUP | libc::SIGQUIT)
+    }
+
+    /// Reads the fields `ssi_signo` and `ssi_code`.
+    fn read(info: [u8; SIGNAL_RECORD]) -> ReceivedSignal {
+        let field = |at: usize| {
+            i32::from_ne_bytes(info[at..at + 4].try_into().expect("four bytes are an integer"))
+        };
+        let signal = field(0);
+        ReceivedSignal { signal, from_terminal: os::is_from_terminal(signal, field(8)) }
+    }
+}
+
+/// Blocks those of `signals` that are not ignored, for this thread and for all that it will start.
+/// Returns the signals that were blocked before.
+///
+/// # Errors
+/// Errors of the operating system.
+pub fn block(signals: &[i32]) -> io::Result<Vec<i32>> {
+    // An ignored signal stays ignored, as `nohup` requires. If it were blocked, it would still be
+    // reported to us.
+    let wanted = signals.iter().copied().filter(|signal| !os::ignores(*signal));
+    let before = set_of(wanted).thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+    Ok(before.iter().map(|signal| signal as i32).collect())
+}
+
+/// The set of these signals. Leaves out real-time signals, which have no names.
+pub fn set_of(signals: impl IntoIterator<Item = i32>) -> SigSet {
+    signals.into_iter().filter_map(|signal| Signal::try_from(signal).ok()).collect()
+}
+
+/// Blocked signals, as a file that is readable while one is pending.
+#[derive(Debug)]
+pub struct SignalFile(File);
+
+impl SignalFile {
+    /// Reads these signals, which must be blocked in every thread.
+    ///
+    /// # Errors
+    /// Errors of the operating system.
+    pub fn open(signals: &[i32]) -> io::Result<SignalFile> {
+        os::signal_file(&set_of(signals.iter().copied())).map(SignalFile)
+    }
+
+    /// Returns the next pending signal, if there is one.
+    pub fn next(&self) -> Option<ReceivedSignal> {
+        let mut info = [0; SIGNAL_RECORD];
+        (&self.0).read_exact(&mut info).ok().map(|()| ReceivedSignal::read(info))
+    }
+}
+
+impl AsFd for SignalFile {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
+
+/// The signals that reach this process, as events of a runtime.
+#[derive(Debug)]
+pub struct Signals(Receiver);
+
+impl Signals {
+    /// Begins to receive the forwarded signals, which must have been blocked before any thread was
+    /// started.
+    ///
+    /// # Errors
+    /// Errors of the operating system.
+    pub fn open() -> io::Result<Signals> {
+        Ok(Signals(Receiver::from_file_unchecked(SignalFile::open(&FORWARDED)?.0)?))
+    }
+
+    /// Waits for the next signal. May be dropped at any await.
+    pub async fn next(&self) -> ReceivedSignal {
+        let mut info = [0; SIGNAL_RECORD];
+        loop {
+            match self.0.try_read(&mut info) {
+                Ok(SIGNAL_RECORD) => return ReceivedSignal::read(info),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                _ => return pending().await,
+            }
+            // An error is returned by the next read, too.
+            let _ = self.0.readable().await;
+        }
+    }
+
+    /// Waits for the next signal that ends a wait. May be dropped at any await.
+    pub async fn end(&self) -> ReceivedSignal {
+        loop {
+            let received = self.next().await;
+            if received.ends() {
+                return received;
+            }
+            if received.signal == libc::SIGTSTP {
+                stop(false);
+            }
+        }
+    }
+}
+
+/// Stops this process by SIGTSTP, with its whole process group if `group`. Returns when it is
+/// continued, or at once if no shell could continue it (an orphaned group).
+pub fn stop(group: bool) {
+    let stop = SigSet::from(Signal::SIGTSTP);
+    let Ok(before) = stop.thread_swap_mask(SigmaskHow::SIG_UNBLOCK) else { return };
+    // The system sends a signal for process 0 to our own process group.
+    let receiver = if group { Pid::from_raw(0) } else { Pid::this() };
+    os::with_default_effect(Signal::SIGTSTP, || {
+        let _ = kill(receiver, Signal::SIGTSTP);
+    });
+    if before.contains(Signal::SIGTSTP) {
+        let _ = stop.thread_block();
+    }
+}
+
+/// Ends this process by SIGINT, as its caller expects of an interrupted program.
+pub fn die_of_interrupt() {
+    let _ = SigSet::from(Signal::SIGINT).thread_unblock();
+    os::with_default_effect(Signal::SIGINT, || {
+        let _ = raise(Signal::SIGINT);
+    });
+}
+
+/// Returns the name of a signal.
+pub fn name(number: i32) -> String {
+    Signal::try_from(number)
+        .map_or_else(|_| format!("signal {number}"), |signal| signal.as_str().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_blocked_signal_is_read_and_the_old_mask_is_told() {
+        let before = block(&[libc::SIGUSR1]).unwrap();
+        assert!(!before.contains(&libc::SIGUSR1));
+        assert!(block(&[libc::SIGUSR2]).unwrap().contains(&libc::SIGUSR1));
+        let signals = SignalFile::open(&[libc::SIGUSR1]).unwrap();
+        assert_eq!(signals.next(), None);
+        raise(Signal::SIGUSR1).unwrap();
+        assert_eq!(
+            signals.next(),
+            Some(ReceivedSignal { signal: libc::SIGUSR1, from_terminal: false })
+        );
+        set_of(before).thread_set_mask().unwrap();
+    }
+}

@@ -1,0 +1,121 @@
+//! The exit codes, each with one meaning.
+
+use crate::os::signals::{self, ReceivedSignal};
+use leasehold::ErrorKind;
+use std::io::{self, IsTerminal};
+use std::process::ExitCode;
+
+/// Success.
+pub const OK: Code = Code::new(0);
+/// A verified property does not hold.
+pub const VIOLATED: Code = Code::new(1);
+/// Locks may be in danger later.
+pub const WARNED: Code = Code::new(1);
+/// Locks are in danger.
+pub const ENDANGERED: Code = Code::new(2);
+/// The command line, a name, a policy or a URL is wrong, or the store does not support the request
+/// (`EX_USAGE`).
+pub const USAGE: Code = Code::new(64);
+/// The store does not answer (`EX_UNAVAILABLE`).
+pub const UNAVAILABLE: Code = Code::new(69);
+/// The lease was lost (`EX_SOFTWARE`).
+pub const LOST: Code = Code::new(70);
+/// The lock was not granted in time (`EX_TEMPFAIL`).
+pub const BUSY: Code = Code::new(75);
+/// The store refuses this user (`EX_NOPERM`).
+pub const PERMISSION: Code = Code::new(77);
+/// The command exists, but cannot be executed.
+pub const NOT_EXECUTABLE: Code = Code::new(126);
+/// There is no such command.
+pub const NOT_FOUND: Code = Code::new(127);
+
+/// An exit code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(from = "u8", into = "u8")]
+pub struct Code {
+    number: u8,
+    /// True if Ctrl-C ended the command, or the wait.
+    by_ctrl_c: bool,
+}
+
+impl Code {
+    /// After Ctrl-C on the terminal.
+    pub const CTRL_C: Code = Code { number: 128 + libc::SIGINT as u8, by_ctrl_c: true };
+
+    const fn new(number: u8) -> Code {
+        Code { number, by_ctrl_c: false }
+    }
+
+    /// Returns the exit code of the command itself.
+    pub fn of_command(code: i32) -> Code {
+        Code::new((code & 0xff) as u8)
+    }
+
+    /// Returns the exit code that the user chose.
+    pub fn asked(code: u8) -> Code {
+        Code::new(code)
+    }
+
+    /// Returns the exit code for a signal that ended the command.
+    pub fn of_signal(signal: i32) -> Code {
+        Code::of_command(128 + signal)
+    }
+
+    /// Returns the exit code for a signal that ended this program, or its wait.
+    pub fn of_received(signal: ReceivedSignal) -> Code {
+        if signal.is_ctrl_c() { Code::CTRL_C } else { Code::of_signal(signal.signal) }
+    }
+
+    /// Returns the exit code for a SIGINT that ended a service, which is no error unless it was Ctrl-C.
+    pub fn of_interrupted_service() -> Code {
+        if io::stdin().is_terminal() { Code::CTRL_C } else { OK }
+    }
+
+    /// Ends this process. After Ctrl-C it dies of SIGINT: a shell goes on with its loop or script
+    /// if the program exits normally.
+    pub fn exit(self) -> ExitCode {
+        if self.by_ctrl_c {
+            signals::die_of_interrupt();
+        }
+        self.into()
+    }
+
+    /// Returns the exit code for the system's error when the command was to be started.
+    pub fn of_start(errno: i32) -> Code {
+        if errno == libc::ENOENT { NOT_FOUND } else { NOT_EXECUTABLE }
+    }
+
+    /// Returns the exit code for an error of the library. It tells the caller how to react.
+    pub fn of_error(kind: ErrorKind) -> Code {
+        match kind {
+            ErrorKind::Lost => LOST,
+            ErrorKind::Permission => PERMISSION,
+            ErrorKind::Unavailable => UNAVAILABLE,
+            _ => USAGE,
+        }
+    }
+}
+
+impl std::fmt::Display for Code {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.number.fmt(f)
+    }
+}
+
+impl From<u8> for Code {
+    fn from(number: u8) -> Code {
+        Code::new(number)
+    }
+}
+
+impl From<Code> for u8 {
+    fn from(code: Code) -> u8 {
+        code.number
+    }
+}
+
+impl From<Code> for ExitCode {
+    fn from(code: Code) -> ExitCode {
+        ExitCode::from(code.number)
+    }
+}

@@ -1,0 +1,59 @@
+//! The error that ends a command.
+
+use crate::output::exit::{self, Code};
+use leasehold::Error;
+use std::io;
+
+/// The reason why a command cannot continue, and its exit code.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fault {
+    /// The exit code.
+    pub code: Code,
+    /// The message for the user.
+    pub message: String,
+}
+
+impl Fault {
+    /// A mistake of the user.
+    pub fn usage(message: impl Into<String>) -> Fault {
+        Fault { code: exit::USAGE, message: message.into() }
+    }
+}
+
+impl From<Error> for Fault {
+    fn from(error: Error) -> Fault {
+        // The sentence with its causes, and then what an administrator pastes.
+        let mut message = format!("{error:?}");
+        // The user did not name the locks of our own checks.
+        let is_own = |name: &str| OWN_NAMES.iter().any(|own| name.starts_with(own));
+        if let Some(name) = error.resource().filter(|name| is_own(name.as_str())) {
+            message = message.replace(&format!(" (resource {name:?})"), "");
+        }
+        Fault { code: Code::of_error(error.kind()), message }
+    }
+}
+
+/// The beginnings of the names that this program itself looks at.
+const OWN_NAMES: [&str; 2] = ["leasehold:", "leasehold-doctor:"];
+
+/// Returns the fault for an operating system that refuses a basic resource.
+pub fn refused(error: io::Error) -> Fault {
+    Fault { code: exit::UNAVAILABLE, message: format!("the operating system refuses: {error}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use leasehold::ResourceName;
+
+    #[test]
+    fn errors_name_the_locks_of_users_and_not_those_of_our_checks() {
+        let message = |name: &str| {
+            let name = ResourceName::new(name).unwrap();
+            Fault::from(Error::unavailable("it is down").about(&name)).message
+        };
+        assert_eq!(message("leasehold:top"), "it is down");
+        assert_eq!(message("leasehold-doctor:7"), "it is down");
+        assert_eq!(message("order:7"), "it is down (resource \"order:7\")");
+    }
+}

@@ -1,0 +1,10 @@
+//! What the program prints, writes and exits with.
+
+pub mod exit;
+pub mod fault;
+pub mod file;
+pub mod metrics;
+pub mod released;
+pub mod stderr;
+pub mod stdout;
+pub mod view;

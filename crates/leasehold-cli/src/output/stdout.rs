@@ -1,0 +1,28 @@
+//! Results on stdout, as text or JSON.
+
+use super::fault::{Fault, refused};
+use std::io::{self, Write};
+
+/// Writes a result to stdout. A reader that went away is not an error.
+pub fn print(text: &str) -> Result<(), Fault> {
+    match write_all(text) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(refused(error)),
+        _ => Ok(()),
+    }
+}
+
+/// Writes to stdout. A closed pipe is an error.
+pub fn write_all(text: &str) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    out.write_all(text.as_bytes()).and_then(|()| out.flush())
+}
+
+/// Writes a result to stdout as JSON.
+pub fn print_json(value: &impl serde::Serialize) -> Result<(), Fault> {
+    print(&json(value))
+}
+
+/// Returns the text that `--json` prints.
+pub fn json(value: &impl serde::Serialize) -> String {
+    serde_json::to_string_pretty(value).expect("texts and numbers always serialise") + "\n"
+}

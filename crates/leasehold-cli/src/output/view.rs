@@ -1,0 +1,349 @@
+//! Shows holders and waiters, for people and for programs.
+
+use crate::output::stderr::printable;
+use leasehold::diagnose::text::humane;
+use leasehold::engine::{ClaimInfo, ClaimState, ClientInfo, Inspection};
+use serde::Serialize;
+use std::fmt::Write;
+use std::slice::from_ref;
+use std::time::{Duration, SystemTime};
+
+/// The permits of a read-write lock. Its writer has all of them.
+pub const OF_RW_LOCK: u64 = 1 << 16;
+
+/// A lock in the stable format of `--json`.
+#[derive(Debug, Serialize)]
+pub struct LockView {
+    name: String,
+    holders: Vec<ClaimView>,
+    waiters: Vec<ClaimView>,
+    /// How many there are in all.
+    permits: Option<u32>,
+}
+
+/// A holder or waiter in the stable format of `--json`.
+#[derive(Debug, Serialize)]
+pub struct ClaimView {
+    claim: Option<String>,
+    foreign: Option<String>,
+    token: Option<u64>,
+    since_ms: Option<u64>,
+    lease_left_ms: Option<u64>,
+    state: ClaimState,
+    host: Option<String>,
+    pid: Option<u32>,
+    program: Option<String>,
+    label: Option<String>,
+    permits: Option<u32>,
+}
+
+impl From<&Inspection> for LockView {
+    fn from(lock: &Inspection) -> LockView {
+        LockView {
+            name: lock.resource.to_string(),
+            holders: lock.holders.iter().map(ClaimView::from).collect(),
+            waiters: lock.waiters.iter().map(ClaimView::from).collect(),
+            permits: lock.permits,
+        }
+    }
+}
+
+impl From<&ClaimInfo> for ClaimView {
+    fn from(info: &ClaimInfo) -> ClaimView {
+        let about = info.about.as_ref();
+        ClaimView {
+            claim: info.claim.map(|claim| claim.to_string()),
+            foreign: info.foreign.clone(),
+            token: info.token.map(|token| token.as_u64()),
+            since_ms: info.since.map(millis),
+            lease_left_ms: info.lease_left.map(millis),
+            state: info.state,
+            host: about.map(|about| about.host.clone()),
+            pid: about.map(|about| about.pid),
+            program: about.map(|about| about.program.clone()),
+            label: about.and_then(|about| about.label.clone()),
+            permits: info.permits,
+        }
+    }
+}
+
+/// Returns a span in whole milliseconds.
+pub fn millis(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Returns one line about the holder, for a command that waits.
+pub fn holder_text(lock: &Inspection) -> String {
+    let waiters = match lock.waiters.len() {
+        0 | 1 => String::new(),
+        count => format!(", {count} waiting"),
+    };
+    let Some(holder) = lock.holders.first() else { return format!("just released{waiters}") };
+    if holder.state == ClaimState::Cooldown {
+        let left = holder.lease_left.map_or("some time".into(), humane);
+        return format!("closed for {left} more by --min-hold or --lock-delay{waiters}");
+    }
+    let since = holder.since.map_or(String::new(), |since| format!(" for {}", humane(since)));
+    let more = match lock.holders.len() {
+        1 => String::new(),
+        count => format!(" and {} more", count - 1),
+    };
+    format!("held by {}{more}{since}, {}{waiters}", client_text(holder), lease_text(holder))
+}
+
+/// Returns true if the permits of this lock tell something: several can hold it.
+pub fn has_permits(lock: &Inspection) -> bool {
+    let is_several = |permits: Option<u32>| permits.is_some_and(|permits| permits > 1);
+    let mut claims = lock.holders.iter().chain(&lock.waiters);
+    is_several(lock.permits)
+        || lock.holders.len() > 1
+        || claims.any(|claim| is_several(claim.permits))
+}
+
+/// Returns how many permits these holders or waiters of a lock have together, and of how many.
+/// For a column, in the form of `--permits`.
+pub fn permits_text(lock: &Inspection, infos: &[ClaimInfo]) -> String {
+    let all = lock.permits.map(u64::from).filter(|all| *all != OF_RW_LOCK);
+    match (infos.iter().filter_map(|info| info.permits.map(u64::from)).sum::<u64>(), all) {
+        (0, _) => "-".into(),
+        (OF_RW_LOCK, _) => "all".into(),
+        (permits, Some(all)) => format!("{permits}/{all}"),
+        (permits, None) => permits.to_string(),
+    }
+}
+
+/// Returns the table of `list`: a line for each lock. The last column is empty, and so not seen,
+/// unless several can hold one of the locks.
+pub fn list(all: &[Inspection]) -> String {
+    let with_permits = all.iter().any(has_permits);
+    let permits = if with_permits { "PERMITS" } else { "" };
+    let mut rows = vec![["NAME", "HELD BY", "SINCE", "LEFT", "WAITING", permits].map(String::from)];
+    for lock in all {
+        let holder = lock.holders.first();
+        let more = if lock.holders.len() > 1 {
+            format!(" +{}", lock.holders.len() - 1)
+        } else {
+            String::new()
+        };
+        rows.push([
+            printable(lock.resource.as_str()),
+            holder.map_or("-".into(), |holder| client_text(holder) + &more),
+            holder.and_then(|holder| holder.since).map_or("-".into(), humane),
+            holder.map_or("-".into(), lease_left_text),
+            lock.waiters.len().to_string(),
+            if with_permits { permits_text(lock, &lock.holders) } else { String::new() },
+        ]);
+    }
+    table(&rows)
+}
+
+/// Returns the table of `inspect`: a line for each holder and waiter. The last column is as in
+/// [`list`].
+pub fn inspect(lock: &Inspection) -> String {
+    if lock.holders.is_empty() && lock.waiters.is_empty() {
+        return format!("{}: free\n", printable(lock.resource.as_str()));
+    }
+    let with_permits = has_permits(lock);
+    let permits = if with_permits { "PERMITS" } else { "" };
+    let mut rows = vec![["", "WHO", "SINCE", "LEFT", "TOKEN", "CLAIM", permits].map(String::from)];
+    let roles = lock
+        .holders
+        .iter()
+        .map(|info| ("holds", info))
+        .chain(lock.waiters.iter().map(|info| ("waits", info)));
+    for (role, info) in roles {
+        rows.push([
+            role.into(),
+            client_text(info),
+            info.since.map_or("-".into(), humane),
+            lease_left_text(info),
+            info.token.map_or("-".into(), |token| token.to_string()),
+            info.claim.map_or("-".into(), |claim| claim.to_string()),
+            if with_permits { permits_text(lock, from_ref(info)) } else { String::new() },
+        ]);
+    }
+    table(&rows)
+}
+
+/// Names a holder or waiter for people.
+pub fn client_text(info: &ClaimInfo) -> String {
+    let mut text = match (&info.about, &info.foreign) {
+        (Some(about), _) => client(about, info.state),
+        (None, Some(foreign)) => format!("a foreign client ({})", foreign.escape_debug()),
+        (None, None) => "an unknown client".into(),
+    };
+    match info.state {
+        ClaimState::Detached => text += " [detached]",
+        ClaimState::Cooldown => text += " [gone, others kept out]",
+        ClaimState::Revoked => text += " [revoked]",
+        ClaimState::Unreachable => text += " [server does not answer]",
+        _ => {}
+    }
+    text
+}
+
+fn client(about: &ClientInfo, state: ClaimState) -> String {
+    let label = about.label.as_ref().map_or(String::new(), |label| format!(" {label:?}"));
+    // The process that acquired a detached lock has ended.
+    let pid =
+        if state == ClaimState::Detached { String::new() } else { format!(" pid {}", about.pid) };
+    format!("{}{pid} on {}{label}", printable(&about.program), printable(&about.host))
+}
+
+/// Describes when a hold ends, as far as that is known.
+fn lease_text(holder: &ClaimInfo) -> String {
+    if holder.state == ClaimState::Unreachable {
+        return "as far as its client has noted".into();
+    }
+    let Some(left) = holder.lease_left.map(humane) else { return "without an expiry".into() };
+    match holder.state {
+        _ if holder.foreign.is_some() => format!("{left} left"),
+        ClaimState::Live => "renewed until it is released".into(),
+        ClaimState::Detached => {
+            format!(
+                "ends in {left} if it is not renewed; if you took it, use `leasehold run --claim`"
+            )
+        }
+        _ => format!("ends in {left} at the latest"),
+    }
+}
+
+/// Formats the remaining time of a lease or of a place in the queue, for a column.
+pub fn lease_left_text(info: &ClaimInfo) -> String {
+    if info.state == ClaimState::Unreachable {
+        return "unknown".into();
+    }
+    info.lease_left.map_or("no expiry".into(), humane)
+}
+
+/// Returns aligned columns, two spaces apart, without trailing spaces.
+pub fn table<const N: usize>(rows: &[[String; N]]) -> String {
+    let width =
+        |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths: Vec<usize> = (0..N).map(width).collect();
+    let mut text = String::new();
+    for row in rows {
+        let mut line = String::new();
+        for (cell, &width) in row.iter().zip(&widths) {
+            let _ = write!(line, "{cell:width$}  ");
+        }
+        text += line.trim_end();
+        text.push('\n');
+    }
+    text
+}
+
+/// Returns the current time by the wall clock.
+pub fn timestamp() -> String {
+    humantime::format_rfc3339_millis(SystemTime::now()).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use leasehold::{ClaimId, ResourceName, Token};
+
+    fn lock() -> Inspection {
+        let mut lock = Inspection::free(ResourceName::new("order:1").unwrap());
+        let mut holder = ClaimInfo::default();
+        holder.claim = Some(ClaimId::new(1, 2));
+        holder.token = Token::new(0, 42);
+        holder.since = Some(Duration::from_secs(75));
+        holder.lease_left = Some(Duration::from_millis(800));
+        holder.about = Some(ClientInfo {
+            host: "h".into(),
+            pid: 7,
+            program: "p".into(),
+            label: Some("l".into()),
+        });
+        holder.state = ClaimState::Detached;
+        let mut waiter = ClaimInfo::default();
+        waiter.foreign = Some("x".into());
+        lock.holders.push(holder);
+        lock.waiters.push(waiter);
+        lock
+    }
+
+    #[test]
+    fn the_json_shape_is_this() {
+        let expected = "{\"name\":\"order:1\",\"holders\":[{\"claim\":\"00000000000000010000000000000002\",\"foreign\":null,\
+            \"token\":42,\"since_ms\":75000,\"lease_left_ms\":800,\"state\":\"detached\",\"host\":\"h\",\"pid\":7,\
+            \"program\":\"p\",\"label\":\"l\",\"permits\":null}],\"waiters\":[{\"claim\":null,\"foreign\":\"x\",\"token\":null,\
+            \"since_ms\":null,\"lease_left_ms\":null,\"state\":\"live\",\"host\":null,\"pid\":null,\"program\":null,\
+            \"label\":null,\"permits\":null}],\"permits\":null}";
+        assert_eq!(serde_json::to_string(&LockView::from(&lock())).unwrap(), expected);
+    }
+
+    #[test]
+    fn the_tables_are_aligned_and_say_foreign_and_endless_plainly() {
+        assert_eq!(
+            inspect(&lock()),
+            "       WHO                    SINCE   LEFT       TOKEN  CLAIM\n\
+             holds  p on h \"l\" [detached]  1m 15s  800ms      42     00000000000000010000000000000002\n\
+             waits  a foreign client (x)   -       no expiry  -      -\n"
+        );
+        assert_eq!(
+            list(&[lock()]),
+            "NAME     HELD BY                SINCE   LEFT   WAITING\n\
+             order:1  p on h \"l\" [detached]  1m 15s  800ms  1\n"
+        );
+        assert_eq!(
+            holder_text(&lock()),
+            "held by p on h \"l\" [detached] for 1m 15s, ends in 800ms if it is not renewed; if you took it, use `leasehold run --claim`"
+        );
+    }
+
+    #[test]
+    fn a_waiter_reads_whether_the_lock_is_renewed_or_closed() {
+        let mut lock = lock();
+        lock.holders[0].state = ClaimState::Live;
+        assert_eq!(
+            holder_text(&lock),
+            "held by p pid 7 on h \"l\" for 1m 15s, renewed until it is released"
+        );
+        lock.holders[0].state = ClaimState::Cooldown;
+        assert_eq!(holder_text(&lock), "closed for 800ms more by --min-hold or --lock-delay");
+    }
+
+    #[test]
+    fn what_others_wrote_of_themselves_reaches_no_terminal_raw() {
+        let mut lock = lock();
+        lock.holders[0].state = ClaimState::Live;
+        let about = ClientInfo {
+            host: "h\u{1b}[2J".into(),
+            pid: 7,
+            program: "p\n\u{202e}".into(),
+            label: Some("\u{9b}1m".into()),
+        };
+        lock.holders[0].about = Some(about);
+        for text in [list(&[lock.clone()]), inspect(&lock), holder_text(&lock)] {
+            assert!(text.contains(r#"p\n\u{202e} pid 7 on h\u{1b}[2J "\u{9b}1m""#), "{text}");
+        }
+    }
+
+    #[test]
+    fn permits_are_shown_if_several_can_hold_a_lock() {
+        let mut lock = lock();
+        (lock.holders[0].permits, lock.waiters[0].permits) = (Some(2), Some(65_536));
+        let mut mutex = Inspection::free(ResourceName::new("a").unwrap());
+        mutex.holders.push(ClaimInfo::default());
+        mutex.holders[0].permits = Some(1);
+        let last_words = |text: &str| {
+            let words = text.lines().map(|line| line.split(' ').next_back().unwrap().to_owned());
+            words.collect::<Vec<_>>()
+        };
+        assert_eq!(last_words(&inspect(&lock)), ["PERMITS", "2", "all"]);
+        assert_eq!(last_words(&list(&[lock.clone(), mutex.clone()])), ["PERMITS", "2", "1"]);
+        lock.permits = Some(5);
+        assert_eq!(last_words(&list(&[lock.clone()])), ["PERMITS", "2/5"]);
+        lock.waiters.clear();
+        lock.holders[0].permits = Some(1);
+        assert_eq!(last_words(&list(&[lock])), ["PERMITS", "1/5"]);
+        assert_eq!(last_words(&list(&[mutex])), ["WAITING", "0"]);
+    }
+
+    #[test]
+    fn a_free_lock_is_said_to_be_free() {
+        assert_eq!(inspect(&Inspection::free(ResourceName::new("a").unwrap())), "a: free\n");
+    }
+}

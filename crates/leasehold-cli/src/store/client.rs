@@ -1,0 +1,54 @@
+//! The runtime and the client of a command.
+
+use super::Store;
+use crate::args::StoreArgs;
+use crate::os::runtime;
+use crate::output::fault::{Fault, refused};
+use leasehold::Client;
+use std::future::Future;
+use std::time::Duration;
+use tokio::task::LocalSet;
+use tokio::time::timeout;
+
+/// How long disconnecting from the store may take.
+const GOODBYE: Duration = Duration::from_secs(2);
+
+/// Runs `work` on a runtime of this thread's own.
+pub fn on_runtime<T>(work: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
+    LocalSet::new().block_on(&runtime().map_err(refused)?, work)
+}
+
+/// Returns the store for one request. `--url-file` may be a pipe, which can be read only once.
+pub fn choose_store(args: &StoreArgs) -> Result<Store, Fault> {
+    let store = Store::choose(args)?;
+    if !args.quiet {
+        store.warn_if_missing();
+    }
+    Ok(store)
+}
+
+/// Connects, sends the request, and disconnects.
+pub fn with_client<T, F>(args: &StoreArgs, ask: impl FnOnce(Client) -> F) -> Result<T, Fault>
+where
+    F: Future<Output = Result<T, leasehold::Error>>,
+{
+    with_client_of(&choose_store(args)?, ask)
+}
+
+/// Does the same in a store that was chosen before.
+pub fn with_client_of<T, F>(store: &Store, ask: impl FnOnce(Client) -> F) -> Result<T, Fault>
+where
+    F: Future<Output = Result<T, leasehold::Error>>,
+{
+    on_runtime(async {
+        let client = store.connect(None).await?;
+        let answer = ask(client.clone()).await;
+        disconnect(client).await;
+        Ok(answer?)
+    })
+}
+
+/// Disconnects a client, so that its claims are withdrawn before this process ends.
+pub async fn disconnect(client: Client) {
+    let _ = timeout(GOODBYE, client.shutdown()).await;
+}

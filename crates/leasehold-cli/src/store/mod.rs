@@ -1,0 +1,512 @@
+//! The choice of a store: its URL, the secrets in it, and the connection to it.
+
+pub mod client;
+pub mod outages;
+pub mod revoke;
+
+use crate::args::StoreArgs;
+use crate::output::fault::Fault;
+use crate::output::stderr::print_message;
+use leasehold::diagnose::text;
+use leasehold::engines::clean_url;
+use leasehold::engines::sqlite::default_path;
+use leasehold::{Client, ClientBuilder, Error, Fallback, Observed, Observer, What};
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::path::{self, Path};
+use std::sync::Arc;
+
+/// A store by its URL. Its `Debug` shows no secret.
+#[derive(Clone, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
+pub struct Store {
+    url: String,
+    /// The database that serves while the store is down, or [`LOCAL_UNSAFE`].
+    fallback: Option<String>,
+}
+
+/// Stands for a fall-back's URL: without its store, the process continues alone.
+const LOCAL_UNSAFE: &str = "local-unsafe";
+
+impl std::fmt::Debug for Store {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&text::redacted(&self.url))
+    }
+}
+
+impl Store {
+    /// Returns the store from the options, else from the environment, else the default. Prints the
+    /// path of the lock file, unless the URL contains it.
+    ///
+    /// # Errors
+    /// Bad usage, if a file cannot be read, the URL has no scheme, or the locks would end with this
+    /// process.
+    pub fn choose(args: &StoreArgs) -> Result<Store, Fault> {
+        let store = Store::choose_any(args)?;
+        if store.url.starts_with("memory:") {
+            let why = "memory: locks nothing here, since it ends with this process; use sqlite:PATH or redis://HOST";
+            return Err(Fault::usage(why));
+        }
+        Ok(store)
+    }
+
+    /// The same, but also allows a store inside this process, which can be measured and checked.
+    ///
+    /// # Errors
+    /// Errors of [`Store::choose`], except the last.
+    pub fn choose_any(args: &StoreArgs) -> Result<Store, Fault> {
+        let fallback = match &args.fallback {
+            Some(url) => Some(clean_url(url)?),
+            None => variable("LEASEHOLD_FALLBACK")?,
+        };
+        let fallback = fallback.map(|url| {
+            if url.eq_ignore_ascii_case(LOCAL_UNSAFE) { LOCAL_UNSAFE.to_owned() } else { url }
+        });
+        Ok(Store { fallback, ..Store::choose_first(args)? })
+    }
+
+    fn choose_first(args: &StoreArgs) -> Result<Store, Fault> {
+        let given = match (&args.url, &args.url_file) {
+            (Some(url), _) => Some(clean_url(url)?),
+            (None, Some(file)) => Some(first_line(file)?),
+            (None, None) => variable("LEASEHOLD_URL")?,
+        };
+        // `sqlite:` without a path means the default file.
+        if let Some(url) = given.filter(|url| url != "sqlite:") {
+            return Store::given(url, args.quiet);
+        }
+        let path = default_path().map_err(|_| {
+            Fault::usage("no store: set LEASEHOLD_URL, or HOME for a store of this user")
+        })?;
+        if !args.quiet {
+            print_message(format_args!(
+                "using {}: a lock of this user on this host only; set LEASEHOLD_URL to share it",
+                path.display()
+            ));
+        }
+        Ok(Store::at(format!("sqlite:{}", encoded(&path))))
+    }
+
+    fn given(url: String, quiet: bool) -> Result<Store, Fault> {
+        if let Some(meant) = with_scheme(&url) {
+            return Err(Fault::usage(format!("{url:?} has no scheme; did you mean {meant}?")));
+        }
+        let Some(whole) = from_root(&url) else { return Ok(Store::at(url)) };
+        if !quiet {
+            let path = whole.trim_start_matches("sqlite:").split('?').next().unwrap_or_default();
+            print_message(format_args!(
+                "using {path}: a relative path names another lock file in each directory"
+            ));
+        }
+        Ok(Store::at(whole))
+    }
+
+    /// Returns the store at a URL that was chosen before.
+    pub fn at(url: impl Into<String>) -> Store {
+        Store { url: url.into(), fallback: None }
+    }
+
+    /// Returns the URL of the database that serves while the store is down, if there is one.
+    pub fn fallback(&self) -> Option<&str> {
+        self.fallback.as_deref().filter(|url| *url != LOCAL_UNSAFE)
+    }
+
+    /// Warns if the URL names a lock file that does not exist yet. A command that only reads may
+    /// have a mistyped path.
+    pub fn warn_if_missing(&self) {
+        let Some(rest) = self.url.strip_prefix("sqlite:") else { return };
+        let path = Path::new(rest.split('?').next().unwrap_or_default().trim_start_matches("//"));
+        // A path with an escaped character is not decoded here.
+        if !path.exists() && !rest.contains('%') {
+            print_message(format_args!(
+                "{} is a new lock file: nothing was locked there before",
+                path.display()
+            ));
+        }
+    }
+
+    /// Returns the URL, which may hold a password.
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Names the store and its address, without a secret.
+    pub fn title(&self) -> String {
+        let urls = std::iter::once(self.url()).chain(self.fallback());
+        urls.map(titled).collect::<Vec<_>>().join(" or ")
+    }
+
+    /// Returns true if other programs may have locks in this store.
+    pub fn is_redis(&self) -> bool {
+        ["redis", "valkey"].iter().any(|scheme| self.url.starts_with(scheme))
+    }
+
+    /// Connects.
+    ///
+    /// # Errors
+    /// Errors of [`Client::connect`].
+    pub async fn connect(&self, label: Option<&str>) -> Result<Client, Error> {
+        self.connect_by(Client::builder().label(label.map(String::from))).await
+    }
+
+    /// The same, with these options.
+    ///
+    /// # Errors
+    /// Errors of [`Client::connect`].
+    pub async fn connect_by(&self, builder: ClientBuilder) -> Result<Client, Error> {
+        let builder = match self.fallback.as_deref() {
+            None => builder,
+            Some(LOCAL_UNSAFE) => {
+                builder.fallback(Fallback::LocalUnsafe).observer(Arc::new(Unprotected))
+            }
+            Some(url) => builder.fallback(url),
+        };
+        builder.connect(&self.url).await
+    }
+
+    /// Returns a number that is equal for equal stores, and reveals no password.
+    pub fn fingerprint(&self) -> String {
+        hashed(&usual(&text::without_user(&absolute(&self.url))))
+    }
+
+    /// Returns the fingerprint that `f572e2c` gives this store: that of the URL as it is spelled.
+    pub fn literal_fingerprint(&self) -> String {
+        hashed(&text::without_user(&absolute(&self.url)))
+    }
+
+    /// Returns such a number for the user and the variables that lead one URL to several stores.
+    pub fn place(&self) -> String {
+        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        hashed(&(database_of_user(&self.url) + &led_by(&self.url, variable)))
+    }
+}
+
+/// FNV-1a gives the same result in every version of this program, unlike the standard library's
+/// hashes.
+fn hashed(text: &str) -> String {
+    let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    });
+    format!("{hash:016x}")
+}
+
+/// Warns when a lock is granted that excludes no other process.
+struct Unprotected;
+
+impl Observer for Unprotected {
+    fn saw(&self, event: &Observed) {
+        if matches!(event.what, What::Unprotected) {
+            print_message(format_args!(
+                "warning: the store is down, so {} excludes no other process (--fallback local-unsafe)",
+                event.resource
+            ));
+        }
+    }
+}
+
+/// Reads a URL from the environment. An unusable one is an error: if it were ignored, the lock
+/// would be in another store.
+fn variable(name: &str) -> Result<Option<String>, Fault> {
+    let Some(value) = std::env::var_os(name) else { return Ok(None) };
+    let Some(value) = value.to_str() else {
+        return Err(Fault::usage(format!("{name} is not UTF-8")));
+    };
+    let wrong = |why: String| Fault::usage(format!("{name}: {why}"));
+    let url = clean_url(value).map_err(|error| wrong(error.to_string()))?;
+    match (url.is_empty(), name) {
+        (false, _) => Ok(Some(url)),
+        (_, "LEASEHOLD_URL") => Err(Fault::usage(
+            "LEASEHOLD_URL is empty; unset it to use the store of this user on this host",
+        )),
+        _ => Err(Fault::usage(format!("{name} is empty; unset it to do without"))),
+    }
+}
+
+fn first_line(file: &Path) -> Result<String, Fault> {
+    let wrong = |why: String| Fault::usage(format!("--url-file {}: {why}", file.display()));
+    let mut line = String::new();
+    let opened = fs::File::open(file).map_err(|error| wrong(error.to_string()))?;
+    BufReader::new(opened).read_line(&mut line).map_err(|error| wrong(error.to_string()))?;
+    let url = clean_url(&line).map_err(|error| wrong(error.to_string()))?;
+    if url.is_empty() {
+        return Err(wrong("its first line is empty".into()));
+    }
+    Ok(url)
+}
+
+/// Returns the kind of store that a URL names, and its address.
+fn titled(url: &str) -> String {
+    let bare = text::without_user(url);
+    let (scheme, rest) = bare.split_once(':').unwrap_or((bare.as_str(), ""));
+    let kind = match scheme.split('+').next().unwrap_or_default() {
+        "etcd" => "etcd",
+        "mariadb" => "MariaDB",
+        "mysql" => "MySQL",
+        "postgres" | "postgresql" => "PostgreSQL",
+        "redis" | "rediss" | "redlock" | "redlocks" => "Redis",
+        "sqlite" => "the lock file",
+        "valkey" | "valkeys" => "Valkey",
+        "zookeeper" => "ZooKeeper",
+        "s3" | "gs" | "az" => "the bucket",
+        "kubernetes" => "Kubernetes",
+        _ => "the store",
+    };
+    let (place, options) = rest.split_once('?').unwrap_or((rest, ""));
+    let place = place.strip_prefix("//").unwrap_or(place);
+    let host = place.split('/').next().filter(|host| !host.is_empty());
+    // A URL of PostgreSQL may have its host there.
+    let option = options.split('&').find_map(|option| option.strip_prefix("host="));
+    match kind {
+        // The host of the URL is the name.
+        "the bucket" => format!("{kind} {}", host.unwrap_or_default()),
+        "Kubernetes" => format!("{kind}, namespace {}", host.unwrap_or("of this user")),
+        _ => format!("{kind} at {}", host.or(option).unwrap_or(place)),
+    }
+}
+
+/// Returns the URL that the user probably meant by hosts and ports: the usual port tells the store.
+/// `None` for a text that may hold a password.
+fn with_scheme(text: &str) -> Option<String> {
+    let (places, path) = text.split_once('/').unwrap_or((text, "0"));
+    let is_number = |text: &str| text.parse::<u16>().is_ok();
+    let port = |place| {
+        let (host, port) = str::split_once(place, ':')?;
+        let is_host =
+            !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c));
+        (is_host && is_number(port)).then_some(port)
+    };
+    let ports = places.split(',').map(port).collect::<Option<Vec<&str>>>()?;
+    let scheme = match ports[..] {
+        ["2379", ..] => "etcd",
+        ["2181", ..] => "zookeeper",
+        ["3306"] => "mysql",
+        ["5432", ..] => "postgres",
+        [_] => "redis",
+        _ => "redis+cluster",
+    };
+    is_number(path).then(|| format!("{scheme}://{text}"))
+}
+
+/// Returns true for a `sqlite:` URL that means another file in each directory.
+pub fn is_relative(url: &str) -> bool {
+    from_root(url).is_some()
+}
+
+/// Makes the relative path of a `sqlite:` URL absolute.
+fn from_root(url: &str) -> Option<String> {
+    let rest = url.strip_prefix("sqlite:")?;
+    if rest.is_empty() || rest.starts_with(['/', '?', ':']) {
+        return None;
+    }
+    // `absolute` also removes redundant parts at the start of a path, such as `./`.
+    let (relative, options) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
+    let here = std::env::current_dir().ok()?;
+    let whole = path::absolute(format!("{}/{relative}", encoded(&here))).ok()?;
+    Some(format!("sqlite:{}{options}", whole.display()))
+}
+
+/// Returns a path as part of a URL: characters that would end it there, or be dropped, are escaped.
+fn encoded(path: &Path) -> String {
+    let mut text = String::new();
+    for c in path.display().to_string().chars() {
+        if matches!(c, '%' | '?') || c.is_ascii_control() {
+            text += &format!("%{:02x}", u32::from(c));
+        } else {
+            text.push(c);
+        }
+    }
+    text
+}
+
+/// Returns one spelling of a URL without a user for all that lead to the same locks: with the port,
+/// and the number of a Redis database. Two that are not known to be the same stay different.
+fn usual(url: &str) -> String {
+    let Some((scheme, rest)) = url.split_once("://") else { return url.into() };
+    let (scheme, port) = match scheme {
+        "redis" | "rediss" => (scheme, 6379),
+        "postgres" | "postgresql" => ("postgres", 5432),
+        "mysql" | "mariadb" => ("mysql", 3306),
+        "etcd" => (scheme, 2379),
+        "zookeeper" => (scheme, 2181),
+        _ => return url.into(),
+    };
+    let (place, options) = rest.split_once('?').unwrap_or((rest, ""));
+    let (host, path) = place.split_at(place.find('/').unwrap_or(place.len()));
+    // An address of version 6 has brackets.
+    let has_port = host.rsplit(']').next().is_some_and(|end| end.contains(':'));
+    let is_one = !host.is_empty() && !host.contains(',');
+    let host = if has_port || !is_one { host.to_owned() } else { format!("{host}:{port}") };
+    let mut options: Vec<&str> = options.split('&').filter(|option| !option.is_empty()).collect();
+    let mut path = path.to_owned();
+    if scheme.starts_with("redis") {
+        // The option wins.
+        if let Some(at) = options.iter().position(|option| option.starts_with("db=")) {
+            path = options.remove(at).replacen("db=", "/", 1);
+        } else if path.len() < 2 {
+            path = "/0".into();
+        }
+    }
+    let mark = if options.is_empty() { "" } else { "?" };
+    format!("{scheme}://{host}{path}{mark}{}", options.join("&"))
+}
+
+/// Returns the user's name if it decides which database has the locks: PostgreSQL takes the one of
+/// that name for a URL without a database. Empty for all other URLs.
+fn database_of_user(url: &str) -> String {
+    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    let (place, options) = rest.split_once('?').unwrap_or((rest, ""));
+    let option = |name: &str| options.split('&').find_map(|option| option.strip_prefix(name));
+    let is_named = place.split_once('/').is_some_and(|(_, path)| !path.is_empty());
+    if !scheme.starts_with("postgres") || is_named || option("dbname=").is_some() {
+        return String::new();
+    }
+    let by_login = || rest.split([':', '@']).next().filter(|_| rest.contains('@'));
+    option("user=").or_else(by_login).map_or(String::new(), |user| format!("@{user}"))
+}
+
+/// The variables that lead the same URL to another store.
+const LEADING: [(&str, &[&str]); 3] = [
+    ("az:", &["AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME"]),
+    ("kubernetes:", &["KUBECONFIG"]),
+    ("s3:", &["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"]),
+];
+
+/// Returns the variables that decide where the store of this URL is. Empty for most stores.
+fn led_by(url: &str, variable: impl Fn(&str) -> Option<String>) -> String {
+    let of_store = LEADING.iter().filter(|(scheme, _)| url.starts_with(scheme));
+    let names = of_store.flat_map(|(_, names)| names.iter());
+    names.filter_map(|name| Some(format!("\n{name}={}", variable(name)?))).collect()
+}
+
+/// Resolves the path of a `sqlite:` URL, so that it means the same file from any directory.
+fn absolute(url: &str) -> String {
+    let Some(rest) = url.strip_prefix("sqlite:") else { return url.into() };
+    let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let path = path.strip_prefix("//").unwrap_or(path);
+    let whole = fs::canonicalize(path)
+        .or_else(|_| std::path::absolute(path))
+        .unwrap_or_else(|_| path.into());
+    format!("sqlite:{}?{query}", whole.display())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn store(url: &str) -> Store {
+        Store::at(url)
+    }
+
+    #[test]
+    fn a_fingerprint_knows_the_store_and_not_the_user() {
+        assert_eq!(store("redis://a:b@h:1/0").fingerprint(), store("redis://h:1/0").fingerprint());
+        assert_ne!(store("redis://h:1/0").fingerprint(), store("redis://h:2/0").fingerprint());
+        assert_eq!(
+            store("sqlite:x.db").fingerprint(),
+            store(&format!("sqlite:{}/x.db", cwd())).fingerprint()
+        );
+        assert_eq!(store("redis://h").fingerprint().len(), 16);
+    }
+
+    #[test]
+    fn a_fingerprint_is_the_same_for_all_spellings_of_a_store() {
+        for spellings in [
+            &["redis://h", "redis://h:6379/", "redis://u:p@h/0", "redis://h?db=0"][..],
+            &["redis://h:7/1?prefix=x", "redis://h:7?db=1&prefix=x", "redis://h:7/?prefix=x&db=1"],
+            &["redis://[::1]/2", "redis://[::1]:6379?db=2"],
+            &["postgres://h/app", "postgresql://u@h:5432/app"],
+            &["mysql://h/app", "mariadb://h:3306/app"],
+        ] {
+            let first = store(spellings[0]).fingerprint();
+            for url in spellings {
+                assert_eq!(store(url).fingerprint(), first, "{url}");
+            }
+        }
+        for (one, other) in [
+            ("redis://h", "redis://h/1"),
+            ("redis://h", "redis://h?prefix=x"),
+            ("postgres://h/app", "postgres://h/app?schema=x"),
+            ("etcd://a,b", "etcd://a"),
+        ] {
+            assert_ne!(store(one).fingerprint(), store(other).fingerprint(), "{other}");
+        }
+    }
+
+    #[test]
+    fn a_user_without_a_database_in_the_url_has_one_of_that_name() {
+        let place = |url: &str| Store::at(url).place();
+        assert_ne!(place("postgres://one:p@h"), place("postgres://other:p@h"));
+        assert_ne!(place("postgres://one@h/?schema=x"), place("postgres://h/?schema=x&user=other"));
+        assert_eq!(place("postgres://one@h/app"), place("postgres://other@h/app"));
+        assert!(!place("postgres://one@h").contains("one"), "the command gets this text");
+    }
+
+    #[test]
+    fn a_url_whose_store_the_environment_names_is_told_from_itself_elsewhere() {
+        let in_cluster = |file: &'static str| {
+            led_by("kubernetes://ops", move |name| (name == "KUBECONFIG").then(|| file.to_owned()))
+        };
+        assert_ne!(in_cluster("one.yaml"), in_cluster("other.yaml"));
+        assert_eq!(led_by("kubernetes://ops", |_| None), "");
+        assert_eq!(led_by("redis://h", |_| Some("x".to_owned())), "");
+    }
+
+    #[test]
+    fn a_store_is_named_with_its_address_and_without_a_secret() {
+        for (url, title) in [
+            ("redis://u:secret@h:1/0?prefix=x", "Redis at h:1"),
+            ("redis+sentinel://a:1,b:2/main?sentinel_password=secret", "Redis at a:1,b:2"),
+            ("rediss+cluster://h", "Redis at h"),
+            ("redis+unix:///run/redis.sock?password=secret", "Redis at /run/redis.sock"),
+            ("postgres://u:secret@h:5432/app", "PostgreSQL at h:5432"),
+            ("postgres:///app?user=u&host=a,b&password=secret", "PostgreSQL at a,b"),
+            ("etcd+tls://h:2379", "etcd at h:2379"),
+            ("sqlite:/var/locks.db?fs=any", "the lock file at /var/locks.db"),
+            ("s3://my-bucket/locks?endpoint=http://h:1", "the bucket my-bucket"),
+            ("kubernetes://jobs", "Kubernetes, namespace jobs"),
+        ] {
+            assert_eq!(store(url).title(), title);
+        }
+        let fallback = Some("mysql://u:secret@h/app".into());
+        let both = Store { fallback, ..store("redis://h:1") };
+        assert_eq!(both.title(), "Redis at h:1 or MySQL at h");
+    }
+
+    #[test]
+    fn a_host_without_a_scheme_gets_that_of_its_port() {
+        for (text, scheme) in [
+            ("localhost:6379", "redis"),
+            ("10.0.0.1:6379/2", "redis"),
+            ("a:7000,b:7000", "redis+cluster"),
+            ("a:2379,b:2379", "etcd"),
+            ("zk:2181", "zookeeper"),
+        ] {
+            assert_eq!(with_scheme(text), Some(format!("{scheme}://{text}")));
+        }
+        for other in [
+            "redis://h:1",
+            "sqlite:locks.db",
+            "memory:",
+            "u:secret@h:1",
+            "u:77secret",
+            "h:1/secret",
+            ":1",
+        ] {
+            assert_eq!(with_scheme(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn a_relative_path_becomes_absolute_and_keeps_its_options() {
+        assert_eq!(
+            from_root("sqlite:./a%3f.db?fs=any"),
+            Some(format!("sqlite:{}/a%3f.db?fs=any", cwd()))
+        );
+        for other in ["sqlite:/a.db", "sqlite:///a.db", "sqlite:", "sqlite::memory:", "redis://h"] {
+            assert_eq!(from_root(other), None, "{other}");
+        }
+    }
+
+    fn cwd() -> String {
+        std::env::current_dir().unwrap().display().to_string()
+    }
+}

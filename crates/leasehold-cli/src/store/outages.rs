@@ -1,0 +1,76 @@
+//! The message about a store that does not answer: one line for each outage.
+
+use crate::output::stderr::print_message;
+use crate::store::Store;
+use leasehold::Error;
+use std::error::Error as _;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Tells the user that the store does not answer, once in each outage.
+#[derive(Debug)]
+pub struct Outages {
+    /// The store and its address.
+    store: String,
+    is_quiet: bool,
+    /// True once the present outage was reported.
+    is_told: AtomicBool,
+}
+
+impl Outages {
+    /// Reports outages of `store`. Prints nothing if `is_quiet`.
+    pub fn new(store: &Store, is_quiet: bool) -> Outages {
+        Outages { store: store.title(), is_quiet, is_told: AtomicBool::new(false) }
+    }
+
+    /// A request failed, and will be repeated.
+    pub fn failed(&self, error: &Error) {
+        if !self.is_told.swap(true, Ordering::Relaxed) && !self.is_quiet {
+            print_message(still_trying(&self.store, error));
+        }
+    }
+
+    /// The store has answered.
+    pub fn answered(&self) {
+        self.is_told.store(false, Ordering::Relaxed);
+    }
+}
+
+fn still_trying(store: &str, error: &Error) -> String {
+    let no_connection = std::iter::successors(error.source(), |error| (*error).source())
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .last();
+    let why = no_connection.map_or_else(|| error.to_string(), |cause| cause.to_string());
+    if why.contains("did not answer") {
+        return format!("{store} does not answer, still trying");
+    }
+    // Other errors below ours are answers.
+    let has_answered = no_connection.is_none() && error.source().is_some();
+    let event = if has_answered { "does not serve" } else { "does not answer" };
+    format!("{store} {event}, still trying: {why}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_is_told_with_its_address_and_its_first_cause() {
+        let silent = Error::unavailable("the store did not answer in time").maybe_done();
+        let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
+        let refused = Error::unavailable("no connection to h:1").on("redis").caused_by(refused);
+        let loading = Error::unavailable("the server is loading its data").on("redis");
+        let answer = Error::unavailable("Column 'a' cannot be null");
+        let read_only = Error::unavailable("its read_only is on").on("mysql").caused_by(answer);
+
+        let told =
+            [silent, refused, loading, read_only].map(|error| still_trying("Redis at h:1", &error));
+
+        let silent = "Redis at h:1 does not answer, still trying";
+        let refuses = "Redis at h:1 does not serve, still trying";
+        assert_eq!(told[0], silent);
+        assert_eq!(told[1], format!("{silent}: connection refused"));
+        assert_eq!(told[2], format!("{silent}: redis: the server is loading its data"));
+        assert_eq!(told[3], format!("{refuses}: mysql: its read_only is on"));
+    }
+}

@@ -1,0 +1,41 @@
+//! Force-releases a lock, for `release --force` and the web page.
+
+use leasehold::{Client, Error};
+
+/// The result of taking a lock away.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Revoked {
+    /// How many claims held it.
+    pub holds: usize,
+    /// True if another program's key holds it, which stays as it is.
+    pub is_foreign: bool,
+    /// True if only `--min-hold` kept it closed.
+    pub was_closed: bool,
+}
+
+/// Why a key of another program stays as it is.
+pub const FOREIGN: &str = "another program's key holds it, and leasehold changes only its own; delete that key in the store, if nothing works under it";
+
+/// Takes the lock `name` away from its holders. With `now`, others may hold it at once.
+///
+/// # Errors
+/// Errors of [`Client::revoke`].
+pub async fn revoke(client: &Client, name: &str, now: bool) -> Result<Revoked, Error> {
+    let holds = client.revoke(name, now).await?;
+    let is_foreign = holds == 0
+        && client.inspect(name).await?.holders.iter().any(|holder| holder.foreign.is_some());
+    let was_closed = !now && holds > 0 && client.reopen(name).await?;
+    Ok(Revoked { holds, is_foreign, was_closed })
+}
+
+/// Describes the result for people, unless the key is foreign.
+pub fn revoked_text(revoked: Revoked, now: bool) -> &'static str {
+    match revoked {
+        Revoked { holds: 0, .. } => "nobody holds it",
+        Revoked { was_closed: true, .. } => {
+            "revoked; --min-hold had closed it, and others may hold it now"
+        }
+        _ if now => "revoked; others may hold it now",
+        _ => "revoked; free when its holder lets go, or its lease ends",
+    }
+}
