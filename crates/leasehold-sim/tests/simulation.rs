@@ -49,6 +49,7 @@ fn seeds_that_found_a_fault_pass() {
         (30009, "etcd granted a lock to a place that had outlived its record and its waiter"),
         (46276, "the checker did not allow for a hand-off to a waiter that then gave up"),
         (59061, "a set that ran out of time blamed a healthy store"),
+        (79245, "a set with a very short timeout called a free lock busy"),
     ];
 
     for (seed, fault) in seeds {

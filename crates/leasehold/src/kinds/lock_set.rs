@@ -126,15 +126,12 @@ impl LockSet {
             left = give_up.since(self.now());
             WaitLimit::For(left)
         };
-        match self.take(limit).await {
-            // The wait for the earlier locks used up the time. The store has just granted one of
-            // them, so it is not down.
-            Err(error)
-                if error.kind() == ErrorKind::Unavailable
-                    && (Duration::from_nanos(1)..LAST_MOMENT.min(timeout / 2)).contains(&left) =>
-            {
-                Ok(None)
-            }
+        let taken = self.take(limit).await;
+        // The wait for the earlier locks used up the time. The store has just granted one of them,
+        // so it is not down.
+        let is_spent = !left.is_zero() && left < LAST_MOMENT && left + LAST_MOMENT <= timeout;
+        match taken {
+            Err(error) if error.kind() == ErrorKind::Unavailable && is_spent => Ok(None),
             taken => taken,
         }
     }
