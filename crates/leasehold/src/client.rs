@@ -1,14 +1,14 @@
 //! The client: one connection to a store, and the handles made from it.
 
-use crate::claimed::Claimed;
 use crate::driver::{self, Driver, DriverParts, Inbox, Observers};
 use crate::engine::{ClaimState, ClientInfo, Context, Engine, Inspection};
 use crate::engines::{self, fallback::Fallback};
 use crate::error::Error;
-use crate::kinds::{Election, Lock, LockSet, RwLock};
-use crate::observer::Observer;
+use crate::lock::claimed::Claimed;
+use crate::lock::kinds::{Election, Lock, LockSet, RwLock};
+use crate::lock::session::ClientSession;
+use crate::observers::observer::Observer;
 use crate::outcome::Released;
-use crate::session::ClientSession;
 use crate::world::World;
 use leasehold_core::{ClaimId, ReleaseMode, ResourceName, Timing, Want};
 use std::fmt;

@@ -25,7 +25,7 @@ pub fn zookeeper(bytes: &[u8]) {
 
 /// Reads the certificate of a server.
 pub fn certificate(bytes: &[u8]) {
-    crate::tls::read_any(bytes);
+    crate::net::tls::read_any(bytes);
 }
 
 /// Reads what a node of a Redis Cluster says about its slots.

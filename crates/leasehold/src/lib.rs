@@ -42,23 +42,11 @@
 //! dangers for locks in a store, as `leasehold doctor` prints them.
 
 pub mod blocking;
-mod claimed;
 mod client;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 #[cfg(feature = "diagnose")]
 pub mod diagnose;
-#[cfg(any(
-    feature = "redis",
-    feature = "postgres",
-    feature = "mysql",
-    feature = "etcd",
-    feature = "kubernetes",
-    feature = "objects",
-    feature = "zookeeper"
-))]
-#[allow(dead_code, reason = "each store uses a part")]
-mod dial;
 mod driver;
 pub mod engine;
 pub mod engines;
@@ -68,30 +56,14 @@ pub mod fence;
 mod finding;
 #[cfg(fuzzing)]
 pub mod fuzzing;
-mod guard;
-mod kinds;
-mod observer;
+mod lock;
+mod net;
 pub mod observers;
 mod outcome;
-#[cfg(feature = "tracing")]
-mod self_wait;
-mod session;
 #[cfg(feature = "_simulation")]
 #[doc(hidden)]
 pub mod simulation;
-mod store_url;
-#[cfg(any(feature = "kubernetes", feature = "objects", feature = "tls"))]
-#[cfg_attr(
-    not(all(
-        feature = "mysql",
-        feature = "objects",
-        feature = "postgres",
-        feature = "redis",
-        feature = "tls"
-    )),
-    allow(dead_code, reason = "each store uses a part")
-)]
-mod tls;
+mod url;
 #[cfg(all(
     any(test, fuzzing),
     feature = "etcd",
@@ -108,19 +80,19 @@ mod urls;
 mod weak_map;
 pub mod world;
 
-pub use claimed::Claimed;
 pub use client::{Client, ClientBuilder};
 #[allow(deprecated)]
 pub use engine::{About, Party, PartyState};
 pub use engine::{ClaimInfo, ClaimState, ClientInfo, Inspection};
 pub use engines::fallback::Fallback;
 pub use error::{Error, ErrorKind};
-pub use guard::{Detached, Guard, TransactionCheck};
-pub use kinds::{Election, GuardSet, LeaderChanges, Lock, LockSet, Mutex, RwLock};
 pub use leasehold_core::{
     ClaimId, Durability, HoldPolicy, Instant, NameError, PolicyError, Renewal, ResourceName,
     Timing, Token, Want,
 };
-pub use observer::{Observed, Observer, What};
+pub use lock::claimed::Claimed;
+pub use lock::guard::{Detached, Guard, TransactionCheck};
+pub use lock::kinds::{Election, GuardSet, LeaderChanges, Lock, LockSet, Mutex, RwLock};
+pub use lock::session::Owner;
+pub use observers::observer::{Observed, Observer, What};
 pub use outcome::{Failure, GuardState, LostWhy, Released};
-pub use session::Owner;

@@ -1,1 +1,1 @@
-../../../leasehold/src/engines/record/etcd/messages.rs
+../../../leasehold/src/engines/etcd/messages.rs

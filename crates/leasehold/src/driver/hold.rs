@@ -4,7 +4,7 @@ use super::observers::Shown;
 use super::queue::LockQueue;
 use super::{Driver, callbacks};
 use crate::error::Error;
-use crate::observer::What;
+use crate::observers::observer::What;
 use crate::outcome::Failure;
 use leasehold_core::{
     ClaimId, Event, Failed, Instant, LostWhy, ReleaseReply, Released, ResourceName, Token, Want,

@@ -23,7 +23,7 @@ pub(crate) use renew::lease_terms;
 use crate::engine::labels::Labels;
 use crate::engine::{Engine, Event, EventSender, PendingReplies};
 use crate::error::Error;
-use crate::observer::{Observed, What};
+use crate::observers::observer::{Observed, What};
 use crate::weak_map::WeakMap;
 use crate::world::World;
 use leasehold_core::{ClaimId, Failed, Input, Instant, Timing};

@@ -1,7 +1,7 @@
 //! The observers of a client. Some are called at once, the others on the callbacks' thread.
 
 use super::callbacks::run_later;
-use crate::observer::{Observed, Observer, What};
+use crate::observers::observer::{Observed, Observer, What};
 use leasehold_core::{Instant, ResourceName};
 use rustc_hash::FxHashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -6,7 +6,7 @@ use super::timers::Planned;
 use super::{Driver, callbacks, deadlines, shut_down};
 use crate::engine::{DeliverAfter, Operation, Request};
 use crate::error::Error;
-use crate::observer::{Observed, What};
+use crate::observers::observer::{Observed, What};
 use crate::outcome::{Failure, Released};
 use leasehold_core::{
     ClaimId, Event, Failed, Holder, Input, Instant, LocalQueue, QueueEvent, QueueOptions,

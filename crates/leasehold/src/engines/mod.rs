@@ -2,8 +2,18 @@
 //!
 //! Each engine's page describes its URL and the requirements of its store.
 
+#[cfg(feature = "etcd")]
+pub mod etcd;
 pub(crate) mod fallback;
+#[cfg(feature = "kubernetes")]
+pub mod kubernetes;
 pub mod memory;
+#[cfg(feature = "mysql")]
+pub mod mysql;
+#[cfg(feature = "objects")]
+pub mod objects;
+#[cfg(feature = "postgres")]
+pub mod postgres;
 #[cfg(any(
     feature = "etcd",
     feature = "kubernetes",
@@ -16,25 +26,14 @@ pub mod memory;
 mod record;
 #[cfg(feature = "redis")]
 pub mod redis;
+#[cfg(feature = "_simulation")]
+pub(crate) mod simulated;
 #[cfg(feature = "sqlite")]
 pub mod sqlite;
-
-#[cfg(feature = "etcd")]
-pub use record::etcd;
-#[cfg(feature = "kubernetes")]
-pub use record::kubernetes;
-#[cfg(feature = "mysql")]
-pub use record::mysql;
-#[cfg(feature = "objects")]
-pub use record::objects;
-#[cfg(feature = "postgres")]
-pub use record::postgres;
-#[cfg(feature = "_simulation")]
-pub(crate) use record::simulated;
 #[cfg(feature = "zookeeper")]
-pub use record::zookeeper;
+pub mod zookeeper;
 
-pub use crate::store_url::clean_url;
+pub use crate::url::clean_url;
 
 use crate::engine::{Answer, Context, Engine};
 use crate::error::Error;
@@ -87,7 +86,7 @@ pub(crate) async fn open(url: &str, context: Context) -> Result<Arc<dyn Engine>,
             Ok(redis::RedisEngine::connect(url, redis::RedisOptions::new(), context).await?)
         }
         #[cfg(feature = "redis")]
-        "redlock" | "redlocks" => Ok(redis::quorum::RedlockEngine::connect(url, context).await?),
+        "redlock" | "redlocks" => Ok(redis::redlock::RedlockEngine::connect(url, context).await?),
         #[cfg(not(feature = "redis"))]
         _ if scheme.starts_with("red") => Err(lacks("redis")),
         #[cfg(feature = "postgres")]

@@ -17,6 +17,7 @@
 
 #[cfg(feature = "metrics")]
 mod metrics;
+pub(crate) mod observer;
 #[cfg(feature = "tracing")]
 mod tracing;
 #[cfg(any(feature = "metrics", feature = "tracing"))]

@@ -2,7 +2,7 @@
 
 use super::words::{answer, failure, kind, loss};
 use crate::error::Error;
-use crate::observer::{Observed, Observer, What};
+use crate::observers::observer::{Observed, Observer, What};
 use crate::outcome::{Failure, Released};
 use tracing::{debug, error, warn};
 

@@ -18,7 +18,7 @@ fn statements(database: &str) -> String {
         .split("```")
         .next()
         .unwrap();
-    let table = include_str!("../../src/engines/record/mysql/sql/schema.sql");
+    let table = include_str!("../../src/engines/mysql/sql/schema.sql");
     format!(
         "CREATE USER IF NOT EXISTS app; CREATE DATABASE {database}; USE {database}; {table}{rights}"
     )

@@ -19,8 +19,8 @@ fn statements(schema: &str) -> String {
         .next()
         .unwrap();
     let tables = concat!(
-        include_str!("../../src/engines/record/postgres/sql/schema.sql"),
-        include_str!("../../src/engines/record/postgres/sql/tables.sql")
+        include_str!("../../src/engines/postgres/sql/schema.sql"),
+        include_str!("../../src/engines/postgres/sql/tables.sql")
     )
     .replace("{schema}", schema);
     tables

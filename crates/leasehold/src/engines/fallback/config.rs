@@ -3,7 +3,7 @@
 use super::Spans;
 use crate::engine::Reach;
 use crate::error::Error;
-use crate::store_url::is_same_option;
+use crate::url::is_same_option;
 use std::sync::Arc;
 use std::time::Duration;
 

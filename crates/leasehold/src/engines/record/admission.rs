@@ -45,7 +45,7 @@ impl QueueLimit {
 
 /// The round trip to the store, as one client measures it.
 #[derive(Debug, Default)]
-pub(super) struct RoundTrip(Mutex<(Duration, u32)>);
+pub(crate) struct RoundTrip(Mutex<(Duration, u32)>);
 
 impl RoundTrip {
     fn state(&self) -> MutexGuard<'_, (Duration, u32)> {
@@ -53,7 +53,7 @@ impl RoundTrip {
     }
 
     /// Adds a sample. The estimate falls at once and rises slowly, since one slow request says little.
-    pub(super) fn note(&self, sample: Duration) {
+    pub(crate) fn note(&self, sample: Duration) {
         let (estimate, samples) = &mut *self.state();
         *estimate = if *samples == 0 { sample } else { sample.min(*estimate + *estimate / 16) };
         *samples = samples.saturating_add(1);
@@ -74,7 +74,7 @@ impl<S: RecordStore> Locks<S> {
     }
 
     /// True if the length of the queue matters to this request, and needs another sample.
-    pub(super) fn needs_sample(&self, record: &Record, request: &Request) -> bool {
+    pub(crate) fn needs_sample(&self, record: &Record, request: &Request) -> bool {
         let (round_trip, samples) = *self.round_trip.state();
         let length = if samples == 0 { 2 } else { self.queue_length(request) };
         let has_time = self.world.now() + round_trip * 8 < request.deadline;
@@ -82,7 +82,7 @@ impl<S: RecordStore> Locks<S> {
     }
 
     /// True if a waiting claim may take a place in the queue, or refresh the one that it has.
-    pub(super) fn admits(&self, record: &Record, now: Instant, request: &Request) -> bool {
+    pub(crate) fn admits(&self, record: &Record, now: Instant, request: &Request) -> bool {
         let (claim, length) = (request.claim, self.queue_length(request));
         let ahead = record.waiters_before(now, claim);
         let mut claims = self.claims.open();
@@ -111,20 +111,20 @@ impl<S: RecordStore> Locks<S> {
     }
 
     /// True if a request that has met a conflict has no time for another attempt.
-    pub(super) fn is_out_of_time(&self, request: &Request) -> bool {
+    pub(crate) fn is_out_of_time(&self, request: &Request) -> bool {
         self.world.now() + self.round_trip.estimate() * 6 > request.deadline
     }
 
     /// True if requests pause after a conflict. Renewals, releases and the claims that `record` has
     /// granted go first.
-    pub(super) fn gives_way(&self, requests: &[Request], record: &Record) -> bool {
+    pub(crate) fn gives_way(&self, requests: &[Request], record: &Record) -> bool {
         let holds = |request: &Request| record.holds.iter().any(|it| it.claim == request.claim);
         let is_claim = |request: &Request| matches!(request.operation, Operation::Claim(_));
         requests.iter().all(|it| is_claim(it) && !holds(it)) && !self.is_out_of_time(&requests[0])
     }
 
     /// A random pause after a conflict, which leaves the record to its holders.
-    pub(super) fn backoff(&self, tries: usize, request: &Request) -> Duration {
+    pub(crate) fn backoff(&self, tries: usize, request: &Request) -> Duration {
         let slow = (self.round_trip.estimate() * 2).saturating_sub(Duration::from_millis(10));
         let longest = slow.max(Duration::from_micros(500)) * (1 << tries.min(5));
         let longest = longest.min(request.deadline.since(self.world.now()) / 3);
@@ -133,12 +133,12 @@ impl<S: RecordStore> Locks<S> {
 }
 
 /// True for the request of a claim that waits.
-pub(super) fn waits(request: &Request) -> bool {
+pub(crate) fn waits(request: &Request) -> bool {
     matches!(request.operation, Operation::Claim(ask) if ask.wait)
 }
 
 /// True if the claim of this request is in the queue.
-pub(super) fn has_place(record: &Record, now: Instant, request: &Request) -> bool {
+pub(crate) fn has_place(record: &Record, now: Instant, request: &Request) -> bool {
     record.places.iter().any(|place| place.claim == request.claim && now < place.end)
 }
 

@@ -10,7 +10,7 @@ use leasehold_core::{RenewReply, Renewed};
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
-pub(super) struct Alone {
+pub(crate) struct Alone {
     /// The version that this client wrote.
     pub(super) version: u64,
     /// Its times count from [`ZERO`].

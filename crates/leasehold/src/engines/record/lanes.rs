@@ -9,7 +9,7 @@ use std::collections::HashMap;
 /// Requests on one connection wait for each other, so names are spread over two. While a client has
 /// one lock at a time, it needs the first connection only.
 #[derive(Debug, Default)]
-pub(super) struct Lanes {
+pub(crate) struct Lanes {
     names: HashMap<ResourceName, Lane>,
     /// How many names each connection has.
     used: [usize; 2],
@@ -46,7 +46,7 @@ impl Lanes {
     }
 
     /// The connection for `name`: the first one if no claim for it is open.
-    pub(super) fn of(&self, name: &ResourceName) -> usize {
+    pub(crate) fn of(&self, name: &ResourceName) -> usize {
         self.names.get(name).map_or(0, |lane| lane.connection)
     }
 
@@ -70,7 +70,7 @@ impl Lanes {
 
     /// True if the client has claims for more than one name.
     #[cfg(feature = "mysql")]
-    pub(super) fn has_many(&self) -> bool {
+    pub(crate) fn has_many(&self) -> bool {
         self.names.len() > 1
     }
 }

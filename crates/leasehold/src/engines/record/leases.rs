@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// The leases that one client has seen.
 #[derive(Debug, Default)]
-pub(super) struct Leases {
+pub(crate) struct Leases {
     records: Mutex<HashMap<ResourceName, SeenLeases>>,
 }
 
@@ -35,19 +35,19 @@ struct SeenLease {
 
 /// What is known of the store's clock when a record is read. All are times of that clock.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct StoreTimes {
+pub(crate) struct StoreTimes {
     /// The record was written no later than this.
-    pub(super) written: Option<Instant>,
+    pub(crate) written: Option<Instant>,
     /// The clock shows at least this.
-    pub(super) now: Instant,
+    pub(crate) now: Instant,
     /// It probably shows this. No lease may end for that reason alone.
-    pub(super) likely_now: Instant,
+    pub(crate) likely_now: Instant,
 }
 
 impl StoreTimes {
     /// True if a lease that ends at `stamp` probably ends soon, and much sooner than after `left`.
     /// That of a live holder does not, so its rivals have no reason to read the store's clock.
-    pub(super) fn is_overdue(&self, stamp: Instant, left: Duration) -> bool {
+    pub(crate) fn is_overdue(&self, stamp: Instant, left: Duration) -> bool {
         // A waiter looks again within the longest heartbeat interval.
         let (soon, much) = (Duration::from_secs(11), Duration::from_secs(3));
         match stamp.since(self.likely_now) {
@@ -59,14 +59,14 @@ impl StoreTimes {
 
 /// How long the store keeps a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Keep {
+pub(crate) enum Keep {
     AtLeast(Duration),
     Exactly(Duration),
 }
 
 /// The client's time, in the whole microseconds of a record. It is larger than the age of any
 /// record.
-pub(super) fn now(world: &World) -> Instant {
+pub(crate) fn now(world: &World) -> Instant {
     ZERO + Duration::from_micros(world.now().as_nanos().div_ceil(1000))
 }
 
@@ -84,7 +84,7 @@ impl Leases {
     ///
     /// `shorten` gets the end and the stamp of each lease. It may change the stamp, and returns the
     /// end, or an earlier one that the store vouches for.
-    pub(super) fn measured(
+    pub(crate) fn measured(
         &self,
         name: &ResourceName,
         stored: Stored,
@@ -112,7 +112,7 @@ impl Leases {
     }
 
     /// The same for a store that stamps its writes. `stored.time_base` is `stored.now`.
-    pub(super) fn measured_at(
+    pub(crate) fn measured_at(
         &self,
         name: &ResourceName,
         stored: Stored,
@@ -133,7 +133,7 @@ impl Leases {
     }
 
     /// True if a reading of the store's clock would probably shorten a lease of the last record.
-    pub(super) fn is_overdue(&self, name: &ResourceName, now: Instant, times: StoreTimes) -> bool {
+    pub(crate) fn is_overdue(&self, name: &ResourceName, now: Instant, times: StoreTimes) -> bool {
         let is_overdue = |lease: &SeenLease| {
             let Some(Stamp::At(at)) = lease.stamp else { return false };
             // The `lock_delay` of a lease that has ended depends on when it did.
@@ -145,7 +145,7 @@ impl Leases {
     }
 
     /// A measured record with the ends that its leases probably have. Only for display.
-    pub(super) fn likely(
+    pub(crate) fn likely(
         &self,
         name: &ResourceName,
         stored: &Stored,
@@ -162,7 +162,7 @@ impl Leases {
     }
 
     /// The text of a record that is about to be written, with the stamps of its unchanged leases.
-    pub(super) fn stamped(&self, name: &ResourceName, text: &str) -> String {
+    pub(crate) fn stamped(&self, name: &ResourceName, text: &str) -> String {
         let (mut stamped, records) = (text.to_owned(), self.records());
         let seen = records.get(name).filter(|seen| seen.values().any(|it| it.stamp.is_some()));
         let Some(seen) = seen else { return stamped };
@@ -175,7 +175,7 @@ impl Leases {
     }
 
     /// The holds of the last record that have no stamp, except for those of the client `own`.
-    pub(super) fn unstamped_holds(&self, name: &ResourceName, own: u64) -> Vec<LeaseId> {
+    pub(crate) fn unstamped_holds(&self, name: &ResourceName, own: u64) -> Vec<LeaseId> {
         let records = self.records();
         let leases = records.get(name).into_iter().flat_map(|seen| seen.values());
         let unstamped = leases.filter(|lease| lease.stamp.is_none()).map(|lease| lease.id);
@@ -183,17 +183,17 @@ impl Leases {
     }
 
     /// True if this client remembers a record of the lock.
-    pub(super) fn has_seen(&self, name: &ResourceName) -> bool {
+    pub(crate) fn has_seen(&self, name: &ResourceName) -> bool {
         self.records().contains_key(name)
     }
 
     /// True if this client has measured the lease before.
-    pub(super) fn knows(&self, name: &ResourceName, id: &LeaseId) -> bool {
+    pub(crate) fn knows(&self, name: &ResourceName, id: &LeaseId) -> bool {
         self.records().get(name).is_some_and(|seen| find(seen, id).is_some())
     }
 
     /// Notes an own write, whose times count from `base`.
-    pub(super) fn wrote(&self, name: &ResourceName, text: &str, (write, base): (u64, Instant)) {
+    pub(crate) fn wrote(&self, name: &ResourceName, text: &str, (write, base): (u64, Instant)) {
         match Record::read(text, base, write) {
             Ok(mut record) if !record.is_idle() => {
                 remember(&mut self.records(), name, leases_of(&mut record, text), base)
@@ -203,13 +203,13 @@ impl Leases {
     }
 
     /// Forgets a lock that is free.
-    pub(super) fn forget(&self, name: &ResourceName) {
+    pub(crate) fn forget(&self, name: &ResourceName) {
         self.records().remove(name);
     }
 
     /// How long the store must keep a record that is about to be written. `None` if no holder got a
     /// new lease: then it is kept as long as before.
-    pub(super) fn kept_for(&self, name: &ResourceName, text: &str) -> Option<Keep> {
+    pub(crate) fn kept_for(&self, name: &ResourceName, text: &str) -> Option<Keep> {
         let mut record = Record::read(text, ZERO, 1).ok()?;
         let view = record.view(ZERO);
         let span = view.holders.iter().map(|holder| holder.left).max()?;

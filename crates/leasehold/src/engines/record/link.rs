@@ -1,8 +1,8 @@
 //! A connection that is opened again whenever it is lost.
 
 use super::store::Claims;
-use crate::dial;
 use crate::error::Error;
+use crate::net::dial;
 use crate::world::World;
 use futures_util::future::select;
 use std::future::Future;
@@ -22,10 +22,10 @@ const PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)
 const PAUSE_OF_HOLDER: Duration = Duration::from_millis(100);
 
 /// Moves the bytes of a connection; it ends with the connection, and closes it when it is dropped.
-pub(super) type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
+pub(crate) type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Opens connections to one store.
-pub(super) trait Opener: Send + Sync + 'static {
+pub(crate) trait Opener: Send + Sync + 'static {
     /// What requests need.
     type Session: Send + Sync + 'static;
 
@@ -38,7 +38,7 @@ pub(super) trait Opener: Send + Sync + 'static {
 
 /// The connection. It is closed when this is dropped.
 #[derive(Debug)]
-pub(super) struct Link<S> {
+pub(crate) struct Link<S> {
     state: watch::Receiver<State<S>>,
     signals: Arc<Signals>,
 }
@@ -59,7 +59,7 @@ enum State<S> {
 
 impl<S: Send + Sync + 'static> Link<S> {
     /// Begins to open it. After each loss, `claims` are told once it is back.
-    pub(super) fn new(
+    pub(crate) fn new(
         opener: Arc<impl Opener<Session = S>>,
         world: &World,
         claims: Claims,
@@ -81,7 +81,7 @@ impl<S: Send + Sync + 'static> Link<S> {
     ///
     /// # Errors
     /// That of the last attempt, at once, while the store cannot be reached. Nothing was sent then.
-    pub(super) async fn session(&self) -> Result<Arc<S>, Error> {
+    pub(crate) async fn session(&self) -> Result<Arc<S>, Error> {
         let mut state = self.state.clone();
         match state.wait_for(|state| !matches!(state, State::Opening)).await.as_deref() {
             Ok(State::Up(session)) => Ok(Arc::clone(session)),
@@ -91,12 +91,12 @@ impl<S: Send + Sync + 'static> Link<S> {
     }
 
     /// A request was not answered in time: closes the connection and opens another.
-    pub(super) fn suspect(&self) {
+    pub(crate) fn suspect(&self) {
         self.signals.suspected.notify_waiters();
     }
 
     /// Closes the connection for good.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.signals.closed.notify_one();
     }
 }

@@ -5,71 +5,36 @@
 //! Redis uses this engine too, for locks with several permits.
 
 mod access;
-mod admission;
+pub(super) mod admission;
 mod alone;
 mod apply;
-#[cfg(feature = "etcd")]
-pub mod etcd;
 mod follow;
-#[cfg(any(feature = "kubernetes", feature = "objects"))]
-#[cfg_attr(
-    not(all(feature = "kubernetes", feature = "objects")),
-    allow(dead_code, reason = "each store uses a part")
-)]
-mod http;
 mod known;
-#[cfg(feature = "kubernetes")]
-pub mod kubernetes;
 mod lanes;
 #[cfg(any(feature = "etcd", feature = "kubernetes", feature = "objects", feature = "zookeeper"))]
 #[cfg_attr(
     not(all(feature = "etcd", feature = "objects")),
     allow(dead_code, reason = "each store uses a part")
 )]
-mod leases;
+pub(super) mod leases;
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "postgres", feature = "zookeeper"))]
-mod link;
+pub(super) mod link;
 mod locks;
-#[cfg(feature = "mysql")]
-pub mod mysql;
-#[cfg(feature = "objects")]
-pub mod objects;
-#[cfg(any(feature = "kubernetes", feature = "objects"))]
-mod pool;
-#[cfg(feature = "postgres")]
-pub mod postgres;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
-mod servers;
-#[cfg(feature = "_simulation")]
-pub(crate) mod simulated;
+pub(super) mod servers;
 #[cfg(any(feature = "kubernetes", feature = "objects"))]
-mod spelling;
+pub(super) mod spelling;
 #[cfg(any(feature = "etcd", feature = "kubernetes", feature = "objects", feature = "zookeeper"))]
-mod stamps;
+pub(super) mod stamps;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
-mod statements;
+pub(super) mod statements;
 #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "the other stores use a part"))]
 pub(super) mod store;
 #[cfg(any(feature = "kubernetes", feature = "objects"))]
-mod store_clock;
+pub(super) mod store_clock;
 mod sweep;
 pub(super) mod text;
-#[cfg(any(
-    feature = "etcd",
-    feature = "kubernetes",
-    feature = "mysql",
-    feature = "objects",
-    feature = "postgres",
-    feature = "zookeeper"
-))]
-#[cfg_attr(
-    not(any(feature = "etcd", feature = "mysql", feature = "postgres", feature = "zookeeper")),
-    allow(dead_code, reason = "a bucket has no login of its own")
-)]
-mod url;
 mod watch;
-#[cfg(feature = "zookeeper")]
-pub mod zookeeper;
 
 use crate::engine::{
     Answer, Capabilities, ClaimInfo, Context, Engine, Event, Inspection, Operation, Reach, Reply,

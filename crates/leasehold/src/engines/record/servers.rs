@@ -1,8 +1,8 @@
 //! The servers of a URL, of which any will do.
 
-use super::url::{self, StoreUrl, decoded};
-use crate::dial;
 use crate::error::{Error, ErrorKind};
+use crate::net::dial;
+use crate::url::parts::{self, StoreUrl, decoded};
 use crate::world::World;
 use std::future::Future;
 use std::io;
@@ -14,13 +14,13 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// What `//USER:PASSWORD@HOST:PORT,HOST:PORT/PATH` says.
 #[derive(Debug)]
-pub(super) struct Servers {
+pub(crate) struct Servers {
     /// Each with its port.
-    pub(super) hosts: Vec<String>,
+    pub(crate) hosts: Vec<String>,
     /// Name and password.
-    pub(super) login: Option<(String, String)>,
+    pub(crate) login: Option<(String, String)>,
     /// With the slash that it begins with, or empty.
-    pub(super) path: String,
+    pub(crate) path: String,
     /// The server to begin with. One that was used, or that did not answer, is not tried again
     /// before the others.
     next: AtomicUsize,
@@ -28,15 +28,15 @@ pub(super) struct Servers {
 
 impl Servers {
     /// Reads a URL. `None` if it has another form.
-    pub(super) fn read(own: &StoreUrl, port: u16) -> Option<Servers> {
+    pub(crate) fn read(own: &StoreUrl, port: u16) -> Option<Servers> {
         let login = match own.login() {
             Some((name, password)) => Some((decoded(name)?, decoded(password?)?)),
             None => None,
         };
         let with_port = |host: &str| {
-            let (name, given) = url::host_and_port(host)?;
+            let (name, given) = parts::host_and_port(host)?;
             let name = if name.is_empty() { "localhost" } else { name };
-            Some(url::place(name, given.unwrap_or(port)))
+            Some(parts::place(name, given.unwrap_or(port)))
         };
         let hosts = own.hosts.split(',').map(with_port).collect::<Option<Vec<String>>>()?;
         let path = own.path.trim_end_matches('/').to_owned();
@@ -47,7 +47,7 @@ impl Servers {
     ///
     /// # Errors
     /// That of the last server, or at once one that the others would return too.
-    pub(super) async fn first<T, F>(
+    pub(crate) async fn first<T, F>(
         &self,
         world: &World,
         open: impl Fn(usize) -> F,
@@ -78,7 +78,7 @@ fn silent(place: &str) -> Error {
 }
 
 /// The name and the port in one of [`Servers::hosts`].
-pub(super) fn host_and_port(host: &str) -> (&str, u16) {
+pub(crate) fn host_and_port(host: &str) -> (&str, u16) {
     let (name, port) = host.rsplit_once(':').unwrap_or((host, ""));
     (name.trim_matches(['[', ']']), port.parse().unwrap_or(0))
 }

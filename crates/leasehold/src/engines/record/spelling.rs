@@ -5,7 +5,7 @@ const LONGEST: usize = 253;
 
 /// How a store spells the name of a lock: as it is if that is a host name in small letters, as
 /// Kubernetes asks for. Otherwise what can be read of it, and a hash of the whole.
-pub(super) fn spelled(name: &str) -> String {
+pub(crate) fn spelled(name: &str) -> String {
     if is_host_name(name) && !has_hash(name) {
         return name.to_owned();
     }
@@ -28,7 +28,7 @@ pub(super) fn spelled(name: &str) -> String {
 /// True if a store could spell the name, but it gets a hash so that it cannot collide with the
 /// spelling of another name.
 #[cfg(feature = "kubernetes")]
-pub(super) fn is_reserved(name: &str) -> bool {
+pub(crate) fn is_reserved(name: &str) -> bool {
     is_host_name(name) && has_hash(name)
 }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// The latest end of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stamp {
+pub(crate) enum Stamp {
     /// This time of the store's clock.
     At(Instant),
     /// This long before an etcd lease expires.
@@ -27,7 +27,7 @@ pub(super) enum Stamp {
 }
 
 /// The stamps in the text of a record. A line that cannot be read is skipped.
-pub(super) fn read(text: &str) -> impl Iterator<Item = (LeaseId, Stamp)> {
+pub(crate) fn read(text: &str) -> impl Iterator<Item = (LeaseId, Stamp)> {
     text.lines().filter(|line| line.starts_with(['e', 't'])).filter_map(read_line)
 }
 
@@ -53,7 +53,7 @@ fn read_line(line: &str) -> Option<(LeaseId, Stamp)> {
 }
 
 /// Appends the line of a stamp. Rounding never makes the end earlier.
-pub(super) fn write(text: &mut String, lease: LeaseId, stamp: Stamp) {
+pub(crate) fn write(text: &mut String, lease: LeaseId, stamp: Stamp) {
     let LeaseId { claim, token, number } = lease;
     let token = token.map_or("-".to_owned(), |token| token.counter().to_string());
     // Writing to a string cannot fail.

@@ -1,7 +1,7 @@
 //! SQL for an administrator, as errors show it.
 
 /// Returns statements without comments and on one line, as an error shows them.
-pub(super) fn pasteable(sql: &str) -> String {
+pub(crate) fn pasteable(sql: &str) -> String {
     let lines = sql.lines().filter(|line| !line.starts_with("--"));
     let words = lines.flat_map(str::split_ascii_whitespace);
     words.collect::<Vec<_>>().join(" ")

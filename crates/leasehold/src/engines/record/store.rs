@@ -315,22 +315,22 @@ pub(crate) struct Claims {
 
 /// What this client knows of a claim that has not ended.
 #[derive(Debug)]
-pub(super) struct OpenClaim {
+pub(crate) struct OpenClaim {
     name: ResourceName,
     /// The record, if this claim is alone in it.
     pub(super) alone: Option<Alone>,
     /// When it was requested last.
-    pub(super) requested: Option<Instant>,
+    pub(crate) requested: Option<Instant>,
     /// A request of it was not answered, and may be executed later.
-    pub(super) unanswered: bool,
+    pub(crate) unanswered: bool,
     /// Its last request has met a client of another engine, which may notify nobody here.
-    pub(super) is_blocked: bool,
+    pub(crate) is_blocked: bool,
     /// It may have a place in the queue of that engine, or its turn there.
-    pub(super) is_queued: bool,
+    pub(crate) is_queued: bool,
     /// It has found the queue full, and has no place that it refreshes.
-    pub(super) is_outside: bool,
+    pub(crate) is_outside: bool,
     /// It was granted.
-    pub(super) holds: bool,
+    pub(crate) holds: bool,
 }
 
 impl Claims {
@@ -339,7 +339,7 @@ impl Claims {
     }
 
     /// A claim is requested, perhaps not for the first time.
-    pub(super) fn begin(&self, claim: ClaimId, name: &ResourceName) {
+    pub(crate) fn begin(&self, claim: ClaimId, name: &ResourceName) {
         self.open().entry(claim).or_insert_with(|| {
             self.lanes().begin(name);
             OpenClaim {
@@ -356,7 +356,7 @@ impl Claims {
     }
 
     /// A claim has ended.
-    pub(super) fn end(&self, claim: ClaimId) {
+    pub(crate) fn end(&self, claim: ClaimId) {
         if let Some(ended) = self.open().remove(&claim) {
             self.lanes().end(&ended.name);
         }
@@ -369,16 +369,16 @@ impl Claims {
     }
 
     /// True if this client holds a lock.
-    pub(super) fn hold_any(&self) -> bool {
+    pub(crate) fn hold_any(&self) -> bool {
         self.open().values().any(|open| open.holds)
     }
 
     /// Which connection the requests for a lock use.
-    pub(super) fn lanes(&self) -> MutexGuard<'_, Lanes> {
+    pub(crate) fn lanes(&self) -> MutexGuard<'_, Lanes> {
         self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn open(&self) -> MutexGuard<'_, FxHashMap<ClaimId, OpenClaim>> {
+    pub(crate) fn open(&self) -> MutexGuard<'_, FxHashMap<ClaimId, OpenClaim>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -392,7 +392,7 @@ impl Claims {
     /// The notifications of one client in one write have come; each line ends with a token's place
     /// in the write.
     #[cfg(any(feature = "etcd", feature = "zookeeper"))]
-    pub(super) fn delivered(&self, lines: &str, write: u64) {
+    pub(crate) fn delivered(&self, lines: &str, write: u64) {
         for line in lines.lines() {
             if let Some((message, place)) = line.rsplit_once(' ')
                 && let Ok(place) = place.parse::<u64>()
@@ -403,7 +403,7 @@ impl Claims {
     }
 
     /// The connection is back: notifications may have been missed.
-    pub(super) fn reconnected(&self) {
+    pub(crate) fn reconnected(&self) {
         // Collected first: an event may end a claim, which locks them.
         let claims: Vec<ClaimId> = self.open().keys().copied().collect();
         claims.into_iter().for_each(|claim| self.events.send(Event::AskAgain(claim)));

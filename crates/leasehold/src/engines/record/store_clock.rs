@@ -4,9 +4,9 @@
 //! suggests that a lease may have expired. The client then has the store stamp a write, and compares
 //! that with the stamp of the lease: two readings of one clock.
 
-use super::http::Http;
 use super::leases::StoreTimes;
 use crate::error::{Error, ErrorKind};
+use crate::net::http::Http;
 use leasehold_core::Instant;
 use std::future::Future;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -23,7 +23,7 @@ const OFFSET_LIFE: Duration = Duration::from_secs(600);
 
 /// What one client knows of the store's clock.
 #[derive(Debug, Default)]
-pub(super) struct StoreClock {
+pub(crate) struct StoreClock {
     /// When the last attempt began. Locked during an attempt.
     asked: tokio::sync::Mutex<Option<Instant>>,
     last: Mutex<Option<Reading>>,
@@ -38,19 +38,13 @@ struct Reading {
     date_ahead: Duration,
 }
 
-/// An instant of the store's clock. `None` for 1970, which stands for a missing header.
-pub(super) fn stamp(seconds: i64) -> Option<Instant> {
-    let seconds = u64::try_from(seconds).ok().filter(|seconds| *seconds > 0)?;
-    Some(Instant::from_nanos(seconds.checked_mul(1_000_000_000)?))
-}
-
 impl StoreClock {
     fn last(&self) -> MutexGuard<'_, Option<Reading>> {
         self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The times for a record that the store has stamped with `written`.
-    pub(super) fn times(&self, http: &Http, written: Option<Instant>) -> StoreTimes {
+    pub(crate) fn times(&self, http: &Http, written: Option<Instant>) -> StoreTimes {
         let (now, date) = (http.world().now(), http.date());
         let last = *self.last();
         let recent = |life| last.filter(|reading| now.since(reading.seen) < life);
@@ -66,7 +60,7 @@ impl StoreClock {
 
     /// Reads the clock by `probe`, unless that was tried just now; then waits for that attempt. After
     /// an error, leases are measured by this client's clock alone.
-    pub(super) async fn read(
+    pub(crate) async fn read(
         &self,
         http: &Http,
         probe: impl Future<Output = Result<Option<Instant>, Error>>,
@@ -94,7 +88,7 @@ impl StoreClock {
 
 /// Compares a fresh stamp of the store with the `Date` header of its response.
 #[cfg(feature = "diagnose")]
-pub(super) fn diagnose(
+pub(crate) fn diagnose(
     id: &'static str,
     http: &Http,
     stamp: Option<Instant>,

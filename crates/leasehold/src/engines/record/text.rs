@@ -9,10 +9,10 @@ use leasehold_core::{Blocker, ClaimId, Instant, ResourceName};
 use std::collections::BTreeMap;
 
 /// The clients in a text, each with its line.
-pub(super) struct Clients<'a>(BTreeMap<u64, &'a str>);
+pub(crate) struct Clients<'a>(BTreeMap<u64, &'a str>);
 
 /// The line of a client.
-pub(super) fn client_line(client: u64, about: &ClientInfo) -> String {
+pub(crate) fn client_line(client: u64, about: &ClientInfo) -> String {
     let about =
         serde_json::to_string(about).expect("a struct of texts and a number has a JSON form");
     format!("i {client:016x} {about}\n")
@@ -30,7 +30,7 @@ pub(crate) fn read(stored: &Stored) -> Result<Record, Error> {
 }
 
 /// The error of a record that this version cannot read.
-pub(super) fn unreadable(error: TextError) -> Error {
+pub(crate) fn unreadable(error: TextError) -> Error {
     match error {
         TextError::Newer { .. } => {
             Error::unsupported("a newer version of Leasehold uses this lock: update this one")
@@ -44,7 +44,7 @@ pub(super) fn unreadable(error: TextError) -> Error {
 }
 
 /// Writes a record, and the clients that it still names.
-pub(super) fn write(record: &Record, base: Instant, clients: &Clients<'_>) -> String {
+pub(crate) fn write(record: &Record, base: Instant, clients: &Clients<'_>) -> String {
     let mut text = String::with_capacity(256);
     record.write(base, &mut text);
     let named = record.clients();
@@ -58,7 +58,7 @@ pub(super) fn write(record: &Record, base: Instant, clients: &Clients<'_>) -> St
 
 impl<'a> Clients<'a> {
     /// Those of `text`, and the one with this line.
-    pub(super) fn of(text: &'a str, own: &'a str) -> Clients<'a> {
+    pub(crate) fn of(text: &'a str, own: &'a str) -> Clients<'a> {
         Clients(
             text.split_inclusive('\n')
                 .chain([own])

@@ -2,53 +2,33 @@
 //!
 #![doc = include_str!("docs.md")]
 
-mod claim;
-mod claims;
-mod cluster;
-mod config;
-mod connection;
 #[cfg(feature = "diagnose")]
 pub mod diagnose;
-mod durable;
-mod errors;
-mod handshake;
-mod inspect;
-mod locks;
-mod messages;
-mod node;
-mod permits;
-pub mod quorum;
-mod redirects;
-mod registry;
-mod release;
-mod script;
-mod sentinel;
-mod servers;
-mod socket;
-#[cfg(feature = "tls")]
-mod tls;
-mod tracking;
+mod lock;
+pub mod redlock;
+mod transport;
 
-pub use config::RedisOptions;
-pub use socket::Stream;
+pub use redlock as quorum;
+pub use transport::config::RedisOptions;
+pub use transport::socket::Stream;
 
 use crate::engine::{
     Answer, Capabilities, Context, Engine, Event, Inspection, Reach, Reply, Request,
 };
 use crate::error::Error;
-use crate::store_url::clean_url;
+use crate::url::clean_url;
 use crate::world::World;
-use cluster::Cluster;
-use config::Target;
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use leasehold_wire::{SLOTS, Space};
-use locks::Locks;
-use node::{ClientEnd, News, Node, Subscriber};
-use servers::Servers;
+use lock::locks::Locks;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use tokio::sync::Notify;
+use transport::cluster::Cluster;
+use transport::config::Target;
+use transport::node::{ClientEnd, News, Node, Subscriber};
+use transport::servers::Servers;
 
 /// The engine's name, for errors.
 const NAME: &str = "redis";
@@ -69,11 +49,13 @@ pub(crate) fn destination(url: &str) -> Result<String, Error> {
 /// Reads the reply to `CLUSTER SLOTS`, or a refusal that names another node.
 #[cfg(fuzzing)]
 pub(crate) fn read_any(bytes: &[u8]) {
-    match ::redis::parse_redis_value(bytes).map(errors::reply) {
+    match ::redis::parse_redis_value(bytes).map(transport::errors::reply) {
         Ok(leasehold_wire::Reply::List(entries)) => {
             entries.iter().for_each(|entry| drop(leasehold_wire::SlotRange::read(entry)));
         }
-        Ok(refusal) => drop(cluster::Redirect::of(&errors::CommandError::refused(refusal, "GET"))),
+        Ok(refusal) => drop(transport::cluster::Redirect::of(
+            &transport::errors::CommandError::refused(refusal, "GET"),
+        )),
         Err(_) => {}
     }
 }
@@ -118,9 +100,9 @@ impl RedisEngine {
             };
         // Its drop ends the background work, also if this future is dropped.
         let engine = Arc::new(RedisEngine { locks: Locks::new(space, servers, context, &inbox) });
-        permits::start(&engine.locks, &for_permits);
+        lock::permits::start(&engine.locks, &for_permits);
         engine.locks.servers.connect().await.map_err(named)?;
-        engine.locks.world.spawn(registry::keep(Arc::clone(&engine.locks)));
+        engine.locks.world.spawn(lock::registry::keep(Arc::clone(&engine.locks)));
         Ok(engine)
     }
 
@@ -169,7 +151,7 @@ impl Engine for RedisEngine {
     fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
         let (locks, about) = (Arc::clone(&self.locks), resource.clone());
         Box::pin(async move {
-            inspect::one(&locks, resource, deadline)
+            lock::inspect::one(&locks, resource, deadline)
                 .await
                 .map_err(|error| error.on(NAME).about(&about))
         })
@@ -178,16 +160,16 @@ impl Engine for RedisEngine {
     fn watch(&self, resource: ResourceName, seen: Inspection) -> Answer<Inspection> {
         let locks = Arc::clone(&self.locks);
         Box::pin(async move {
-            let changed = tracking::watch(&locks, &resource, &seen).await;
+            let changed = lock::tracking::watch(&locks, &resource, &seen).await;
             changed.map_err(|error| error.on(NAME).about(&resource))
         })
     }
 
     fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
         let locks = Arc::clone(&self.locks);
-        Box::pin(
-            async move { inspect::all(&locks, deadline).await.map_err(|error| error.on(NAME)) },
-        )
+        Box::pin(async move {
+            lock::inspect::all(&locks, deadline).await.map_err(|error| error.on(NAME))
+        })
     }
 
     fn resize(
@@ -209,7 +191,7 @@ impl Engine for RedisEngine {
         let permits = self.permits().close();
         Box::pin(async move {
             permits.await?;
-            let left = registry::say_goodbye(&locks).await;
+            let left = lock::registry::say_goodbye(&locks).await;
             locks.close();
             left.map_err(|error| error.on(NAME))
         })

@@ -1,7 +1,7 @@
 //! Reads the URL of a lock database and finds the default one.
 
 use crate::error::Error;
-use crate::store_url::clean_url;
+use crate::url::clean_url;
 use std::env;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;

@@ -1,6 +1,6 @@
 //! The counters, gauges and histograms of one group of resources, and how each event changes them.
 
-use crate::observer::{Observed, What};
+use crate::observers::observer::{Observed, What};
 use crate::observers::words::{answer, failure, kind, loss};
 use metrics::{
     Counter, Gauge, Histogram, Key, KeyName, Label, Level, Metadata, Recorder, SharedString, Unit,

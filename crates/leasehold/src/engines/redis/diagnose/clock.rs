@@ -3,7 +3,7 @@
 use super::replication::replica_addresses;
 use super::server::Server;
 use super::server::{items, number, text, words};
-use crate::engines::redis::connection::Connection;
+use crate::engines::redis::transport::connection::Connection;
 use crate::error::Error;
 use crate::finding::Finding;
 use crate::finding::text::humane;

@@ -12,7 +12,7 @@ mod topology;
 pub use rights::commands;
 
 use super::NAME;
-use crate::engines::redis::config::{RedisOptions, Target};
+use crate::engines::redis::transport::config::{RedisOptions, Target};
 use crate::error::Error;
 use crate::finding::{Finding, Severity};
 use crate::world::World;

@@ -1,7 +1,7 @@
 //! The connection to the server: latency, connections, pushes, and delays inside the server.
 
 use super::server::{Denial, LIFE_MS, Server, items, number, text, words};
-use crate::engines::redis::script::eval;
+use crate::engines::redis::transport::script::eval;
 use crate::error::Error;
 use crate::finding::Finding;
 use crate::world::World;

@@ -1,7 +1,7 @@
 //! The server itself: version, role, cluster, replicas, and properties that cannot be read.
 
 use super::server::{Denial, Server};
-use crate::engines::redis::handshake::check_version;
+use crate::engines::redis::transport::handshake::check_version;
 use crate::finding::Finding;
 use crate::finding::text;
 

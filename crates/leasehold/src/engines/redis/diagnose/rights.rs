@@ -325,7 +325,7 @@ fn grant(server: &Server, rights: impl IntoIterator<Item = String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engines::redis::errors::commands_of;
+    use crate::engines::redis::transport::errors::commands_of;
 
     #[test]
     fn every_command_of_a_script_is_tried() {

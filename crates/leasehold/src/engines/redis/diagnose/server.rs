@@ -1,10 +1,10 @@
 //! The server under examination: a connection, its properties, and shell commands for it.
 
-use crate::engines::redis::config::{Address, Target};
-use crate::engines::redis::connection::{Connection, DeadlineWatch, OnPush};
-use crate::engines::redis::errors::{CommandError, reply};
-use crate::engines::redis::handshake;
-use crate::engines::redis::node::late_error;
+use crate::engines::redis::transport::config::{Address, Target};
+use crate::engines::redis::transport::connection::{Connection, DeadlineWatch, OnPush};
+use crate::engines::redis::transport::errors::{CommandError, reply};
+use crate::engines::redis::transport::handshake;
+use crate::engines::redis::transport::node::late_error;
 use crate::error::Error;
 use crate::finding::text;
 use crate::world::World;

@@ -2,10 +2,10 @@
 
 use super::{check, own_name};
 use crate::engine::{ClientInfo, Context, EventSender};
-use crate::engines::redis::cluster::Cluster;
-use crate::engines::redis::config::{Address, RedisOptions, Target};
-use crate::engines::redis::connection::DeadlineWatch;
-use crate::engines::redis::node::CONNECT;
+use crate::engines::redis::transport::cluster::Cluster;
+use crate::engines::redis::transport::config::{Address, RedisOptions, Target};
+use crate::engines::redis::transport::connection::DeadlineWatch;
+use crate::engines::redis::transport::node::CONNECT;
 use crate::engines::redis::{NAME, NewsInbox};
 use crate::error::Error;
 use crate::finding::Finding;

@@ -1,0 +1,150 @@
+//! Finds dangers for locks in a store. `leasehold doctor` prints the findings.
+
+mod fallback;
+
+pub use crate::finding::{Finding, Severity, text};
+
+use crate::client::Client;
+use crate::engines::clean_url;
+use crate::error::Error;
+use crate::world::{self, World};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Checks the store that `url` names, and its fall-back, if there is one. Leaves nothing in the
+/// store.
+///
+/// # Errors
+/// The errors of [`Client::connect`]. If there is a fall-back, the first store may be down.
+///
+/// # Cancel safety
+/// If the future is dropped, the keys of the checks expire within 30 s.
+///
+/// # Examples
+/// ```
+/// # async fn example() -> Result<(), leasehold::Error> {
+/// for finding in leasehold::diagnose::diagnose("redis://localhost", None).await? {
+///     println!("{:?}: {}", finding.severity, finding.title);
+/// }
+/// # Ok(())
+/// # }
+/// ```
+pub async fn diagnose(url: &str, fallback: Option<&str>) -> Result<Vec<Finding>, Error> {
+    let world = World::with_thread("leasehold-doctor")
+        .map_err(|error| Error::unavailable("the system refuses a thread").caused_by(error))?;
+    let thread = Thread(world.clone());
+    let (told, findings) = oneshot::channel();
+    let (url, fallback) = (clean_url(url)?, fallback.map(clean_url).transpose()?);
+    world.spawn(async move {
+        // The caller may have dropped its future.
+        let _ = told.send(all(&url, fallback.as_deref(), &thread.0).await);
+    });
+    findings.await.unwrap_or_else(|_| Err(Error::unavailable("the checks ended early")))
+}
+
+/// Ends the thread of the checks.
+struct Thread(World);
+
+impl Drop for Thread {
+    fn drop(&mut self) {
+        self.0.stop();
+    }
+}
+
+async fn all(url: &str, fallback: Option<&str>, world: &World) -> Result<Vec<Finding>, Error> {
+    let Some(database) = fallback else { return store(url, world).await };
+    // The database must be up, unlike the first store.
+    let second = store(database, world).await?;
+    let first = store(url, world).await;
+    let mut findings = first.unwrap_or_else(|error| vec![fallback::first_is_down(&error)]);
+    findings.extend(second);
+    findings.extend(fallback::checks(url, database).await?);
+    Ok(findings)
+}
+
+#[cfg_attr(
+    not(any(
+        feature = "kubernetes",
+        feature = "mysql",
+        feature = "objects",
+        feature = "postgres",
+        feature = "redis",
+        feature = "sqlite"
+    )),
+    allow(unused_variables, reason = "the other stores need no thread")
+)]
+async fn store(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
+    let (mut findings, latency) = match url.split(':').next().unwrap_or_default() {
+        #[cfg(feature = "sqlite")]
+        "sqlite" => return crate::engines::sqlite::diagnose::diagnose(url, world).await,
+        #[cfg(feature = "redis")]
+        scheme if scheme.starts_with("redis") => {
+            return crate::engines::redis::diagnose::diagnose(url, world).await;
+        }
+        #[cfg(feature = "redis")]
+        "redlock" | "redlocks" => {
+            return crate::engines::redis::redlock::diagnose::diagnose(url, world).await;
+        }
+        #[cfg(feature = "postgres")]
+        "postgres" | "postgresql" | "postgres+tls" => {
+            (crate::engines::postgres::diagnose::diagnose(url, world).await?, "postgres.latency")
+        }
+        #[cfg(feature = "mysql")]
+        "mysql" | "mariadb" | "mysql+tls" => {
+            (crate::engines::mysql::diagnose::diagnose(url, world).await?, "mysql.latency")
+        }
+        "etcd" | "etcd+tls" => (Vec::new(), "etcd.latency"),
+        "zookeeper" | "zookeeper+tls" => (Vec::new(), "zookeeper.latency"),
+        #[cfg(feature = "objects")]
+        "s3" | "gs" | "az" => {
+            (crate::engines::objects::diagnose::diagnose(url, world).await?, "objects.latency")
+        }
+        #[cfg(feature = "kubernetes")]
+        "kubernetes" => {
+            let findings = crate::engines::kubernetes::diagnose::diagnose(url, world).await?;
+            // Without all rights, the next check fails, and says less.
+            if findings.iter().any(|finding| finding.severity == Severity::Danger) {
+                return Ok(findings);
+            }
+            (findings, "kubernetes.latency")
+        }
+        // A store in memory has no checks. An unknown scheme is an error, as for a client.
+        _ => return Client::connect(url).await.map(|_| Vec::new()),
+    };
+    findings.push(measure(url, latency).await?);
+    Ok(findings)
+}
+
+/// Measures locks and releases of a name of its own.
+async fn measure(url: &str, id: &'static str) -> Result<Finding, Error> {
+    let client = connect(url).await?;
+    let lock = client.mutex(own_name())?;
+    let mut times = Vec::new();
+    // A store that allows one write per second would take most of a minute for all rounds.
+    while times.len() < 20 && times.iter().sum::<Duration>() < Duration::from_secs(5) {
+        let begun = world::boottime();
+        if let Some(guard) = lock.try_acquire().await? {
+            guard.release().await?;
+        }
+        times.push(world::boottime().since(begun));
+    }
+    client.shutdown().await;
+    times.sort();
+    let (median, longest) = (times[times.len() / 2], times[times.len() - 1]);
+    let seen = format!("a lock and its release took {median:.1?}, and {longest:.1?} at most");
+    Ok(if longest < Duration::from_millis(500) {
+        Finding::ok(id, "the server answers in time", seen)
+    } else {
+        Finding::warning(id, "the server is slow", seen)
+            .means("A lease may end before its renewal is answered; choose a longer ttl.")
+    })
+}
+
+async fn connect(url: &str) -> Result<Client, Error> {
+    Client::builder().label("doctor".to_owned()).connect(url).await
+}
+
+/// Returns the name of a lock that no other process uses.
+fn own_name() -> String {
+    format!("leasehold-doctor:{}", std::process::id())
+}

@@ -1,0 +1,459 @@
+//! The store in etcd 3.4 or newer.
+//!
+//! | key | value |
+//! |---|---|
+//! | `leasehold/r/NAME\n` | the record |
+//! | `leasehold/r/NAME\n`, a claim and a number | a waiter's request that was appended later |
+//! | `leasehold/i/CLIENT` | the notifications of one client |
+//! | `leasehold/t/ID` | empty; exists while a [timer](timers) runs |
+//!
+//! etcd has no clock to read, so clients measure the leases: see [`Leases`]. For clients that look
+//! only once, an etcd lease removes the record some time after its last holder's lease has ended.
+
+mod messages;
+mod opener;
+mod session;
+mod timers;
+
+use crate::engine::changes::NextChange;
+use crate::engine::{Context, Engine};
+use crate::engines::record::RecordEngine;
+use crate::engines::record::leases::{self, Keep, Leases};
+use crate::engines::record::link::Link;
+use crate::engines::record::store::{Change, Claims, Notification, RecordStore, Stored, Write};
+use crate::error::Error;
+use crate::url::parts::StoreUrl;
+use crate::world::World;
+use futures_util::future::{join_all, try_join_all};
+use leasehold_core::table::Tokens;
+use leasehold_core::{Instant, ResourceName};
+use messages::{
+    Compare, DeleteRequest, GrantRequest, GrantResponse, KeyValue, LeaseRequest, LeaseResponse,
+    Operate, PutRequest, RangeRequest, RangeResponse, RequestOp, RevokeRequest, RevokeResponse,
+    TxnRequest, TxnResponse,
+};
+use opener::EtcdOpener;
+use session::{Session, explain};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use timers::TimerBudget;
+use tokio::sync::Mutex;
+use tonic::Status;
+
+/// Connects to the servers at `url`: `etcd://[user:password@]host[:port][,host…][?prefix=…]`, or
+/// `etcd+tls://…` (also `?ca=FILE`, `?cert=FILE&key=FILE`).
+///
+/// # Errors
+/// Config for what the URL says, permission for user, password and rights, else unavailable. There
+/// is one attempt; later losses are mended in the background.
+///
+/// # Cancel safety
+/// If the future is dropped, nothing stays behind.
+pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
+    let claims = Claims::new(context.events.clone());
+    let failed = |error: Error| error.on(Etcd::NAME);
+    let (opener, prefix) = read(url, &context, &claims).map_err(failed)?;
+    let link = Link::new(Arc::new(opener), &context.world, claims.clone());
+    link.session().await.map_err(failed)?;
+    let world = context.world.clone();
+    let (leases, expiries) = (Leases::default(), Mutex::default());
+    let (client, timers, unanswered) =
+        (context.client, TimerBudget::new(world.now()), AtomicUsize::new(0));
+    let store = Etcd { link, prefix, client, world, leases, timers, expiries, unanswered };
+    Ok(RecordEngine::start(store, &context, claims))
+}
+
+/// Reads a URL. Also returns the prefix of all keys.
+fn read(url: &str, context: &Context, claims: &Claims) -> Result<(EtcdOpener, String), Error> {
+    let own = StoreUrl::split(url, &["prefix", "tls", "ca", "cert", "key"])?;
+    let prefix = own.get("prefix").unwrap_or("leasehold/").to_owned();
+    let inbox = inbox(&prefix, context.client);
+    Ok((EtcdOpener::new(&own, inbox, claims.clone(), &context.world)?, prefix))
+}
+
+/// Where a URL leads, without a connection.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error> {
+    let (opener, prefix) = read(url, context, &Claims::new(context.events.clone()))?;
+    Ok(format!("{} {prefix}", crate::engines::record::link::Opener::place(&opener)))
+}
+
+struct Etcd {
+    link: Link<Session>,
+    prefix: String,
+    client: u64,
+    world: World,
+    leases: Leases,
+    timers: TimerBudget,
+    /// By the time that a record is to be kept, in seconds, which is a power of two.
+    expiries: Mutex<BTreeMap<u64, Expiry>>,
+    /// How many writes were sent whose outcome is not known. The server may still execute them.
+    unanswered: AtomicUsize,
+}
+
+/// An etcd lease for the writes of this client, and until when it lasts at least. It is never kept
+/// alive: an old leader may revoke leases that a new one has renewed.
+struct Expiry {
+    id: i64,
+    end: Instant,
+}
+
+/// How much longer than its holders a record is kept at least, so that waiters see first that a
+/// lease has ended.
+const SPARE: Duration = Duration::from_secs(2);
+
+/// One write has this many tokens.
+const TOKENS: u64 = Tokens::PER_WRITE as u64;
+
+/// The number of the write that made this revision.
+fn write_number(revision: i64) -> u64 {
+    revision.cast_unsigned().saturating_mul(TOKENS)
+}
+
+fn inbox(prefix: &str, client: u64) -> String {
+    format!("{prefix}i/{client:016x}")
+}
+
+/// All keys that begin with `prefix`.
+fn range(prefix: &str) -> RangeRequest {
+    let mut range_end = prefix.as_bytes().to_vec();
+    // No prefix of ours ends with 0xff.
+    *range_end.last_mut().expect("a prefix is not empty") += 1;
+    RangeRequest { key: prefix.as_bytes().to_vec(), range_end }
+}
+
+impl Etcd {
+    /// The key of a record. It is a prefix of the keys of its places and of no other: a name has no
+    /// control characters.
+    fn key(&self, name: &str) -> String {
+        format!("{}r/{name}\n", self.prefix)
+    }
+
+    async fn read(&self, request: RangeRequest) -> Result<(Vec<KeyValue>, i64), Error> {
+        let session = self.link.session().await?;
+        let found: RangeResponse =
+            session.call("/etcdserverpb.KV/Range", request).await.map_err(explain)?;
+        Ok((found.kvs, found.header.unwrap_or_default().revision))
+    }
+
+    /// An etcd lease for a write.
+    async fn expiry(&self, session: &Session, keep: Keep) -> Result<i64, Error> {
+        let span = match keep {
+            Keep::AtLeast(span) => span,
+            Keep::Exactly(span) => {
+                let ttl = span.as_secs_f64().ceil() as i64;
+                return Ok(grant(session, ttl).await?.id);
+            }
+        };
+        let kept = ((span + SPARE).as_secs_f64().ceil() as u64).next_power_of_two();
+        let (mut expiries, now) = (self.expiries.lock().await, self.world.now());
+        if let Some(expiry) =
+            expiries.get(&kept).filter(|expiry| now + Duration::from_secs(kept) <= expiry.end)
+        {
+            return Ok(expiry.id);
+        }
+        // Half as long again, so that most writes need no new one.
+        let ttl = kept + kept / 2;
+        let granted = grant(session, ttl.cast_signed()).await?;
+        expiries.insert(kept, Expiry { id: granted.id, end: now + Duration::from_secs(ttl) });
+        Ok(granted.id)
+    }
+
+    /// Writes, with an etcd lease if the keys are to be kept for another time than before. Returns
+    /// the record if the comparison fails.
+    async fn write(
+        &self,
+        name: &ResourceName,
+        keep: Option<Keep>,
+        request: impl Fn(Option<i64>) -> TxnRequest,
+    ) -> Result<Result<u64, Stored>, Error> {
+        let session = self.link.session().await?;
+        let Some(keep) = keep else {
+            return self.written(name, self.commit(&session, request(None)).await).await;
+        };
+        let lease = self.expiry(&session, keep).await?;
+        let mut reply = self.commit(&session, request(Some(lease))).await;
+        if reply
+            .as_ref()
+            .is_err_and(|status| status.message().contains("requested lease not found"))
+        {
+            // Revoked, or lost with the server's data. Nothing was written.
+            self.expiries.lock().await.retain(|_, expiry| expiry.id != lease);
+            let lease = self.expiry(&session, keep).await?;
+            reply = self.commit(&session, request(Some(lease))).await;
+        }
+        self.written(name, reply).await
+    }
+
+    async fn commit(&self, session: &Session, request: TxnRequest) -> Result<TxnResponse, Status> {
+        self.unanswered.fetch_add(1, Ordering::Relaxed);
+        let reply = session.call("/etcdserverpb.KV/Txn", request).await;
+        // A caller that gives up drops this future before.
+        if !reply.as_ref().is_err_and(|status| explain(status.clone()).outcome_unknown()) {
+            self.unanswered.fetch_sub(1, Ordering::Relaxed);
+        }
+        reply
+    }
+
+    /// How long ago a record was written that keeps a lock closed after its release, or a little
+    /// less. Such a record has an etcd lease of its own, which tells that to clients that see the
+    /// record for the first time. Zero for all others.
+    async fn age(&self, name: &ResourceName, kvs: &[KeyValue]) -> Duration {
+        // One with places has waiters.
+        let [record] = kvs else { return Duration::ZERO };
+        let kept = text_of(record).ok().and_then(|text| self.leases.kept_for(name, text));
+        let Some(Keep::Exactly(span)) = kept else { return Duration::ZERO };
+        let Ok(session) = self.link.session().await else { return Duration::ZERO };
+        let request = LeaseRequest { id: record.lease, keys: false };
+        let Ok(lease) = lease_state(&session, request).await else { return Duration::ZERO };
+        // The server cuts the rest to whole seconds.
+        span.saturating_sub(Duration::from_secs(u64::try_from(lease.ttl).unwrap_or(0) + 1))
+    }
+
+    /// Revokes an etcd lease of this client, unless it still has the record of a lock.
+    async fn revoke(&self, session: &Session, id: i64) -> Result<(), Status> {
+        let lease = lease_state(session, LeaseRequest { id, keys: true }).await?;
+        // A notification was seen, or its client asks again.
+        let inboxes = format!("{}i/", self.prefix);
+        if lease.keys.iter().all(|key| key.starts_with(inboxes.as_bytes())) {
+            let path = "/etcdserverpb.Lease/LeaseRevoke";
+            session.call::<_, RevokeResponse>(path, RevokeRequest { id }).await?;
+        }
+        Ok(())
+    }
+
+    /// The number of a write, or the record that was there instead.
+    async fn written(
+        &self,
+        name: &ResourceName,
+        reply: Result<TxnResponse, Status>,
+    ) -> Result<Result<u64, Stored>, Error> {
+        let response = reply.map_err(explain)?;
+        let revision = response.header.unwrap_or_default().revision;
+        if response.succeeded {
+            return Ok(Ok(write_number(revision)));
+        }
+        let found = response
+            .responses
+            .into_iter()
+            .rev()
+            .find_map(|response| response.range)
+            .unwrap_or_default();
+        self.stored(name, &found.kvs, (revision, Duration::ZERO)).await.map(Err)
+    }
+
+    /// Joins a record, which has this age at least, with the places that were appended later.
+    async fn stored(
+        &self,
+        name: &ResourceName,
+        kvs: &[KeyValue],
+        (revision, age): (i64, Duration),
+    ) -> Result<Stored, Error> {
+        let (key, now) = (self.key(name.as_str()), leases::now(&self.world));
+        let Some(record) = kvs.iter().find(|kv| kv.key == key.as_bytes()) else {
+            self.leases.forget(name);
+            return Ok(Stored::absent());
+        };
+        let token_base = write_number(record.mod_revision);
+        let mut text = text_of(record)?.to_owned();
+        // A write of the record deletes the places. An older one has outlived a record that expired,
+        // and its waiter could not withdraw it.
+        let mut places: Vec<&KeyValue> =
+            kvs.iter().filter(|kv| kv.mod_revision > record.mod_revision).collect();
+        places.sort_by_key(|place| place.mod_revision);
+        for place in places {
+            text.push_str(&format!("+0 {}", text_of(place)?));
+        }
+        let version = write_number(revision);
+        let time_base = now.before(age);
+        let stored = Stored { version, token_base, time_base, now, text, blocker: None };
+        Ok(self.measured(name, stored, record.lease).await)
+    }
+}
+
+async fn lease_state(session: &Session, request: LeaseRequest) -> Result<LeaseResponse, Status> {
+    session.call("/etcdserverpb.Lease/LeaseTimeToLive", request).await
+}
+
+async fn grant(session: &Session, ttl: i64) -> Result<GrantResponse, Error> {
+    session.call("/etcdserverpb.Lease/LeaseGrant", GrantRequest { ttl }).await.map_err(explain)
+}
+
+fn text_of(kv: &KeyValue) -> Result<&str, Error> {
+    std::str::from_utf8(&kv.value).map_err(|_| Error::config("the record of this lock is damaged"))
+}
+
+fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>, lease: Option<i64>) -> RequestOp {
+    let (lease, ignore_lease) = (lease.unwrap_or(0), lease.is_none());
+    RequestOp {
+        operate: Some(Operate::Put(PutRequest {
+            key: key.into(),
+            value: value.into(),
+            lease,
+            ignore_lease,
+        })),
+    }
+}
+
+fn delete(RangeRequest { key, range_end }: RangeRequest) -> RequestOp {
+    RequestOp { operate: Some(Operate::Delete(DeleteRequest { key, range_end })) }
+}
+
+impl RecordStore for Etcd {
+    const NAME: &'static str = "etcd";
+    const SWEEPS: Option<Duration> = None;
+    /// Each request is a key until the next write of the record, which long leases delay.
+    const APPENDS_UP_TO: Duration = Duration::from_secs(60);
+
+    fn notifies(&self) -> bool {
+        true
+    }
+
+    async fn create(&self, name: &ResourceName, text: &str, place: &str) -> Result<Write, Error> {
+        let (key, sent) = (self.key(name.as_str()), leases::now(&self.world));
+        let absent = Compare {
+            target: 1,
+            key: key.clone().into(),
+            create_revision: Some(0),
+            ..Compare::default()
+        };
+        let request = |lease| {
+            let read = RequestOp { operate: Some(Operate::Range(range(&key))) };
+            // A claim and the number of its request.
+            let mut names = place.split(' ').skip(1).step_by(2);
+            let claim = names
+                .next()
+                .zip(names.next())
+                .map(|(claim, number)| put(format!("{key}{claim}.{number}"), place, lease));
+            let success =
+                if text.is_empty() { delete(range(&key)) } else { put(key.clone(), text, lease) };
+            TxnRequest {
+                compare: vec![absent.clone()],
+                success: vec![success],
+                failure: claim.into_iter().chain([read]).collect(),
+            }
+        };
+        let keep = || self.leases.kept_for(name, text).unwrap_or(Keep::AtLeast(Duration::ZERO));
+        Ok(match self.write(name, (!text.is_empty()).then(keep), request).await? {
+            Ok(version) => {
+                self.leases.wrote(name, text, (version, sent));
+                Write::Done(version)
+            }
+            Err(stored) if place.is_empty() => Write::Conflict(stored),
+            Err(stored) => Write::Appended(stored),
+        })
+    }
+
+    async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
+        let (key, sent) = (self.key(name.as_str()), leases::now(&self.world));
+        let all = range(&key);
+        let there = Compare {
+            result: 1,
+            target: 1,
+            key: key.clone().into(),
+            create_revision: Some(0),
+            ..Compare::default()
+        };
+        let seen = Some((change.version / TOKENS).cast_signed() + 1);
+        let (first, range_end) = (all.key.clone(), all.range_end.clone());
+        let same = Compare {
+            result: 2,
+            target: 2,
+            key: first,
+            mod_revision: seen,
+            range_end,
+            ..Compare::default()
+        };
+        let kept_for = self.leases.kept_for(name, change.text);
+        let mut text = self.leases.stamped(name, change.text);
+        let timer =
+            if kept_for.is_some() { self.start_timer(name, &mut text).await? } else { None };
+        let request = |lease| {
+            let mut success = if change.text.is_empty() {
+                vec![delete(all.clone())]
+            } else {
+                let places = RangeRequest {
+                    key: format!("{key}0").into(),
+                    range_end: all.range_end.clone(),
+                };
+                vec![put(key.clone(), &*text, kept_for.and(lease)), delete(places)]
+            };
+            success.extend(timer.clone());
+            let inboxes = Notification::by_client(change.notifications).into_iter();
+            success.extend(
+                inboxes.map(|(client, text)| put(inbox(&self.prefix, client), text, lease)),
+            );
+            let failure = vec![RequestOp { operate: Some(Operate::Range(all.clone())) }];
+            TxnRequest { compare: vec![there.clone(), same.clone()], success, failure }
+        };
+        // Notifications need not last.
+        let keep = kept_for
+            .or((!change.notifications.is_empty()).then_some(Keep::AtLeast(Duration::ZERO)));
+        Ok(match self.write(name, keep, request).await? {
+            Ok(version) => {
+                self.leases.wrote(name, &text, (version, change.time_base.unwrap_or(sent)));
+                Write::Done(version)
+            }
+            Err(stored) => Write::Conflict(stored),
+        })
+    }
+
+    async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
+        let (kvs, revision) = self.read(range(&self.key(name.as_str()))).await?;
+        let age = self.age(name, &kvs).await;
+        self.stored(name, &kvs, (revision, age)).await
+    }
+
+    async fn subscribe(&self, name: &ResourceName) -> Result<NextChange, Error> {
+        let session = self.link.session().await?;
+        let mut events = session.watch(&self.key(name.as_str())).await.map_err(explain)?;
+        Ok(Box::pin(async move { drop(events.message().await) }))
+    }
+
+    async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
+        if !after.is_empty() {
+            return Ok(Vec::new());
+        }
+        let prefix = format!("{}r/", self.prefix);
+        let (kvs, revision) = self.read(range(&prefix)).await?;
+        let name = |kv: &KeyValue| {
+            let key = String::from_utf8_lossy(&kv.key).into_owned();
+            key[prefix.len()..].split('\n').next().unwrap_or_default().to_owned()
+        };
+        let records = kvs.chunk_by(|one, other| name(one) == name(other));
+        // A name that is none was written by no client of ours.
+        let records =
+            records.filter_map(|kvs| Some((ResourceName::new(&name(&kvs[0])).ok()?, kvs)));
+        let stored = records.map(|(name, kvs)| async move {
+            let age = self.age(&name, kvs).await;
+            Ok((name.as_str().to_owned(), self.stored(&name, kvs, (revision, age)).await?))
+        });
+        try_join_all(stored).await
+    }
+
+    async fn remove(&self, _: &str, _: u64) -> Result<(), Error> {
+        // A free lock has no key.
+        Ok(())
+    }
+
+    fn suspect(&self, _: &ResourceName) {
+        self.link.suspect();
+    }
+
+    /// Otherwise each short process would leave an etcd lease behind, as long as its longest ttl.
+    async fn retire(&self) {
+        let Ok(session) = self.link.session().await else { return };
+        let expiries = std::mem::take(&mut *self.expiries.lock().await);
+        // A write that comes later may be another client's grant.
+        if self.unanswered.load(Ordering::Relaxed) == 0 {
+            // One that cannot be revoked ends by itself.
+            join_all(expiries.values().map(|expiry| self.revoke(&session, expiry.id))).await;
+        }
+    }
+
+    fn close(&self) {
+        self.link.close();
+    }
+}

@@ -1,0 +1,202 @@
+//! Opens connections to the servers of a URL.
+
+use super::messages::{WatchEvent, WatchResponse};
+use super::session::{EtcdChannel, Session, cause, explain};
+use super::write_number;
+use crate::engines::record::link::{Opener, Work};
+use crate::engines::record::servers::{Servers, host_and_port};
+use crate::engines::record::store::Claims;
+use crate::error::Error;
+use crate::net::dial;
+use crate::url::parts::StoreUrl;
+use crate::world::World;
+#[cfg(feature = "_simulation")]
+use crate::world::simulation::SimulatedPool;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::Status;
+use tonic::transport::Endpoint;
+
+/// Adds TLS to an endpoint, for a server with this name.
+type Encrypt = Box<dyn Fn(Endpoint, &str) -> Result<Endpoint, Error> + Send + Sync>;
+
+/// Tries the servers in turn.
+pub(super) struct EtcdOpener {
+    servers: Servers,
+    scheme: &'static str,
+    encrypt: Encrypt,
+    inbox: String,
+    claims: Claims,
+    world: World,
+}
+
+impl EtcdOpener {
+    /// Reads a URL. Each connection watches the key `inbox` and tells `claims`.
+    ///
+    /// # Errors
+    /// Config, for what the URL says.
+    pub(super) fn new(
+        own: &StoreUrl,
+        inbox: String,
+        claims: Claims,
+        world: &World,
+    ) -> Result<EtcdOpener, Error> {
+        let servers = Servers::read(own, 2379)
+            .filter(|servers| servers.path.is_empty())
+            .ok_or_else(unreadable)?;
+        own.refuse_others("prefix, tls, ca, cert and key")?;
+        let encrypted = own.wants_tls(false)?;
+        let (scheme, encrypt): (_, Encrypt) = if encrypted {
+            ("https", with_tls(own)?)
+        } else {
+            ("http", Box::new(|endpoint, _| Ok(endpoint)))
+        };
+        let opener = EtcdOpener { servers, scheme, encrypt, inbox, claims, world: world.clone() };
+        for host in &opener.servers.hosts {
+            opener.endpoint(host, host)?;
+        }
+        Ok(opener)
+    }
+
+    /// The server `host` at one of its addresses.
+    fn endpoint(&self, host: &str, address: &str) -> Result<Endpoint, Error> {
+        let uri = |place: &str| format!("{}://{place}", self.scheme);
+        let endpoint = Endpoint::from_shared(uri(address))
+            .map_err(|_| unreadable())?
+            .origin(uri(host).parse().map_err(|_| unreadable())?)
+            .tcp_nodelay(true)
+            .tcp_keepalive(Some(Duration::from_secs(10)));
+        (self.encrypt)(endpoint, host_and_port(host).0)
+    }
+
+    /// Opens a connection to the first address of a server that answers.
+    async fn open_server(&self, host: &str) -> Result<(Session, Work), Error> {
+        let (name, port) = host_and_port(host);
+        let unknown = |error: std::io::Error| {
+            Error::unavailable(dial::no_connection(host, error.kind())).caused_by(error)
+        };
+        let addresses = dial::addresses(name, port).await.map_err(unknown)?;
+        let attempts = addresses.into_iter().map(|address| async move {
+            self.open_at(host, &self.endpoint(host, &address.to_string())?).await
+        });
+        let none = || Err(Error::unavailable(format!("the host {name} has no address")));
+        dial::first(&self.world, attempts).await.unwrap_or_else(none)
+    }
+
+    async fn open_at(&self, host: &str, server: &Endpoint) -> Result<(Session, Work), Error> {
+        let unreachable = |error: tonic::transport::Error| {
+            #[cfg(feature = "tls")]
+            if self.scheme == "https"
+                && let Some(failed) = crate::net::tls::failed(host, "etcd://", &error)
+            {
+                return failed;
+            }
+            let cause = dial::root_cause(&error);
+            Error::unavailable(dial::no_connection(host, cause.kind())).caused_by(cause)
+        };
+        let channel = server.connect().await.map_err(unreachable)?;
+        let opened = Session::new(EtcdChannel::Grpc(channel), self.servers.login.clone()).await;
+        let session = opened.map_err(|status| unopened(host, status))?;
+        let mut events =
+            session.watch(&self.inbox).await.map_err(|status| unopened(host, status))?;
+        let (claims, ended) = (self.claims.clone(), session.ended().drop_guard());
+        let work = Box::pin(async move {
+            let _ended = ended;
+            while let Ok(Some(WatchResponse { canceled: false, events, .. })) =
+                events.message().await
+            {
+                deliver(&claims, events);
+            }
+        });
+        Ok((session, work))
+    }
+
+    #[cfg(feature = "_simulation")]
+    async fn open_simulated(&self, pool: SimulatedPool) -> Result<(Session, Work), Error> {
+        let watching = pool.call("/etcdserverpb.Watch/Watch", self.inbox.clone().into()).await;
+        let stream = watching.ok().and_then(|response| response.stream);
+        let mut stream = stream.ok_or_else(|| Error::unavailable("the connection was refused"))?;
+        let session = Session::new(EtcdChannel::Simulated(pool), None).await.map_err(explain)?;
+        let claims = self.claims.clone();
+        let work = Box::pin(async move {
+            while let Some(message) = stream.recv().await {
+                let response: WatchResponse = prost::Message::decode(&*message).unwrap_or_default();
+                deliver(&claims, response.events);
+            }
+        });
+        Ok((session, work))
+    }
+}
+
+/// Passes the notifications in the changes of an inbox on.
+fn deliver(claims: &Claims, events: Vec<WatchEvent>) {
+    for kv in events.into_iter().filter(|event| event.kind == 0).filter_map(|event| event.kv) {
+        claims.delivered(&String::from_utf8_lossy(&kv.value), write_number(kv.mod_revision));
+    }
+}
+
+impl Opener for EtcdOpener {
+    type Session = Session;
+
+    async fn open(self: &Arc<Self>) -> Result<(Session, Work), Error> {
+        #[cfg(feature = "_simulation")]
+        if let Some(pool) = SimulatedPool::new() {
+            return self.open_simulated(pool).await;
+        }
+        self.servers.first(&self.world, |which| self.open_server(&self.servers.hosts[which])).await
+    }
+
+    fn place(&self) -> String {
+        self.servers.hosts.join(", ")
+    }
+}
+
+/// The error of the first requests on a connection. One that breaks then leads to another server, as
+/// a rule: each service takes a connection before it looks at what comes.
+fn unopened(host: &str, status: Status) -> Error {
+    if std::error::Error::source(&status).is_none() {
+        return explain(status).at(host);
+    }
+    let why = "closed the connection before etcd answered: check the port, which is 2379 as a rule, and whether it expects TLS";
+    Error::unavailable(format!("{host} {why}")).caused_by(cause(&status))
+}
+
+/// The error never repeats the URL, since it may hold a password.
+fn unreadable() -> Error {
+    Error::config(
+        "the URL cannot be read: write etcd://HOST:PORT,HOST:PORT or etcd://USER:PASSWORD@HOST, and @ : / ? # % of a password as %40 %3A %2F %3F %23 %25",
+    )
+}
+
+#[cfg(feature = "tls")]
+fn with_tls(own: &StoreUrl) -> Result<Encrypt, Error> {
+    use tonic::transport::{ClientTlsConfig, Identity};
+    let read = |path: &str| {
+        std::fs::read(path).map_err(|error| {
+            Error::config(format!("the file {path} cannot be read")).caused_by(error)
+        })
+    };
+    let verifier = own.get("ca").map(crate::net::tls::file_verifier).transpose()?;
+    let mut config = match verifier {
+        Some(_) => ClientTlsConfig::new(),
+        None => ClientTlsConfig::new().with_native_roots(),
+    };
+    if let Some((certificate, key)) = own.get("cert").zip(own.get("key")) {
+        config = config.identity(Identity::from_pem(read(certificate)?, read(key)?));
+    }
+    Ok(Box::new(move |endpoint, name| {
+        let config = config.clone().domain_name(name);
+        let encrypted = match &verifier {
+            Some(verifier) => endpoint.tls_config_with_verifier(config, Arc::clone(verifier)),
+            None => endpoint.tls_config(config),
+        };
+        encrypted.map_err(|error| {
+            Error::config("the client's certificate cannot be used").caused_by(error)
+        })
+    }))
+}
+
+#[cfg(not(feature = "tls"))]
+fn with_tls(_: &StoreUrl) -> Result<Encrypt, Error> {
+    Err(Error::unsupported("TLS needs the feature tls, which this build lacks"))
+}

@@ -1,0 +1,198 @@
+//! One connection to an etcd server.
+
+use super::messages::{
+    AuthenticateRequest, AuthenticateResponse, RangeRequest, WatchRequest, WatchResponse,
+};
+use crate::error::Error;
+use crate::net::dial;
+use futures_util::{StreamExt, stream};
+use prost::Message;
+use std::io;
+use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::metadata::{Ascii, MetadataValue};
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status, Streaming};
+use tonic_prost::ProstCodec;
+
+/// The user's name and password.
+pub(super) type Login = (String, String);
+
+/// What proves to the server who sends a request.
+type AuthToken = Option<MetadataValue<Ascii>>;
+
+/// A connection to one server.
+pub(super) struct Session {
+    channel: EtcdChannel,
+    login: Option<Login>,
+    token: Mutex<AuthToken>,
+    /// Cancelled when the connection has ended: open requests are answered then.
+    ended: CancellationToken,
+}
+
+/// What carries the requests.
+pub(super) enum EtcdChannel {
+    Grpc(Channel),
+    #[cfg(feature = "_simulation")]
+    Simulated(crate::world::simulation::SimulatedPool),
+}
+
+impl Session {
+    /// Logs in, if the URL has a user.
+    pub(super) async fn new(channel: EtcdChannel, login: Option<Login>) -> Result<Session, Status> {
+        let session =
+            Session { channel, login, token: Mutex::default(), ended: CancellationToken::new() };
+        *session.token.lock().await = session.log_in().await?;
+        Ok(session)
+    }
+
+    /// Ends the session when it is cancelled.
+    pub(super) fn ended(&self) -> CancellationToken {
+        self.ended.clone()
+    }
+
+    async fn log_in(&self) -> Result<AuthToken, Status> {
+        let Some((name, password)) = self.login.clone() else { return Ok(None) };
+        let request = Request::new(AuthenticateRequest { name, password });
+        match self.send::<_, AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", request).await
+        {
+            Ok(reply) => Ok(reply.token.parse().ok()),
+            // The server has no users at present, so it needs no token.
+            Err(status) if status.message().contains("authentication is not enabled") => Ok(None),
+            Err(status) => Err(status),
+        }
+    }
+
+    /// Sends a request and waits for its reply. If the token has expired, nothing was executed:
+    /// logs in again and repeats the request.
+    pub(super) async fn call<Q, R>(&self, method: &'static str, request: Q) -> Result<R, Status>
+    where
+        Q: Message + Clone + 'static,
+        R: Message + Default + 'static,
+    {
+        let token = self.token.lock().await.clone();
+        match self.send(method, signed(request.clone(), &token)).await {
+            Err(status) if self.login.is_some() && is_expired(&status) => {}
+            reply => return reply,
+        }
+        let mut current = self.token.lock().await;
+        if *current == token {
+            *current = self.log_in().await?;
+        }
+        let token = current.clone();
+        drop(current);
+        self.send(method, signed(request, &token)).await
+    }
+
+    async fn send<Q, R>(&self, method: &'static str, request: Request<Q>) -> Result<R, Status>
+    where
+        Q: Message + 'static,
+        R: Message + Default + 'static,
+    {
+        #[cfg(feature = "_simulation")]
+        if let EtcdChannel::Simulated(pool) = self.channel {
+            let response = pool.call(method, request.get_ref().encode_to_vec()).await;
+            let response = response.map_err(|error| Status::unavailable(error.to_string()))?;
+            return match response.status {
+                200 => {
+                    R::decode(&*response.body).map_err(|error| Status::internal(error.to_string()))
+                }
+                404 => Err(Status::not_found(String::from_utf8_lossy(&response.body))),
+                429 => Err(Status::resource_exhausted("etcdserver: too many requests")),
+                _ => Err(Status::unavailable("etcdserver: request timed out")),
+            };
+        }
+        let mut grpc = self.ready().await?;
+        let reply = grpc.unary(request, PathAndQuery::from_static(method), ProstCodec::default());
+        let reply = self.ended.run_until_cancelled(reply).await;
+        reply
+            .ok_or_else(|| Status::unavailable("the connection was lost"))?
+            .map(tonic::Response::into_inner)
+    }
+
+    /// Waits until requests can be sent. After an error, nothing was sent.
+    async fn ready(&self) -> Result<Grpc<Channel>, Status> {
+        #[allow(clippy::infallible_destructuring_match, reason = "simulations have a second arm")]
+        let channel = match &self.channel {
+            EtcdChannel::Grpc(channel) => channel,
+            #[cfg(feature = "_simulation")]
+            EtcdChannel::Simulated(_) => return Err(Status::aborted("the server is simulated")),
+        };
+        let mut grpc = Grpc::new(channel.clone()).max_decoding_message_size(usize::MAX);
+        grpc.ready().await.map_err(|error| Status::aborted(error.to_string()))?;
+        Ok(grpc)
+    }
+
+    /// Watches a key from now on.
+    pub(super) async fn watch(&self, key: &str) -> Result<Streaming<WatchResponse>, Status> {
+        let create = Some(RangeRequest { key: key.into(), range_end: Vec::new() });
+        let mut request = signed(
+            stream::iter([WatchRequest { create }]).chain(stream::pending()),
+            &*self.token.lock().await,
+        );
+        // A server that lost its cluster ends the stream, so that a watch never stays silent.
+        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
+        let mut events =
+            self.ready().await?.streaming(request, path, ProstCodec::default()).await?.into_inner();
+        match events.message().await? {
+            Some(WatchResponse { created: true, canceled: false, .. }) => Ok(events),
+            // The server gives no reason that a client can tell apart.
+            _ if self.login.is_none() => Err(Status::invalid_argument("user name is empty")),
+            _ => Err(Status::permission_denied("the watch was refused")),
+        }
+    }
+}
+
+fn signed<Q>(request: Q, token: &AuthToken) -> Request<Q> {
+    let mut request = Request::new(request);
+    if let Some(token) = token {
+        request.metadata_mut().insert("token", token.clone());
+    }
+    request
+}
+
+/// True if the server asks for a new token: the old one has expired, or the rights have changed
+/// since.
+fn is_expired(status: &Status) -> bool {
+    ["invalid auth token", "revision of auth store is old"]
+        .iter()
+        .any(|text| status.message().contains(text))
+}
+
+/// What a refusal means for the caller.
+pub(super) fn explain(status: Status) -> Error {
+    let has = |text| status.message().contains(text);
+    let told = match status.code() {
+        Code::PermissionDenied => Error::permission(
+            "the user lacks the right to read and write the keys that begin with the prefix",
+        ),
+        Code::Unauthenticated => Error::permission("the server refuses this user or password"),
+        Code::InvalidArgument if has("authentication failed") => {
+            Error::permission("the server refuses this user or password")
+        }
+        Code::InvalidArgument if has("user name is empty") => {
+            Error::permission("the server asks for a user, and the URL has none")
+        }
+        Code::ResourceExhausted if has("space exceeded") => Error::unavailable(
+            "the server has no space left: compact and defragment it, then run etcdctl alarm disarm",
+        ),
+        Code::Aborted => Error::unavailable("the connection was lost"),
+        Code::ResourceExhausted | Code::FailedPrecondition | Code::NotFound => {
+            Error::unavailable("the server asks for another try")
+        }
+        Code::InvalidArgument => Error::unknown_answer("the server refuses a request"),
+        _ => Error::unavailable("the server did not answer").maybe_done(),
+    };
+    told.caused_by(cause(&status))
+}
+
+/// What a status says. Its own text shows the names of Rust's types.
+pub(super) fn cause(status: &Status) -> io::Error {
+    match std::error::Error::source(status) {
+        Some(source) => dial::root_cause(source),
+        None => io::Error::other(status.message().to_owned()),
+    }
+}

@@ -1,0 +1,124 @@
+//! Timers: etcd leases that tell a short-lived client how much is left of another client's lease.
+//!
+//! Each grant and renewal attaches the record to a new etcd lease. So while readers come and go, the
+//! record of a dead reader never expires. A client that extends the record's life in this way starts
+//! a timer for the other holders, and names it in their [stamps](crate::engines::record::stamps). No client
+//! revokes a timer or keeps it alive.
+
+use super::messages::{LeaseRequest, RangeRequest, RequestOp};
+use super::{Etcd, SPARE, grant, lease_state, put};
+use crate::engines::record::leases;
+use crate::engines::record::stamps::{self, Stamp};
+use crate::engines::record::store::{Stored, ZERO};
+use crate::error::Error;
+use futures_util::future::{join, join_all};
+use leasehold_core::table::Record;
+use leasehold_core::{Instant, ResourceName};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Limits the requests for timers. A long-lived client needs none, since it remembers the leases.
+pub(super) struct TimerBudget {
+    started: Instant,
+    spent: AtomicU64,
+}
+
+impl TimerBudget {
+    pub(super) fn new(started: Instant) -> TimerBudget {
+        TimerBudget { started, spent: AtomicU64::new(0) }
+    }
+
+    /// Allows 16 requests, and one more every 10 s.
+    fn spend(&self, now: Instant) -> bool {
+        let allowed = 16 + now.since(self.started).as_secs() / 10;
+        let more = |spent| (spent < allowed).then_some(spent + 1);
+        self.spent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+    }
+}
+
+impl Etcd {
+    fn timer_key(&self, id: i64) -> String {
+        format!("{}t/{id:016x}", self.prefix)
+    }
+
+    /// Starts a timer for the holds of other clients that have none, and adds their stamps to `text`.
+    /// Returns the write of the timer's key, which must be part of the same transaction.
+    pub(super) async fn start_timer(
+        &self,
+        name: &ResourceName,
+        text: &mut String,
+    ) -> Result<Option<RequestOp>, Error> {
+        let unstamped = self.leases.unstamped_holds(name, self.client);
+        if unstamped.is_empty() {
+            return Ok(None);
+        }
+        let mut record = Record::read(text, ZERO, 1).unwrap_or_default();
+        let delay = record.holds.iter().map(|hold| hold.lock_delay).max().unwrap_or_default();
+        let ends = record.leases().map(|(lease, _, end)| (lease, *end));
+        let ends: Vec<_> = ends.filter(|(lease, _)| unstamped.contains(lease)).collect();
+        let last = ends.iter().map(|(_, end)| *end).max();
+        let Some(last) = last.filter(|_| self.timers.spend(self.world.now())) else {
+            return Ok(None);
+        };
+        // Safe: the times in `text` count from before this request, and the timer starts after it.
+        let ttl = Duration::from_secs((last.since(ZERO) + delay + SPARE).as_secs());
+        let id = grant(&*self.link.session().await?, ttl.as_secs().cast_signed()).await?.id;
+        for (lease, end) in ends {
+            stamps::write(text, lease, Stamp::Timer { id, early: (ZERO + ttl).since(end) });
+        }
+        Ok(Some(put(self.timer_key(id), "", Some(id))))
+    }
+
+    /// Measures the leases of a record that is attached to the etcd lease `attached`.
+    pub(super) async fn measured(
+        &self,
+        name: &ResourceName,
+        stored: Stored,
+        attached: i64,
+    ) -> Stored {
+        let unknown =
+            stamps::read(&stored.text).filter(|(lease, _)| !self.leases.knows(name, lease));
+        let ids: BTreeSet<i64> = unknown
+            .filter_map(
+                |(_, stamp)| if let Stamp::Timer { id, .. } = stamp { Some(id) } else { None },
+            )
+            .collect();
+        let timers = ids.into_iter().map(|id| async move { Some((id, self.timer_end(id).await?)) });
+        // The record's own etcd lease outlasts all its holders. That of a mutex is never replaced
+        // while the holder is dead, so it needs no look.
+        let is_shared = !stored.text.starts_with("1 1\n");
+        let asks = is_shared && !self.leases.has_seen(name) && self.timers.spend(self.world.now());
+        let record_end = async { if asks { self.lease_end(attached).await? } else { None } };
+        let (timers, record_end) = join(join_all(timers), record_end).await;
+        let timers: Vec<(i64, Instant)> = timers.into_iter().flatten().collect();
+        let stored = Stored { now: leases::now(&self.world), ..stored };
+        self.leases.measured(name, stored, |lease, end, stamp| {
+            let by_timer = timers.iter().find_map(|(timer, expiry)| match *stamp {
+                Some(Stamp::Timer { id, early }) if id == *timer => Some(expiry.before(early)),
+                _ => None,
+            });
+            let by_record = record_end.filter(|_| lease.token.is_some());
+            by_timer.into_iter().chain(by_record).fold(end, Instant::min)
+        })
+    }
+
+    /// The latest expiry of a timer. `None` if it is not known.
+    async fn timer_end(&self, id: i64) -> Option<Instant> {
+        if let Some(end) = self.lease_end(id).await? {
+            return Some(end);
+        }
+        // A leader that lags behind may not know a new etcd lease. A read of its key never lags.
+        let key = RangeRequest { key: self.timer_key(id).into(), range_end: Vec::new() };
+        self.read(key).await.ok()?.0.is_empty().then(|| leases::now(&self.world))
+    }
+
+    /// The latest expiry of an etcd lease, or `Some(None)` if the server does not have it.
+    async fn lease_end(&self, id: i64) -> Option<Option<Instant>> {
+        let session = self.link.session().await.ok()?;
+        let state = lease_state(&session, LeaseRequest { id, keys: false }).await.ok()?;
+        // The server cuts the rest to whole seconds.
+        let left = u64::try_from(state.ttl).ok().map(|left| Duration::from_secs(left + 1));
+        Some(left.map(|left| leases::now(&self.world) + left))
+    }
+}

@@ -1,0 +1,149 @@
+//! Requests to an API server, and what its refusals mean.
+
+use super::cluster::Cluster;
+use super::credentials::Credentials;
+use crate::error::Error;
+use crate::net::http::{self, Http};
+use crate::world::World;
+use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
+use reqwest::{Method, Request, Response, StatusCode, Url};
+use serde_json::Value;
+use std::io;
+
+/// The API server of one namespace.
+pub(super) struct Api {
+    pub(super) http: Http,
+    world: World,
+    server: String,
+    pub(super) namespace: String,
+    credentials: Credentials,
+}
+
+/// What a request has brought.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum ApiReply {
+    Done(Value),
+    /// There is no such object.
+    Missing,
+    /// The object is another one than the request expects. Nothing was done.
+    Conflict,
+}
+
+impl Api {
+    /// Opens no connection yet.
+    ///
+    /// # Errors
+    /// Config for settings that cannot be used.
+    pub(super) fn new(cluster: Cluster, world: &World) -> Result<Api, Error> {
+        let Cluster { server, namespace, trust, credentials } = cluster;
+        let http = Http::new(trust, &server, world)?;
+        Ok(Api { http, world: world.clone(), server, namespace, credentials })
+    }
+
+    /// The path of the leases, and `rest` behind it.
+    pub(super) fn leases(&self, rest: &str) -> String {
+        format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases{rest}", self.namespace)
+    }
+
+    /// Sends a request and reads the answer.
+    pub(super) async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<ApiReply, Error> {
+        let response = self.open(method, path, body).await?;
+        let status = response.status();
+        let lost = |error: reqwest::Error| http::unanswered(self.place(), &error);
+        let text = response.bytes().await.map_err(lost)?;
+        let answer: Value = serde_json::from_slice(&text).unwrap_or_default();
+        match status {
+            // An empty result would read as a free lock.
+            _ if status.is_success() && !answer.is_object() => {
+                Err(Error::unknown_answer("the server's response is not JSON").at(self.place()))
+            }
+            _ if status.is_success() => Ok(ApiReply::Done(answer)),
+            StatusCode::NOT_FOUND => Ok(ApiReply::Missing),
+            StatusCode::CONFLICT => Ok(ApiReply::Conflict),
+            _ => Err(self.refusal(status, &answer)),
+        }
+    }
+
+    /// Sends a request. A token that has expired is replaced first.
+    pub(super) async fn open(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Response, Error> {
+        let response = self.send(method.clone(), path, body).await?;
+        // Nothing was executed then.
+        if response.status() == StatusCode::UNAUTHORIZED && self.credentials.renew().await {
+            return self.send(method, path, body).await;
+        }
+        Ok(response)
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Response, Error> {
+        let token = self.credentials.token(&self.world).await?;
+        // A patch changes what it names, and leaves the rest as it is.
+        let kind = match method {
+            Method::PATCH => "application/merge-patch+json",
+            _ => "application/json",
+        };
+        let url = Url::parse(&format!("{}{path}", self.server)).map_err(|error| {
+            Error::config("the address of the API server cannot be read").caused_by(error)
+        })?;
+        let mut request = Request::new(method, url);
+        let headers = request.headers_mut();
+        headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
+        if let Some(token) = token {
+            let unusable = |_| Error::permission("the token has characters that HTTP cannot carry");
+            let mut bearer = HeaderValue::try_from(format!("Bearer {token}")).map_err(unusable)?;
+            bearer.set_sensitive(true);
+            headers.insert(AUTHORIZATION, bearer);
+        }
+        if let Some(body) = body {
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+            *request.body_mut() = Some(body.to_string().into());
+        }
+        let sent = self.http.client()?.execute(request).await;
+        let response = sent.map_err(|error| http::unanswered(self.place(), &*error))?;
+        self.http.note(response.status(), response.headers());
+        Ok(response)
+    }
+
+    /// The server without its scheme.
+    fn place(&self) -> &str {
+        self.server.split_once("://").map_or(&*self.server, |(_, place)| place)
+    }
+
+    fn refusal(&self, status: StatusCode, answer: &Value) -> Error {
+        let namespace = &self.namespace;
+        let error = match status {
+            StatusCode::UNAUTHORIZED => {
+                Error::permission("the server refuses the token or the certificate of this client")
+            }
+            StatusCode::FORBIDDEN => Error::permission(format!(
+                "this user may not do that with leases in the namespace {namespace:?}: it needs the verbs get, list, watch, create, patch and delete"
+            )),
+            _ if http::is_throttled(status) => http::throttled(status),
+            _ if status.is_server_error() => {
+                Error::unavailable(format!("the server answered with status {status}")).maybe_done()
+            }
+            _ => Error::unknown_answer(format!("the server answered with status {status}")),
+        };
+        let why = answer["message"].as_str().unwrap_or("it gives no reason");
+        error.at(self.place()).caused_by(io::Error::other(why.to_owned()))
+    }
+
+    /// The error for a namespace that does not exist.
+    pub(super) fn no_namespace(&self) -> Error {
+        Error::config(format!("there is no namespace {:?} in this cluster", self.namespace))
+    }
+}

@@ -1,0 +1,398 @@
+//! The store in a Kubernetes cluster: each lock that is in use is a `Lease`.
+//!
+//! The record is an annotation of the lease. Its other fields tell `kubectl` and other clients who
+//! holds it and for how long, and the record counts only while they say the same. A lease that
+//! another client holds is a lock that another client holds.
+//!
+//! The server tells when a lease was written; then clients measure the leases: see [`Leases`]
+//! and [`StoreClock`].
+
+mod api;
+mod cluster;
+mod credentials;
+#[cfg(feature = "diagnose")]
+pub(crate) mod diagnose;
+mod lease;
+mod watch;
+
+use crate::engine::changes::NextChange;
+use crate::engine::{Context, Engine};
+use crate::engines::record::RecordEngine;
+use crate::engines::record::admission::QueueLimit;
+use crate::engines::record::leases::{self, Leases, StoreTimes};
+use crate::engines::record::spelling::{is_reserved, spelled};
+use crate::engines::record::store::{Change, Claims, Pace, RecordStore, Stored, Write};
+use crate::engines::record::store_clock::StoreClock;
+use crate::error::{Error, ErrorKind};
+use crate::net::http;
+use crate::world::World;
+use api::{Api, ApiReply};
+use cluster::{Cluster, LeaseNames};
+use lease::{LABEL, Lease, manager, version, with_record, without_record};
+use leasehold_core::table::Tokens;
+use leasehold_core::{Blocker, Instant, ResourceName};
+use reqwest::Method;
+use serde_json::{Value, json};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+use watch::Followed;
+
+/// Connects to the cluster that kubectl would use: `kubernetes://NAMESPACE`, also `?context=NAME`,
+/// `?kubeconfig=FILE` and `?lease_names=literal`. In a pod, its service account is enough.
+///
+/// # Errors
+/// Config for the URL, the kubeconfig and a namespace that does not exist, permission for the user
+/// and its rights, else unavailable.
+///
+/// # Cancel safety
+/// If the future is dropped, its request ends within 10 s.
+pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
+    let failed = |error: Error| error.on(Kubernetes::NAME);
+    let address = cluster::read(url).map_err(failed)?;
+    let cluster = Cluster::find(&address).map_err(failed)?;
+    let shared = Arc::new(Namespace {
+        api: Api::new(cluster, &context.world).map_err(failed)?,
+        lease_names: address.lease_names,
+        world: context.world.clone(),
+        measured: Leases::default(),
+        clock: StoreClock::default(),
+        stamps_updates: OnceLock::new(),
+        known: Mutex::default(),
+        followed: Followed::default(),
+    });
+    let tried = Arc::clone(&shared);
+    http::open(&context.world, || false, async move { try_to_create(&tried.api).await })
+        .await
+        .map_err(failed)?;
+    let claims = Claims::new(context.events.clone());
+    Ok(RecordEngine::start(Kubernetes { shared }, &context, claims))
+}
+
+/// Where a URL leads, without a connection.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn destination(url: &str) -> Result<String, Error> {
+    Ok(cluster::read(url)?.namespace)
+}
+
+/// Asks the server whether it would create a lease, and returns its time. Leaves nothing behind.
+async fn try_to_create(api: &Api) -> Result<Option<Instant>, Error> {
+    let mut trial = new_lease("leasehold-trial");
+    trial["spec"] = json!({});
+    match api.call(Method::POST, &api.leases("?dryRun=All"), Some(&trial)).await? {
+        ApiReply::Missing => Err(api.no_namespace()),
+        ApiReply::Done(lease) => Ok(lease::time(&lease["metadata"]["creationTimestamp"])),
+        ApiReply::Conflict => Ok(None),
+    }
+}
+
+/// True if each update moves the time in `managedFields`, as it does since Kubernetes 1.25.
+async fn stamps_updates(api: &Api) -> Result<bool, Error> {
+    let version = match api.call(Method::GET, "/version", None).await {
+        Ok(ApiReply::Done(version)) => version,
+        Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
+        _ => return Ok(false),
+    };
+    // Hosted clusters write "25+".
+    let number = |part: &str| version[part].as_str()?.trim_end_matches('+').parse::<u32>().ok();
+    Ok(number("major").zip(number("minor")) >= Some((1, 25)))
+}
+
+fn new_lease(name: &str) -> Value {
+    json!({
+        "apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": { "name": name },
+    })
+}
+
+struct Kubernetes {
+    shared: Arc<Namespace>,
+}
+
+struct Namespace {
+    api: Api,
+    lease_names: Option<LeaseNames>,
+    world: World,
+    measured: Leases,
+    clock: StoreClock,
+    /// See [`stamps_updates`].
+    stamps_updates: OnceLock<bool>,
+    /// The leases that this client has read or written.
+    known: Mutex<HashMap<ResourceName, Lease>>,
+    followed: Followed,
+}
+
+/// A client remembers so many leases. One that it has forgotten costs a request more.
+const MOST_KNOWN: usize = 10_000;
+
+/// One write has this many tokens.
+const TOKENS: u64 = Tokens::PER_WRITE as u64;
+
+impl Namespace {
+    /// The name of a lock's lease.
+    fn lease_name(&self, name: &ResourceName) -> String {
+        let name = name.as_str();
+        let is_literal = self.lease_names == Some(LeaseNames::Literal) && is_reserved(name);
+        if is_literal { name.to_owned() } else { spelled(name) }
+    }
+
+    fn known(&self) -> MutexGuard<'_, HashMap<ResourceName, Lease>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn remember(&self, name: &ResourceName, lease: Lease) {
+        let mut known = self.known();
+        if known.len() >= MOST_KNOWN {
+            known.clear();
+        }
+        // What the server tells about changes may come late.
+        if known.get(name).is_none_or(|last| last.write <= lease.write) {
+            known.insert(name.clone(), lease);
+        }
+    }
+
+    /// What a lease says about this lock now. Also true if a reading of the server's clock would
+    /// probably end a hold or a place sooner.
+    fn stored(&self, name: &ResourceName, mut lease: Lease) -> Result<(Stored, bool), Error> {
+        let (version, now, times) = (lease.write, leases::now(&self.world), self.times(&lease));
+        let free = Stored { version, token_base: version, time_base: now, now, ..Stored::absent() };
+        let found = match lease.record.clone() {
+            Some((other, _)) if other != name.as_str() => {
+                let why = format!("the lock {other:?} has the same lease: take another name");
+                Err(Error::config(why))
+            }
+            Some((_, text)) => {
+                let stored = self.measured.measured_at(name, Stored { text, ..free }, times);
+                Ok((stored, self.measured.is_overdue(name, now, times)))
+            }
+            None if lease.holder.is_empty() => Ok((free, false)),
+            None => Ok(self.foreign(name, &mut lease, free, times)),
+        };
+        self.remember(name, lease);
+        found
+    }
+
+    /// The same for a lease that another program holds. It ends once it is unchanged for its
+    /// duration, and never if it has none.
+    fn foreign(
+        &self,
+        name: &ResourceName,
+        lease: &mut Lease,
+        free: Stored,
+        times: StoreTimes,
+    ) -> (Stored, bool) {
+        let now = free.now;
+        let stamp = times.written.zip(lease.span).map(|(written, span)| written + span);
+        let known =
+            self.known().get(name).filter(|it| it.write == lease.write).and_then(|it| it.end);
+        let by_stamp = stamp.map(|stamp| now + stamp.since(times.now));
+        lease.end =
+            [known, lease.span.map(|span| now + span), by_stamp].into_iter().flatten().min();
+        let lease_left = lease.end.map(|end| end.since(now));
+        if lease_left == Some(Duration::ZERO) {
+            return (free, false);
+        }
+        let is_overdue = stamp.zip(lease_left).is_some_and(|(at, left)| times.is_overdue(at, left));
+        let (text, blocker) = (lease.holder.clone(), Some(Blocker { by: None, lease_left }));
+        (Stored { version: Stored::BLOCKED, text, blocker, ..free }, is_overdue)
+    }
+
+    fn times(&self, lease: &Lease) -> StoreTimes {
+        let times = self.clock.times(&self.api.http, lease.written);
+        let is_trusted = lease.is_stamped || self.stamps_updates.get() == Some(&true);
+        StoreTimes { written: times.written.filter(|_| is_trusted), ..times }
+    }
+
+    /// What a lease says about this lock, after asking the server for what makes a difference.
+    async fn verified(&self, name: &ResourceName, lease: Lease) -> Result<Stored, Error> {
+        let is_foreign = !lease.is_stamped && !lease.holder.is_empty();
+        if is_foreign
+            && self.stamps_updates.get().is_none()
+            && let Ok(stamps) = stamps_updates(&self.api).await
+        {
+            self.stamps_updates.get_or_init(|| stamps);
+        }
+        let (stored, is_overdue) = self.stored(name, lease.clone())?;
+        if !is_overdue {
+            return Ok(stored);
+        }
+        self.clock.read(&self.api.http, try_to_create(&self.api)).await;
+        Ok(self.stored(name, lease)?.0)
+    }
+
+    async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
+        let path = self.api.leases(&format!("/{}", self.lease_name(name)));
+        let lease = match self.api.call(Method::GET, &path, None).await? {
+            ApiReply::Done(lease) => Lease::read(&lease),
+            ApiReply::Missing | ApiReply::Conflict => None,
+        };
+        let Some(lease) = lease else {
+            self.known().remove(name);
+            self.measured.forget(name);
+            return Ok(Stored::absent());
+        };
+        self.verified(name, lease).await
+    }
+
+    /// Writes a record into the lease that this client knows, or into a new one. `None` if another
+    /// client was faster.
+    async fn write(&self, name: &ResourceName, text: &str) -> Result<Option<u64>, Error> {
+        let (known, object) = (self.known().get(name).cloned(), self.lease_name(name));
+        let path = self.api.leases(&format!("/{object}"));
+        let fields = || with_record(name, text, known.as_ref(), self.api.http.micros());
+        let Some(before) = &known else {
+            let mut lease = new_lease(&object);
+            let fields = fields();
+            lease["spec"] = fields["spec"].clone();
+            for part in ["labels", "annotations"] {
+                lease["metadata"][part] = fields["metadata"][part].clone();
+            }
+            let path = self.api.leases(&format!("?fieldManager={}", manager(&lease)));
+            return match self.api.call(Method::POST, &path, Some(&lease)).await? {
+                ApiReply::Done(lease) => Ok(self.written(name, &lease)),
+                ApiReply::Conflict => Ok(None),
+                ApiReply::Missing => Err(self.api.no_namespace()),
+            };
+        };
+        if text.is_empty() && !before.is_adopted {
+            let condition = json!({
+                "apiVersion": "v1", "kind": "DeleteOptions",
+                "preconditions": { "resourceVersion": version(before.write) },
+            });
+            let deleted = self.api.call(Method::DELETE, &path, Some(&condition)).await?;
+            if !matches!(deleted, ApiReply::Done(_)) {
+                return Ok(None);
+            }
+            self.known().remove(name);
+            // The next lease has a larger version than this write.
+            return Ok(Some(before.write + TOKENS));
+        }
+        let mut change = if text.is_empty() { without_record() } else { fields() };
+        change["metadata"]["resourceVersion"] = version(before.write).into();
+        let path = format!("{path}?fieldManager={}", manager(&change));
+        match self.api.call(Method::PATCH, &path, Some(&change)).await? {
+            ApiReply::Done(lease) => Ok(self.written(name, &lease)),
+            ApiReply::Conflict | ApiReply::Missing => Ok(None),
+        }
+    }
+
+    /// The number of a write, by the lease that it has made.
+    fn written(&self, name: &ResourceName, lease: &Value) -> Option<u64> {
+        let lease = Lease::read(lease)?;
+        let write = lease.write;
+        self.remember(name, lease);
+        Some(write)
+    }
+}
+
+impl RecordStore for Kubernetes {
+    const NAME: &'static str = "kubernetes";
+    /// Each time, the server sends all leases of the namespace that have a record.
+    const SWEEPS: Option<Duration> = Some(Duration::from_secs(60));
+    const LONGEST_BEAT: Duration = Duration::from_secs(10);
+
+    const QUEUE: QueueLimit = QueueLimit::HTTP;
+    /// A look sends no request. It keeps the watch open, which reports each change at once.
+    const PACE: Pace =
+        Pace { first: Duration::from_secs(1), last: Duration::from_secs(2), slows_down: true };
+
+    fn likely(&self, name: &ResourceName, stored: &Stored) -> Option<Stored> {
+        let times = self.shared.clock.times(&self.shared.api.http, None);
+        self.shared.measured.likely(name, stored, times).filter(|_| stored.blocker.is_none())
+    }
+
+    async fn change_pushed(&self) {
+        self.shared.followed.changed.notified().await;
+    }
+
+    fn lock_warning(&self, name: &ResourceName) -> Option<String> {
+        (self.shared.lease_names.is_none() && is_reserved(name.as_str())).then(|| {
+            let lease = self.shared.lease_name(name);
+            format!(
+                "the lock {name} uses the Lease {lease}, so it does not exclude a program that uses the Lease {name}: add lease_names=literal to the URL of every client to share that Lease, or lease_names=hashed to silence this warning"
+            )
+        })
+    }
+
+    fn notifies(&self) -> bool {
+        false
+    }
+
+    async fn create(&self, name: &ResourceName, text: &str, _: &str) -> Result<Write, Error> {
+        let (shared, sent) = (&self.shared, leases::now(&self.shared.world));
+        let is_new = !text.is_empty() && !shared.known().contains_key(name);
+        if is_new && let Some(write) = shared.write(name, text).await? {
+            shared.measured.wrote(name, text, (write, sent));
+            return Ok(Write::Done(write));
+        }
+        shared.load(name).await.map(Write::Conflict)
+    }
+
+    async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
+        let (shared, sent) = (&self.shared, leases::now(&self.shared.world));
+        let is_last = shared.known().get(name).is_some_and(|last| last.write == change.version);
+        let text = shared.measured.stamped(name, change.text);
+        if is_last && let Some(write) = shared.write(name, &text).await? {
+            let base = change.time_base.unwrap_or(sent);
+            shared.measured.wrote(name, &text, (write, base));
+            return Ok(Write::Done(write));
+        }
+        shared.load(name).await.map(Write::Conflict)
+    }
+
+    async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
+        self.shared.load(name).await
+    }
+
+    async fn subscribe(&self, name: &ResourceName) -> Result<NextChange, Error> {
+        let (shared, name) = (Arc::clone(&self.shared), name.clone());
+        let before = shared.last_seen(&name);
+        Ok(Box::pin(async move {
+            // This sends no request: it keeps the watch open, and reads what that has delivered.
+            while shared.last_seen(&name) == before {
+                shared.world.sleep(Duration::from_millis(50)).await;
+            }
+        }))
+    }
+
+    async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
+        let (shared, selector) = (&self.shared, LABEL.replace('/', "%2F"));
+        let path = shared.api.leases(&format!("?labelSelector={selector}"));
+        let ApiReply::Done(found) = shared.api.call(Method::GET, &path, None).await? else {
+            // Even a namespace that does not exist has an empty list.
+            return Err(Error::unavailable("the server does not serve the API of leases"));
+        };
+        let mut records = Vec::new();
+        for lease in found["items"].as_array().into_iter().flatten().filter_map(Lease::read) {
+            let name = lease.record.as_ref().map(|(name, _)| name.clone()).unwrap_or_default();
+            // A name that is none was written by no client of ours.
+            let Ok(resource) = ResourceName::new(&name) else { continue };
+            if name.as_str() > after {
+                records.push((name, shared.verified(&resource, lease).await?));
+            }
+        }
+        records.sort_by(|one, other| one.0.cmp(&other.0));
+        Ok(records)
+    }
+
+    async fn changed(
+        &self,
+        seen: &[(ResourceName, u64)],
+    ) -> Result<Vec<(ResourceName, Stored)>, Error> {
+        let last = seen.iter().filter_map(|(name, version)| {
+            let last = self.shared.last_seen(name)?;
+            (last.version != *version).then(|| (name.clone(), last))
+        });
+        Ok(last.collect())
+    }
+
+    async fn remove(&self, _: &str, _: u64) -> Result<(), Error> {
+        // A free lock has no lease of ours.
+        Ok(())
+    }
+
+    fn suspect(&self, _: &ResourceName) {
+        self.shared.api.http.reconnect();
+    }
+
+    fn close(&self) {}
+}

@@ -1,0 +1,221 @@
+//! What a `mysql:` URL says.
+
+use super::SCHEMA;
+use crate::engines::record::statements::pasteable;
+use crate::error::Error;
+use crate::url::parts::{StoreUrl, decoded, host_and_port, place, unknown_option};
+use mysql_async::{Opts, OptsBuilder, UrlError};
+use percent_encoding::percent_decode_str;
+use std::time::Duration;
+
+/// Where the server is, and who we are to it.
+pub(super) struct Target {
+    pub(super) options: Opts,
+    /// For messages.
+    pub(super) place: String,
+    #[cfg(feature = "tls")]
+    pub(super) url: StoreUrl,
+}
+
+/// The options that the driver does not know.
+const OPTIONS: &[&str] = &[
+    "tls",
+    "ssl",
+    "ssl-mode",
+    "sslaccept",
+    "ca",
+    "ssl-ca",
+    "cert",
+    "ssl-cert",
+    "key",
+    "ssl-key",
+    "unix_socket",
+];
+
+impl Target {
+    /// Reads a URL. Its errors never repeat it, since it may hold a password.
+    ///
+    /// # Errors
+    /// Config, for what the URL says.
+    pub(super) fn read(url: &str) -> Result<Target, Error> {
+        let own = StoreUrl::split(url, OPTIONS)?;
+        let encrypted = own.wants_tls(wants_tls(&own)?)?;
+        if own.hosts.contains(',') {
+            return Err(Error::config(
+                "the URL names several servers: name only the one that takes the writes",
+            ));
+        }
+        let (name, port) = host_and_port(&own.hosts).ok_or_else(unreadable)?;
+        let name = decoded(name).ok_or_else(unreadable)?;
+        let name = if name.is_empty() { "localhost".to_owned() } else { name };
+        let port = port.unwrap_or(3306);
+        let text = |encoded: &str| percent_decode_str(encoded).decode_utf8_lossy().into_owned();
+        let database = own.path.split('/').nth(1).map(text).filter(|name| !name.is_empty());
+        if database.is_none() {
+            return Err(Error::config("the URL names no database: write mysql://HOST/DATABASE"));
+        }
+        let (user, password) = own.login().unwrap_or_default();
+        let others = Opts::from_url(&format!("mysql://host/?{}", own.others.join("&")));
+        let builder = OptsBuilder::from_opts(others.map_err(of_option)?)
+            .ip_or_hostname(&*name)
+            .tcp_port(port)
+            .user(Some(text(user)).filter(|user| !user.is_empty()))
+            .pass(password.map(text))
+            .db_name(database)
+            .prefer_socket(false)
+            .client_found_rows(false)
+            .tcp_nodelay(true)
+            // A firewall may forget an idle connection without telling.
+            .tcp_keepalive(Some(Duration::from_secs(10)));
+        // The driver's own name for it is `socket`.
+        let builder = match own.get("unix_socket") {
+            Some(file) => builder.socket(Some(file)),
+            None => builder,
+        };
+        let options: Opts = if encrypted { with_tls(builder, &own)? } else { builder }.into();
+        let place = options.socket().map_or_else(|| place(&name, port), str::to_owned);
+        Ok(Target {
+            options,
+            place,
+            #[cfg(feature = "tls")]
+            url: own,
+        })
+    }
+
+    /// What an administrator runs so that `user` can have locks. The server writes it as `NAME@HOST`.
+    pub(super) fn set_up(&self, user: &str) -> String {
+        let database = self.options.db_name().unwrap_or_default();
+        let is_plain = database.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        let quote = if is_plain { "" } else { "`" };
+        let (name, host) = user.rsplit_once('@').unwrap_or((user, "%"));
+        format!(
+            "USE {quote}{database}{quote}; {} GRANT SELECT, INSERT, UPDATE, DELETE ON leasehold_lock TO '{}'@'{host}';",
+            pasteable(SCHEMA),
+            // The server reads a backslash as an escape.
+            name.replace('\\', "\\\\").replace('\'', "''"),
+        )
+    }
+}
+
+fn unreadable() -> Error {
+    Error::config(
+        "the URL cannot be read: write mysql://USER:PASSWORD@HOST:PORT/DATABASE, and @ : / ? # % of a password as %40 %3A %2F %3F %23 %25",
+    )
+}
+
+/// The error for an option that is left to the driver. Its value is not shown.
+fn of_option(error: UrlError) -> Error {
+    match error {
+        UrlError::UnknownParameter { param } => {
+            unknown_option(&param, "ssl-mode, ca, cert, key and socket")
+        }
+        UrlError::InvalidParamValue { param, .. } => {
+            Error::config(format!("the option {param} of the URL cannot have this value"))
+        }
+        _ => unreadable(),
+    }
+}
+
+fn wants_tls(own: &StoreUrl) -> Result<bool, Error> {
+    let accepts = own.get("sslaccept");
+    let mode = own.get("ssl-mode").map(|mode| mode.to_ascii_uppercase().replace('-', "_"));
+    match mode.as_deref() {
+        None => match accepts {
+            None => Ok(false),
+            Some("strict") => Ok(true),
+            Some(_) => Err(Error::config("the option sslaccept is strict")),
+        },
+        Some("DISABLED" | "DISABLE") => Ok(false),
+        Some("REQUIRED" | "REQUIRE" | "VERIFY_CA" | "VERIFY_IDENTITY") => Ok(true),
+        Some("PREFERRED" | "PREFER") => Err(Error::config(
+            "ssl-mode=PREFERRED protects nothing: choose DISABLED or VERIFY_IDENTITY",
+        )),
+        Some(_) => Err(Error::config(
+            "the option ssl-mode is DISABLED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY",
+        )),
+    }
+}
+
+#[cfg(feature = "tls")]
+fn with_tls(builder: OptsBuilder, own: &StoreUrl) -> Result<OptsBuilder, Error> {
+    use mysql_async::{ClientIdentity, SslOpts};
+    use std::path::PathBuf;
+
+    let roots = match own.roots() {
+        // A file that cannot be used is named once a server is there.
+        Some(file) => crate::net::tls::signers(file).unwrap_or_default(),
+        None => crate::net::tls::system_roots(),
+    };
+    let roots = roots.into_iter().map(|root| root.to_vec().into()).collect();
+    let identity = own.certificate().map(|(certificate, key)| {
+        ClientIdentity::new(PathBuf::from(certificate).into(), PathBuf::from(key).into())
+    });
+    let mut tls = SslOpts::default()
+        .with_disable_built_in_roots(true)
+        .with_root_certs(roots)
+        .with_client_identity(identity);
+    let mode = own.get("ssl-mode").unwrap_or_default();
+    if mode.replace('-', "_").eq_ignore_ascii_case("VERIFY_CA") && own.roots().is_some() {
+        // The driver looks for this word in the error for another name, and the error quotes the name.
+        tls = tls
+            .with_danger_skip_domain_validation(true)
+            .with_danger_tls_hostname_override(Some("NotValidForName"));
+    }
+    Ok(builder.ssl_opts(tls))
+}
+
+#[cfg(not(feature = "tls"))]
+fn with_tls(_: OptsBuilder, _: &StoreUrl) -> Result<OptsBuilder, Error> {
+    Err(Error::unsupported("TLS needs the feature tls, which this build lacks"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_says_where_the_server_is_and_who_connects() {
+        for (url, place, user, password, database) in [
+            ("mysql://u:p@h/db", "h:3306", "u", "p", "db"),
+            ("mysql://u:p/w?rd@h:7/db", "h:7", "u", "p/w?rd", "db"),
+            ("mysql://a%40b:p%40ss@[::1]/my%20db", "[::1]:3306", "a@b", "p@ss", "my db"),
+            ("mariadb+pymysql://u:p@/db?charset=utf8mb4", "localhost:3306", "u", "p", "db"),
+            ("mysql://u:p@h/db?socket=/run/my.sock", "/run/my.sock", "u", "p", "db"),
+            ("mysql+pymysql://u:p@/db?unix_socket=/run/my.sock", "/run/my.sock", "u", "p", "db"),
+            ("mysql://u:p@s/s@h/db/", "h:3306", "u", "p@s/s", "db"),
+        ] {
+            let Target { options, place: found, .. } = Target::read(url).unwrap();
+            assert_eq!(found, place, "{url}");
+            assert_eq!(
+                (options.user(), options.pass(), options.db_name()),
+                (Some(user), Some(password), Some(database)),
+                "{url}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_option_that_does_not_work_is_named_and_a_password_is_not() {
+        for (url, words) in [
+            ("mysql://u:hunter2@h", "names no database"),
+            ("mysql://u:hunter2@a,b/db", "only the one that takes the writes"),
+            ("mysql://u:hunter2@h/db?nope=hunter2", "\"nope\""),
+            ("mysql://u:hunter2@h/db?stmt_cache_size=hunter2", "stmt_cache_size"),
+            ("mysql://u:hunter2@h/db?ssl-mode=PREFERRED", "ssl-mode=PREFERRED"),
+            ("mysql://u:hunter2@h:x/db", "cannot be read"),
+        ] {
+            let error = Target::read(url).err().unwrap();
+            assert!(error.to_string().contains(words), "{error}");
+            assert!(!format!("{error:?}").contains("hunter2"), "{error:?}");
+        }
+    }
+
+    #[test]
+    fn an_administrator_can_paste_what_is_missing() {
+        let sql = Target::read("mysql://u@h/my-app").unwrap().set_up("o'neill@10.%");
+        assert!(sql.starts_with("USE `my-app`; CREATE TABLE IF NOT EXISTS leasehold_lock ("));
+        assert!(sql.ends_with(" ON leasehold_lock TO 'o''neill'@'10.%';") && !sql.contains('\n'));
+        let sql = Target::read("mysql://u@h/app").unwrap().set_up("CORP\\joe@%");
+        assert!(sql.ends_with(r" TO 'CORP\\joe'@'%';"), "{sql}");
+    }
+}

@@ -1,0 +1,62 @@
+//! The checks of a MySQL or MariaDB server.
+
+use super::config::Target;
+use super::{Door, Mysql, errors};
+use crate::engines::record::store::RecordStore;
+use crate::error::Error;
+use crate::finding::Finding;
+use crate::net::dial;
+use crate::world::World;
+use mysql_async::prelude::Queryable;
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::time::Duration;
+
+/// How long the server may take to send its settings.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Checks the server at `url`.
+///
+/// # Errors
+/// It cannot be reached, or refuses this user.
+pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
+    let target = Target::read(url).map_err(|error| error.on(Mysql::NAME))?;
+    let late = Error::unavailable(dial::no_connection(&target.place, ErrorKind::TimedOut));
+    let settings = World::within(PATIENCE, settings(target, world)).await;
+    let settings = settings.unwrap_or(Err(late)).map_err(|error| error.on(Mysql::NAME))?;
+    let value = |name: &str| settings.get(name).map_or("", String::as_str);
+    let mut findings =
+        vec![Finding::ok("mysql.version", "the server can keep locks", value("version"))];
+    let flush = value("innodb_flush_log_at_trx_commit");
+    findings.push(if flush == "1" {
+        Finding::ok("mysql.flush", "locks survive a crash of the server", "innodb_flush_log_at_trx_commit = 1")
+    } else {
+        Finding::danger("mysql.flush", "a crash of the server may lose locks", format!("innodb_flush_log_at_trx_commit = {flush}"))
+            .means("After a crash two processes can hold the same lock, until the first one renews its lease.")
+            .remedy("mysql -e 'SET GLOBAL innodb_flush_log_at_trx_commit = 1'")
+    });
+    if value("log_bin") == "ON" && value("sync_binlog") != "1" {
+        let seen = format!("sync_binlog = {}", value("sync_binlog"));
+        findings.push(
+            Finding::warning(
+                "mysql.binlog",
+                "a replica may lack the last locks after a crash",
+                seen,
+            )
+            .remedy("mysql -e 'SET GLOBAL sync_binlog = 1'"),
+        );
+    }
+    Ok(findings)
+}
+
+/// Reads the settings that matter to locks, each with its value.
+async fn settings(target: Target, world: &World) -> Result<BTreeMap<String, String>, Error> {
+    let door = Door { target, world: world.clone() };
+    let (mut conn, set_up) = door.connect().await?;
+    let names = "'version', 'innodb_flush_log_at_trx_commit', 'sync_binlog', 'log_bin'";
+    let rows: Vec<(String, String)> = conn
+        .query(format!("SHOW VARIABLES WHERE variable_name IN ({names})"))
+        .await
+        .map_err(|error| errors::of_statement(error, &set_up))?;
+    Ok(rows.into_iter().collect())
+}

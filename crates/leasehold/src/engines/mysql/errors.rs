@@ -1,0 +1,136 @@
+//! What an error of the driver means for the caller.
+
+use super::config::Target;
+use crate::error::Error;
+use crate::net::dial;
+use mysql_async::Error as MyError;
+
+/// What a server answers to a write after it became a replica. 1048 comes from `put`, which checks
+/// it too: the server itself lets administrators write.
+const READ_ONLY: [u16; 4] = [1048, 1290, 1792, 1836];
+
+/// What a Galera node answers that has lost its cluster.
+const ALONE: u16 = 1047;
+
+/// What a server answers when it ends a connection.
+const LOST: [u16; 4] = [1053, 1927, 2006, 2013];
+
+/// True if another connection must be opened: this one was lost, or another server takes the writes
+/// now.
+pub(super) fn ends_connection(error: &MyError) -> bool {
+    let MyError::Server(server) = error else { return true };
+    server.code == ALONE || READ_ONLY.contains(&server.code) || LOST.contains(&server.code)
+}
+
+/// The error of a statement. `set_up` is what gives the user its rights.
+pub(super) fn of_statement(error: MyError, set_up: &str) -> Error {
+    let MyError::Server(server) = &error else {
+        let cause = dial::root_cause(&error);
+        return Error::unavailable("the connection was lost").caused_by(cause).maybe_done();
+    };
+    let told = match server.code {
+        1205 | 1213 | 1317 | 3024 => Error::unavailable("the server asks for another try"),
+        code if READ_ONLY.contains(&code) => of_read_only("the server"),
+        ALONE => Error::unavailable("this node has lost its Galera cluster"),
+        1040 | 1203 | 1021 | 1114 => {
+            Error::unavailable("the server has no room: too many connections, or a full disk")
+        }
+        1044 | 1045 | 1142 | 1143 => {
+            // Without a right to the table, the server does not tell whether it exists.
+            Error::permission("the user lacks a right").mended_by(set_up)
+        }
+        1146 => Error::config("the table is missing").mended_by(set_up),
+        1665 => Error::config("binlog_format = STATEMENT refuses locks")
+            .mended_by("SET GLOBAL binlog_format = 'MIXED';"),
+        code if LOST.contains(&code) => {
+            Error::unavailable("the server ended the connection").maybe_done()
+        }
+        code => Error::unknown_answer(format!("the server answered with error {code}")),
+    };
+    told.caused_by(dial::root_cause(&error))
+}
+
+/// The error for a server that takes no writes.
+pub(super) fn of_read_only(server: &str) -> Error {
+    Error::unavailable(format!(
+        "{server} takes no writes, since its read_only is on: name the server that takes them"
+    ))
+}
+
+/// The error of an attempt to connect: nothing was executed.
+pub(super) fn of_connect(error: MyError, target: &Target) -> Error {
+    let place = &target.place;
+    let database = target.options.db_name().unwrap_or_default();
+    let is_plain = target.options.ssl_opts().is_none();
+    let told = match &error {
+        MyError::Server(server) => match server.code {
+            // Each server has its own number for that.
+            _ if is_plain && demands_tls(&server.message) => Error::permission(format!(
+                "{place} takes clients over TLS only: write mysql+tls://"
+            )),
+            // MariaDB answers the same to a user who must come over TLS.
+            1045 | 1698 if is_plain => Error::permission(format!(
+                "{place} refuses this user or password, or takes them over TLS only (mysql+tls://)"
+            )),
+            1045 | 1698 => Error::permission(format!("{place} refuses this user or password")),
+            1044 => Error::permission(format!(
+                "{place} has no database {database:?} that this user may use: create it, or grant it"
+            )),
+            1049 => Error::config(format!(
+                "{place} has no database {database:?}: create it, or name another"
+            )),
+            1040 | 1203 | 1226 => Error::unavailable(format!("{place} has too many connections")),
+            _ => Error::unavailable(format!("{place} refuses the connection")),
+        },
+        _ => {
+            let cause = dial::root_cause(&error);
+            #[cfg(feature = "tls")]
+            if !is_plain && is_of_tls(&error, cause.kind()) {
+                return of_tls(&error, target);
+            }
+            Error::unavailable(dial::no_connection(place, cause.kind()))
+        }
+    };
+    told.caused_by(dial::root_cause(&error))
+}
+
+fn demands_tls(message: &str) -> bool {
+    ["insecure", "secure transport", "SSL connection"].iter().any(|words| message.contains(words))
+}
+
+/// True if TLS has failed, or one of its files, and not the network.
+#[cfg(feature = "tls")]
+fn is_of_tls(error: &MyError, cause: std::io::ErrorKind) -> bool {
+    use mysql_async::{DriverError, IoError};
+    use std::io::ErrorKind::{InvalidData, NotFound, PermissionDenied};
+
+    let by_driver = matches!(
+        error,
+        MyError::Io(IoError::Tls(_))
+            | MyError::Driver(DriverError::NoClientSslFlagFromServer | DriverError::NoKeyFound)
+    );
+    by_driver || matches!(cause, InvalidData | NotFound | PermissionDenied)
+}
+
+#[cfg(feature = "tls")]
+fn of_tls(error: &MyError, target: &Target) -> Error {
+    let (roots, own) = (target.url.roots(), target.url.certificate());
+    // The driver does not tell which file it cannot use.
+    if let Err(unusable) = crate::net::tls::client_config(roots.into(), own) {
+        return unusable;
+    }
+    let place = &target.place;
+    // The driver fails like this before the handshake.
+    let has_files = roots.is_some() || own.is_some();
+    if has_files && matches!(error, MyError::Io(mysql_async::IoError::Tls(_))) {
+        return Error::config(format!(
+            "no TLS with {place}: a client's certificate must be of version 3, and the file of roots must have the one that has signed the server's"
+        ));
+    }
+    if roots.is_some() && crate::net::tls::has_other_form(error) {
+        return Error::config(format!(
+            "no TLS with {place}: its certificate must be of version 3, and signed by another one"
+        ));
+    }
+    crate::net::tls::refused_unless("ca=FILE&ssl-mode=VERIFY_CA", place, error)
+}

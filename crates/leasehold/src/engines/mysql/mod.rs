@@ -1,0 +1,380 @@
+//! The store in MySQL 8 or newer, and MariaDB 10.6 or newer.
+
+mod config;
+#[cfg(feature = "diagnose")]
+pub(crate) mod diagnose;
+mod errors;
+
+use crate::engine::{Context, Engine};
+use crate::engines::record::RecordEngine;
+use crate::engines::record::link::{Link, Opener, Work};
+use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
+use crate::error::Error;
+use crate::net::dial;
+use crate::world::World;
+use config::Target;
+use leasehold_core::{Instant, ResourceName};
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, Error as MyError, OptsBuilder, Params, Row, Value};
+use std::io::ErrorKind as IoErrorKind;
+use std::sync::{Arc, OnceLock};
+use tokio::sync::{Mutex, oneshot};
+use tokio_util::sync::CancellationToken;
+
+/// Connects to the database at `url`: `mysql://[user[:password]@]host[:port]/database`, or
+/// `mysql+tls://…` (also `?ca=FILE`, `?cert=FILE&key=FILE`).
+///
+/// # Errors
+/// Config for what the URL says, permission for user, password and rights, else unavailable. There
+/// is one attempt; later losses are mended in the background.
+///
+/// # Cancel safety
+/// If the future is dropped, nothing stays behind.
+pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
+    let target = Target::read(url).map_err(|error| error.on(Mysql::NAME))?;
+    let door = Arc::new(Door { target, world: context.world.clone() });
+    let claims = Claims::new(context.events.clone());
+    let store = Mysql {
+        links: Default::default(),
+        door,
+        world: context.world.clone(),
+        claims: claims.clone(),
+    };
+    store.link(0).session().await.map_err(|error| error.on(Mysql::NAME))?;
+    Ok(RecordEngine::start(store, &context, claims))
+}
+
+/// Where a URL leads, without a connection.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn destination(url: &str) -> Result<String, Error> {
+    let Target { options, place, .. } = Target::read(url)?;
+    Ok(format!("{place}/{}", options.db_name().unwrap_or_default()))
+}
+
+/// The server's time. `UNIX_TIMESTAMP` would be ambiguous for an hour each autumn.
+const NOW: &str = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))";
+
+/// True on a server that takes writes. MariaDB 12 has words for this setting, older servers a number.
+const WRITABLE: &str = "CONCAT(@@global.read_only) IN ('0', 'OFF')";
+
+/// The table, for users who may not create it.
+const SCHEMA: &str = include_str!("sql/schema.sql");
+
+/// One write has this many tokens.
+const TOKENS: u64 = leasehold_core::table::Tokens::PER_WRITE as u64;
+
+/// One database. The protocol takes one request at a time, so there are two connections for
+/// requests and one for waiters.
+struct Mysql {
+    links: [OnceLock<Link<Session>>; 3],
+    door: Arc<Door>,
+    world: World,
+    claims: Claims,
+}
+
+impl Mysql {
+    fn link(&self, which: usize) -> &Link<Session> {
+        self.links[which]
+            .get_or_init(|| Link::new(Arc::clone(&self.door), &self.world, self.claims.clone()))
+    }
+
+    fn link_of(&self, name: &ResourceName) -> &Link<Session> {
+        self.link(self.claims.lanes().of(name))
+    }
+
+    /// Creates a record if `version` is 0, or replaces the one that has it.
+    async fn put(
+        &self,
+        name: &ResourceName,
+        change: Change<'_>,
+        place: &str,
+    ) -> Result<Write, Error> {
+        let session = self.link_of(name).session().await?;
+        let Ran { affected, number, .. } =
+            session.run(put(), put_values(name.as_str(), change, place)).await?;
+        if let (1.., Some(number @ 1..)) = (affected, number) {
+            return Ok(Write::Done(number * TOKENS));
+        }
+        let stored = self.load(name).await?;
+        Ok(if place.is_empty() { Write::Conflict(stored) } else { Write::Appended(stored) })
+    }
+
+    async fn query(
+        &self,
+        link: &Link<Session>,
+        sql: &str,
+        values: Vec<Value>,
+    ) -> Result<Vec<Row>, Error> {
+        Ok(link.session().await?.run(sql.to_owned(), values).await?.rows)
+    }
+}
+
+fn select(condition: &str) -> String {
+    format!("{} {condition}", include_str!("sql/select.sql").replace("{now}", NOW))
+}
+
+/// The one statement that writes.
+fn put() -> String {
+    let may = "VALUES(version) > version AND (version = ? AND {now} - time_base < ? OR (? = 0 AND (body = '' OR (? <> '' AND {same_format}))))";
+    let text = include_str!("sql/put.sql")
+        .replace("{may}", may)
+        .replace("{appends}", "? = 0 AND body <> ''");
+    let same_format = "SUBSTRING_INDEX(body, ' ', 1) = SUBSTRING_INDEX(VALUES(body), ' ', 1)";
+    text.replace("{same_format}", same_format).replace("{now}", NOW).replace("{writable}", WRITABLE)
+}
+
+fn put_values(name: &str, change: Change<'_>, place: &str) -> Vec<Value> {
+    let version = Value::from(change.version / TOKENS);
+    let time_base = change.time_base.map(|instant| instant.as_nanos() / 1000);
+    let valid_for = Value::from(change.valid_for.as_micros() as u64);
+    let may = [version.clone(), valid_for, version.clone(), Value::from(place)];
+    let values = [Value::from(name), Value::from(time_base), Value::from(change.text)].into_iter();
+    let values = values
+        .chain(may.clone())
+        .chain([version.clone()])
+        .chain(may)
+        .chain([version.clone(), version]);
+    values.chain([Value::from(place)]).collect()
+}
+
+impl RecordStore for Mysql {
+    const NAME: &'static str = "mysql";
+    const DECIDES: bool = true;
+
+    fn transaction_check(&self) -> Option<String> {
+        Some(include_str!("sql/holds.sql").replace("{writable}", WRITABLE))
+    }
+
+    fn notifies(&self) -> bool {
+        false
+    }
+
+    async fn create(&self, name: &ResourceName, text: &str, place: &str) -> Result<Write, Error> {
+        let change = Change {
+            version: 0,
+            time_base: None,
+            valid_for: Change::ALWAYS,
+            text,
+            notifications: &[],
+        };
+        self.put(name, change, place).await
+    }
+
+    async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
+        self.put(name, change, "").await
+    }
+
+    async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
+        let rows = self
+            .query(self.link_of(name), &select("name = ?"), vec![Value::from(name.as_str())])
+            .await?;
+        rows.first().map_or(Ok(Stored::absent()), stored)
+    }
+
+    async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
+        let rows = self
+            .query(
+                self.link(0),
+                &select("name > ? ORDER BY name LIMIT 256"),
+                vec![Value::from(after)],
+            )
+            .await?;
+        rows.iter().map(|row| Ok((column(row, 5)?, stored(row)?))).collect()
+    }
+
+    async fn changed(
+        &self,
+        seen: &[(ResourceName, u64)],
+    ) -> Result<Vec<(ResourceName, Stored)>, Error> {
+        let condition = vec!["(name = ? AND version <> ?)"; seen.len()].join(" OR ");
+        let values = seen.iter().flat_map(|(name, version)| {
+            [Value::from(name.as_str()), Value::from(version / TOKENS)]
+        });
+        // Beside other locks, the looks of a waiter must not delay their requests.
+        let link = self.link(if self.claims.lanes().has_many() { 2 } else { 0 });
+        let rows = self.query(link, &select(&condition), values.collect()).await?;
+        let name = |row| ResourceName::new(&column::<String>(row, 5)?).map_err(Error::from);
+        rows.iter().map(|row| Ok((name(row)?, stored(row)?))).collect()
+    }
+
+    async fn remove(&self, name: &str, version: u64) -> Result<(), Error> {
+        self.query(
+            self.link(0),
+            &include_str!("sql/remove.sql").replace("{writable}", WRITABLE),
+            vec![Value::from(name), Value::from(version / TOKENS)],
+        )
+        .await
+        .map(drop)
+    }
+
+    fn suspect(&self, name: &ResourceName) {
+        self.link_of(name).suspect();
+    }
+
+    fn close(&self) {
+        self.links.iter().filter_map(OnceLock::get).for_each(Link::close);
+    }
+}
+
+fn stored(row: &Row) -> Result<Stored, Error> {
+    let instant =
+        |at| column::<u64>(row, at).map(|micros| Instant::from_nanos(micros.saturating_mul(1000)));
+    let (version, token_base) = (column::<u64>(row, 0)? * TOKENS, column::<u64>(row, 4)? * TOKENS);
+    Ok(Stored {
+        version,
+        token_base,
+        time_base: instant(1)?,
+        now: instant(2)?,
+        text: column(row, 3)?,
+        blocker: None,
+    })
+}
+
+fn column<T: mysql_async::prelude::FromValue>(row: &Row, at: usize) -> Result<T, Error> {
+    let foreign = || Error::config("the table leasehold_lock has columns of other types");
+    row.get_opt(at).and_then(Result::ok).ok_or_else(foreign)
+}
+
+/// One connection.
+struct Session {
+    conn: Arc<Mutex<Conn>>,
+    /// Cancelled when the connection was lost, or is of no use any more.
+    ended: CancellationToken,
+    /// What gives the user its rights.
+    set_up: Arc<str>,
+}
+
+/// What a statement brought.
+struct Ran {
+    rows: Vec<Row>,
+    affected: u64,
+    /// The number that it drew.
+    number: Option<u64>,
+}
+
+impl Session {
+    /// Runs a statement after those before it. Once it was sent, it runs to its end though the
+    /// caller may give up: other locks use the connection too.
+    async fn run(&self, sql: String, values: Vec<Value>) -> Result<Ran, Error> {
+        let (mut conn, ended) = (Arc::clone(&self.conn).lock_owned().await, self.ended.clone());
+        if ended.is_cancelled() {
+            return Err(Error::unavailable("the connection was lost"));
+        }
+        let ((reply, answer), set_up) = (oneshot::channel(), Arc::clone(&self.set_up));
+        World::spawn_beside(async move {
+            let Some(ran) =
+                ended.run_until_cancelled(conn.exec(sql, Params::Positional(values))).await
+            else {
+                return;
+            };
+            if ran.as_ref().is_err_and(errors::ends_connection) {
+                ended.cancel();
+            }
+            let (affected, number) = (conn.affected_rows(), conn.last_insert_id());
+            let ran = ran.map(|rows| Ran { rows, affected, number });
+            // The caller may have given up.
+            let _ = reply.send(ran.map_err(|error| errors::of_statement(error, &set_up)));
+        });
+        answer
+            .await
+            .unwrap_or_else(|_| Err(Error::unavailable("the connection was lost").maybe_done()))
+    }
+}
+
+/// Opens connections.
+struct Door {
+    target: Target,
+    world: World,
+}
+
+impl Opener for Door {
+    type Session = Session;
+
+    async fn open(self: &Arc<Self>) -> Result<(Session, Work), Error> {
+        let (conn, set_up) = self.connect().await?;
+        let ended = CancellationToken::new();
+        let session = Session { conn: Arc::new(Mutex::new(conn)), ended: ended.clone(), set_up };
+        let closes = ended.clone().drop_guard();
+        Ok((session, Box::pin(async move { closes.token().cancelled().await })))
+    }
+
+    fn place(&self) -> String {
+        self.target.place.clone()
+    }
+}
+
+impl Door {
+    /// Connects to the first address of the host that answers and takes writes. Also returns what
+    /// gives the user its rights.
+    async fn connect(&self) -> Result<(Conn, Arc<str>), Error> {
+        let Target { options, place, .. } = &self.target;
+        let unknown = |kind| Error::unavailable(dial::no_connection(place, kind));
+        let addresses = dial::addresses(options.ip_or_hostname(), options.tcp_port()).await;
+        let addresses = addresses.map_err(|error| unknown(error.kind()).caused_by(error))?;
+        let attempts = addresses.into_iter().map(|address| async move {
+            let options = OptsBuilder::from_opts(options.clone());
+            let options = options.resolved_ips(Some(vec![address.ip()]));
+            let failed = |error| errors::of_connect(error, &self.target);
+            let mut conn = Conn::new(options).await.map_err(failed)?;
+            let asked = conn.query_first(format!("SELECT {WRITABLE}, CURRENT_USER()")).await;
+            let (is_writable, user) = asked.map_err(failed)?.unwrap_or((true, String::new()));
+            if !is_writable {
+                return Err(errors::of_read_only(place));
+            }
+            let set_up = self.target.set_up(&user);
+            self.prepare(&mut conn, &set_up).await?;
+            Ok((conn, set_up.into()))
+        });
+        let connected = dial::first(&self.world, attempts).await;
+        connected.unwrap_or_else(|| Err(unknown(IoErrorKind::NotFound)))
+    }
+
+    async fn prepare(&self, conn: &mut Conn, set_up: &str) -> Result<(), Error> {
+        let failed = |error| errors::of_statement(error, set_up);
+        // A role or a server may have others.
+        conn.query_drop("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+            .await
+            .map_err(failed)?;
+        conn.query_drop(
+            "SET SESSION autocommit = 1, sql_mode = 'STRICT_ALL_TABLES', wait_timeout = 2147483, innodb_lock_wait_timeout = 1",
+        )
+        .await
+        .map_err(failed)?;
+        let fits = match self.raise_counter(conn).await {
+            Err(MyError::Server(error)) if error.code == 1146 => {
+                conn.query_drop(SCHEMA).await.map_err(failed)?;
+                self.raise_counter(conn).await
+            }
+            raised => raised,
+        };
+        let why = "this server numbers its rows in a way that locks cannot use; MariaDB and PostgreSQL work";
+        if fits.map_err(failed)? { Ok(()) } else { Err(Error::unsupported(why)) }
+    }
+
+    /// Makes tokens rise even if the table was lost. A row moves the counter, and no lock has its
+    /// name. Returns whether the server numbers writes as [`put`] needs it.
+    async fn raise_counter(&self, conn: &mut Conn) -> Result<bool, MyError> {
+        // Connections of one client may do this at the same time.
+        let name = format!("\u{1}{:016x}", World::unique());
+        conn.exec_drop(include_str!("sql/floor.sql").replace("{now}", NOW), (&name,)).await?;
+        let (mut fits, mut version) = (true, 0);
+        for text in ["1", "2"] {
+            let change = Change {
+                version,
+                time_base: None,
+                valid_for: Change::ALWAYS,
+                text,
+                notifications: &[],
+            };
+            conn.exec_drop(put(), Params::Positional(put_values(&name, change, ""))).await?;
+            let drawn = conn.last_insert_id().unwrap_or(0) * TOKENS;
+            let row: Option<Row> = conn.exec_first(select("name = ?"), (&name,)).await?;
+            let row = row.and_then(|row| stored(&row).ok());
+            fits &=
+                drawn > version && row.is_some_and(|row| row.version == drawn && row.text == text);
+            version = drawn;
+        }
+        conn.exec_drop(include_str!("sql/clear.sql"), (&name,)).await?;
+        Ok(fits)
+    }
+}

@@ -1,0 +1,52 @@
+//! Reads the store's clock: writes an object, and reads its `Last-Modified`.
+
+use super::probe::EtagForm;
+use super::transport::explain;
+use crate::error::{Error, ErrorKind};
+use crate::net::http;
+use leasehold_core::Instant;
+use object_store::path::Path;
+use object_store::{Error as StoreError, GetOptions, ObjectStore, PutMode, UpdateVersion};
+
+/// No lock has this name.
+const NAME: &str = ".clock";
+
+const CONTENT: &str = "Leasehold writes this object to read the clock of the store.\n";
+
+/// A time that the store's clock has just shown. `None` if the store does not tell.
+///
+/// # Errors
+/// Those of the requests.
+pub(super) async fn read(
+    store: &dyn ObjectStore,
+    folder: &Path,
+    etags: EtagForm,
+) -> Result<Option<Instant>, Error> {
+    let path = folder.clone().join(NAME);
+    let get = || store.get_opts(&path, GetOptions::default());
+    // A conflict or a rate limit says that another client has just written it, which does as well.
+    let put = async |mode: PutMode| match store.put_opts(&path, CONTENT.into(), mode.into()).await {
+        Ok(_) | Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => Ok(()),
+        Err(error) => {
+            Some(explain(error)).filter(|it| !http::is_rate_limit(it)).map_or(Ok(()), Err)
+        }
+    };
+    match put(PutMode::Overwrite).await {
+        // A bucket policy may allow only conditional writes.
+        Err(error) if error.kind() == ErrorKind::Permission => {
+            let mode = get().await.map_or(PutMode::Create, |found| {
+                etags.replacing(UpdateVersion {
+                    e_tag: found.meta.e_tag,
+                    version: found.meta.version,
+                })
+            });
+            put(mode).await?;
+        }
+        written => written?,
+    }
+    let found = get().await.map_err(explain)?;
+    let stamp = http::stamp(found.meta.last_modified.timestamp());
+    // A response that is read to its end leaves its connection open.
+    found.bytes().await.map_err(explain)?;
+    Ok(stamp)
+}

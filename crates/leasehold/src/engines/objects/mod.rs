@@ -1,0 +1,362 @@
+//! The store in a bucket: S3 and what speaks its protocol, Google Cloud Storage, Azure Blob Storage.
+//!
+//! Each lock has an object in the folder `leasehold`. Its first line has the number of the last
+//! write and a random one, so that no two writes are equal: some stores tell them apart by a hash
+//! of the content. The name of the lock and its record follow while it is in use.
+//!
+//! An object is never deleted, since not every store can do that only if nobody has changed it. A
+//! free one has 34 bytes. `Last-Modified` tells how old a record is; then clients measure the
+//! leases: see [`Leases`] and [`StoreClock`].
+
+mod clock;
+mod config;
+#[cfg(feature = "diagnose")]
+pub(crate) mod diagnose;
+mod probe;
+mod profile;
+mod transport;
+
+use crate::engine::{Context, Engine};
+use crate::engines::record::RecordEngine;
+use crate::engines::record::admission::QueueLimit;
+use crate::engines::record::leases::{self, Leases};
+use crate::engines::record::spelling::spelled;
+use crate::engines::record::store::{Change, Claims, Pace, RecordStore, Stored, Write};
+use crate::engines::record::store_clock::StoreClock;
+use crate::error::{Error, ErrorKind};
+use crate::net::http::{self, Http};
+use crate::world::World;
+use config::Bucket;
+use futures_util::future::{ready, try_join_all};
+use futures_util::{StreamExt, TryStreamExt};
+use leasehold_core::table::Tokens;
+use leasehold_core::{Instant, ResourceName};
+use object_store::path::Path;
+use object_store::{
+    Error as StoreError, GetOptions, GetResult, ObjectMeta, ObjectStore, PutMode, UpdateVersion,
+};
+use probe::{EtagForm, Probe};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use transport::explain;
+
+/// Connects to the bucket at `url`: `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or
+/// `az://CONTAINER/PREFIX?account=NAME`, with `?endpoint=URL` for another server.
+///
+/// # Errors
+/// Config for what the URL says and for a bucket that does not exist, permission for credentials and
+/// rights, unsupported for a store without conditional writes, else unavailable.
+///
+/// # Cancel safety
+/// If the future is dropped, its requests end within 30 s.
+pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
+    let failed = |error: Error| error.on(Objects::NAME);
+    let bucket = Bucket::new(url, &context.world).map_err(failed)?;
+    let probe = bucket.probe(&context.world);
+    let http = Arc::clone(&bucket.http);
+    let etags =
+        http::open(
+            &context.world,
+            move || http.has_answered(),
+            async move { probe.result().await },
+        )
+        .await;
+    let objects = Objects::new(bucket, etags.map_err(failed)?, &context.world);
+    let claims = Claims::new(context.events.clone());
+    Ok(RecordEngine::start(objects, &context, claims))
+}
+
+/// Where a URL leads, without a connection.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn destination(url: &str) -> Result<String, Error> {
+    let (address, _) = config::read(url)?;
+    let server = address.endpoint.map(|server| format!(" at {server}")).unwrap_or_default();
+    Ok(format!("{}/{}{server}", address.bucket, address.folder))
+}
+
+struct Objects {
+    store: Arc<dyn ObjectStore>,
+    /// Has one object for each lock.
+    folder: Path,
+    http: Arc<Http>,
+    etags: EtagForm,
+    world: World,
+    leases: Leases,
+    clock: StoreClock,
+    versions: Mutex<HashMap<ResourceName, Version>>,
+}
+
+/// What a client knows of an object that it has read or written.
+#[derive(Clone, Debug)]
+struct Version {
+    /// The number in its first line.
+    write: u64,
+    /// How the store tells it from what was there before.
+    tag: UpdateVersion,
+    is_free: bool,
+}
+
+/// A client remembers so many objects. One that it has forgotten costs a request more.
+const MOST_VERSIONS: usize = 10_000;
+
+/// So many records are read at once.
+const PAGE: usize = 64;
+
+/// One write has this many tokens.
+const TOKENS: u64 = Tokens::PER_WRITE as u64;
+
+/// The length of the first line.
+const HEAD: usize = 34;
+
+/// What an object says: the number of its write, the name of its lock, and its record.
+fn content(text: &str) -> Option<(u64, &str, &str)> {
+    let (head, rest) = text.split_at_checked(HEAD)?;
+    let write = u64::from_str_radix(head.strip_suffix('\n')?.split_once(' ')?.0, 16).ok()?;
+    let (name, record) = if rest.is_empty() { ("", "") } else { rest.split_once('\n')? };
+    Some((write, name, record))
+}
+
+impl Bucket {
+    fn probe(&self, world: &World) -> Probe {
+        Probe { store: Arc::clone(&self.store), folder: self.folder.clone(), world: world.clone() }
+    }
+}
+
+impl Objects {
+    fn new(Bucket { store, folder, http }: Bucket, etags: EtagForm, world: &World) -> Objects {
+        let (leases, versions) = (Leases::default(), Mutex::default());
+        Objects {
+            store,
+            folder,
+            http,
+            etags,
+            world: world.clone(),
+            leases,
+            clock: StoreClock::default(),
+            versions,
+        }
+    }
+
+    fn path(&self, name: &str) -> Path {
+        self.folder.clone().join(spelled(name))
+    }
+
+    fn versions(&self) -> MutexGuard<'_, HashMap<ResourceName, Version>> {
+        self.versions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn known(&self, name: &ResourceName) -> Option<Version> {
+        self.versions().get(name).cloned()
+    }
+
+    fn remember(&self, name: &ResourceName, version: Version) {
+        let mut versions = self.versions();
+        if versions.len() >= MOST_VERSIONS {
+            versions.clear();
+        }
+        versions.insert(name.clone(), version);
+    }
+
+    /// Writes a record in the place of the one that this client knows, or of none. `None` if another
+    /// client was faster.
+    async fn put(&self, name: &ResourceName, text: &str) -> Result<Option<u64>, Error> {
+        let known = self.known(name);
+        // An object may be deleted by hand. Then the clock keeps the tokens rising.
+        let next = known.as_ref().map_or(0, |known| known.write + TOKENS).max(self.http.micros());
+        let mut content = format!("{next:016x} {:016x}\n", self.world.random());
+        if !text.is_empty() {
+            content += &format!("{name}\n{text}");
+        }
+        let mode = known.map_or(PutMode::Create, |known| self.etags.replacing(known.tag));
+        match self.store.put_opts(&self.path(name.as_str()), content.into(), mode.into()).await {
+            Ok(put) => {
+                let (tag, is_free) = (put.into(), text.is_empty());
+                self.remember(name, Version { write: next, tag, is_free });
+                Ok(Some(next))
+            }
+            // S3 says the first of two requests that meet, even if it executes neither.
+            Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => Ok(None),
+            Err(error) => Err(explain(error)),
+        }
+    }
+
+    /// Reads an object of a listing. `None` if it has been deleted since, or is not a lock.
+    async fn listed(&self, path: &Path) -> Result<Option<(String, Stored)>, Error> {
+        let found = match self.store.get_opts(path, GetOptions::default()).await {
+            Err(StoreError::NotFound { .. }) => return Ok(None),
+            found => found.map_err(explain)?,
+        };
+        let object = match read(found).await {
+            Err(error) if error.kind() == ErrorKind::Config => return Ok(None),
+            object => object?,
+        };
+        // The copy of an object is not a lock.
+        let name = ResourceName::new(&object.name).ok();
+        let name = name.filter(|name| self.path(name.as_str()) == *path);
+        let Some(name) = name else { return Ok(None) };
+        Ok(Some((name.as_str().to_owned(), self.stored(&name, object).await)))
+    }
+
+    /// What an object says about this lock.
+    async fn stored(&self, name: &ResourceName, object: Object) -> Stored {
+        let Object { write, record: text, tag, written, .. } = object;
+        self.remember(name, Version { write, tag, is_free: text.is_empty() });
+        let now = leases::now(&self.world);
+        let (version, token_base) = (write, write);
+        let found = Stored { version, token_base, time_base: now, now, text, blocker: None };
+        let times = self.clock.times(&self.http, written);
+        let stored = self.leases.measured_at(name, found.clone(), times);
+        if !self.leases.is_overdue(name, now, times) {
+            return stored;
+        }
+        self.clock.read(&self.http, clock::read(&*self.store, &self.folder, self.etags)).await;
+        let now = leases::now(&self.world);
+        let found = Stored { time_base: now, now, ..found };
+        self.leases.measured_at(name, found, self.clock.times(&self.http, written))
+    }
+}
+
+/// An object as it was read.
+struct Object {
+    write: u64,
+    /// Empty if the lock is free.
+    name: String,
+    record: String,
+    tag: UpdateVersion,
+    /// When it was written, by the store's clock.
+    written: Option<Instant>,
+}
+
+async fn read(found: GetResult) -> Result<Object, Error> {
+    let ObjectMeta { location, last_modified, e_tag, version, .. } = found.meta.clone();
+    let bytes = found.bytes().await.map_err(explain)?;
+    let Some((write, name, record)) = std::str::from_utf8(&bytes).ok().and_then(content) else {
+        return Err(Error::config(format!("the object {location} is no lock: delete it")));
+    };
+    let (name, record) = (name.to_owned(), record.to_owned());
+    let (tag, written) = (UpdateVersion { e_tag, version }, http::stamp(last_modified.timestamp()));
+    Ok(Object { write, name, record, tag, written })
+}
+
+impl RecordStore for Objects {
+    const NAME: &'static str = "objects";
+    const SWEEPS: Option<Duration> = None;
+    const ONE_TOKEN_ORDER: bool = false;
+    const LONGEST_BEAT: Duration = Duration::from_secs(10);
+    /// A lock that is held for a moment only is seen to be free soon. Each look costs money.
+    const PACE: Pace =
+        Pace { first: Duration::from_millis(100), last: Duration::from_secs(2), slows_down: true };
+
+    const QUEUE: QueueLimit = QueueLimit::HTTP;
+
+    fn likely(&self, name: &ResourceName, stored: &Stored) -> Option<Stored> {
+        self.leases.likely(name, stored, self.clock.times(&self.http, None))
+    }
+
+    fn limits_writes(&self) -> bool {
+        self.http.limits_writes()
+    }
+
+    fn notifies(&self) -> bool {
+        false
+    }
+
+    async fn create(&self, name: &ResourceName, text: &str, _: &str) -> Result<Write, Error> {
+        let mut is_free = !text.is_empty() && self.known(name).is_some_and(|known| known.is_free);
+        loop {
+            if !is_free {
+                let stored = self.load(name).await?;
+                if !stored.text.is_empty() {
+                    return Ok(Write::Conflict(stored));
+                }
+            }
+            // An empty text is written, too: a claim without an answer may still be under way, and
+            // expects the object that this replaces.
+            let sent = leases::now(&self.world);
+            if let Some(write) = self.put(name, text).await? {
+                self.leases.wrote(name, text, (write, sent));
+                return Ok(Write::Done(write));
+            }
+            is_free = false;
+        }
+    }
+
+    async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
+        let (sent, text) = (leases::now(&self.world), self.leases.stamped(name, change.text));
+        if self.known(name).is_some_and(|known| known.write == change.version)
+            && let Some(write) = self.put(name, &text).await?
+        {
+            self.leases.wrote(name, &text, (write, change.time_base.unwrap_or(sent)));
+            return Ok(Write::Done(write));
+        }
+        self.load(name).await.map(Write::Conflict)
+    }
+
+    async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
+        let path = self.path(name.as_str());
+        let object = match self.store.get_opts(&path, GetOptions::default()).await {
+            Ok(found) => read(found).await?,
+            Err(StoreError::NotFound { .. }) => {
+                self.versions().remove(name);
+                self.leases.forget(name);
+                return Ok(Stored::absent());
+            }
+            Err(error) => return Err(explain(error)),
+        };
+        if !object.name.is_empty() && object.name != name.as_str() {
+            let other = object.name;
+            let why = format!("the lock {other:?} has the same object: take another name");
+            return Err(Error::config(why));
+        }
+        Ok(self.stored(name, object).await)
+    }
+
+    async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
+        let mut last = if after.is_empty() { self.folder.clone() } else { self.path(after) };
+        loop {
+            let is_used = |meta: &ObjectMeta| {
+                let is_lock = meta.location.filename().is_some_and(|name| !name.starts_with('.'));
+                // Locks of another prefix may be in a folder below.
+                let is_here = meta.location.parent().as_ref() == Some(&self.folder);
+                ready(is_lock && is_here && meta.size > HEAD as u64)
+            };
+            let found = self.store.list_with_offset(Some(&self.folder), &last).try_filter(is_used);
+            let page: Vec<ObjectMeta> = found.take(PAGE).try_collect().await.map_err(explain)?;
+            let Some(end) = page.last() else { return Ok(Vec::new()) };
+            last = end.location.clone();
+            let objects = try_join_all(page.iter().map(|meta| self.listed(&meta.location))).await?;
+            let records: Vec<_> = objects.into_iter().flatten().collect();
+            if !records.is_empty() {
+                return Ok(records);
+            }
+        }
+    }
+
+    async fn remove(&self, _: &str, _: u64) -> Result<(), Error> {
+        // A free object stays: see above.
+        Ok(())
+    }
+
+    fn suspect(&self, _: &ResourceName) {
+        self.http.reconnect();
+    }
+
+    fn close(&self) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_object_has_a_number_and_the_record_of_a_named_lock() {
+        let head = "00000000000000ff 0123456789abcdef\n";
+        assert_eq!(head.len(), HEAD);
+        assert_eq!(content(head), Some((255, "", "")));
+        assert_eq!(content(&format!("{head}a b\n1 x\ny\n")), Some((255, "a b", "1 x\ny\n")));
+        for other in ["", "{}", &"x".repeat(99), &"锁".repeat(30)] {
+            assert_eq!(content(other), None);
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Carries the requests of the crate `object_store`, and says what a refusal means.
+
+use crate::error::Error;
+use crate::net::dial;
+use crate::net::http::{self, Http};
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+};
+use reqwest::{Method, StatusCode};
+use std::error::Error as StdError;
+use std::future::Future;
+use std::io;
+use std::iter::successors;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Sends requests over the connections of one client.
+#[derive(Clone, Debug)]
+pub(super) struct Transport(pub(super) Arc<Http>);
+
+impl HttpConnector for Transport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+impl HttpService for Transport {
+    fn call<'a, 'b>(
+        &'a self,
+        request: HttpRequest,
+    ) -> Pin<Box<dyn Future<Output = Result<HttpResponse, HttpError>> + Send + 'b>>
+    where
+        'a: 'b,
+        Self: 'b,
+    {
+        Box::pin(async move {
+            let answer = self.answer_within_rate(request).await;
+            // `explain` finds this error again.
+            answer.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))
+        })
+    }
+}
+
+/// Google Cloud Storage and Cloudflare R2 allow one write to an object in this time.
+const WRITE_INTERVAL: Duration = Duration::from_millis(1050);
+
+impl Transport {
+    /// Sends a request. A write that is refused with 429 was not executed, and is sent once more:
+    /// otherwise the release of a lock that was held for less than a second would always fail.
+    async fn answer_within_rate(&self, request: HttpRequest) -> Result<HttpResponse, Error> {
+        let repetition = (request.method() == Method::PUT).then(|| request.clone());
+        match (self.answer(request).await, repetition) {
+            (Err(error), Some(request)) if http::is_rate_limit(&error) => {
+                self.0.note_write_limit();
+                self.0.world().sleep(WRITE_INTERVAL).await;
+                self.answer(request).await
+            }
+            (answer, _) => answer,
+        }
+    }
+
+    async fn answer(&self, request: HttpRequest) -> Result<HttpResponse, Error> {
+        let place = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+        let has_body = request.method() != Method::GET;
+        let gives_credentials =
+            place.starts_with("169.254.") || place.starts_with("metadata.google.internal");
+        let response = match self.0.client()?.call(request).await {
+            Ok(response) => response,
+            Err(_) if gives_credentials => return Err(without_credentials(self.0.has_answered())),
+            Err(error) => return Err(http::unanswered(&place, &*error)),
+        };
+        let status = response.status();
+        if status.is_success() || status == StatusCode::NOT_MODIFIED {
+            // Some services that give credentials run on this host, and tell its time.
+            if !gives_credentials {
+                self.0.note(status, response.headers());
+            }
+            return Ok(response);
+        }
+        if gives_credentials {
+            return Err(without_credentials(self.0.has_answered()));
+        }
+        self.0.note(status, response.headers());
+        let (parts, body) = response.into_parts();
+        let body = body.bytes().await.map_err(|error| http::unanswered(&place, &error))?;
+        // Some servers close the connection a moment later, since they have not read the request.
+        if has_body {
+            self.0.reconnect();
+        }
+        match refusal(status, &String::from_utf8_lossy(&body)) {
+            Some(error) => Err(error.at(&place)),
+            None => Ok(HttpResponse::from_parts(parts, body.into())),
+        }
+    }
+}
+
+/// The error of a host that gives no credentials. If it `had` some, it may give others soon.
+fn without_credentials(had: bool) -> Error {
+    if had {
+        return Error::unavailable("this host does not renew the credentials for the store");
+    }
+    Error::permission(
+        "there are no credentials for this store: log in with the cloud's own program, or set the variables that it reads, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+    )
+}
+
+/// What an answer means that is no success. `None` if it says that an object is missing, or is
+/// another one than the request expects.
+fn refusal(status: StatusCode, body: &str) -> Option<Error> {
+    let has = |codes: &[&str]| codes.iter().any(|code| body.contains(code));
+    Some(if has(&["NoSuchBucket", "ContainerNotFound", "The specified bucket does not exist"]) {
+        Error::config("the server has no bucket of this name")
+    } else if has(&["RequestTimeTooSkewed", "Request is not yet valid"]) {
+        Error::config("the server refuses every request, since the clock of this host is wrong")
+    } else if has(&[
+        "ExpiredToken",
+        "token has expired",
+        "Signature not valid in the specified time",
+    ]) {
+        Error::unavailable("the server says that the credentials have expired: renew them")
+    } else if has(&[
+        "AuthorizationHeaderMalformed",
+        "PermanentRedirect",
+        "IllegalLocationConstraint",
+    ]) || status.is_redirection()
+    {
+        Error::config("the server has this bucket in another region: add ?region=")
+    } else if has(&["InvalidAccessKeyId", "SignatureDoesNotMatch"]) {
+        Error::permission("the server refuses this key or its secret")
+    } else if status == StatusCode::NOT_IMPLEMENTED {
+        without_conditions()
+    } else if http::is_throttled(status) || has(&["SlowDown"]) {
+        http::throttled(status)
+    } else {
+        let error = match status {
+            StatusCode::NOT_FOUND | StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => {
+                return None;
+            }
+            StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => Error::permission(
+                "the server refuses this user, who needs the rights to read, write and list objects there",
+            ),
+            _ if status.is_server_error() => {
+                Error::unavailable(format!("the server answered with status {status}")).maybe_done()
+            }
+            _ => Error::unknown_answer(format!("the server answered with status {status}")),
+        };
+        match reason(body) {
+            Some(reason) => error.caused_by(io::Error::other(reason)),
+            None => error,
+        }
+    })
+}
+
+/// What the server says for people.
+fn reason(body: &str) -> Option<&str> {
+    let (_, rest) = body.split_once("<Message>")?;
+    let (reason, _) = rest.split_once("</Message>")?;
+    Some(reason.trim()).filter(|reason| !reason.is_empty())
+}
+
+/// The error of a store that cannot keep locks.
+pub(super) fn without_conditions() -> Error {
+    Error::unsupported(
+        "the server replaces an object even if another client has changed it, so two processes could hold one lock: take a store with conditional writes",
+    )
+}
+
+/// What an error of the crate means for the caller.
+pub(super) fn explain(error: object_store::Error) -> Error {
+    let mut causes = successors(Some(&error as &(dyn StdError + 'static)), |&cause| cause.source());
+    if let Some(own) = causes.find_map(|cause| cause.downcast_ref::<Error>()) {
+        return own.clone();
+    }
+    let cause = dial::root_cause(&error);
+    Error::unavailable("the server gave no usable answer").caused_by(cause).maybe_done()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::ErrorKind;
+
+    #[test]
+    fn a_host_that_gave_credentials_before_is_asked_again() {
+        assert_eq!(without_credentials(false).kind(), ErrorKind::Permission);
+        assert_eq!(without_credentials(true).kind(), ErrorKind::Unavailable);
+    }
+
+    #[test]
+    fn a_refusal_says_what_to_change() {
+        let rows = [
+            (404, "<Code>NoSuchBucket</Code>", ErrorKind::Config, "no bucket"),
+            (403, "<Code>RequestTimeTooSkewed</Code>", ErrorKind::Config, "clock of this host"),
+            (400, "<Code>ExpiredToken</Code>", ErrorKind::Unavailable, "renew them"),
+            (301, "", ErrorKind::Config, "?region="),
+            (403, "<Code>SignatureDoesNotMatch</Code>", ErrorKind::Permission, "secret"),
+            (403, "<Code>AccessDenied</Code>", ErrorKind::Permission, "rights"),
+            (501, "", ErrorKind::Unsupported, "conditional"),
+            (503, "<Code>SlowDown</Code>", ErrorKind::Unavailable, "too many"),
+            (500, "", ErrorKind::Unavailable, "500"),
+        ];
+        for (status, body, kind, words) in rows {
+            let error = refusal(StatusCode::from_u16(status).unwrap(), body).unwrap();
+            assert!(error.kind() == kind && error.to_string().contains(words), "{status}: {error}");
+        }
+        let error = refusal(StatusCode::BAD_REQUEST, "<Message>No header.</Message>").unwrap();
+        assert_eq!(error.source().unwrap().to_string(), "No header.");
+        for status in [404, 409, 412] {
+            assert_eq!(refusal(StatusCode::from_u16(status).unwrap(), "<Code>x</Code>"), None);
+        }
+    }
+}

@@ -1,0 +1,378 @@
+//! What a `postgres:` URL says.
+
+use super::sql::Sql;
+#[cfg(feature = "tls")]
+use super::tls::Tls;
+use crate::error::Error;
+use crate::net::dial;
+use crate::url::parts::{StoreUrl, decoded, host_and_port, place};
+use percent_encoding::percent_decode_str;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+use tokio_postgres::Config;
+use tokio_postgres::config::{ChannelBinding, Host as PgHost, SslMode, SslNegotiation};
+
+/// Where the server is, who we are to it, and where the tables are.
+pub(super) struct Target {
+    pub(super) hosts: Vec<Host>,
+    pub(super) sql: Sql,
+    /// True if the option `lock_schema` names the schema, which no other program knows.
+    pub(super) chooses_schema: bool,
+    #[cfg(feature = "tls")]
+    pub(super) tls: Option<Tls>,
+}
+
+/// One of the hosts that the URL names.
+pub(super) struct Host {
+    /// For messages.
+    pub(super) place: String,
+    pub(super) config: Config,
+    /// The same without settings.
+    pub(super) plain: Config,
+}
+
+/// The options that a URL may have. Those from `application_name` on do nothing: locks need their own
+/// values.
+const OPTIONS: &[&str] = &[
+    "lock_schema",
+    "schema",
+    "user",
+    "password",
+    "dbname",
+    "host",
+    "hostaddr",
+    "port",
+    "options",
+    "connect_timeout",
+    "tls",
+    "ssl",
+    "sslmode",
+    "ca",
+    "sslrootcert",
+    "cert",
+    "sslcert",
+    "key",
+    "sslkey",
+    "channel_binding",
+    "sslnegotiation",
+    "application_name",
+    "keepalives",
+    "keepalives_idle",
+    "keepalives_interval",
+    "keepalives_retries",
+    "load_balance_hosts",
+    "sslaccept",
+    "target_session_attrs",
+    "tcp_user_timeout",
+];
+
+/// Settings that the promises depend on; a role or a database may have others. The first one shows
+/// whether they arrive: a pooler drops or refuses them.
+const SETTINGS: &str = " -c leasehold.direct=on -c default_transaction_isolation=read\\ committed -c synchronous_commit=on -c statement_timeout=10s -c lock_timeout=1s";
+
+/// Who connects if the URL has no user, and to which database then.
+const DEFAULT: &str = "postgres";
+
+impl Target {
+    /// Reads a URL. Its errors never repeat it, since it may hold a password.
+    ///
+    /// # Errors
+    /// Config, for what the URL says.
+    pub(super) fn read(url: &str) -> Result<Target, Error> {
+        Target::read_with(url, |name| std::env::var(name).ok())
+    }
+
+    /// The same with other variables of the environment. Only `PGUSER` and `PGPASSWORD` count: all
+    /// others of `psql` could lead to other locks than the URL.
+    fn read_with(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Target, Error> {
+        let own = StoreUrl::split(url, OPTIONS)?;
+        own.refuse_others("lock_schema, sslmode, ca, cert, key and most of those of psql")?;
+        check_values(&own)?;
+        let encrypted = own.wants_tls(wants_tls(own.get("sslmode"))?)?;
+        let mut common = common(&own, variable).ok_or_else(unreadable)?;
+        secure(&mut common, &own, encrypted)?;
+        let hosts = hosts(&own, &common).ok_or_else(unreadable)?;
+        // Other programs know the option `schema` too, and mean their own tables.
+        let named = ["lock_schema", "schema"].iter().find_map(|name| Some((*name, own.get(name)?)));
+        let schema = schema(named.unwrap_or(("schema", "leasehold")))?;
+        let sql = Sql::new(schema, common.get_user().unwrap_or(DEFAULT));
+        #[cfg(feature = "tls")]
+        let tls = if encrypted { Some(Tls::read(&own)?) } else { None };
+        #[cfg(not(feature = "tls"))]
+        if encrypted {
+            return Err(Error::unsupported("TLS needs the feature tls, which this build lacks"));
+        }
+        Ok(Target {
+            hosts,
+            sql,
+            chooses_schema: own.get("lock_schema").is_some(),
+            #[cfg(feature = "tls")]
+            tls,
+        })
+    }
+}
+
+/// Names an option whose value has another form.
+fn check_values(own: &StoreUrl) -> Result<(), Error> {
+    let has = |name: &str, fits: fn(&str) -> bool| own.get(name).is_none_or(fits);
+    let ports =
+        |text: &str| text.split(',').all(|port| port.is_empty() || port.parse::<u16>().is_ok());
+    let addresses = |text: &str| text.split(',').all(|address| address.parse::<IpAddr>().is_ok());
+    let seconds = |text: &str| text.parse::<u64>().is_ok();
+    let (name, value) = if !has("port", ports) {
+        ("port", "the number of a port")
+    } else if !has("hostaddr", addresses) {
+        ("hostaddr", "an IP address")
+    } else if !has("connect_timeout", seconds) {
+        ("connect_timeout", "a number of seconds, without a unit")
+    } else {
+        return Ok(());
+    };
+    Err(Error::config(format!("the option {name} of the URL is {value}")))
+}
+
+fn unreadable() -> Error {
+    Error::config(
+        "the URL cannot be read: write postgres://USER:PASSWORD@HOST:PORT/DATABASE, and @ : / ? # % of a password as %40 %3A %2F %3F %23 %25",
+    )
+}
+
+/// What all hosts share: the user, the database, and how a connection behaves.
+fn common(own: &StoreUrl, variable: impl Fn(&str) -> Option<String>) -> Option<Config> {
+    let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
+    let (name, password) = own.login().unwrap_or_default();
+    let name = own.get("user").map_or_else(|| decoded(name), |name| Some(name.to_owned()))?;
+    let password = password.map(|password| percent_decode_str(password).collect::<Vec<u8>>());
+    let password = password
+        .or_else(|| own.get("password").map(Into::into))
+        .or_else(|| variable("PGPASSWORD").map(Into::into));
+    let path = own.path.strip_prefix('/').unwrap_or_default();
+    let path = decoded(path.strip_suffix('/').unwrap_or(path))?;
+    let database = own.get("dbname").unwrap_or(&path);
+    let mut config = Config::new();
+    config.application_name("leasehold");
+    // A connection that only listens sends nothing by which its end would be noticed.
+    // The system gives up as soon as the engine does. Otherwise, a claim could arrive after its
+    // release, which leaves on the next connection.
+    config.keepalives_idle(Duration::from_secs(10)).tcp_user_timeout(Duration::from_secs(3));
+    if let Some(password) = password {
+        config.password(password);
+    }
+    // Neither may the environment choose the database: it would lead to other locks. With a user in
+    // the URL, the server has a default.
+    if !database.is_empty() {
+        config.dbname(database);
+    } else if name.is_empty() {
+        config.dbname(DEFAULT);
+    }
+    let by_variable = || variable("PGUSER").unwrap_or_else(|| DEFAULT.to_owned());
+    config.user(if name.is_empty() { by_variable() } else { name });
+    if let Some(options) = own.get("options") {
+        config.options(options);
+    }
+    let seconds = own.get("connect_timeout").map_or(Some(0), |seconds| seconds.parse().ok())?;
+    if seconds > 0 {
+        config.connect_timeout(Duration::from_secs(seconds));
+    }
+    Some(config)
+}
+
+/// Sets what the connections do about TLS.
+fn secure(config: &mut Config, own: &StoreUrl, encrypted: bool) -> Result<(), Error> {
+    config.ssl_mode(if encrypted { SslMode::Require } else { SslMode::Disable });
+    config.channel_binding(match own.get("channel_binding") {
+        None | Some("prefer") => ChannelBinding::Prefer,
+        Some("disable") => ChannelBinding::Disable,
+        Some("require") if encrypted => ChannelBinding::Require,
+        Some("require") => {
+            return Err(Error::config("channel_binding=require needs TLS: add sslmode=require"));
+        }
+        Some(_) => {
+            return Err(Error::config("the option channel_binding is disable, prefer or require"));
+        }
+    });
+    if own.get("sslnegotiation") == Some("direct") {
+        config.ssl_negotiation(SslNegotiation::Direct);
+    }
+    Ok(())
+}
+
+/// The hosts of the URL, or of the options `host`, `hostaddr` and `port`, which win as for `psql`.
+fn hosts(own: &StoreUrl, common: &Config) -> Option<Vec<Host>> {
+    let addresses = own.get("hostaddr");
+    let names = own.get("host").or(addresses.filter(|_| own.hosts.is_empty()));
+    let list = |text: Option<&str>| -> Vec<String> {
+        text.map(|text| text.split(',').map(str::to_owned).collect()).unwrap_or_default()
+    };
+    let (addresses, ports) = (list(addresses), list(own.get("port")));
+    let port_in = |text: &str| host_and_port(text).and_then(|(_, port)| port);
+    let of_url: Vec<Option<u16>> = own.hosts.split(',').map(port_in).collect();
+    let host = |(at, text): (usize, &str)| {
+        let (name, port) = if text.starts_with('/') { (text, None) } else { host_and_port(text)? };
+        let port = match ports.get(at).or(ports.first()).filter(|port| !port.is_empty()) {
+            Some(port) => port.parse().ok()?,
+            // The option `host` leaves the port of the URL as it is.
+            None => port
+                .or(of_url.get(if of_url.len() == 1 { 0 } else { at }).copied().flatten())
+                .unwrap_or(5432),
+        };
+        let name = Some(decoded(name)?).filter(|name| !name.is_empty());
+        let mut config = common.clone();
+        if let Some(address) = addresses.get(at) {
+            config.hostaddr(address.parse().ok()?);
+        }
+        Some(Host::new(config, name.as_deref().unwrap_or("localhost"), port))
+    };
+    names.unwrap_or(&own.hosts).split(',').enumerate().map(host).collect()
+}
+
+impl Host {
+    fn new(mut plain: Config, name: &str, port: u16) -> Host {
+        plain.host(name).port(port);
+        let place = if name.starts_with('/') {
+            // A socket has no TLS.
+            plain.ssl_mode(SslMode::Disable);
+            format!("{name}/.s.PGSQL.{port}")
+        } else {
+            place(name, port)
+        };
+        let mut config = plain.clone();
+        config.options(plain.get_options().unwrap_or_default().to_owned() + SETTINGS);
+        Host { place, config, plain }
+    }
+
+    /// Its addresses. None for a socket, and if the URL has the address.
+    ///
+    /// # Errors
+    /// Unavailable, if the name has none.
+    pub(super) async fn addresses(&self) -> Result<Vec<SocketAddr>, Error> {
+        let ([PgHost::Tcp(name)], []) = (self.plain.get_hosts(), self.plain.get_hostaddrs()) else {
+            return Ok(Vec::new());
+        };
+        dial::addresses(name, 0).await.map_err(|error| {
+            Error::unavailable(dial::no_connection(&self.place, error.kind())).caused_by(error)
+        })
+    }
+}
+
+fn wants_tls(mode: Option<&str>) -> Result<bool, Error> {
+    match mode.map(str::to_ascii_lowercase).as_deref() {
+        None | Some("disable") => Ok(false),
+        Some("require" | "verify-ca" | "verify-full") => Ok(true),
+        Some("prefer" | "allow") => {
+            Err(Error::config("sslmode=prefer protects nothing: choose disable or verify-full"))
+        }
+        Some(_) => {
+            Err(Error::config("the option sslmode is disable, require, verify-ca or verify-full"))
+        }
+    }
+}
+
+/// A name that needs no quotes.
+fn schema<'a>((option, name): (&str, &'a str)) -> Result<&'a str, Error> {
+    let legal = |byte: u8| byte.is_ascii_lowercase() || byte == b'_' || byte.is_ascii_digit();
+    if name.is_empty()
+        || name.len() > 63
+        || !name.bytes().all(legal)
+        || name.as_bytes()[0].is_ascii_digit()
+    {
+        return Err(Error::config(format!(
+            "the option {option} is a name of a-z, 0-9 and _; ?lock_schema=leasehold names the usual one"
+        )));
+    }
+    Ok(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Where a URL leads: user, place and database of each host.
+    fn read(url: &str) -> Vec<String> {
+        let variables = |name: &str| match name {
+            "PGUSER" => Some("me".to_owned()),
+            "PGPASSWORD" => Some("secret".to_owned()),
+            _ => None,
+        };
+        let target = Target::read_with(url, variables).unwrap_or_else(|error| panic!("{error:?}"));
+        let shown = target.hosts.iter().map(|Host { place, config, .. }| {
+            let password = String::from_utf8_lossy(config.get_password().unwrap_or_default());
+            let user = config.get_user().unwrap_or_default();
+            format!("{user}:{password}@{place}/{}", config.get_dbname().unwrap_or_default())
+        });
+        shown.collect()
+    }
+
+    #[test]
+    fn a_password_is_never_shown() {
+        for url in [
+            "postgres://u:hunter2@h:x/db",
+            "postgres://u:hunter2@h/db?sslmode=prefer",
+            "postgres://u:hunter2@h/?schema=A",
+            "postgres://u:hunter2@h/?nope=1",
+            "postgres://u:hunter2",
+        ] {
+            let error = Target::read(url).err().unwrap();
+            assert!(!format!("{error:?}").contains("hunter2"), "{error:?}");
+        }
+    }
+
+    #[test]
+    fn a_url_leads_where_it_leads_psql() {
+        for (url, places) in [
+            ("postgres://u:p@a:1,b/db?connect_timeout=1", "u:p@a:1/db u:p@b:5432/db"),
+            ("postgres://u:p@a,[::1]:2", "u:p@a:5432/ u:p@[::1]:2/"),
+            ("postgres://u:p@h/db?port=7", "u:p@h:7/db"),
+            ("postgres://u:p@/db?host=a,b&port=1,2", "u:p@a:1/db u:p@b:2/db"),
+            ("postgres://u:p@localhost/db?host=/run/x:y", "u:p@/run/x:y/.s.PGSQL.5432/db"),
+            ("postgres://u:p@%2Frun%2Fpg:7/db", "u:p@/run/pg/.s.PGSQL.7/db"),
+            ("postgres://u:p@h/db?hostaddr=127.0.0.1", "u:p@h:5432/db"),
+            ("postgresql:///db?user=u&password=p%40ss", "u:p@ss@localhost:5432/db"),
+            ("postgres://u:p@ss@h/db", "u:p@ss@h:5432/db"),
+            ("postgres://u:p@h:7/db?host=/run", "u:p@/run/.s.PGSQL.7/db"),
+            ("postgres://u:p@a:1,b/db", "u:p@a:1/db u:p@b:5432/db"),
+            ("postgres://u:p@s/s@h/db/", "u:p@s/s@h:5432/db"),
+            ("postgresql+psycopg://u:p@/db?host=a:1&host=b:2", "u:p@a:1/db u:p@b:2/db"),
+        ] {
+            assert_eq!(read(url).join(" "), places, "{url}");
+        }
+    }
+
+    #[test]
+    fn the_environment_has_a_user_and_a_password_and_never_a_database() {
+        assert_eq!(read("postgres://h"), ["me:secret@h:5432/postgres"]);
+        assert_eq!(read("postgres://h/db"), ["me:secret@h:5432/db"]);
+        assert_eq!(read("postgres://u@h"), ["u:secret@h:5432/"]);
+        let alone = Target::read_with("postgres://h", |_| None).unwrap();
+        assert_eq!(alone.hosts[0].config.get_user(), Some("postgres"));
+    }
+
+    #[test]
+    fn lock_schema_wins_over_the_schema_that_other_programs_mean() {
+        let schema = |url: &str| Target::read(url).map(|target| target.sql.holds);
+        let in_schema = |name: &str| Sql::new(name, "postgres").holds;
+        assert_eq!(schema("postgres://h/db").unwrap(), in_schema("leasehold"));
+        assert_eq!(schema("postgres://h/db?schema=public").unwrap(), in_schema("public"));
+        let both = "postgres://h/db?schema=My%20App&lock_schema=leasehold";
+        assert_eq!(schema(both).unwrap(), in_schema("leasehold"));
+        assert!(schema("postgres://h/db?schema=My%20App").is_err());
+    }
+
+    #[test]
+    fn tls_is_on_by_scheme_or_option_and_certificates_need_it() {
+        let mode =
+            |url: &str| Target::read(url).map(|target| target.hosts[0].config.get_ssl_mode());
+        assert_eq!(mode("postgres://h/db").unwrap(), SslMode::Disable);
+        for option in ["ca=/nowhere", "sslrootcert=/nowhere", "channel_binding=require"] {
+            let refused = mode(&format!("postgres://h/db?{option}")).unwrap_err().to_string();
+            assert!(refused.contains("needs TLS"), "{refused}");
+        }
+        for url in [
+            "postgres+tls://h/db?ca=/nowhere",
+            "postgres://h/db?sslmode=verify-ca&sslrootcert=/nowhere",
+        ] {
+            let missing = mode(url).unwrap_err().to_string();
+            assert!(missing.contains("/nowhere"), "{missing}");
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! The checks of a PostgreSQL server.
+
+use super::config::Target;
+use super::{Door, Postgres, errors, foreign, sql};
+use crate::engine::EventSender;
+use crate::engines::record::link::Opener;
+use crate::engines::record::store::{Claims, RecordStore};
+use crate::error::Error;
+use crate::finding::Finding;
+use crate::finding::text::quoted;
+use crate::net::dial;
+use crate::world::World;
+use futures_util::future::{Either, select};
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// How long the server may take to send its settings.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Checks the server at `url`.
+///
+/// # Errors
+/// It cannot be reached, or refuses this user.
+pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
+    let target = Target::read(url).map_err(|error| error.on(Postgres::NAME))?;
+    let places = target.hosts.iter().map(|host| &*host.place).collect::<Vec<_>>().join(", ");
+    let late = Error::unavailable(dial::no_connection(&places, ErrorKind::TimedOut));
+    let settings = World::within(PATIENCE, settings(target, world)).await;
+    let settings = settings.unwrap_or(Err(late)).map_err(|error| error.on(Postgres::NAME))?;
+    let value = |name: &str| settings.get(name).map_or("", String::as_str);
+    let mut findings =
+        vec![Finding::ok("postgres.version", "the server can keep locks", value("server_version"))];
+    findings.push(if value("fsync") == "off" {
+        Finding::danger("postgres.fsync", "a crash of the server may lose locks", "fsync = off")
+            .means("After a power failure two processes can hold the same lock, until the first one renews its lease.")
+            .remedy("psql -c 'ALTER SYSTEM SET fsync = on' -c 'SELECT pg_reload_conf()'")
+    } else {
+        Finding::ok("postgres.fsync", "locks survive a crash of the server", "fsync = on")
+    });
+    // A client without a pooler sets it itself.
+    findings.push(if value("synchronous_commit") == "off" {
+        let sql = format!("ALTER ROLE {} SET synchronous_commit = on", value("user"));
+        let remedy = format!("psql -c {}", quoted(&sql));
+        Finding::danger("postgres.commit", "a crash of the server may lose locks", "synchronous_commit = off behind a pooler")
+            .means("After a crash two processes can hold the same lock, until the first one renews its lease. A pooler drops the setting of this client, and keeps old connections as they are until it restarts.")
+            .remedy(remedy)
+    } else {
+        let seen = format!("synchronous_commit = {}", value("synchronous_commit"));
+        Finding::ok("postgres.commit", "a lock is written before it is granted", seen)
+    });
+    findings.push(match (value("standbys"), value("synchronous_standby_names")) {
+        ("0" | "", "") => Finding::ok("postgres.standby", "no standby", "a fail-over cannot lose locks"),
+        (count, "") => {
+            Finding::warning("postgres.standby", "a fail-over may lose the last locks", format!("{count} asynchronous standbys"))
+                .means("After a fail-over two processes can hold the same lock, until the first one renews its lease.")
+                .remedy("psql -c \"ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (*)'\" -c 'SELECT pg_reload_conf()'")
+        }
+        (_, names) => Finding::ok("postgres.standby", "locks reach a standby before they are granted", names),
+    });
+    findings.push(if value("notifications") == "true" {
+        Finding::ok("postgres.push", "waiters are notified", "no pooler in between")
+    } else {
+        Finding::note("postgres.push", "waiters are not notified", "a pooler drops the settings of this client")
+            .means("It may lose notifications too. Waiters look for their turn instead, up to 100 times per second.")
+            .remedy("connect to the server itself")
+    });
+    findings.push(schemas(value("schemas"), value("schema")));
+    if value("timeline").is_empty() {
+        findings.push(
+            Finding::note("postgres.timeline", "a fail-over cannot be noticed", "the server does not tell its timeline")
+                .means("If it is the fall-back of a Redis, stop all clients for a minute after each fail-over of this database."),
+        );
+    }
+    Ok(findings)
+}
+
+/// Other programs know the option `schema` too. So one URL may give two clients different locks.
+fn schemas(all: &str, own: &str) -> Finding {
+    let (id, seen) = ("postgres.schema", format!("this URL uses the schema {own}"));
+    if !all.contains(',') {
+        return Finding::ok(id, "all clients of this database share their locks", seen);
+    }
+    Finding::warning(id, "this database has several sets of locks", format!("{seen}; lock tables are in {all}"))
+        .means("Clients whose URLs name different schemas do not exclude each other. An option ?schema= that was meant for another program counts too.")
+        .remedy(format!("add ?lock_schema={own} to the URL of every client"))
+}
+
+/// Reads the settings that matter to locks, each with its value.
+async fn settings(target: Target, world: &World) -> Result<BTreeMap<String, String>, Error> {
+    let claims = Claims::new(EventSender::new(|_| {}));
+    let (notifies, schemas, world) = (Arc::default(), OnceLock::new(), world.clone());
+    let target = Arc::new(target);
+    let door = Door { target, claims, client: 0, listens: true, notifies, schemas, world };
+    let door = Arc::new(door);
+    let (session, mut work) = door.open().await?;
+    // A named statement would stay on a pooler's connection, where it harms others.
+    let rows = match select(pin!(session.client.query_typed(sql::SETTINGS, &[])), &mut work).await {
+        Either::Left((rows, _)) => {
+            rows.map_err(|error| errors::of_statement(error, &door.target.sql))?
+        }
+        Either::Right(_) => return Err(Error::unavailable("the server closed the connection")),
+    };
+    let mut settings = rows
+        .iter()
+        .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
+        .collect::<Result<BTreeMap<_, _>, _>>()
+        .map_err(foreign)?;
+    let timeline =
+        match select(pin!(session.client.query_typed_one(sql::READ_TIMELINE, &[])), work).await {
+            Either::Left((Ok(row), _)) => row.try_get(0).map_err(foreign)?,
+            _ => String::new(),
+        };
+    settings.insert("timeline".to_owned(), timeline);
+    settings.insert("schema".to_owned(), door.target.sql.schema_name.clone());
+    settings.insert("schemas".to_owned(), door.schemas.get().cloned().unwrap_or_default());
+    settings.insert("notifications".to_owned(), door.notifies.load(Ordering::Acquire).to_string());
+    Ok(settings)
+}

@@ -1,0 +1,143 @@
+//! What an error of the driver means for the caller.
+
+use super::config::Host;
+use super::sql::Sql;
+use crate::error::Error;
+use crate::net::dial;
+#[cfg(feature = "tls")]
+use std::io;
+use tokio_postgres::Error as PgError;
+use tokio_postgres::error::SqlState;
+
+/// The error of a statement on an open connection.
+pub(super) fn of_statement(error: PgError, sql: &Sql) -> Error {
+    of_answer("the server", error, sql)
+}
+
+/// What it means that `server` has answered with an error.
+fn of_answer(server: &str, error: PgError, sql: &Sql) -> Error {
+    let Some(state) = error.code().cloned() else {
+        return Error::unavailable("the connection was lost").caused_by(error).maybe_done();
+    };
+    let unavailable = |why: &str| Error::unavailable(format!("{server} {why}"));
+    let told = match state.code() {
+        "42P01" | "3F000" => Error::config("the tables are missing").mended_by(sql.set_up()),
+        "42501" => Error::permission("the user lacks a right").mended_by(&*sql.grants),
+        "25006" => unavailable(
+            "takes no writes: it is a standby, or its default_transaction_read_only is on",
+        ),
+        "57014" => unavailable("cancelled the statement"),
+        "40001" | "40P01" | "55P03" | "26000" => unavailable("asks for another try"),
+        "57P03" => unavailable("is starting or shutting down"),
+        code if code.starts_with("53") => {
+            unavailable("has no room: too many connections, or a full disk or memory")
+        }
+        code if code.starts_with("57") || code.starts_with("08") => {
+            unavailable("ended the connection").maybe_done()
+        }
+        code => Error::unknown_answer(format!("{server} answered with error {code}")),
+    };
+    told.caused_by(dial::root_cause(&error))
+}
+
+/// True if a statement failed because its schema does not exist.
+pub(super) fn lacks_schema(error: &PgError) -> bool {
+    error.code().is_some_and(|state| state.code() == "3F000")
+}
+
+/// True if a statement failed because another client has just created the same.
+pub(super) fn is_duplicate(error: &PgError) -> bool {
+    error.code() == Some(&SqlState::UNIQUE_VIOLATION)
+}
+
+/// The error of an attempt to create the tables.
+pub(super) fn of_schema(error: PgError, sql: &Sql) -> Error {
+    if error.code() != Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
+        return of_statement(error, sql);
+    }
+    Error::permission("the tables are missing, and this user may not create them")
+        .mended_by(sql.set_up())
+        .caused_by(dial::root_cause(&error))
+}
+
+/// True if the server, or a pooler before it, may have refused the settings of a client. All else
+/// would fail without them too.
+pub(super) fn refuses_settings(error: &PgError) -> bool {
+    // No such user, database, or room; the server is starting.
+    let others = ["28", "3D", "53", "57"];
+    error.code().is_some_and(|state| !others.iter().any(|class| state.code().starts_with(class)))
+}
+
+/// The error of an attempt to connect: nothing was executed.
+pub(super) fn of_connect(error: PgError, sql: &Sql, host: &Host) -> Error {
+    let place = &host.place;
+    let cause = dial::root_cause(&error);
+    let told = match error.code() {
+        Some(state) if *state == SqlState::INVALID_PASSWORD => {
+            Error::permission(format!("{place} refuses this user or password"))
+        }
+        // What `pg_hba.conf` says of clients without TLS.
+        Some(_) if cause.to_string().contains("no encryption") => Error::permission(format!(
+            "{place} refuses this user without TLS: add ?sslmode=require to the URL, or an entry to its pg_hba.conf"
+        )),
+        Some(_) if cause.to_string().contains("client certificate") => Error::permission(format!(
+            "{place} asks for a client certificate: add sslcert=FILE&sslkey=FILE to the URL"
+        )),
+        Some(state) if *state == SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
+            Error::permission(format!("{place} does not know this user, or refuses this host"))
+        }
+        Some(state) if *state == SqlState::UNDEFINED_DATABASE => {
+            let name = host.config.get_dbname().or(host.config.get_user()).unwrap_or_default();
+            Error::config(format!("{place} has no database {name:?}: create it, or name another"))
+        }
+        Some(_) => return of_answer(place, error, sql),
+        #[cfg(feature = "tls")]
+        None if is_of_tls(&error, &cause) => {
+            return crate::net::tls::refused_unless("ca=FILE&sslmode=verify-ca", place, &error);
+        }
+        // The driver names its kinds only in their texts.
+        None => match error.to_string().as_str() {
+            "invalid configuration" => Error::permission(format!(
+                "{place} asks for a password: put it into the URL, or into PGPASSWORD"
+            )),
+            "authentication error" => of_login(place, &cause.to_string()),
+            _ => Error::unavailable(dial::no_connection(place, cause.kind())),
+        },
+    };
+    told.caused_by(cause)
+}
+
+/// True if TLS has failed, and not the network.
+#[cfg(feature = "tls")]
+fn is_of_tls(error: &PgError, cause: &io::Error) -> bool {
+    let by_driver = error.to_string() == "error performing TLS handshake";
+    cause.kind() == io::ErrorKind::InvalidData
+        || (by_driver && cause.kind() == io::ErrorKind::Other)
+}
+
+fn of_login(place: &str, cause: &str) -> Error {
+    Error::permission(match cause {
+        "server did not use channel binding" => {
+            format!("{place} binds no login to its certificate: leave out channel_binding=require")
+        }
+        cause if cause.starts_with("unsupported") => {
+            format!("{place} asks for another login than a password or a certificate")
+        }
+        _ => format!("{place} cannot prove that it knows the password"),
+    })
+}
+
+/// The error for a server that takes no writes. `why` is the answer to
+/// [`READ_ONLY`](super::sql::READ_ONLY).
+pub(super) fn of_read_only(place: &str, why: &str) -> Error {
+    Error::unavailable(match why {
+        "standby" => {
+            format!(
+                "{place} is a standby and takes no writes: name the primary in the URL, or all hosts"
+            )
+        }
+        _ => format!(
+            "{place} takes no writes, since default_transaction_read_only is on for this server, database or user: ALTER ROLE can set it off for the user of the locks"
+        ),
+    })
+}

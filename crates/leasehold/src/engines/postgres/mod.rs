@@ -1,0 +1,451 @@
+//! The store in PostgreSQL 12 or newer.
+
+mod config;
+#[cfg(feature = "diagnose")]
+pub(crate) mod diagnose;
+mod errors;
+mod sql;
+#[cfg(feature = "tls")]
+mod tls;
+
+use crate::engine::{Context, Engine};
+use crate::engines::record::RecordEngine;
+use crate::engines::record::link::{Link, Opener, Work};
+use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
+use crate::error::{Error, ErrorKind};
+use crate::net::dial;
+use crate::world::World;
+use config::{Host, Target};
+use futures_util::StreamExt;
+use futures_util::future::{Either, poll_fn, select, try_join_all};
+use futures_util::stream::FuturesUnordered;
+use leasehold_core::{Instant, ResourceName};
+use std::cmp::Reverse;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+#[cfg(feature = "tls")]
+use tokio_postgres::config::SslMode;
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::ToSql;
+use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls, Row, Statement};
+
+/// Connects to the database at `url`:
+/// `postgres://[user[:password]@]host[:port][,host…]/database[?schema=…]`, or `postgres+tls://…`
+/// (also `?ca=FILE`, `?cert=FILE&key=FILE`). A URL for `psql` works too, with the user and the
+/// password of `PGUSER` and `PGPASSWORD` if it has none.
+///
+/// # Errors
+/// Config for what the URL says and for missing tables that this user may not create, permission
+/// for user, password and rights, else unavailable. There is one attempt; later losses are mended
+/// in the background.
+///
+/// # Cancel safety
+/// If the future is dropped, nothing stays behind.
+pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
+    let target = Arc::new(Target::read(url).map_err(|error| error.on(Postgres::NAME))?);
+    let claims = Claims::new(context.events.clone());
+    let notifies = Arc::new(AtomicBool::new(false));
+    let door = |listens| {
+        let (target, claims, notifies) =
+            (Arc::clone(&target), claims.clone(), Arc::clone(&notifies));
+        let (client, world) = (context.client, context.world.clone());
+        let schemas = OnceLock::new();
+        Arc::new(Door { target, claims, client, listens, notifies, schemas, world })
+    };
+    let (links, doors) = ([OnceLock::new(), OnceLock::new()], [door(true), door(false)]);
+    let store = Postgres { links, doors, world: context.world.clone(), claims: claims.clone() };
+    store.link(0).session().await.map_err(|error| error.on(Postgres::NAME))?;
+    Ok(RecordEngine::start(store, &context, claims))
+}
+
+/// Where a URL leads, without a connection.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn destination(url: &str) -> Result<String, Error> {
+    let target = Target::read(url)?;
+    let hosts = target.hosts.iter().map(|Host { place, config, .. }| {
+        format!("{place}/{}", config.get_dbname().unwrap_or_default())
+    });
+    Ok(hosts.collect::<Vec<_>>().join(", "))
+}
+
+/// One database.
+struct Postgres {
+    /// Commits on one connection wait for each other, so there are two: see
+    /// [`Lanes`](crate::engines::record::lanes::Lanes). The first also brings the notifications, the second is opened
+    /// when it is first needed.
+    links: [OnceLock<Link<Session>>; 2],
+    doors: [Arc<Door>; 2],
+    world: World,
+    claims: Claims,
+}
+
+impl Postgres {
+    fn link(&self, which: usize) -> &Link<Session> {
+        self.links[which].get_or_init(|| {
+            Link::new(Arc::clone(&self.doors[which]), &self.world, self.claims.clone())
+        })
+    }
+
+    fn link_of(&self, name: &ResourceName) -> &Link<Session> {
+        self.link(self.claims.lanes().of(name))
+    }
+
+    async fn query(
+        &self,
+        link: &Link<Session>,
+        which: usize,
+        values: Values<'_>,
+    ) -> Result<Vec<Row>, Error> {
+        let session = link.session().await?;
+        let rows = match session.statements.get(which) {
+            Some(statement) => session.client.query(statement, values).await,
+            None => {
+                let (sql, types) = &self.doors[0].target.sql.statements[which];
+                let typed: Vec<_> = values.iter().copied().zip(types.iter().cloned()).collect();
+                session.client.query_typed(sql, &typed).await
+            }
+        };
+        rows.map_err(|error| {
+            if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
+                // Another server takes the writes now.
+                link.suspect();
+            }
+            errors::of_statement(error, &self.doors[0].target.sql)
+        })
+    }
+}
+
+type Values<'a> = &'a [&'a (dyn ToSql + Sync)];
+
+impl RecordStore for Postgres {
+    const NAME: &'static str = "postgres";
+    const DECIDES: bool = true;
+    const HISTORY: &'static str = sql::TIMELINE;
+
+    fn transaction_check(&self) -> Option<String> {
+        Some(self.doors[0].target.sql.holds.clone())
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let Door { target, schemas, .. } = &*self.doors[0];
+        let all = schemas.get().filter(|all| all.contains(',') && !target.chooses_schema);
+        let own = &target.sql.schema_name;
+        let told = |all: &String| {
+            format!(
+                "this URL's locks are in the schema {own}, and there are locks in {all}, which do not exclude each other: add lock_schema={own} to the URL of every client"
+            )
+        };
+        all.map(told).into_iter().collect()
+    }
+
+    fn notifies(&self) -> bool {
+        self.doors[0].notifies.load(Ordering::Acquire)
+    }
+
+    async fn create(&self, name: &ResourceName, text: &str, place: &str) -> Result<Write, Error> {
+        let link = self.link_of(name);
+        let rows = if place.contains(sql::TIMELINE) {
+            match self
+                .query(link, sql::CREATE_WITH_TIMELINE, &[&name.as_str(), &text, &place])
+                .await
+            {
+                // Some hosted servers refuse to tell their timeline. Nothing was written.
+                Err(error) if error.kind() != ErrorKind::Unavailable => {
+                    let [text, place] = [text, place].map(|text| text.replace(sql::TIMELINE, ""));
+                    self.query(link, sql::CREATE, &[&name.as_str(), &text, &place]).await?
+                }
+                rows => rows?,
+            }
+        } else {
+            self.query(link, sql::CREATE, &[&name.as_str(), &text, &place]).await?
+        };
+        match rows.first() {
+            Some(row) => match write(row)? {
+                Write::Conflict(stored) => Ok(Write::Appended(stored)),
+                write => Ok(write),
+            },
+            None => self.load(name).await.map(Write::Conflict),
+        }
+    }
+
+    async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
+        let version = change.version as i64;
+        let time_base = change.time_base.map(|instant| (instant.as_nanos() / 1000) as i64);
+        let valid_for = change.valid_for.as_micros() as i64;
+        let channels: Vec<String> =
+            change.notifications.iter().map(|notification| channel(notification.client)).collect();
+        let messages: Vec<&str> =
+            change.notifications.iter().map(|notification| &*notification.message).collect();
+        let tokens: Vec<i64> =
+            change.notifications.iter().map(|notification| notification.token as i64).collect();
+        let values: Values<'_> = &[
+            &name.as_str(),
+            &version,
+            &time_base,
+            &change.text,
+            &valid_for,
+            &channels,
+            &messages,
+            &tokens,
+        ];
+        let rows = self.query(self.link_of(name), sql::SWAP, values).await?;
+        rows.first().map_or(Ok(Write::Conflict(Stored::absent())), write)
+    }
+
+    async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
+        let rows = self.query(self.link_of(name), sql::LOAD, &[&name.as_str()]).await?;
+        rows.first().map_or(Ok(Stored::absent()), stored)
+    }
+
+    async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
+        let rows = self.query(self.link(0), sql::LIST, &[&after]).await?;
+        rows.iter().map(|row| Ok((row.try_get(6).map_err(foreign)?, stored(row)?))).collect()
+    }
+
+    async fn remove(&self, name: &str, version: u64) -> Result<(), Error> {
+        self.query(self.link(0), sql::REMOVE, &[&name, &(version as i64)]).await.map(drop)
+    }
+
+    fn suspect(&self, name: &ResourceName) {
+        self.link_of(name).suspect();
+    }
+
+    fn close(&self) {
+        self.links.iter().filter_map(OnceLock::get).for_each(Link::close);
+    }
+}
+
+/// Reads a row of `create` and `swap`.
+fn write(row: &Row) -> Result<Write, Error> {
+    let done: bool = row.try_get(0).map_err(foreign)?;
+    let stored = stored(row)?;
+    Ok(if done { Write::Done(stored.version) } else { Write::Conflict(stored) })
+}
+
+fn stored(row: &Row) -> Result<Stored, Error> {
+    let number = |at| row.try_get::<_, i64>(at).map(i64::cast_unsigned).map_err(foreign);
+    let instant = |at| number(at).map(|micros| Instant::from_nanos(micros.saturating_mul(1000)));
+    let text = row.try_get(4).map_err(foreign)?;
+    Ok(Stored {
+        version: number(1)?,
+        time_base: instant(2)?,
+        now: instant(3)?,
+        text,
+        token_base: number(5)?,
+        blocker: None,
+    })
+}
+
+fn foreign(error: tokio_postgres::Error) -> Error {
+    Error::config("the table of the locks has columns of other types").caused_by(error)
+}
+
+/// The channel on which a client hears of its claims.
+fn channel(client: u64) -> String {
+    format!("leasehold_{client:016x}")
+}
+
+/// One connection to the database.
+struct Session {
+    client: Client,
+    /// Those of [`Sql::statements`]. Empty behind a pooler that loses them.
+    statements: Vec<Statement>,
+}
+
+/// Opens connections.
+struct Door {
+    target: Arc<Target>,
+    claims: Claims,
+    client: u64,
+    listens: bool,
+    /// True if no pooler is in between: it may give each transaction another connection, and lose
+    /// notifications and statements.
+    notifies: Arc<AtomicBool>,
+    /// The schemas that have tables of locks, as the first connection found them.
+    schemas: OnceLock<String>,
+    world: World,
+}
+
+impl Opener for Door {
+    type Session = Session;
+
+    async fn open(self: &Arc<Self>) -> Result<(Session, Work), Error> {
+        let (client, mut work) = self.find_primary().await?;
+        let prepared = match select(pin!(self.prepare(client)), &mut work).await {
+            Either::Left((prepared, _)) => prepared,
+            Either::Right(_) => Err(closed()),
+        };
+        Ok((prepared?, work))
+    }
+
+    fn place(&self) -> String {
+        let places: Vec<&str> = self.target.hosts.iter().map(|host| &*host.place).collect();
+        places.join(", ")
+    }
+}
+
+fn closed() -> Error {
+    Error::unavailable("the server closed the connection")
+}
+
+/// How long the other hosts may take to answer once one of them takes writes.
+const GRACE: Duration = Duration::from_millis(200);
+
+impl Door {
+    /// Connects to all hosts at once, so that one that is frozen delays little. After a fail-over
+    /// the old primary may take writes too: of several hosts that do, the one with the newest
+    /// timeline counts, then the one that the URL names first.
+    async fn find_primary(self: &Arc<Self>) -> Result<(Client, Work), Error> {
+        if let [host] = &self.target.hosts[..] {
+            return self.connect(host).await;
+        }
+        let attempt = async |(at, host)| {
+            let (client, mut work) = self.connect(host).await?;
+            let timeline = match select(
+                pin!(client.query_typed_one(sql::READ_TIMELINE, &[])),
+                &mut work,
+            )
+            .await
+            {
+                Either::Left((Ok(row), _)) => row.try_get::<_, String>(0).unwrap_or_default(),
+                // Some hosted servers refuse to tell it.
+                _ => String::new(),
+            };
+            Ok(((timeline, Reverse(at)), (client, work)))
+        };
+        let mut attempts: FuturesUnordered<_> =
+            self.target.hosts.iter().enumerate().map(attempt).collect();
+        let mut connected = attempts.next().await.expect("a URL names a host");
+        loop {
+            let next = attempts.next();
+            let next = if connected.is_ok() {
+                World::within(GRACE, next).await.flatten()
+            } else {
+                next.await
+            };
+            connected = match (next, connected) {
+                (None, connected) => return connected.map(|(_, found)| found),
+                (Some(Ok(next)), Ok(found)) if next.0 < found.0 => Ok(found),
+                (Some(Err(_)), Ok(found)) => Ok(found),
+                (Some(next), _) => next,
+            };
+        }
+    }
+
+    /// Connects to one host, which must take writes.
+    async fn connect(self: &Arc<Self>, host: &Host) -> Result<(Client, Work), Error> {
+        let addresses = host.addresses().await?;
+        let connected = match self.connect_with(&host.config, &addresses).await {
+            Err(error) if errors::refuses_settings(&error) => {
+                self.connect_with(&host.plain, &addresses).await
+            }
+            connected => connected,
+        };
+        let failed = |error| errors::of_connect(error, &self.target.sql, host);
+        let (client, mut work) = connected.map_err(failed)?;
+        let asked = match select(pin!(client.query_typed_one(sql::READ_ONLY, &[])), &mut work).await
+        {
+            Either::Left((row, _)) => row.and_then(|row| row.try_get::<_, String>(0)),
+            Either::Right(_) => return Err(closed()),
+        };
+        match &*asked.map_err(failed)? {
+            "off" => Ok((client, work)),
+            why => Err(errors::of_read_only(&host.place, why)),
+        }
+    }
+
+    /// Connects to the first address that answers.
+    async fn connect_with(
+        self: &Arc<Self>,
+        config: &Config,
+        addresses: &[SocketAddr],
+    ) -> Result<(Client, Work), tokio_postgres::Error> {
+        let attempts = addresses.iter().copied().map(|address| {
+            let mut config = config.clone();
+            config.hostaddr(address.ip());
+            async move { self.connect_to(&config).await }
+        });
+        match dial::first(&self.world, attempts).await {
+            Some(connected) => connected,
+            None => self.connect_to(config).await,
+        }
+    }
+
+    async fn connect_to(
+        self: &Arc<Self>,
+        config: &Config,
+    ) -> Result<(Client, Work), tokio_postgres::Error> {
+        #[cfg(feature = "tls")]
+        if let Some(tls) = &self.target.tls
+            && config.get_ssl_mode() == SslMode::Require
+        {
+            let (client, connection) = config.connect(tls.clone()).await?;
+            return Ok((client, Arc::clone(self).work(connection)));
+        }
+        let (client, connection) = config.connect(NoTls).await?;
+        Ok((client, Arc::clone(self).work(connection)))
+    }
+
+    /// Moves the bytes of a connection and delivers its notifications.
+    fn work<S, T>(self: Arc<Self>, mut connection: Connection<S, T>) -> Work
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        Box::pin(async move {
+            while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await
+            {
+                if let AsyncMessage::Notification(message) = message {
+                    self.claims.notified(message.payload());
+                }
+            }
+        })
+    }
+
+    async fn prepare(&self, client: Client) -> Result<Session, Error> {
+        let sql = &self.target.sql;
+        let failed = |error| errors::of_statement(error, sql);
+        if let Err(error) = client.batch_execute(&sql.floor).await {
+            if !error.code().is_some_and(|code| ["42P01", "3F000"].contains(&code.code())) {
+                return Err(failed(error));
+            }
+            // The first client creates the tables, if it may.
+            let mut created = client.batch_execute(&sql.create_tables()).await;
+            if created.as_ref().is_err_and(errors::lacks_schema) {
+                created = client.batch_execute(&sql.create_schema()).await;
+                // Another client was faster, and this connection remembers that there was no schema.
+                if created.as_ref().is_err_and(errors::is_duplicate) {
+                    created = client.batch_execute(&sql.create_tables()).await;
+                }
+            }
+            created.map_err(|error| errors::of_schema(error, sql))?;
+            client.batch_execute(&sql.floor).await.map_err(failed)?;
+        }
+        let found = client.query_typed_one(include_str!("sql/is_direct.sql"), &[]).await;
+        let found = found.and_then(|row| {
+            Ok((row.try_get::<_, Option<bool>>(0)?, row.try_get::<_, Option<String>>(1)?))
+        });
+        let (is_direct, schemas) = found.map_err(failed)?;
+        self.schemas.get_or_init(|| schemas.unwrap_or_default());
+        self.notifies.store(is_direct == Some(true), Ordering::Release);
+        if !self.notifies.load(Ordering::Acquire) {
+            return Ok(Session { client, statements: Vec::new() });
+        }
+        if self.listens {
+            client
+                .batch_execute(&format!("LISTEN {}", channel(self.client)))
+                .await
+                .map_err(failed)?;
+        }
+        let prepared = try_join_all(
+            sql.statements.iter().map(|(text, types)| client.prepare_typed(text, types)),
+        )
+        .await;
+        let statements = prepared.map_err(failed)?;
+        Ok(Session { client, statements })
+    }
+}

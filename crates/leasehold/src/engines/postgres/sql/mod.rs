@@ -1,0 +1,115 @@
+//! The statements of the PostgreSQL store.
+//!
+//! `version` rises with each write. `token_base` is the version that the tokens in `body` count
+//! from; NULL means `version`. `time_base` is in microseconds since 1970, and `body` is the record:
+//! empty if the lock is free. A release leaves an empty row, so that the next claim draws its
+//! version under the row's lock.
+
+use crate::engines::record::statements::pasteable;
+use tokio_postgres::types::Type;
+
+/// The server's time. That of the statement's start would be wrong: it may have waited for the row
+/// since.
+const NOW: &str = "(extract(epoch from clock_timestamp()) * 1000000)::int8";
+
+/// The columns that [`Stored`](super::Stored) is read from.
+const ROW: &str = "version, time_base, {now}, body, coalesce(token_base, version)";
+
+pub(super) const CREATE: usize = 0;
+pub(super) const SWAP: usize = 1;
+pub(super) const LOAD: usize = 2;
+pub(super) const LIST: usize = 3;
+pub(super) const REMOVE: usize = 4;
+pub(super) const CREATE_WITH_TIMELINE: usize = 5;
+
+/// [`CREATE_WITH_TIMELINE`] writes the server's timeline in its place. No text of ours has this
+/// character otherwise.
+pub(super) const TIMELINE: &str = "\u{1}";
+
+/// Why a server takes no writes: it is a `standby`, or transactions are read-only (`on`). Else `off`.
+pub(super) const READ_ONLY: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN 'standby' ELSE current_setting('transaction_read_only') END";
+
+/// The server's timeline: each promotion of a standby begins a new one.
+pub(super) const READ_TIMELINE: &str = "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)";
+
+/// The types of the values of [`SWAP`].
+const SWAPPED: [Type; 8] = [
+    Type::TEXT,
+    Type::INT8,
+    Type::INT8,
+    Type::TEXT,
+    Type::INT8,
+    Type::TEXT_ARRAY,
+    Type::TEXT_ARRAY,
+    Type::INT8_ARRAY,
+];
+
+#[cfg(feature = "diagnose")]
+pub(super) const SETTINGS: &str = include_str!("settings.sql");
+
+/// The statements for the tables of one schema.
+#[derive(Clone, Debug)]
+pub(super) struct Sql {
+    /// Each with the types of its values, by [`CREATE`] and so on.
+    pub(super) statements: [(String, Vec<Type>); 6],
+    /// Raises the tokens to the server's clock.
+    pub(super) floor: String,
+    /// Fails unless a claim holds.
+    pub(super) holds: String,
+    /// The schema of the tables.
+    pub(super) schema_name: String,
+    /// Creates the schema.
+    schema: String,
+    /// Creates the tables in it.
+    tables: String,
+    /// Gives the user the rights that it needs, on one line.
+    pub(super) grants: String,
+}
+
+impl Sql {
+    /// The statements for the tables in `schema`, a name that needs no quotes, and for a user.
+    pub(super) fn new(schema: &str, user: &str) -> Sql {
+        let fill = |text: &str| {
+            text.replace("{row}", ROW).replace("{now}", NOW).replace("{schema}", schema)
+        };
+        let user = format!("\"{}\"", user.replace('"', "\"\""));
+        let grants = pasteable(&fill(include_str!("grants.sql"))).replace("{user}", &user);
+        Sql {
+            statements: [
+                (fill(include_str!("create.sql")), vec![Type::TEXT; 3]),
+                (fill(include_str!("swap.sql")), SWAPPED.to_vec()),
+                (fill(include_str!("load.sql")), vec![Type::TEXT]),
+                (fill(include_str!("list.sql")), vec![Type::TEXT]),
+                (fill(include_str!("remove.sql")), vec![Type::TEXT, Type::INT8]),
+                (with_timeline(&fill(include_str!("create.sql"))), vec![Type::TEXT; 3]),
+            ],
+            floor: fill(concat!(include_str!("alone.sql"), include_str!("floor.sql"))),
+            holds: fill(include_str!("holds.sql")),
+            schema_name: schema.to_owned(),
+            schema: fill(include_str!("schema.sql")),
+            tables: fill(include_str!("tables.sql")),
+            grants,
+        }
+    }
+
+    /// What an administrator runs so that the user can have locks.
+    pub(super) fn set_up(&self) -> String {
+        format!("{} {} {}", pasteable(&self.schema), pasteable(&self.tables), self.grants)
+    }
+
+    /// Creates the tables, one client at a time: two `IF NOT EXISTS` at once can fail.
+    pub(super) fn create_tables(&self) -> String {
+        format!("{}{}", include_str!("alone.sql"), self.tables)
+    }
+
+    /// The same, and their schema.
+    pub(super) fn create_schema(&self) -> String {
+        format!("{}{}{}", include_str!("alone.sql"), self.schema, self.tables)
+    }
+}
+
+/// The same for texts that have [`TIMELINE`].
+fn with_timeline(create: &str) -> String {
+    let filled = |value| format!("replace({value}, E'\\x01', ({READ_TIMELINE}))");
+    create.replace("$2", &filled("$2")).replace("$3", &filled("$3"))
+}

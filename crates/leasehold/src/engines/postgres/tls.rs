@@ -1,0 +1,134 @@
+//! TLS for the driver, by our own rustls.
+
+use crate::error::Error;
+use crate::net::tls::{Roots, X509, client_config};
+use crate::url::parts::StoreUrl;
+use rustls::crypto::ring::cipher_suite::{TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384};
+use rustls::pki_types::{InvalidDnsNameError, ServerName, alg_id};
+use rustls::{ClientConfig, SupportedCipherSuite};
+use std::future::Future;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream as Encrypted;
+
+/// Makes a connector for each host.
+#[derive(Clone)]
+pub(super) struct Tls {
+    config: Arc<ClientConfig>,
+    /// True if the login is to be bound to the server's certificate.
+    binds: bool,
+}
+
+pub(super) struct Connector {
+    tls: Tls,
+    host: ServerName<'static>,
+}
+
+pub(super) struct Stream<S> {
+    inner: Encrypted<S>,
+    binds: bool,
+}
+
+impl Tls {
+    /// Reads what a URL says of TLS.
+    ///
+    /// # Errors
+    /// Config, if a file cannot be used.
+    pub(super) fn read(own: &StoreUrl) -> Result<Tls, Error> {
+        let mode = own.get("sslmode").unwrap_or_default();
+        let roots = match own.roots() {
+            // As `psql` has it.
+            Some("system") if own.get("ca").is_none() => Roots::System,
+            Some(file) if mode.eq_ignore_ascii_case("verify-ca") => Roots::FileForAnyHost(file),
+            file => file.into(),
+        };
+        let mut config = client_config(roots, own.certificate())?;
+        if own.get("sslnegotiation") == Some("direct") {
+            Arc::make_mut(&mut config).alpn_protocols = vec![b"postgresql".to_vec()];
+        }
+        Ok(Tls { config, binds: own.get("channel_binding") == Some("require") })
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> MakeTlsConnect<S> for Tls {
+    type Stream = Stream<S>;
+    type TlsConnect = Connector;
+    type Error = InvalidDnsNameError;
+
+    fn make_tls_connect(&mut self, host: &str) -> Result<Connector, InvalidDnsNameError> {
+        Ok(Connector { tls: self.clone(), host: ServerName::try_from(host.to_owned())? })
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> TlsConnect<S> for Connector {
+    type Stream = Stream<S>;
+    type Error = io::Error;
+    type Future = Pin<Box<dyn Future<Output = io::Result<Stream<S>>> + Send>>;
+
+    fn connect(self, stream: S) -> Self::Future {
+        Box::pin(async move {
+            let Connector { tls: Tls { config, binds }, host } = self;
+            let inner = TlsConnector::from(config).connect(host, stream).await?;
+            Ok(Stream { inner, binds })
+        })
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Stream<S> {
+    fn channel_binding(&self) -> ChannelBinding {
+        let shown = self.inner.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        match shown.filter(|_| self.binds).and_then(|shown| fingerprint(shown)) {
+            Some(fingerprint) => ChannelBinding::tls_server_end_point(fingerprint),
+            None => ChannelBinding::none(),
+        }
+    }
+}
+
+/// Hashes a certificate as its signature did, see RFC 5929. `None` for a hash that is seldom used.
+fn fingerprint(certificate: &[u8]) -> Option<Vec<u8>> {
+    let algorithm = X509::read(certificate)?.algorithm;
+    let is = |known: &[alg_id::AlgorithmIdentifier]| known.iter().any(|id| id[..] == *algorithm);
+    let suite = if is(&[alg_id::RSA_PKCS1_SHA256, alg_id::ECDSA_SHA256, alg_id::RSA_PSS_SHA256]) {
+        TLS13_AES_128_GCM_SHA256
+    } else if is(&[alg_id::RSA_PKCS1_SHA384, alg_id::ECDSA_SHA384, alg_id::RSA_PSS_SHA384]) {
+        TLS13_AES_256_GCM_SHA384
+    } else {
+        return None;
+    };
+    // The hashes of rustls can only be reached by the cipher suites that use them.
+    let SupportedCipherSuite::Tls13(suite) = suite else { return None };
+    Some(suite.common.hash_provider.hash(certificate).as_ref().to_vec())
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_read(context, buffer)
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.inner).poll_write(context, buffer)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,291 @@
+//! Read-only requests: one resource, or all of them.
+
+use super::locks::Locks;
+use super::permits;
+use crate::engine::labels::StoredClient;
+use crate::engine::{ClaimInfo, ClaimState, ClientInfo, Inspection};
+use crate::engines::redis::transport::connection::Connection;
+use crate::engines::redis::transport::errors::CommandError;
+use crate::engines::redis::transport::script::replies;
+use crate::engines::redis::transport::servers::Servers;
+use crate::error::Error;
+use futures_util::{StreamExt, stream};
+use leasehold_core::{ClaimId, Instant, ResourceName};
+use leasehold_wire::{
+    HoldState, Keys, Listed, LockView, Record, Reply, inspect, registry_claim, registry_field,
+};
+use redis::{Cmd, cmd};
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How many waiters are shown of one resource.
+const MOST_WAITERS: usize = 1000;
+
+/// How many locks are read at the same time.
+pub(crate) const AT_ONCE: usize = 500;
+
+/// How many registries one request reads.
+const REGISTRIES: usize = 100;
+
+/// The registries of clients, by client.
+pub(crate) type Registries = HashMap<u64, Registry>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Registry {
+    pub(crate) about: Option<StoredClient>,
+    pub(crate) claims: HashMap<ClaimId, Listed>,
+}
+
+impl Registry {
+    /// Returns the client as it is shown for one of its claims.
+    pub(crate) fn about(&self, claim: ClaimId) -> Option<ClientInfo> {
+        self.about.as_ref().map(|client| client.of(claim))
+    }
+}
+
+pub(crate) async fn one(
+    locks: &Locks,
+    resource: ResourceName,
+    deadline: Instant,
+) -> Result<Inspection, Error> {
+    let by = locks.servers.of(locks.slot(&resource))?.driver()?;
+    let read = async {
+        let seen = read_lock(locks, &by, locks.space.keys(&resource), deadline).await?;
+        let claims = seen
+            .holder
+            .record
+            .claim()
+            .into_iter()
+            .chain(seen.waiters.iter().map(|waiting| waiting.claim));
+        let registries = match locks.servers.shared() {
+            Ok(shared) => registries_of(locks, &shared, claims, deadline).await?,
+            // Another node of a Cluster has them. The lock is then shown without its clients' names.
+            Err(_) => Registries::new(),
+        };
+        Ok((seen, registries))
+    };
+    let (seen, registries) =
+        read.await.map_err(|error: CommandError| error.into_error(&locks.space))?;
+    Ok(inspection(resource, &seen, &registries))
+}
+
+/// Reads all locks, in pieces. `deadline` is that of the first piece, and each has as long.
+pub(crate) async fn all(locks: &Locks, deadline: Instant) -> Result<Vec<Inspection>, Error> {
+    let (world, patience) = (&locks.world, deadline.since(locks.world.now()));
+    let shared = locks.servers.of(None)?.for_looks().await?;
+    let registries = all_registries(locks, &shared, patience).await;
+    let registries = registries.map_err(|error| error.into_error(&locks.space))?;
+    let claims = registries.values().flat_map(|registry| registry.claims.values());
+    let resources: BTreeSet<ResourceName> = claims.map(|listed| listed.resource.clone()).collect();
+    let views = resources.into_iter().map(|resource| async {
+        let read = async {
+            let by = locks.servers.of(locks.slot(&resource))?.for_looks().await?;
+            let keys = locks.space.keys(&resource);
+            let seen = read_lock(locks, &by, keys, world.now() + patience).await;
+            seen.map_err(|error| error.into_error(&locks.space))
+        };
+        (read.await, resource)
+    });
+    let mut views = stream::iter(views).buffered(AT_ONCE);
+    let mut all = Vec::new();
+    while let Some((seen, resource)) = views.next().await {
+        all.push(match (seen, &locks.servers) {
+            (Ok(seen), _) => inspection(resource, &seen, &registries),
+            // The other nodes of a Cluster still say what they have.
+            (Err(_), Servers::Cluster(_)) => unreachable_lock(resource, &registries),
+            (Err(error), Servers::One(_)) => return Err(error),
+        });
+    }
+    all.retain(|shown| !shown.holders.is_empty() || !shown.waiters.is_empty());
+    Ok(all)
+}
+
+/// What the clients have noted about a lock whose server does not answer.
+fn unreachable_lock(resource: ResourceName, registries: &Registries) -> Inspection {
+    let mut shown = Inspection::free(resource);
+    for registry in registries.values() {
+        for (claim, listed) in &registry.claims {
+            if listed.resource != shown.resource {
+                continue;
+            }
+            let info = ClaimInfo {
+                claim: Some(*claim),
+                token: listed.token,
+                about: registry.about(*claim),
+                state: ClaimState::Unreachable,
+                ..ClaimInfo::default()
+            };
+            let is_waiter = listed.state == HoldState::Waiting;
+            if is_waiter { shown.waiters.push(info) } else { shown.holders.push(info) }
+        }
+    }
+    shown
+}
+
+pub(crate) async fn read_lock(
+    locks: &Locks,
+    by: &Arc<Connection>,
+    keys: Keys,
+    deadline: Instant,
+) -> Result<LockView, CommandError> {
+    let call = inspect(keys, MOST_WAITERS);
+    Ok(LockView::read(&locks.ask(by, &call, deadline).await?)?)
+}
+
+/// The registries of the clients that made these claims, as far as they go.
+pub(crate) async fn registries_of(
+    locks: &Locks,
+    by: &Arc<Connection>,
+    claims: impl Iterator<Item = ClaimId>,
+    deadline: Instant,
+) -> Result<Registries, CommandError> {
+    let mut by_client: HashMap<u64, Vec<ClaimId>> = HashMap::new();
+    for claim in claims {
+        by_client.entry(claim.client()).or_default().push(claim);
+    }
+    let clients: Vec<(u64, Vec<ClaimId>)> = by_client.into_iter().collect();
+    let commands = clients.iter().map(|(client, claims)| {
+        let mut read = cmd("HMGET");
+        read.arg(locks.space.client(*client)).arg("about");
+        for claim in claims {
+            read.arg(registry_field(*claim));
+        }
+        read
+    });
+    let answers = ask_all(locks, by, commands.collect(), deadline).await?;
+    let registries = clients.into_iter().zip(answers).map(|((client, claims), answer)| {
+        let fields =
+            std::iter::once("about".to_owned()).chain(claims.into_iter().map(registry_field));
+        let Reply::List(values) = answer else { return (client, Registry::default()) };
+        (client, registry(client, fields.map(|field| Reply::Bytes(field.into_bytes())).zip(values)))
+    });
+    Ok(registries.collect())
+}
+
+pub(crate) async fn all_registries(
+    locks: &Locks,
+    by: &Arc<Connection>,
+    patience: Duration,
+) -> Result<Registries, CommandError> {
+    let deadline = || locks.world.now() + patience;
+    let mut range = cmd("ZRANGE");
+    range.arg(locks.space.clients()).arg(0).arg(-1);
+    let Some(Reply::List(members)) = ask_all(locks, by, vec![range], deadline()).await?.pop()
+    else {
+        return Ok(Registries::new());
+    };
+    let client = |member: Reply| match member {
+        Reply::Bytes(text) => u64::from_str_radix(std::str::from_utf8(&text).ok()?, 16).ok(),
+        _ => None,
+    };
+    let clients: Vec<u64> = members.into_iter().filter_map(client).collect();
+    let mut answers = Vec::with_capacity(clients.len());
+    for some in clients.chunks(REGISTRIES) {
+        let commands = some.iter().map(|client| {
+            let mut read = cmd("HGETALL");
+            read.arg(locks.space.client(*client));
+            read
+        });
+        answers.extend(ask_all(locks, by, commands.collect(), deadline()).await?);
+    }
+    let registries = clients.into_iter().zip(answers).map(|(client, answer)| {
+        let Reply::List(items) = answer else { return (client, Registry::default()) };
+        (
+            client,
+            registry(
+                client,
+                items
+                    .chunks(2)
+                    .filter_map(|pair| Some((pair.first()?.clone(), pair.get(1)?.clone()))),
+            ),
+        )
+    });
+    Ok(registries.collect())
+}
+
+async fn ask_all(
+    locks: &Locks,
+    by: &Arc<Connection>,
+    commands: Vec<Cmd>,
+    deadline: Instant,
+) -> Result<Vec<Reply>, CommandError> {
+    if commands.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (mut by, mut refusals) = (Arc::clone(by), 0);
+    loop {
+        let replies = replies(by.request(&commands, deadline).await)?;
+        let Some(refusal) = replies.iter().find(|reply| matches!(reply, Reply::Error(..))) else {
+            return Ok(replies);
+        };
+        let error = CommandError::refused(refusal.clone(), "HGETALL");
+        by = locks.next_after(error, (&by, refusals), deadline).await?;
+        refusals += 1;
+    }
+}
+
+fn registry(client: u64, fields: impl Iterator<Item = (Reply, Reply)>) -> Registry {
+    let mut registry = Registry::default();
+    for (field, value) in fields {
+        let (Reply::Bytes(field), Reply::Bytes(value)) = (field, value) else { continue };
+        if field == b"about" {
+            registry.about = StoredClient::read(&value);
+        } else if let Some(claim) = registry_claim(client, &field)
+            && let Some(listed) = Listed::read(&value)
+        {
+            registry.claims.insert(claim, listed);
+        }
+    }
+    registry
+}
+
+fn inspection(resource: ResourceName, seen: &LockView, registries: &Registries) -> Inspection {
+    if let Record::Foreign(value) = &seen.holder.record
+        && let Some(shown) = permits::inspection(&resource, value, seen.now_us)
+    {
+        return shown;
+    }
+    let describe = |claim: ClaimId, left: Option<Duration>| {
+        let registry = registries.get(&claim.client());
+        let listed = registry
+            .and_then(|registry| registry.claims.get(&claim))
+            .filter(|listed| listed.resource == resource);
+        let detached = listed.is_some_and(|listed| listed.state == HoldState::Detached);
+        ClaimInfo {
+            claim: Some(claim),
+            token: listed.and_then(|listed| listed.token),
+            since: listed.map(|listed| {
+                Duration::from_millis((seen.now_us / 1000).saturating_sub(listed.since_ms))
+            }),
+            lease_left: left,
+            about: registry.and_then(|registry| registry.about(claim)),
+            state: if detached { ClaimState::Detached } else { ClaimState::Live },
+            ..ClaimInfo::default()
+        }
+    };
+    let left = seen.holder.left;
+    let holder = match &seen.holder.record {
+        Record::Free => None,
+        Record::Held(claim, delay) if left.is_some_and(|left| left <= *delay) => {
+            Some(ClaimInfo { state: ClaimState::Cooldown, ..describe(*claim, left) })
+        }
+        Record::Held(claim, _) => Some(describe(*claim, left)),
+        Record::Cooldown(claim) => {
+            Some(ClaimInfo { state: ClaimState::Cooldown, ..describe(*claim, left) })
+        }
+        Record::Revoked(claim) => {
+            Some(ClaimInfo { state: ClaimState::Revoked, ..describe(*claim, left) })
+        }
+        Record::Foreign(value) => {
+            let foreign = Some(String::from_utf8_lossy(value).into_owned());
+            Some(ClaimInfo { foreign, lease_left: left, ..ClaimInfo::default() })
+        }
+    };
+    let waiters = seen
+        .waiters
+        .iter()
+        .map(|waiting| ClaimInfo { token: None, ..describe(waiting.claim, Some(waiting.left)) });
+    let (holders, waiters) = (holder.into_iter().collect(), waiters.collect());
+    Inspection { holders, waiters, ..Inspection::free(resource) }
+}

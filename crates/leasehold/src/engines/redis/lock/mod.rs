@@ -1,0 +1,13 @@
+//! Locks on Redis: claims, renewals, releases and inspection.
+
+pub(super) mod claim;
+pub(super) mod claims;
+pub(super) mod durable;
+pub(super) mod inspect;
+pub(super) mod locks;
+pub(super) mod messages;
+pub(super) mod permits;
+pub(super) mod redirects;
+pub(super) mod registry;
+pub(super) mod release;
+pub(super) mod tracking;

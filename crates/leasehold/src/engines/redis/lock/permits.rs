@@ -1,0 +1,322 @@
+//! Locks with several permits: the record engine, with the records in the locks' own keys.
+//!
+//! A mutex keeps its own form of the key, which costs the server less. A mutex that meets a record
+//! takes part in it, as the claim for all permits. Claims for permits that meet a mutex wait in the
+//! mutexes' queue. The first that has its turn there writes the record, and the others follow.
+
+use super::locks::{Locks, blocker, refuse};
+use crate::engine::{Context, Engine, Event, Inspection, Operation, Reply, Request};
+use crate::engines::record::RecordEngine;
+use crate::engines::record::store::{Change, Claims, Notification, RecordStore, Stored, Write};
+use crate::engines::record::text;
+use crate::engines::redis::transport::connection::Connection;
+use crate::engines::redis::transport::node::CONNECT;
+use crate::error::Error;
+use leasehold_core::table::Record;
+use leasehold_core::{
+    Blocker, ClaimId, ClaimOptions, ClaimReply, Instant, ReleaseMode, ReleaseReply, ResourceName,
+    Want,
+};
+use leasehold_wire::record::{
+    FoundRecord, NewRecord, RecordMessage, RecordOutcome, RecordSwap, RecordValue, create, swap,
+};
+use leasehold_wire::{
+    Call, ClaimOutcome, HoldState, Malformed, Record as LockValue, ReleaseOutcome, Reply as Answer,
+    claim, release,
+};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// The engine for permits, and the claims that are its own.
+pub(crate) struct Permits {
+    pub(crate) engine: Arc<dyn Engine>,
+    claims: Claims,
+}
+
+/// Gives the locks of a client their engine for permits.
+pub(crate) fn start(locks: &Arc<Locks>, context: &Context) {
+    let claims = Claims::new(context.events.clone());
+    let engine = RecordEngine::start(Records(Arc::downgrade(locks)), context, claims.clone());
+    locks.permits.get_or_init(|| Permits { engine, claims });
+}
+
+/// The holders and waiters in a record; `None` if the value is none, or of a newer version.
+pub(crate) fn inspection(resource: &ResourceName, value: &[u8], now_us: u64) -> Option<Inspection> {
+    let stored = stored(FoundRecord { left: None, value: value.to_vec(), now_us });
+    text::inspect(resource.clone(), &stored).ok().filter(|_| stored.blocker.is_none())
+}
+
+impl Locks {
+    /// True if the value of a lock's key is a record, so that the engine for permits decides.
+    pub(crate) fn is_record(&self, value: &LockValue) -> bool {
+        self.permits.get().is_some()
+            && matches!(value, LockValue::Foreign(value) if RecordValue::read(value).is_some())
+    }
+
+    /// True for a claim for a part of the permits, and for each later request of a claim that is in
+    /// a record.
+    pub(crate) fn is_for_permits(&self, request: &Request) -> bool {
+        let is_claim = matches!(request.operation, Operation::Claim(_));
+        (is_claim && request.want != Want::ALL_OF_ONE) || self.has_permits(request.claim)
+    }
+
+    /// True if the engine for permits has this claim.
+    pub(crate) fn has_permits(&self, claim: ClaimId) -> bool {
+        self.permits.get().is_some_and(|permits| permits.claims.has(claim))
+    }
+
+    /// Handles a message that a record's write has sent.
+    pub(crate) fn message_for_permits(&self, message: &[u8]) {
+        let (Some(permits), Ok(text)) = (self.permits.get(), std::str::from_utf8(message)) else {
+            return;
+        };
+        match Notification::read(text) {
+            // The reply to its next request comes once the grant is durable.
+            Some(Event::Granted(grant)) if self.claims().durable(grant.claim).is_some() => {
+                self.events.send(Event::AskAgain(grant.claim))
+            }
+            _ => permits.claims.notified(text),
+        }
+    }
+
+    /// Hands a request over to the engine for permits.
+    pub(crate) fn send_for_permits(self: &Arc<Locks>, request: Request) -> Option<Reply> {
+        let Some(engine) = self.permits.get().map(|permits| Arc::clone(&permits.engine)) else {
+            return refuse(&request, Error::unsupported("more than one permit per resource"));
+        };
+        let outlives = match request.operation {
+            Operation::Claim(_) => {
+                // So that `list` finds the lock. What it shows is in the record.
+                let (state, now) = (HoldState::Waiting, self.world.now());
+                if self.claims().lists(&request, state, None, now) {
+                    self.registry.notify_one();
+                }
+                None
+            }
+            Operation::Renew { detached: true, .. } => {
+                Some(request.terms.ttl + request.terms.lock_delay)
+            }
+            Operation::Release(ReleaseMode::Own { keep }) => {
+                Some(keep).filter(|keep| !keep.is_zero())
+            }
+            _ => None,
+        };
+        let Some(life) = outlives else { return engine.send(request) };
+        let locks = Arc::clone(self);
+        self.world.spawn(async move {
+            let reply = match (locks.list_for(&request, life).await, request.operation) {
+                // A hold that no other process finds must not outlive this one.
+                (Err(error), Operation::Renew { .. }) => {
+                    Some(request.refuse(error.into_error(&locks.space)))
+                }
+                _ => engine.send(request.clone()),
+            };
+            if let Some(reply) = reply {
+                locks.answer(&request, reply);
+            }
+        });
+        None
+    }
+
+    /// A mutex's claim, which `by` has carried, has met a record: it takes part there.
+    pub(crate) fn join_record(self: &Arc<Locks>, request: Request, by: &Arc<Connection>) {
+        let now = self.world.now();
+        let mut claims = self.claims();
+        claims.answered(request.claim, by);
+        // Under the lock that a later request of the claim takes before it leaves: no claim may
+        // follow its own release.
+        let reply = match self.permits.get() {
+            Some(_) if !claims.is_last(&request) => {
+                Some(request.refuse(Error::unavailable("a later request replaced this one")))
+            }
+            Some(permits) => {
+                if claims.stands(request.claim, HoldState::Waiting, None, now) {
+                    self.registry.notify_one();
+                }
+                permits.engine.send(request.clone())
+            }
+            None => refuse(&request, Error::unsupported("more than one permit per resource")),
+        };
+        drop(claims);
+        if let Some(reply) = reply {
+            self.answer(&request, reply);
+        }
+    }
+}
+
+/// The records on the servers of one client.
+struct Records(Weak<Locks>);
+
+impl Records {
+    fn locks(&self) -> Result<Arc<Locks>, Error> {
+        self.0.upgrade().ok_or_else(closed)
+    }
+
+    /// Calls a script. `read` turns its reply into the outcome.
+    async fn call<T>(
+        &self,
+        name: &ResourceName,
+        call: impl FnOnce(&Locks) -> Call + Send,
+        read: fn(&Answer) -> Result<T, Malformed>,
+    ) -> Result<T, Error> {
+        let locks = self.locks()?;
+        let by = locks.servers.of(locks.slot(name))?.driver()?;
+        locks.raise_first(&by, name);
+        let call = call(&locks);
+        let answer = locks.ask(&by, &call, locks.world.now() + CONNECT).await;
+        answer.and_then(|answer| Ok(read(&answer)?)).map_err(|error| error.into_error(&locks.space))
+    }
+
+    /// Takes a place among the mutexes that wait, or refreshes it. `None` if the claim has its
+    /// turn, or if the lock has a record: then the place is gone.
+    async fn wait_for_turn(
+        &self,
+        request: &Request,
+        ask: ClaimOptions,
+    ) -> Result<Option<ClaimReply>, Error> {
+        // The token of its turn is replaced by that of the record.
+        let ask = ClaimOptions { spare: 0, ..ask };
+        loop {
+            let call =
+                |locks: &Locks| claim(locks.keys(request), request.claim, request.terms, ask);
+            return Ok(match self.call(&request.resource, call, ClaimOutcome::read).await? {
+                ClaimOutcome::Again => continue,
+                ClaimOutcome::Queued(by) => Some(ClaimReply::Queued(blocker(&by))),
+                ClaimOutcome::Stale => Some(ClaimReply::Stale),
+                ClaimOutcome::Granted { .. } | ClaimOutcome::Busy(_) => None,
+            });
+        }
+    }
+
+    /// Gives back a place among the mutexes, or a turn. `None` if the claim has neither.
+    async fn give_up_turn(
+        &self,
+        request: &Request,
+        mode: ReleaseMode,
+    ) -> Result<Option<ReleaseReply>, Error> {
+        loop {
+            let call = |locks: &Locks| release(locks.keys(request), request.claim, mode);
+            return Ok(match self.call(&request.resource, call, ReleaseOutcome::read).await? {
+                ReleaseOutcome::Again => continue,
+                ReleaseOutcome::Released => Some(ReleaseReply::Released),
+                ReleaseOutcome::Absent | ReleaseOutcome::Taken(_) => None,
+            });
+        }
+    }
+}
+
+fn closed() -> Error {
+    Error::unavailable("the engine is closed")
+}
+
+impl RecordStore for Records {
+    const NAME: &'static str = crate::engines::redis::NAME;
+    const SWEEPS: Option<Duration> = None;
+    const HAS_OTHER_QUEUE: bool = true;
+
+    fn notifies(&self) -> bool {
+        self.0.upgrade().is_some_and(|locks| locks.pushes.load(Ordering::Acquire))
+    }
+
+    async fn create(&self, name: &ResourceName, text: &str, place: &str) -> Result<Write, Error> {
+        // The fifth word of a place is its life.
+        let micros = place.split(' ').nth(4).and_then(|life| life.parse().ok()).unwrap_or(0);
+        let place_life = Duration::from_micros(micros);
+        let new = NewRecord { text, life: life(text), place, place_life };
+        let call = |locks: &Locks| create(locks.space.keys(name), new);
+        let written = self.call(name, call, RecordOutcome::read).await?;
+        Ok(match written {
+            RecordOutcome::Done(write) => Write::Done(write),
+            RecordOutcome::Appended(found) => Write::Appended(stored(found)),
+            RecordOutcome::Found(found) => Write::Conflict(stored(found)),
+        })
+    }
+
+    async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
+        let Change { version, time_base, valid_for, text, notifications } = change;
+        let base_us = time_base.map(|base| base.as_nanos() / 1000);
+        let new = RecordSwap { write: version, base_us, valid_for, text, life: life(text) };
+        let messages = notifications.iter().map(|notification| RecordMessage {
+            client: notification.client,
+            text: &notification.message,
+            token: notification.token,
+        });
+        let call = |locks: &Locks| swap(locks.space.keys(name), new, messages);
+        let written = self.call(name, call, RecordOutcome::read).await?;
+        Ok(match written {
+            RecordOutcome::Done(write) => Write::Done(write),
+            RecordOutcome::Appended(found) | RecordOutcome::Found(found) => {
+                Write::Conflict(stored(found))
+            }
+        })
+    }
+
+    async fn in_other_queue(&self, request: &Request) -> Result<Option<Reply>, Error> {
+        Ok(match request.operation {
+            Operation::Claim(ask) => {
+                self.wait_for_turn(request, ask).await?.map(|reply| Reply::Claim(Ok(reply)))
+            }
+            Operation::Release(mode) => {
+                self.give_up_turn(request, mode).await?.map(|reply| Reply::Release(Ok(reply)))
+            }
+            Operation::Renew { .. } => None,
+        })
+    }
+
+    async fn confirm(&self, request: &Request) -> Result<(), Error> {
+        let (told, confirmed) = tokio::sync::oneshot::channel();
+        self.locks()?.once_following(request.clone(), move |followed| {
+            // The client may have ended.
+            let _ = told.send(followed);
+        });
+        confirmed.await.unwrap_or_else(|_| Err(closed()))
+    }
+
+    async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
+        match self.create(name, "", "").await? {
+            Write::Done(_) => Ok(Stored::absent()),
+            Write::Appended(stored) | Write::Conflict(stored) => Ok(stored),
+        }
+    }
+
+    async fn list(&self, _: &str) -> Result<Vec<(String, Stored)>, Error> {
+        // The clients' registries name the locks.
+        Ok(Vec::new())
+    }
+
+    async fn remove(&self, _: &str, _: u64) -> Result<(), Error> {
+        // A free lock has no key.
+        Ok(())
+    }
+
+    fn suspect(&self, _: &ResourceName) {
+        // A connection that falls silent closes by itself.
+    }
+
+    fn close(&self) {}
+}
+
+/// How long a record lives from its base on: as long as its last lease or place.
+fn life(text: &str) -> Duration {
+    const BASE: Instant = Instant::from_nanos(1 << 60);
+    let Ok(record) = Record::read(text, BASE, 1) else { return Duration::ZERO };
+    let holds = record.holds.iter().map(|hold| hold.lease_end + hold.lock_delay);
+    let ends = holds.chain(record.places.iter().map(|place| place.end));
+    ends.max().map_or(Duration::ZERO, |end| end.since(BASE))
+}
+
+fn stored(found: FoundRecord) -> Stored {
+    let instant = |micros: u64| Instant::from_nanos(micros.saturating_mul(1000));
+    let now = instant(found.now_us);
+    if found.value.is_empty() && found.left == Some(Duration::ZERO) {
+        return Stored { now, time_base: now, ..Stored::absent() };
+    }
+    let Some(value) = RecordValue::read(&found.value) else {
+        let by = LockValue::read(&found.value).claim();
+        let blocker = Some(Blocker { by, lease_left: found.left });
+        return Stored { version: Stored::BLOCKED, now, blocker, ..Stored::absent() };
+    };
+    let (version, token_base, time_base) = (value.write, value.token_base, instant(value.base_us));
+    Stored { version, token_base, time_base, now, text: value.text.to_owned(), blocker: None }
+}

@@ -1,0 +1,239 @@
+//! Requests that only read: one resource, and all. What a majority of the servers shows is merged.
+
+use super::Quorum;
+use super::member::Member;
+use crate::engine::{ClaimInfo, ClaimState, Inspection};
+use crate::engines::redis::lock::inspect::{
+    AT_ONCE, Registries, all_registries, read_lock, registries_of,
+};
+use crate::engines::redis::transport::connection::Connection;
+use crate::error::Error;
+use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{StreamExt, TryStreamExt};
+use leasehold_core::{ClaimId, Instant, ResourceName, Token};
+use leasehold_wire::quorum::{QuorumKeys, VoteState, VotedFor};
+use leasehold_wire::{HoldState, LockState, LockView, Record};
+use std::collections::{BTreeSet, HashMap};
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long the last servers are waited for once a majority has answered.
+const GRACE: Duration = Duration::from_millis(100);
+
+/// What one server shows of a resource.
+struct View {
+    lock: LockView,
+    gate: LockView,
+}
+
+impl View {
+    fn claims(&self) -> impl Iterator<Item = ClaimId> {
+        voted_for(&self.lock.holder)
+            .map(|vote| vote.claim)
+            .into_iter()
+            .chain(self.waiters().map(|(claim, _)| claim))
+    }
+
+    /// The claim that has the gate, then those that wait for it.
+    fn waiters(&self) -> impl Iterator<Item = (ClaimId, Option<Duration>)> {
+        let first = self.gate.holder.record.claim().map(|claim| (claim, self.gate.holder.left));
+        first
+            .into_iter()
+            .chain(self.gate.waiters.iter().map(|waiting| (waiting.claim, Some(waiting.left))))
+    }
+}
+
+fn voted_for(state: &LockState) -> Option<VotedFor> {
+    if let Record::Foreign(value) = &state.record { VotedFor::read(value) } else { None }
+}
+
+pub(super) async fn one(
+    quorum: &Arc<Quorum>,
+    resource: ResourceName,
+    deadline: Instant,
+) -> Result<Inspection, Error> {
+    let name = &resource;
+    let seen = gather(quorum, deadline, async |member| {
+        let by = member.node.driver()?;
+        let view = view(&member, &by, name, deadline).await?;
+        let registries = registries_of(&member.locks, &by, view.claims(), deadline).await;
+        Ok((view, registries.map_err(|error| error.into_error(&quorum.space))?))
+    });
+    let (views, registries): (Vec<View>, Vec<Registries>) = seen.await?.into_iter().unzip();
+    Ok(merge(quorum, resource, &views, &merged(registries)))
+}
+
+pub(super) async fn all(quorum: &Arc<Quorum>, deadline: Instant) -> Result<Vec<Inspection>, Error> {
+    let patience = deadline.since(quorum.world.now());
+    // A registry can be large. A server that falls silent while it sends one fails by itself.
+    let registries = gather(quorum, Instant::FAR, async |member| {
+        let by = member.node.for_looks().await?;
+        all_registries(&member.locks, &by, patience)
+            .await
+            .map_err(|error| error.into_error(&quorum.space))
+    });
+    let registries = &merged(registries.await?);
+    let claims = registries.values().flat_map(|registry| registry.claims.values());
+    let resources: BTreeSet<ResourceName> = claims.map(|listed| listed.resource.clone()).collect();
+    let inspections = resources.into_iter().map(|resource| async {
+        let (name, deadline) = (&resource, quorum.world.now() + patience);
+        let views = gather(quorum, deadline, async |member| {
+            let by = member.node.for_looks().await?;
+            view(&member, &by, name, deadline).await
+        });
+        let views = views.await?;
+        Ok::<_, Error>(merge(quorum, resource, &views, registries))
+    });
+    let all: Vec<Inspection> = stream::iter(inspections).buffered(AT_ONCE).try_collect().await?;
+    let is_used = |shown: &Inspection| !shown.holders.is_empty() || !shown.waiters.is_empty();
+    Ok(all.into_iter().filter(is_used).collect())
+}
+
+async fn view(
+    member: &Member,
+    by: &Arc<Connection>,
+    resource: &ResourceName,
+    deadline: Instant,
+) -> Result<View, Error> {
+    let space = &member.locks.space;
+    let keys = QuorumKeys::new(space, resource);
+    let read = async {
+        let lock = read_lock(&member.locks, by, space.keys(resource), deadline);
+        let gate = read_lock(&member.locks, by, keys.gate, deadline);
+        let (lock, gate) = futures_util::future::join(lock, gate).await;
+        Ok(View { lock: lock?, gate: gate? })
+    };
+    read.await.map_err(|error: crate::engines::redis::transport::errors::CommandError| {
+        error.into_error(space)
+    })
+}
+
+/// What each server says, from a majority at least.
+async fn gather<T, F>(
+    quorum: &Arc<Quorum>,
+    mut deadline: Instant,
+    read: impl Fn(Arc<Member>) -> F,
+) -> Result<Vec<T>, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    let mut answers: FuturesUnordered<F> =
+        quorum.members.iter().map(|member| read(Arc::clone(member))).collect();
+    let (mut seen, mut errors) = (Vec::new(), Vec::new());
+    while let Some(Some(answer)) = quorum.world.until(deadline, answers.next()).await {
+        match answer {
+            Ok(answer) => seen.push(answer),
+            Err(error) => errors.push(error),
+        }
+        if seen.len() == quorum.majority() {
+            deadline = deadline.min(quorum.world.now() + GRACE);
+        }
+    }
+    if seen.len() < quorum.majority() { Err(quorum.too_few(&errors)) } else { Ok(seen) }
+}
+
+/// What clients say of themselves at any server. A claim that outlives its client is marked so at a
+/// majority.
+fn merged(registries: Vec<Registries>) -> Registries {
+    let mut merged = Registries::new();
+    for (client, registry) in registries.into_iter().flatten() {
+        let known = merged.entry(client).or_default();
+        known.about = known.about.take().or(registry.about);
+        for (claim, listed) in registry.claims {
+            let known = known.claims.entry(claim).or_insert_with(|| listed.clone());
+            known.since_ms = known.since_ms.min(listed.since_ms);
+            known.token = known.token.max(listed.token);
+            if listed.state == HoldState::Detached {
+                known.state = HoldState::Detached;
+            }
+        }
+    }
+    merged
+}
+
+fn merge(
+    quorum: &Quorum,
+    resource: ResourceName,
+    views: &[View],
+    registries: &Registries,
+) -> Inspection {
+    let now_ms = views.first().map_or(0, |view| view.lock.now_us / 1000);
+    let describe = |claim: ClaimId, lease_left: Option<Duration>| {
+        let registry = registries.get(&claim.client());
+        let listed = registry
+            .and_then(|registry| registry.claims.get(&claim))
+            .filter(|listed| listed.resource == resource);
+        let detached = listed.is_some_and(|listed| listed.state == HoldState::Detached);
+        ClaimInfo {
+            claim: Some(claim),
+            token: listed.and_then(|listed| listed.token),
+            since: listed
+                .map(|listed| Duration::from_millis(now_ms.saturating_sub(listed.since_ms))),
+            lease_left,
+            about: registry.and_then(|registry| registry.about(claim)),
+            state: if detached { ClaimState::Detached } else { ClaimState::Live },
+            ..ClaimInfo::default()
+        }
+    };
+    let holder = holder(quorum, views).map(|(record, left)| {
+        match voted_for(&LockState { record: record.clone(), left }) {
+            Some(vote) => {
+                let info = describe(vote.claim, left);
+                let over = left.is_some_and(|left| left <= vote.lock_delay);
+                let state = match vote.state {
+                    VoteState::Revoked => ClaimState::Revoked,
+                    VoteState::Kept => ClaimState::Cooldown,
+                    VoteState::Live if over => ClaimState::Cooldown,
+                    VoteState::Live => info.state,
+                };
+                // Votes begin with the token as their ballot. Once servers that came back have voted
+                // again, or until the client has noted a new token, nobody can tell.
+                let ballot = Token::new(0, vote.ballot);
+                let token = ballot.filter(|_| info.token.is_none_or(|noted| Some(noted) == ballot));
+                ClaimInfo { state, token, ..info }
+            }
+            None => {
+                let foreign = if let Record::Foreign(value) = record {
+                    String::from_utf8_lossy(value).into_owned()
+                } else {
+                    String::new()
+                };
+                ClaimInfo { foreign: Some(foreign), lease_left: left, ..ClaimInfo::default() }
+            }
+        }
+    });
+    let mut waiters: Vec<ClaimInfo> = Vec::new();
+    for (claim, left) in views.iter().flat_map(View::waiters) {
+        let known = holder.iter().chain(&waiters).any(|known| known.claim == Some(claim));
+        if !known {
+            waiters.push(ClaimInfo { token: None, ..describe(claim, left) });
+        }
+    }
+    let holders = holder.into_iter().collect();
+    Inspection { holders, waiters, ..Inspection::free(resource) }
+}
+
+/// The record that a majority of the servers may have, and what is left of its lease there.
+fn holder<'a>(quorum: &Quorum, views: &'a [View]) -> Option<(&'a Record, Option<Duration>)> {
+    let unknown = quorum.members.len() - views.len();
+    let mut records: HashMap<Option<ClaimId>, Vec<&LockState>> = HashMap::new();
+    for state in
+        views.iter().map(|view| &view.lock.holder).filter(|state| state.record != Record::Free)
+    {
+        records.entry(voted_for(state).map(|vote| vote.claim)).or_default().push(state);
+    }
+    let mut states = records
+        .into_values()
+        .max_by_key(Vec::len)
+        .filter(|states| states.len() + unknown >= quorum.majority())?;
+    // The longest first; a lease without an end is the longest.
+    states.sort_by_key(|state| std::cmp::Reverse(state.left.unwrap_or(Duration::MAX)));
+    let last = states[(quorum.majority() - 1).min(states.len() - 1)];
+    // An operator's mark may not have reached all servers yet, and a token is that of the last
+    // round.
+    let record = states.iter().max_by_key(|state| {
+        voted_for(state).map(|vote| (vote.state != VoteState::Live, vote.ballot))
+    })?;
+    Some((&record.record, last.left))
+}

@@ -1,0 +1,352 @@
+//! The engine for several independent Redis servers, of which a majority decides (Redlock).
+//!
+//! It works while a majority of the servers answers.
+//!
+#![doc = include_str!("docs.md")]
+
+mod claim;
+mod config;
+#[cfg(feature = "diagnose")]
+pub(crate) mod diagnose;
+mod gate;
+mod inspect;
+mod member;
+mod membership;
+mod release;
+mod renew;
+mod votes;
+
+pub use config::servers;
+
+use super::NewsInbox;
+use super::lock::locks::Locks;
+use super::lock::registry;
+use super::transport::config::Target;
+use super::transport::node::{CONNECT, News, Node};
+use super::transport::servers::Servers;
+use crate::engine::{
+    Answer, Capabilities, Context, Engine, Event, EventSender, Inspection, Operation, Reach, Reply,
+    Request,
+};
+use crate::error::{Error, ErrorKind};
+use crate::world::World;
+use config::Config;
+use futures_util::future::join_all;
+use gate::Gate;
+use leasehold_core::quorum::{Ballots, majority};
+use leasehold_core::{ClaimId, Instant, ReqNo, ResourceName, Token, Want};
+use leasehold_wire::{HoldState, Space};
+use member::Member;
+use rustc_hash::FxHashMap;
+use std::fmt;
+use std::future::Future;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+use tokio::sync::{Notify, oneshot};
+
+/// The engine's name, for errors.
+const NAME: &str = "redlock";
+
+/// How long a client that closes waits for the servers' answers.
+const GOODBYE: Duration = Duration::from_millis(300);
+
+/// A client of several independent Redis servers.
+pub struct RedlockEngine {
+    quorum: Arc<Quorum>,
+}
+
+/// The servers, and what this client has requested of them.
+struct Quorum {
+    members: Vec<Arc<Member>>,
+    space: Space,
+    world: World,
+    events: EventSender,
+    max_ttl: Duration,
+    ballots: Mutex<Ballots>,
+    claims: Mutex<FxHashMap<ClaimId, QuorumClaim>>,
+    /// Names that a client of `redis://` uses on one of the servers, which may have been found out
+    /// behind a grant.
+    misused: Mutex<FxHashMap<ResourceName, usize>>,
+    /// Notified when a server may have got or lost its vote.
+    changed: Arc<Notify>,
+    /// True once the servers' records name all servers of the URL: then each of them fits.
+    all_fit: AtomicBool,
+    closed: AtomicBool,
+}
+
+/// A claim of this client that has not ended.
+#[derive(Debug)]
+struct QuorumClaim {
+    /// The last request that was handed over.
+    last: ReqNo,
+    /// The largest ballot that was used for it.
+    ballot: Option<u64>,
+    /// Until when servers may keep votes for it that were not taken back.
+    may_hold_until: Instant,
+    gate: Gate,
+}
+
+impl RedlockEngine {
+    /// Connects to the servers at `url`:
+    /// `redlock://[user:password@]host[:port],host[:port],…[/db][?prefix=…&max_ttl=5m]`, or
+    /// `redlocks://…` for TLS.
+    ///
+    /// # Errors
+    /// Config and permission for what is wrong with the URL or one of the servers; unavailable if
+    /// no majority can vote.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, nothing stays behind.
+    pub async fn connect(url: &str, context: Context) -> Result<Arc<RedlockEngine>, Error> {
+        let config = Config::read(url).map_err(|error| error.on(NAME))?;
+        // Its drop ends the background work, also if this future is dropped.
+        let engine = Arc::new(RedlockEngine { quorum: Quorum::new(config, &context) });
+        let quorum = &engine.quorum;
+        membership::until_ready(quorum).await.map_err(|error| error.on(NAME))?;
+        quorum.world.spawn(membership::keep(Arc::downgrade(quorum)));
+        for member in &quorum.members {
+            quorum.world.spawn(registry::keep(Arc::clone(&member.locks)));
+        }
+        Ok(engine)
+    }
+}
+
+impl fmt::Debug for RedlockEngine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let places: Vec<&String> = self.quorum.members.iter().map(|member| &member.place).collect();
+        f.debug_struct("RedlockEngine").field("servers", &places).finish_non_exhaustive()
+    }
+}
+
+impl Drop for RedlockEngine {
+    fn drop(&mut self) {
+        self.quorum.close();
+    }
+}
+
+impl Engine for RedlockEngine {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { queue: true, ..Capabilities::new(NAME, Reach::Network) }
+    }
+
+    fn send(&self, request: Request) -> Option<Reply> {
+        self.quorum.send(request)
+    }
+
+    fn forget(&self, claim: ClaimId) {
+        self.quorum.claims().remove(&claim);
+        for member in &self.quorum.members {
+            if member.locks.claims().ended(claim) {
+                member.locks.registry.notify_one();
+            }
+        }
+    }
+
+    fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
+        let (quorum, about) = (Arc::clone(&self.quorum), resource.clone());
+        Box::pin(async move {
+            inspect::one(&quorum, resource, deadline)
+                .await
+                .map_err(|error| error.on(NAME).about(&about))
+        })
+    }
+
+    fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
+        let quorum = Arc::clone(&self.quorum);
+        Box::pin(
+            async move { inspect::all(&quorum, deadline).await.map_err(|error| error.on(NAME)) },
+        )
+    }
+
+    fn close(&self) -> Answer<()> {
+        let quorum = Arc::clone(&self.quorum);
+        quorum.closed.store(true, Ordering::Release);
+        quorum
+            .members
+            .iter()
+            .for_each(|member| member.locks.closing.store(true, Ordering::Release));
+        let (told, closed) = oneshot::channel::<()>();
+        self.quorum.world.spawn(async move {
+            let goodbyes =
+                join_all(quorum.members.iter().map(|member| registry::say_goodbye(&member.locks)));
+            // Where a server does not answer, its registry of this client ends by itself.
+            let _ = quorum.world.until(quorum.world.now() + GOODBYE, goodbyes).await;
+            quorum.close();
+            drop(told);
+        });
+        Box::pin(async move {
+            // It ends when the work above does.
+            let _ = closed.await;
+            Ok(())
+        })
+    }
+}
+
+impl Quorum {
+    /// Hands a request over; see [`Engine::send`].
+    fn send(self: &Arc<Quorum>, request: Request) -> Option<Reply> {
+        if let Err(error) = self.check(&request) {
+            return Some(request.refuse(error.on(NAME).about(&request.resource)));
+        }
+        match request.operation {
+            Operation::Claim(ask) => self.claim(request, ask),
+            Operation::Renew { detached, .. } => self.renew(request, detached),
+            Operation::Release(mode) => self.release(request, mode),
+        }
+        None
+    }
+
+    fn check(&self, request: &Request) -> Result<(), Error> {
+        if self.is_closed() {
+            return Err(Error::unavailable("the engine is closed"));
+        }
+        match request.operation {
+            Operation::Release(_) => return Ok(()),
+            Operation::Renew { .. } => {}
+            Operation::Claim(_) => {
+                // Told once, then tried again: it may have been mended.
+                let misused = self.misused().remove(&request.resource);
+                misused.map_or(Ok(()), |at| Err(votes::in_use(&self.members[at].place)))?;
+            }
+        }
+        if request.want != Want::ALL_OF_ONE && matches!(request.operation, Operation::Claim(_)) {
+            return Err(Error::unsupported(
+                "a majority of servers decides about one holder at a time, so there are no permits",
+            ));
+        }
+        let lease = request.terms.ttl + request.terms.lock_delay;
+        if lease > self.max_ttl {
+            let max_ttl = self.max_ttl;
+            return Err(Error::config(format!(
+                "a lease of {lease:?} is longer than {max_ttl:?}, for which a server that lost its data does not vote: set ?max_ttl= \
+                 in the URL of all clients, or a shorter ttl"
+            )));
+        }
+        Ok(())
+    }
+
+    /// The deadline of what follows a request, which may be overdue already: a connection ends by
+    /// an overdue request.
+    fn patience(&self, request: &Request) -> Instant {
+        request.deadline.max(self.world.now() + CONNECT)
+    }
+
+    /// Runs what follows a request: beside the connections that carry it, if a task there awaits
+    /// the reply.
+    fn run(&self, awaited: bool, work: impl Future<Output = ()> + Send + 'static) {
+        if awaited && World::current_runtime().is_some() {
+            World::spawn_beside(work)
+        } else {
+            self.world.spawn(work)
+        }
+    }
+
+    fn answer(&self, request: &Request, reply: Reply) {
+        let named = |error: Error| error.on(NAME).about(&request.resource);
+        let reply = match reply {
+            Reply::Claim(reply) => Reply::Claim(reply.map_err(named)),
+            Reply::Renew(reply) => Reply::Renew(reply.map_err(named)),
+            Reply::Release(reply) => Reply::Release(reply.map_err(named)),
+        };
+        self.events.send(Event::Reply { claim: request.claim, number: request.number, reply });
+    }
+
+    /// Reports that a server did not serve a request.
+    fn server_failed(&self, request: &Request, at: usize) {
+        self.events.send(Event::ServerFailed(request.claim, Arc::from(&*self.members[at].place)));
+    }
+
+    /// Shows the claim in the registry of each server.
+    fn list_as(&self, request: &Request, state: HoldState, token: Option<Token>) {
+        // Locked, so that a claim that has ended is not listed again.
+        let claims = self.claims();
+        if !claims.contains_key(&request.claim) {
+            return;
+        }
+        for member in &self.members {
+            if member.locks.claims().lists(request, state, token, self.world.now()) {
+                member.locks.registry.notify_one();
+            }
+        }
+    }
+
+    fn new(config: Config, context: &Context) -> Arc<Quorum> {
+        let Config { targets, max_ttl, .. } = config;
+        let space = targets[0].space.clone();
+        Arc::new_cyclic(|quorum: &Weak<Quorum>| {
+            let member = |target: Target| {
+                let quorum = quorum.clone();
+                let listener =
+                    move |news: &News| quorum.upgrade().is_some_and(|quorum| quorum.hear(news));
+                let (inbox, space) = (NewsInbox::default(), target.space.clone());
+                let node = Node::new(target, inbox.client_end(&space, context, listener));
+                let servers = Servers::One(Arc::clone(&node));
+                Arc::new(Member::new(node, Locks::new(space, servers, context.clone(), &inbox)))
+            };
+            Quorum {
+                members: targets.into_iter().map(member).collect(),
+                space,
+                world: context.world.clone(),
+                events: context.events.clone(),
+                max_ttl,
+                ballots: Mutex::default(),
+                claims: Mutex::default(),
+                misused: Mutex::default(),
+                changed: Arc::default(),
+                all_fit: AtomicBool::new(false),
+                closed: AtomicBool::new(false),
+            }
+        })
+    }
+
+    fn ballots(&self) -> MutexGuard<'_, Ballots> {
+        self.ballots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn claims(&self) -> MutexGuard<'_, FxHashMap<ClaimId, QuorumClaim>> {
+        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn misused(&self) -> MutexGuard<'_, FxHashMap<ResourceName, usize>> {
+        self.misused.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn majority(&self) -> usize {
+        majority(self.members.len())
+    }
+
+    /// The error of a request that no majority answered, which names each server that did not.
+    fn too_few(&self, errors: &[Error]) -> Error {
+        let texts: Vec<String> = errors.iter().map(Error::to_string).collect();
+        let message = format!(
+            "{} of {} servers must agree, but {}",
+            self.majority(),
+            self.members.len(),
+            texts.join("; ")
+        );
+        let same = |error: &&Error| {
+            errors.iter().filter(|other| other.kind() == error.kind()).count() >= self.majority()
+        };
+        let error = Error::new(
+            errors.iter().find(same).map_or(ErrorKind::Unavailable, Error::kind),
+            message,
+        );
+        if errors.iter().any(Error::outcome_unknown) { error.maybe_done() } else { error }
+    }
+
+    /// Other claims want this resource: for a while, claims of this client stand in line with them.
+    fn met_others(&self, resource: &ResourceName) {
+        self.members[0].locks.claims().met(resource, true, self.world.now());
+    }
+
+    fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire)
+    }
+
+    fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+        self.members.iter().for_each(|member| member.locks.close());
+        self.changed.notify_one();
+    }
+}

@@ -1,0 +1,498 @@
+//! The address of a Redis server, the user and password, and the URL with both.
+
+use super::sentinel::Sentinels;
+use super::socket::{Connector, Stream};
+use crate::error::Error;
+use crate::url::is_same_option;
+use leasehold_wire::Space;
+use percent_encoding::percent_decode_str;
+use std::fmt;
+use std::future::Future;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use url::Url;
+
+/// Options that do not fit into a URL: a key prefix, an existing TLS configuration, or existing
+/// connections.
+///
+/// # Examples
+/// ```
+/// use leasehold::engines::redis::RedisOptions;
+/// let options = RedisOptions::new().prefix("billing:");
+/// ```
+#[derive(Clone, Default)]
+pub struct RedisOptions {
+    prefix: Option<String>,
+    #[cfg(feature = "tls")]
+    tls: Option<Arc<rustls::ClientConfig>>,
+    connector: Option<Connector>,
+}
+
+impl RedisOptions {
+    /// Creates options that add nothing to the URL.
+    pub fn new() -> RedisOptions {
+        RedisOptions::default()
+    }
+
+    /// Sets the prefix of all keys (default `leasehold:`). A `?prefix=` in the URL takes
+    /// precedence. With an empty prefix, locks use the same keys as other libraries.
+    pub fn prefix(mut self, prefix: impl Into<String>) -> RedisOptions {
+        self.prefix = Some(prefix.into());
+        self
+    }
+
+    /// Takes an existing TLS configuration for `rediss://`, in place of the system's roots and
+    /// `?ca=`.
+    ///
+    /// This configuration alone decides which certificates are trusted. Leasehold adds no check.
+    #[cfg(feature = "tls")]
+    pub fn existing_tls_config(mut self, config: Arc<rustls::ClientConfig>) -> RedisOptions {
+        self.tls = Some(config);
+        self
+    }
+
+    /// Uses your function to connect. Leasehold keeps two connections, and one more each for durable
+    /// locks and for lists. It calls `connect` for each of them, and again after a loss, on the
+    /// runtime of that connection. The URL's host
+    /// and scheme are then only a name.
+    pub fn existing_connections<F, S>(
+        mut self,
+        connect: impl Fn() -> F + Send + Sync + 'static,
+    ) -> RedisOptions
+    where
+        F: Future<Output = io::Result<S>> + Send + 'static,
+        S: Stream + 'static,
+    {
+        self.connector = Some(Arc::new(move || {
+            let stream = connect();
+            Box::pin(async { Ok(Box::new(stream.await?) as Box<dyn Stream>) })
+        }));
+        self
+    }
+}
+
+impl fmt::Debug for RedisOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RedisOptions").field("prefix", &self.prefix).finish_non_exhaustive()
+    }
+}
+
+/// A password that is never shown.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Secret(pub(crate) String);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(secret)")
+    }
+}
+
+/// Where the server is.
+#[derive(Clone)]
+pub(crate) enum Address {
+    /// Host and port.
+    Tcp(String, u16),
+    /// The same, under TLS.
+    #[cfg(feature = "tls")]
+    Tls(String, u16, Arc<rustls::ClientConfig>),
+    /// A unix socket.
+    Unix(PathBuf),
+    /// A stream from the user's function.
+    Given(Connector),
+    /// Wherever the sentinels say that the primary is.
+    Primary(Arc<Sentinels>),
+}
+
+impl Address {
+    /// Another server that is reached in the same way.
+    pub(crate) fn beside(&self, host: String, port: u16) -> Address {
+        match self {
+            #[cfg(feature = "tls")]
+            Address::Tls(_, _, config) => Address::Tls(host, port, Arc::clone(config)),
+            _ => Address::Tcp(host, port),
+        }
+    }
+
+    pub(crate) fn host(&self) -> Option<&str> {
+        match self {
+            Address::Tcp(host, _) => Some(host),
+            #[cfg(feature = "tls")]
+            Address::Tls(host, ..) => Some(host),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Debug for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Address::Tcp(host, port) => write!(f, "{host}:{port}"),
+            #[cfg(feature = "tls")]
+            Address::Tls(host, port, _) => write!(f, "{host}:{port} (tls)"),
+            Address::Unix(path) => write!(f, "{}", path.display()),
+            Address::Given(_) => f.write_str("given connections"),
+            Address::Primary(sentinels) => write!(f, "{sentinels:?}"),
+        }
+    }
+}
+
+/// Everything that is needed to connect.
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    pub(crate) address: Address,
+    pub(crate) user: Option<String>,
+    pub(crate) password: Option<Secret>,
+    pub(crate) db: u32,
+    pub(crate) space: Space,
+    /// True for a node of a Cluster.
+    pub(crate) in_cluster: bool,
+}
+
+/// The options that a scheme knows, for errors.
+const SCHEMES: &str = "redis://, rediss://, redis+unix://, redis+sentinel:// and redis+cluster://";
+const ESCAPES: &str = "write @, /, ?, # and : of a password as %40, %2F, %3F, %23, %3A";
+const TCP_OPTIONS: &[&str] = &["prefix", "db"];
+const TLS_OPTIONS: &[&str] = &["prefix", "db", "ca", "cert", "key"];
+const UNIX_OPTIONS: &[&str] = &["db", "user", "password", "prefix"];
+
+impl Target {
+    /// Reads `url`. Errors never contain it, since it may have a password.
+    ///
+    /// # Errors
+    /// Config errors, which list the known schemes or options.
+    pub(crate) fn read(url: &str, options: &RedisOptions) -> Result<Target, Error> {
+        if url.starts_with("redis+sentinel:") || url.starts_with("rediss+sentinel:") {
+            return Sentinels::read(url, options);
+        }
+        if names_several_hosts(url) {
+            return Err(Error::config(
+                "the URL names several servers: write redis+cluster:// for a cluster, redis+sentinel://HOSTS/NAME for sentinels, or redlock:// for independent servers",
+            ));
+        }
+        // Without them, all that follows would be a path, and shown.
+        let names_host = |rest: &str| !rest.is_empty() && !rest.starts_with(['/', '?']);
+        if url.starts_with("redis")
+            && !url.starts_with("redis+unix:")
+            && url.split_once(':').is_some_and(|(_, rest)| names_host(rest))
+        {
+            return Err(Error::config("the URL lacks its //: write redis://HOST:PORT"));
+        }
+        let unreadable =
+            |error| Error::config(format!("the URL cannot be read: {error}; {ESCAPES}"));
+        let url = Url::parse(url).map_err(unreadable)?;
+        let known = match url.scheme() {
+            "redis" => TCP_OPTIONS,
+            "rediss" => TLS_OPTIONS,
+            "redis+unix" => UNIX_OPTIONS,
+            other => {
+                return Err(Error::config(format!(
+                    "the URL scheme {other:?} is not known; known are {SCHEMES}"
+                )));
+            }
+        };
+        let over_socket = url.scheme() == "redis+unix";
+        if !over_socket && has_stray_user(&url) {
+            return Err(Error::config(format!("the URL has an @ behind its host: {ESCAPES}")));
+        }
+        let query = Query::read(&url, known)?;
+        let db = match query.get("db") {
+            Some(db) => db,
+            None if over_socket => String::new(),
+            None => decoded(url.path().trim_matches('/'))?,
+        };
+        let (user, password) = credentials(&url, &query)?;
+        let prefix = query.get("prefix").or_else(|| options.prefix.clone());
+        let space = Space::new(prefix.as_deref().unwrap_or(Space::DEFAULT_PREFIX));
+        Ok(Target {
+            address: address(&url, &query, options)?,
+            user,
+            password,
+            db: database(&db)?,
+            space: space.map_err(|error| Error::config(error.to_string()))?,
+            in_cluster: false,
+        })
+    }
+}
+
+/// A URL with several hosts, which share user, path and options. Errors never contain it.
+pub(crate) struct Hosts<'a> {
+    /// `redis` or `rediss`.
+    scheme: &'static str,
+    /// With its `@`, or empty.
+    user: &'a str,
+    pub(crate) names: Vec<&'a str>,
+    pub(crate) path: &'a str,
+    /// Name and encoded value of each option.
+    pub(crate) options: Vec<(&'a str, &'a str)>,
+}
+
+impl<'a> Hosts<'a> {
+    /// Splits a URL. `secure` is its scheme with TLS.
+    ///
+    /// # Errors
+    /// If a password seems to be split in two.
+    pub(crate) fn read(url: &'a str, secure: &str) -> Result<Hosts<'a>, Error> {
+        let (scheme, rest) = url.split_once("://").unwrap_or((url, ""));
+        let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+        let (user, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
+        if path.contains('@') {
+            return Err(Error::config(format!("the URL has an @ behind its hosts: {ESCAPES}")));
+        }
+        let (path, options) = path.split_once('?').unwrap_or((path, ""));
+        Ok(Hosts {
+            scheme: if scheme == secure { "rediss" } else { "redis" },
+            user,
+            names: hosts.split(',').collect(),
+            path,
+            options: options
+                .split('&')
+                .filter(|option| !option.is_empty())
+                .map(|option| option.split_once('=').unwrap_or((option, "")))
+                .collect(),
+        })
+    }
+
+    /// Takes an option out. Returns its encoded value.
+    ///
+    /// # Errors
+    /// If it is there twice.
+    pub(crate) fn take(&mut self, name: &str) -> Result<Option<&'a str>, Error> {
+        let mut taken = self.options.extract_if(.., |(known, _)| *known == name);
+        match (taken.next(), taken.next()) {
+            (Some(_), Some(_)) => Err(Error::config(format!("the option {name:?} is given twice"))),
+            (option, _) => Ok(option.map(|(_, value)| value)),
+        }
+    }
+
+    /// The URL of one server, with the shared user and the options that are left.
+    pub(crate) fn url_of(&self, host: &str, path: &str) -> String {
+        let options: Vec<String> =
+            self.options.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let mark = if options.is_empty() { "" } else { "?" };
+        format!("{}://{}{host}{path}{mark}{}", self.scheme, self.user, options.join("&"))
+    }
+}
+
+/// True if there is a comma between the hosts. One before an `@` is a part of a password.
+fn names_several_hosts(url: &str) -> bool {
+    let rest = url.split_once("://").map_or("", |(_, rest)| rest);
+    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    let hosts = authority.rsplit('@').next().unwrap_or_default();
+    hosts.contains(',') && !path.contains('@')
+}
+
+/// True if the URL seems to split a password in two. Its second part would be read, and shown, as a
+/// path or an option.
+fn has_stray_user(url: &Url) -> bool {
+    let rest = [Some(url.path()), url.query(), url.fragment()];
+    url.username().is_empty()
+        && url.password().is_none()
+        && rest.into_iter().flatten().any(|part| part.contains('@'))
+}
+
+fn address(url: &Url, query: &Query, options: &RedisOptions) -> Result<Address, Error> {
+    if let Some(connector) = &options.connector {
+        return Ok(Address::Given(connector.clone()));
+    }
+    if url.scheme() == "redis+unix" {
+        let path = decoded(url.path())?;
+        if path.len() < 2 || url.host_str().is_some_and(|host| !host.is_empty()) {
+            return Err(Error::config(
+                "redis+unix:// needs an absolute path, as in redis+unix:///run/redis/redis.sock",
+            ));
+        }
+        return Ok(Address::Unix(PathBuf::from(path)));
+    }
+    let host = decoded(url.host_str().filter(|host| !host.is_empty()).unwrap_or("localhost"))?;
+    let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+    let port = url.port().unwrap_or(6379);
+    if url.scheme() == "rediss" {
+        return over_tls(host, port, query, options);
+    }
+    Ok(Address::Tcp(host, port))
+}
+
+#[cfg(feature = "tls")]
+fn over_tls(
+    host: String,
+    port: u16,
+    query: &Query,
+    options: &RedisOptions,
+) -> Result<Address, Error> {
+    let [ca, certificate, key] = ["ca", "cert", "key"].map(|name| query.get(name));
+    if certificate.is_some() != key.is_some() {
+        return Err(Error::config("a client certificate needs both options, cert and key"));
+    }
+    let own = certificate.as_deref().zip(key.as_deref());
+    let config = match &options.tls {
+        Some(config) => config.clone(),
+        None => crate::net::tls::client_config(ca.as_deref().into(), own)?,
+    };
+    Ok(Address::Tls(host, port, config))
+}
+
+#[cfg(not(feature = "tls"))]
+fn over_tls(_: String, _: u16, _: &Query, _: &RedisOptions) -> Result<Address, Error> {
+    Err(Error::unsupported("rediss:// needs the feature tls, which this build lacks"))
+}
+
+fn database(text: &str) -> Result<u32, Error> {
+    if text.is_empty() {
+        return Ok(0);
+    }
+    text.parse().map_err(|_| Error::config(format!("the database must be a number, got {text:?}")))
+}
+
+fn credentials(url: &Url, query: &Query) -> Result<(Option<String>, Option<Secret>), Error> {
+    let user =
+        if url.username().is_empty() { query.get("user") } else { Some(decoded(url.username())?) };
+    let password = match url.password() {
+        Some(password) => Some(decoded(password)?),
+        None => query.get("password"),
+    };
+    if user.is_some() && password.is_none() {
+        return Err(Error::config(
+            "the URL names a user but no password; a password alone is written redis://:PASSWORD@HOST",
+        ));
+    }
+    Ok((user, password.map(Secret)))
+}
+
+pub(crate) fn decoded(text: &str) -> Result<String, Error> {
+    let text = percent_decode_str(text).decode_utf8();
+    Ok(text
+        .map_err(|_| Error::config("a percent-encoded part of the URL is not UTF-8"))?
+        .into_owned())
+}
+
+/// The name that an option has here. That of redis-py for a file is another.
+fn usual_name(written: &str) -> &str {
+    match written {
+        "ssl_ca_certs" => "ca",
+        "ssl_certfile" => "cert",
+        "ssl_keyfile" => "key",
+        _ => {
+            let mut known = TLS_OPTIONS.iter().chain(UNIX_OPTIONS).chain(&["ssl", "tls"]).copied();
+            known.find(|known| is_same_option(known, written)).unwrap_or(written)
+        }
+    }
+}
+
+struct Query(Vec<(String, String)>);
+
+impl Query {
+    fn read(url: &Url, known: &[&str]) -> Result<Query, Error> {
+        let mut pairs: Vec<(String, String)> = Vec::new();
+        for (written, value) in url.query_pairs() {
+            let name = usual_name(&written);
+            if name == "ssl" || name == "tls" {
+                return Err(Error::config(format!(
+                    "the scheme decides about TLS: write rediss:// or redis://, without the option {name}"
+                )));
+            }
+            if TLS_OPTIONS.contains(&name) && !known.contains(&name) && url.scheme() == "redis" {
+                return Err(Error::config(format!("the option {name} needs TLS, as in rediss://")));
+            }
+            if !known.contains(&name) {
+                if !name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)) {
+                    let why = format!("the URL has an option without a name: {ESCAPES}");
+                    return Err(Error::config(why));
+                }
+                let known = known.join(", ");
+                return Err(Error::config(format!(
+                    "the option {name:?} of a {}:// URL is not known; known are {known}",
+                    url.scheme()
+                )));
+            }
+            if pairs.iter().any(|(earlier, _)| *earlier == name) {
+                return Err(Error::config(format!("the option {name:?} is given twice")));
+            }
+            pairs.push((name.to_owned(), value.into_owned()));
+        }
+        Ok(Query(pairs))
+    }
+
+    fn get(&self, name: &str) -> Option<String> {
+        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ErrorKind;
+
+    fn read(url: &str) -> Result<Target, Error> {
+        Target::read(url, &RedisOptions::new())
+    }
+
+    #[test]
+    fn a_url_says_host_port_database_user_password_and_prefix() {
+        let target = read("redis://us%65r:p%40ss@[::1]:7000/3?prefix=app%3A").unwrap();
+        assert_eq!(format!("{:?}", target.address), "::1:7000");
+        assert_eq!(
+            (target.user.as_deref(), target.db, target.space.prefix()),
+            (Some("user"), 3, "app:")
+        );
+        assert_eq!(target.password, Some(Secret("p@ss".to_owned())));
+        assert_eq!(read("redis://:a,b@h/3?db=2").unwrap().db, 2);
+        let target = read("redis://:x@").unwrap_or_else(|_| read("redis://:x@localhost").unwrap());
+        assert_eq!(format!("{:?}", target.address), "localhost:6379");
+    }
+
+    #[test]
+    fn a_socket_url_has_its_database_and_user_as_options() {
+        let target = read("redis+unix:///run/redis.sock?db=2&user=u&password=p&prefix=").unwrap();
+        assert_eq!(format!("{:?}", target.address), "/run/redis.sock");
+        assert_eq!((target.db, target.user.as_deref(), target.space.prefix()), (2, Some("u"), ""));
+        assert!(read("redis+unix://run/redis.sock").is_err());
+    }
+
+    #[test]
+    fn what_is_not_known_is_refused_with_a_list_of_what_is() {
+        let message = |url: &str| {
+            let error = read(url).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Config);
+            error.to_string()
+        };
+        assert_eq!(
+            message("redis://h?foo=1"),
+            "the option \"foo\" of a redis:// URL is not known; known are prefix, db"
+        );
+        assert_eq!(message("redis://h?ca=x"), "the option ca needs TLS, as in rediss://");
+        assert!(message("redis://h?SSL=true").contains("write rediss://"));
+        assert!(message("redis::hunter2@h:1").contains("write redis://HOST"));
+        assert!(message("redis://h?ssl_ca_certs=x").contains("the option ca needs TLS"));
+        assert!(message("redis://:p@a,b:7/0").contains("redis+cluster://"));
+        assert!(message("redis://secret@h").contains("redis://:PASSWORD@HOST"));
+        assert_eq!(
+            message("rodis://h"),
+            "the URL scheme \"rodis\" is not known; known are redis://, rediss://, redis+unix://, redis+sentinel:// and redis+cluster://"
+        );
+        assert_eq!(message("redis://h/x"), "the database must be a number, got \"x\"");
+        assert!(message("redis://h?prefix=%7Ba").contains("{tag}"));
+        assert!(message("redis://h?prefix=a&prefix=b").contains("twice"));
+    }
+
+    #[test]
+    fn a_password_is_never_shown() {
+        let url = "redis://me:hunter2@localhost/0";
+        let shown = format!("{:?}", read(url).unwrap());
+        assert!(shown.contains("me") && !shown.contains("hunter2"), "{shown}");
+        let broken = [
+            "redis://me:7/hunter2@h",
+            "redis://me:7?hunter2@h",
+            "redis://me:7?hunter2=@h",
+            "redis://me:7#hunter2@h",
+        ];
+        let refused = [
+            "redis://me:hunter2@localhost/0?nope=1",
+            "redis://me:hunter2@local host",
+            "foo://me:hunter2@h",
+        ];
+        for url in broken.into_iter().chain(refused) {
+            assert!(!read(url).unwrap_err().to_string().contains("hunter2"));
+        }
+    }
+}

@@ -1,0 +1,316 @@
+//! Confirms that replicas, or the server's disk, have a write: `WAIT` and `WAITAOF`.
+//!
+//! `WAIT` blocks its connection, and waits only for what that connection wrote last. So there is one
+//! more connection for it, and a renewal of the claim goes before each wait.
+
+use super::cluster::Redirect;
+use super::connection::{Connection, Values};
+use super::errors::{CommandError, REPLICA};
+use super::node::{Node, Side};
+use super::script::{eval, only_reply, replies};
+use crate::engine::Request;
+use crate::error::Error;
+use leasehold_core::{Durability, Instant};
+use leasehold_wire::{Call, RenewOutcome, Reply, Space};
+use redis::{Cmd, cmd};
+use std::mem;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// How long the server's answer may come after the end of its wait.
+const GRACE: Duration = Duration::from_secs(1);
+
+/// How long an answer may be on its way.
+const LONGEST_WAY: Duration = Duration::from_millis(200);
+
+/// The shortest ttl if the server writes to its disk once a second. Each renewal waits for that, which
+/// takes up to 2 s if the client has several such locks.
+const SHORTEST_EVERYSEC: Duration = Duration::from_secs(9);
+
+/// How far replicas may lag behind. After that, the lock is given back.
+const LAG: Duration = Duration::from_millis(500);
+
+/// Claims of one server that wait for a confirmation. One `WAIT` at a time confirms all that have
+/// come since the last.
+#[derive(Default)]
+pub(crate) struct Confirmations {
+    waiting: Mutex<Vec<(Unconfirmed, Told)>>,
+    changed: Notify,
+    started: AtomicBool,
+    /// True if the last wait was in vain.
+    pub(crate) lags: AtomicBool,
+}
+
+/// A claim that holds on the server that granted it, or one that is to leave once the replicas
+/// follow.
+struct Unconfirmed {
+    request: Request,
+    /// What must become durable: its renewal, or the raised token counter.
+    write: Call,
+}
+
+/// One for each write: why it is not durable, or the claim does not hold.
+type Results = Vec<Result<(), Error>>;
+
+/// Gets the confirmation, or why there is none.
+pub(crate) type Told = Box<dyn FnOnce(Result<(), Error>) + Send>;
+
+impl Confirmations {
+    fn waiting(&self) -> std::sync::MutexGuard<'_, Vec<(Unconfirmed, Told)>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The node is gone.
+    fn refuse_all(&self) {
+        let gone = || Error::unavailable("the lock's server is gone").maybe_done();
+        let waiting = mem::take(&mut *self.waiting());
+        waiting.into_iter().for_each(|(_, told)| told(Err(gone())));
+    }
+
+    /// Ends the task that confirms.
+    pub(crate) fn close(&self) {
+        self.changed.notify_one();
+    }
+
+    /// Takes all that want the same as the first.
+    fn take(&self) -> (Vec<Unconfirmed>, Vec<Told>) {
+        let mut waiting = self.waiting();
+        let Some(wanted) = waiting.first().map(|(first, _)| first.request.durability) else {
+            return Default::default();
+        };
+        let (now, later) = mem::take(&mut *waiting)
+            .into_iter()
+            .partition(|(waiting, _)| waiting.request.durability == wanted);
+        *waiting = later;
+        now.into_iter().unzip()
+    }
+}
+
+impl Node {
+    /// Executes `write` for a request, and confirms that it is durable.
+    pub(crate) fn confirm(self: &Arc<Node>, request: Request, write: Call, told: Told) {
+        let confirmations = &self.confirmations;
+        confirmations.waiting().push((Unconfirmed { request, write }, told));
+        if !confirmations.started.swap(true, Ordering::AcqRel) {
+            self.world.spawn(confirm_all(Arc::downgrade(self), Arc::clone(confirmations)));
+        }
+        confirmations.changed.notify_one();
+        if self.is_closed() {
+            confirmations.refuse_all();
+        }
+    }
+
+    async fn confirm_together(&self, batch: Vec<Unconfirmed>, all_told: Vec<Told>) {
+        let now = self.world.now();
+        let deadlines = batch.iter().map(|waiting| waiting.request.deadline);
+        // Each must be answered before its caller gives up.
+        let deadline = deadlines.filter(|deadline| *deadline > now).min().unwrap_or(now);
+        let confirmed =
+            async { self.wait(&*self.on_demand(Side::Waits).await?, &batch, deadline).await };
+        let confirmed = self.world.until(deadline + GRACE, confirmed).await;
+        let confirmed = confirmed.unwrap_or_else(|| {
+            Err(Error::unavailable("the server did not say in time whether the lock is durable"))
+        });
+        let each = confirmed.unwrap_or_else(|error| vec![Err(error); batch.len()]);
+        self.confirmations.lags.store(each.iter().any(Result::is_err), Ordering::Relaxed);
+        for (told, confirmed) in all_told.into_iter().zip(each) {
+            told(confirmed.map_err(Error::maybe_done));
+        }
+    }
+
+    /// Executes the writes, and waits until the replicas or the disk have them.
+    async fn wait(
+        &self,
+        by: &Connection,
+        batch: &[Unconfirmed],
+        deadline: Instant,
+    ) -> Result<Results, Error> {
+        let left = deadline.since(self.world.now());
+        // The answer must come before the caller gives up.
+        let left = left - (left / 4).min(LONGEST_WAY);
+        match batch[0].request.durability {
+            Durability::Server => Ok(batch.iter().map(|_| Ok(())).collect()),
+            Durability::Replicas(need) => {
+                self.wait_for_replicas(by, batch, (need, left.min(LAG))).await
+            }
+            Durability::Fsync => self.wait_for_disk(by, batch, left).await,
+        }
+    }
+
+    async fn wait_for_replicas(
+        &self,
+        by: &Connection,
+        batch: &[Unconfirmed],
+        (need, left): (u8, Duration),
+    ) -> Result<Results, Error> {
+        let deadline = self.world.now() + left + GRACE;
+        let (mut commands, wait) = (writes(batch), words("WAIT", &[need.into()], left));
+        commands.push(cmd("INFO").arg("replication").clone());
+        // Both leave now, in this order.
+        let (written, waited) = (by.request(&commands, deadline), by.request(&[wait], deadline));
+        let (written, [info]) = self.written(by, written.await)?;
+        if let Some(exist) = connected_replicas(&info)
+            && exist < need.into()
+        {
+            // The wait would block the next one.
+            by.close();
+            return Err(Error::unavailable(format!(
+                "the lock must be on {need} replicas, and {:?} has {exist}: connect more replicas, or ask for fewer",
+                self.target.address
+            )));
+        }
+        match only_reply(waited.await, "WAIT") {
+            Ok(Reply::Int(have)) if have < need.into() => {
+                Err(Error::unavailable(format!("{have} of {need} replicas had the lock in time")))
+            }
+            Ok(_) => Ok(written),
+            Err(error) => Err(error.into_error(&self.target.space)),
+        }
+    }
+
+    async fn wait_for_disk(
+        &self,
+        by: &Connection,
+        batch: &[Unconfirmed],
+        left: Duration,
+    ) -> Result<Results, Error> {
+        let (space, deadline) = (&self.target.space, self.world.now() + left + GRACE);
+        let wait = |left| words("WAITAOF", &[1, 0], left);
+        let mut commands = writes(batch);
+        // A server that cannot wait says so at once.
+        commands.push(wait(Duration::ZERO));
+        commands.push(cmd("CONFIG").arg("GET").arg("appendfsync").clone());
+        let (written, [waited, setting]) =
+            self.written(by, by.request(&commands, deadline).await)?;
+        if matches!(waited, Reply::Error(..)) {
+            return Err(no_disk(CommandError::refused(waited, "WAITAOF"), space));
+        }
+        let in_time = |(waiting, written): (&Unconfirmed, Result<(), Error>)| {
+            disk_in_time(&setting, waiting.request.terms.ttl).and(written)
+        };
+        let each: Results = batch.iter().zip(written).map(in_time).collect();
+        if is_on_disk(&waited) || each.iter().all(Result::is_err) {
+            return Ok(each);
+        }
+        match only_reply(by.request(&[wait(left)], deadline).await, "WAITAOF") {
+            Ok(waited) if is_on_disk(&waited) => Ok(each),
+            Ok(_) => Err(Error::unavailable(
+                "the server's disk did not have the lock in time (appendfsync says how often it is written)",
+            )),
+            Err(error) => Err(error.into_error(space)),
+        }
+    }
+
+    /// Returns the results of the writes, and the replies to the `N` commands behind them.
+    fn written<const N: usize>(
+        &self,
+        by: &Connection,
+        values: Values,
+    ) -> Result<(Results, [Reply; N]), Error> {
+        let space = &self.target.space;
+        let mut written = replies(values).map_err(|error| error.into_error(space))?;
+        let is_replica =
+            |answer: &Reply| matches!(answer, Reply::Error(code, _) if code == "READONLY");
+        if written.iter().any(is_replica) {
+            by.close_because(REPLICA);
+            return Err(Error::unavailable(REPLICA));
+        }
+        let rest = written.split_off(written.len().saturating_sub(N));
+        let rest = rest.try_into().map_err(|_| CommandError::Unknown.into_error(space))?;
+        Ok((written.into_iter().map(|answer| still_holds(answer, space)).collect(), rest))
+    }
+}
+
+/// The writes as whole scripts, since the server may have forgotten them.
+fn writes(batch: &[Unconfirmed]) -> Vec<Cmd> {
+    batch.iter().map(|waiting| eval(&waiting.write, true)).collect()
+}
+
+/// Reads the answer to a write that is durable now.
+fn still_holds(answer: Reply, space: &Space) -> Result<(), Error> {
+    match answer {
+        refusal @ Reply::Error(..) => {
+            let error = CommandError::refused(refusal, "EVAL");
+            Err(match Redirect::of(&error) {
+                Some(_) => Error::unavailable("the lock moves to another node"),
+                None => error.into_error(space),
+            })
+        }
+        // The token counter.
+        Reply::Int(_) => Ok(()),
+        answer => match RenewOutcome::read(&answer) {
+            Ok(RenewOutcome::Renewed { .. }) => Ok(()),
+            _ => Err(Error::unavailable("the lock was lost before it was durable")),
+        },
+    }
+}
+
+/// Checks by the server's setting whether its disk can have a lock in time. Without the right to
+/// read it, a wait that was in vain shows.
+fn disk_in_time(setting: &Reply, ttl: Duration) -> Result<(), Error> {
+    let Reply::List(pair) = setting else { return Ok(()) };
+    match pair.last() {
+        Some(Reply::Bytes(policy)) if policy == b"no" => Err(Error::config(
+            "the server never waits for its disk: set appendfsync to always or everysec",
+        )),
+        Some(Reply::Bytes(policy)) if policy == b"everysec" && ttl < SHORTEST_EVERYSEC => {
+            Err(Error::config(format!(
+                "the server writes to its disk once a second, so a lock on the disk needs a ttl of at least {SHORTEST_EVERYSEC:?}: take a \
+                 longer one, or set appendfsync always"
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A command that waits. A limit of zero would have no end.
+fn words(command: &str, counts: &[u64], limit: Duration) -> Cmd {
+    let mut wait = cmd(command);
+    wait.arg(counts).arg(u64::try_from(limit.as_millis()).unwrap_or(0).max(1));
+    wait
+}
+
+fn connected_replicas(info: &Reply) -> Option<u32> {
+    let Reply::Bytes(text) = info else { return None };
+    let text = String::from_utf8_lossy(text);
+    text.lines().find_map(|line| line.strip_prefix("connected_slaves:")?.trim().parse().ok())
+}
+
+/// True if the reply to `WAITAOF` counts the server's own disk.
+fn is_on_disk(waited: &Reply) -> bool {
+    matches!(waited, Reply::List(counts) if matches!(counts[..], [Reply::Int(1..), ..]))
+}
+
+fn no_disk(error: CommandError, space: &Space) -> Error {
+    let CommandError::Refused { detail, .. } = &error else { return error.into_error(space) };
+    let detail = detail.to_ascii_lowercase();
+    if detail.starts_with("unknown command") {
+        return Error::unsupported(
+            "to wait for the disk, the server must be Redis 7.2 or newer, or Valkey",
+        );
+    }
+    if detail.contains("appendonly") {
+        return Error::config(
+            "the server writes no append-only file, so no lock is on its disk: set appendonly yes",
+        );
+    }
+    error.into_error(space)
+}
+
+async fn confirm_all(node: Weak<Node>, confirmations: Arc<Confirmations>) {
+    loop {
+        confirmations.changed.notified().await;
+        loop {
+            let Some(node) = node.upgrade().filter(|node| !node.is_closed()) else {
+                return confirmations.refuse_all();
+            };
+            let (batch, all_told) = confirmations.take();
+            if batch.is_empty() {
+                break;
+            }
+            node.confirm_together(batch, all_told).await;
+        }
+    }
+}

@@ -1,0 +1,768 @@
+//! One connection to a Redis server, shared by many tasks.
+//!
+//! `send` adds a request to a buffer and returns. The connection's task writes all buffered
+//! requests at once, reads replies, and gives each reply to the oldest request that has none.
+
+use super::socket::Socket;
+use crate::engine::changes::{NextChange, Subscribers};
+use crate::world::World;
+use leasehold_core::Instant;
+use redis::{Cmd, Parser, PushInfo, PushKind, Value};
+use rustc_hash::FxHashSet;
+use std::collections::VecDeque;
+use std::fmt;
+use std::future::{Future, poll_fn};
+use std::io::{self, ErrorKind, Read};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::{Notify, oneshot};
+use tokio_util::sync::CancellationToken;
+
+/// How many bytes may wait to be written. Beyond that the server takes no more, and a request is
+/// refused.
+const MOST_UNSENT: usize = 16 << 20;
+
+/// How long nothing may arrive while a reply is overdue, if something has arrived since its request.
+const LONGEST_GAP: Duration = Duration::from_secs(1);
+
+/// Why there is no reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NoReply {
+    /// The request was not sent.
+    NotSent,
+    /// The connection ended first. The server may have executed the request or not.
+    Unknown,
+}
+
+/// One value for each command of the request. An error from Redis is a `Value::ServerError`.
+pub(crate) type Values = Result<Vec<Value>, NoReply>;
+
+/// Gets the reply to a request, exactly once.
+pub(crate) type OnReply = Box<dyn FnOnce(Values) + Send>;
+
+/// Gets published messages.
+pub(crate) type OnPush = Arc<dyn Fn(PushInfo) + Send + Sync>;
+
+/// Wakes the thread that watches the deadlines of requests.
+#[derive(Debug)]
+pub(crate) struct DeadlineWatch {
+    pub(crate) world: World,
+    /// True while that thread looks at deadlines.
+    pub(crate) looks: AtomicBool,
+    pub(crate) wake: Notify,
+}
+
+impl DeadlineWatch {
+    pub(crate) fn new(world: World) -> Arc<DeadlineWatch> {
+        Arc::new(DeadlineWatch { world, looks: AtomicBool::new(false), wake: Notify::new() })
+    }
+
+    /// There is a request with a deadline.
+    fn start(&self) {
+        if !self.looks.load(Ordering::Relaxed) && !self.looks.swap(true, Ordering::AcqRel) {
+            self.wake.notify_one();
+        }
+    }
+}
+
+/// The server's command that deletes a key only if it has a certain value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DeleteIfEqual {
+    /// `DELIFEQ key value`: Valkey 9.
+    DelIfEq,
+    /// `DELEX key IFEQ value`: Redis 8.4.
+    DelEx,
+}
+
+/// A connection. It ends when the server closes it, by [`Connection::close`], or when it is
+/// dropped.
+pub(crate) struct Connection(Arc<Shared>);
+
+/// Lock order: `io` before `queue`. Callbacks run without locks.
+struct Shared {
+    /// `None` once the connection is closed.
+    io: Mutex<Option<Io>>,
+    queue: Mutex<Queue>,
+    /// How often something has arrived.
+    reads: AtomicU64,
+    /// That number at the last look for silence, and since when it has been the same.
+    last_reads: Mutex<(u64, Instant)>,
+    ended: CancellationToken,
+    watch: Arc<DeadlineWatch>,
+    /// False if only the connection's own task may use the socket.
+    shared_socket: bool,
+    /// True if messages for this client arrive here.
+    subscribed: AtomicBool,
+    /// How many microseconds a reply may be late before the connection counts as silent.
+    tolerance_us: AtomicU64,
+    /// True if something has arrived that is not the protocol of Redis.
+    garbled: AtomicBool,
+    /// The run of the server, which changes with each start.
+    run: OnceLock<String>,
+    delete: OnceLock<DeleteIfEqual>,
+    /// Why the client closed it, if the user should know.
+    why_closed: OnceLock<&'static str>,
+    /// The slots of a Cluster in which there was a request.
+    slots: Mutex<FxHashSet<Option<u16>>>,
+    /// By the key whose invalidation they wait for.
+    trackers: Subscribers,
+}
+
+struct Io {
+    socket: Box<dyn Socket>,
+    parser: Parser,
+    outgoing: Vec<u8>,
+}
+
+#[derive(Default)]
+struct Queue {
+    closed: bool,
+    /// Encoded requests that no write has taken yet.
+    unsent: Vec<u8>,
+    /// The earliest deadline of these.
+    unsent_deadline: Option<Instant>,
+    /// Requests without a complete reply, oldest first.
+    pending: VecDeque<Pending>,
+    /// Wakes the connection's task. `None` while the task runs.
+    task: Option<Waker>,
+}
+
+struct Pending {
+    deadline: Instant,
+    /// The value of `reads` when the request was sent.
+    reads: u64,
+    commands: usize,
+    values: Vec<Value>,
+    on_reply: OnReply,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Connection {
+    /// Starts the connection's task on the current runtime.
+    ///
+    /// Callbacks run on that task, or where the connection is closed. They must not block.
+    /// `shared_socket` is false if no other task may write to the socket.
+    pub(crate) fn new(
+        socket: Box<dyn Socket>,
+        watch: Arc<DeadlineWatch>,
+        shared_socket: bool,
+        on_push: OnPush,
+    ) -> Arc<Connection> {
+        let io = Mutex::new(Some(Io { socket, parser: Parser::new(), outgoing: Vec::new() }));
+        let (queue, reads, ended) = (Mutex::default(), AtomicU64::new(0), CancellationToken::new());
+        let (subscribed, garbled) = (AtomicBool::new(false), AtomicBool::new(false));
+        let (tolerance_us, run) = (AtomicU64::new(0), OnceLock::new());
+        let shared = Arc::new(Shared {
+            io,
+            queue,
+            reads,
+            last_reads: Mutex::new((0, watch.world.now())),
+            ended,
+            watch,
+            shared_socket,
+            subscribed,
+            tolerance_us,
+            garbled,
+            run,
+            delete: OnceLock::new(),
+            why_closed: OnceLock::new(),
+            slots: Mutex::default(),
+            trackers: Subscribers::default(),
+        });
+        let task = Task {
+            shared: Arc::clone(&shared),
+            on_push,
+            answered: VecDeque::new(),
+            yielded: false,
+        };
+        World::spawn_beside(task.run());
+        Arc::new(Connection(shared))
+    }
+
+    /// Sends a request of one or more commands, and returns at once. Requests reach the server in
+    /// the order of these calls.
+    ///
+    /// # Errors
+    /// Gives `on_reply` back, uncalled, if the connection is closed or its buffer is full.
+    pub(crate) fn send(
+        &self,
+        commands: &[Cmd],
+        deadline: Instant,
+        on_reply: OnReply,
+    ) -> Result<(), OnReply> {
+        let values = Vec::with_capacity(commands.len());
+        let mut queue = lock(&self.0.queue);
+        if queue.closed || queue.unsent.len() > MOST_UNSENT {
+            return Err(on_reply);
+        }
+        commands.iter().for_each(|command| command.write_packed_command(&mut queue.unsent));
+        queue.unsent_deadline =
+            Some(queue.unsent_deadline.map_or(deadline, |earliest| earliest.min(deadline)));
+        let reads = self.0.reads.load(Ordering::Relaxed);
+        queue.pending.push_back(Pending {
+            deadline,
+            reads,
+            commands: commands.len(),
+            values,
+            on_reply,
+        });
+        let alone = queue.pending.len() == 1 && self.0.shared_socket;
+        let task = if alone { queue.task.clone() } else { queue.task.take() };
+        drop(queue);
+        self.0.watch.start();
+        let Some(task) = task else { return Ok(()) };
+        if !(alone && self.write_here(&task)) {
+            task.wake();
+        }
+        Ok(())
+    }
+
+    /// Writes a lone request on the calling thread, which saves a task switch. False if the
+    /// connection's task must do it.
+    fn write_here(&self, task: &Waker) -> bool {
+        let Ok(mut io) = self.0.io.try_lock() else { return false };
+        let Some(io) = &mut *io else { return false };
+        matches!(io.poll_write(&self.0, &mut Context::from_waker(task)), Poll::Ready(Ok(())))
+    }
+
+    /// Writes what is buffered, from any thread: the connection's task may never run again.
+    pub(crate) fn flush(&self) {
+        if self.0.shared_socket {
+            // If the socket is full, the connection's task was woken and goes on.
+            self.write_here(Waker::noop());
+        }
+    }
+
+    /// Sends a request and waits for its reply. Dropping the future does not take the request back.
+    pub(crate) fn request(
+        &self,
+        commands: &[Cmd],
+        deadline: Instant,
+    ) -> impl Future<Output = Values> + Send + use<> {
+        let (sender, receiver) = oneshot::channel();
+        let sent = self.send(commands, deadline, Box::new(|reply| drop(sender.send(reply))));
+        let failed = if sent.is_ok() { NoReply::Unknown } else { NoReply::NotSent };
+        drop(sent);
+        async move { receiver.await.unwrap_or(Err(failed)) }
+    }
+
+    /// When the connection counts as silent at the earliest; `None` while no reply is missing.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let earliest = lock(&self.0.queue).pending.iter().map(|pending| pending.deadline).min()?;
+        Some(earliest + self.tolerance())
+    }
+
+    /// True if a request is overdue and nothing has arrived since it was sent, or for a while.
+    pub(crate) fn is_silent(&self, now: Instant) -> bool {
+        let (reads, tolerance) = (self.0.reads.load(Ordering::Relaxed), self.tolerance());
+        let mut last = lock(&self.0.last_reads);
+        if last.0 != reads {
+            *last = (reads, now);
+        }
+        let is_quiet = now.since(last.1) >= LONGEST_GAP;
+        let queue = lock(&self.0.queue);
+        queue.pending.iter().any(|pending| {
+            pending.deadline + tolerance <= now && (is_quiet || pending.reads == reads)
+        })
+    }
+
+    /// True if nothing has arrived for so long, as far as [`Connection::is_silent`] has seen.
+    pub(crate) fn is_quiet(&self, now: Instant, span: Duration) -> bool {
+        now.since(lock(&self.0.last_reads).1) >= span
+    }
+
+    /// The deadline of a lock with a short ttl can be shorter than a round trip, and all locks
+    /// share this connection.
+    fn tolerance(&self) -> Duration {
+        Duration::from_micros(self.0.tolerance_us.load(Ordering::Relaxed))
+    }
+
+    /// Notes how long the server took to answer at first.
+    pub(crate) fn set_round_trip(&self, round_trip: Duration) {
+        self.0
+            .tolerance_us
+            .store(4 * u64::try_from(round_trip.as_micros()).unwrap_or(0), Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_subscribed(&self, subscribed: bool) {
+        self.0.subscribed.store(subscribed, Ordering::Relaxed);
+    }
+
+    /// True if messages for this client arrive on this connection, in order with its replies.
+    pub(crate) fn is_subscribed(&self) -> bool {
+        self.0.subscribed.load(Ordering::Relaxed)
+    }
+
+    /// Is ready when the server reports a change of a tracked key, or the connection closes.
+    pub(crate) fn next_invalidation(&self, key: &str) -> NextChange {
+        self.0.trackers.subscribe(key)
+    }
+
+    pub(crate) fn set_delete(&self, command: DeleteIfEqual) {
+        // Shaking hands sets it once.
+        let _ = self.0.delete.set(command);
+    }
+
+    /// The server's command to delete a key if it has a certain value, if there is one.
+    pub(crate) fn delete(&self) -> Option<DeleteIfEqual> {
+        self.0.delete.get().copied()
+    }
+
+    /// True at the first call for a slot.
+    pub(crate) fn is_first_in(&self, slot: Option<u16>) -> bool {
+        lock(&self.0.slots).insert(slot)
+    }
+
+    /// The next call for the slot is the first again.
+    pub(crate) fn forget_slot(&self, slot: Option<u16>) {
+        lock(&self.0.slots).remove(&slot);
+    }
+
+    pub(crate) fn set_run(&self, run: String) {
+        // Shaking hands sets it once.
+        let _ = self.0.run.set(run);
+    }
+
+    /// The run of the server, which changes with each start; `None` if the server does not tell.
+    pub(crate) fn run(&self) -> Option<&str> {
+        self.0.run.get().map(String::as_str)
+    }
+
+    /// True if something has arrived that is not the protocol of Redis.
+    pub(crate) fn is_garbled(&self) -> bool {
+        self.0.garbled.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.ended.is_cancelled()
+    }
+
+    /// Waits until the connection is closed.
+    pub(crate) async fn ended(&self) {
+        self.0.ended.cancelled().await;
+    }
+
+    /// Closes a silent connection. A claim that was not delivered yet must not arrive later, when
+    /// its caller is gone.
+    pub(crate) fn abandon(&self) {
+        if let Some(io) = &*lock(&self.0.io) {
+            io.socket.forget_undelivered();
+        }
+        self.close();
+    }
+
+    /// Closes the connection. Errors give the reason until there is another one.
+    pub(crate) fn close_because(&self, why: &'static str) {
+        // The first reason counts.
+        let _ = self.0.why_closed.set(why);
+        self.close();
+    }
+
+    /// Why the client closed it, if the user should know.
+    pub(crate) fn why_closed(&self) -> Option<&'static str> {
+        self.0.why_closed.get().copied()
+    }
+
+    /// Closes the socket, from any thread. Nothing is sent after this. Requests without a reply
+    /// fail.
+    pub(crate) fn close(&self) {
+        self.0.close();
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+impl Shared {
+    fn invalidated(&self, message: &[Value]) {
+        // A flush names no keys.
+        let [Value::Array(keys)] = message else { return self.trackers.notify_all() };
+        for key in keys {
+            if let Value::BulkString(key) = key {
+                self.trackers.notify(&String::from_utf8_lossy(key));
+            }
+        }
+    }
+
+    fn close(&self) {
+        drop(lock(&self.io).take());
+        let queue =
+            std::mem::replace(&mut *lock(&self.queue), Queue { closed: true, ..Queue::default() });
+        self.ended.cancel();
+        self.trackers.notify_all();
+        queue.pending.into_iter().for_each(|pending| (pending.on_reply)(Err(NoReply::Unknown)));
+        queue.task.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection").field("closed", &self.is_closed()).finish_non_exhaustive()
+    }
+}
+
+impl Io {
+    /// Writes until all requests are sent or the socket is full.
+    fn poll_write(&mut self, shared: &Shared, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        loop {
+            if self.outgoing.is_empty() {
+                let mut queue = lock(&shared.queue);
+                // The runtime was blocked. A claim that is sent now could arrive after its own
+                // release on another connection.
+                if queue
+                    .unsent_deadline
+                    .is_some_and(|deadline| deadline <= shared.watch.world.now())
+                {
+                    return Poll::Ready(Err(ErrorKind::TimedOut.into()));
+                }
+                queue.unsent_deadline = None;
+                std::mem::swap(&mut self.outgoing, &mut queue.unsent);
+            }
+            let socket = Pin::new(&mut self.socket);
+            if self.outgoing.is_empty() {
+                // TLS may hold bytes back until it is flushed.
+                return socket.poll_flush(cx);
+            }
+            match ready!(socket.poll_write(cx, &self.outgoing))? {
+                0 => return Poll::Ready(Err(ErrorKind::WriteZero.into())),
+                count => drop(self.outgoing.drain(..count)),
+            }
+        }
+    }
+
+    /// Reads one value. The parser keeps the first part of a value until the rest arrives.
+    fn poll_read(&mut self, shared: &Shared, cx: &mut Context<'_>) -> Poll<io::Result<Value>> {
+        let mut reader =
+            Reader { socket: &mut self.socket, reads: &shared.reads, cx, is_empty: false };
+        match self.parser.parse_value(&mut reader) {
+            Err(_) if reader.is_empty => Poll::Pending,
+            Err(error) => {
+                shared.garbled.fetch_or(!error.is_io_error(), Ordering::Relaxed);
+                Poll::Ready(Err(io::Error::other(error)))
+            }
+            Ok(value) => Poll::Ready(Ok(value)),
+        }
+    }
+}
+
+/// Gives the parser the bytes that have arrived.
+struct Reader<'a, 'b> {
+    socket: &'a mut Box<dyn Socket>,
+    reads: &'a AtomicU64,
+    cx: &'a mut Context<'b>,
+    is_empty: bool,
+}
+
+impl Read for Reader<'_, '_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut buffer = ReadBuf::new(buffer);
+        self.is_empty = Pin::new(&mut *self.socket).poll_read(self.cx, &mut buffer)?.is_pending();
+        match buffer.filled().len() {
+            0 if self.is_empty => Err(ErrorKind::WouldBlock.into()),
+            0 => Err(ErrorKind::UnexpectedEof.into()),
+            count => {
+                self.reads.fetch_add(1, Ordering::Relaxed);
+                Ok(count)
+            }
+        }
+    }
+}
+
+/// The connection's task: writes requests and delivers replies until the connection ends.
+struct Task {
+    shared: Arc<Shared>,
+    on_push: OnPush,
+    /// Requests whose replies are complete but not delivered yet.
+    answered: VecDeque<Pending>,
+    yielded: bool,
+}
+
+impl Drop for Task {
+    // Also runs when a callback panics or the runtime shuts down.
+    fn drop(&mut self) {
+        self.deliver(usize::MAX);
+        self.shared.close();
+    }
+}
+
+impl Task {
+    async fn run(mut self) {
+        while let Ok(pushes) = poll_fn(|cx| self.poll_io(cx)).await {
+            if !pushes.is_empty() {
+                // Handle pushes first: a grant then wakes the next holder before the releaser gets
+                // its reply.
+                pushes.into_iter().for_each(&*self.on_push);
+                poll_fn(|cx| poll_yield(&mut self.yielded, cx)).await;
+            }
+            // Waking many tasks at once makes tokio start an idle worker for each. So wake one task
+            // and yield. Then wake a quarter of the rest and write: the server works during the
+            // next quarter.
+            self.deliver(1);
+            if self.answered.len() > 1 {
+                poll_fn(|cx| poll_yield(&mut self.yielded, cx)).await;
+            }
+            self.deliver(self.answered.len().div_ceil(4));
+        }
+    }
+
+    fn deliver(&mut self, most: usize) {
+        for _ in 0..most {
+            let Some(pending) = self.answered.pop_front() else { return };
+            (pending.on_reply)(Ok(pending.values));
+        }
+    }
+
+    /// Writes requests and reads replies. Ready once there is something to deliver; returns pushes.
+    fn poll_io(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Vec<PushInfo>>> {
+        let shared = &*self.shared;
+        let mut queue = lock(&shared.queue);
+        if !queue.unsent.is_empty() && queue.pending.len() > 1 {
+            // Other tasks may add their requests: all leave in one write.
+            ready!(poll_yield(&mut self.yielded, cx));
+        }
+        queue.task = Some(cx.waker().clone());
+        drop(queue);
+        let mut io = lock(&shared.io);
+        let io = io.as_mut().ok_or(ErrorKind::ConnectionAborted)?;
+        let _: Poll<()> = io.poll_write(shared, cx)?;
+        let mut pushes = Vec::new();
+        let end = loop {
+            match io.poll_read(shared, cx) {
+                Poll::Ready(Ok(Value::Push { kind: PushKind::Invalidate, data })) => {
+                    shared.invalidated(&data)
+                }
+                Poll::Ready(Ok(Value::Push { kind, data })) if !is_reply(&kind) => {
+                    pushes.push(PushInfo { kind, data })
+                }
+                Poll::Ready(Ok(value)) => {
+                    let mut queue = lock(&shared.queue);
+                    let oldest = queue.pending.front_mut().ok_or(ErrorKind::InvalidData)?;
+                    oldest.values.push(value);
+                    if oldest.values.len() == oldest.commands {
+                        self.answered.extend(queue.pending.pop_front());
+                    }
+                }
+                end => break end,
+            }
+        };
+        if pushes.is_empty() && self.answered.is_empty() {
+            return end.map_ok(|_| pushes);
+        }
+        // The next read returns the error again.
+        lock(&shared.queue).task = None;
+        Poll::Ready(Ok(pushes))
+    }
+}
+
+/// Pending once, so that the other tasks run that are ready now.
+fn poll_yield(yielded: &mut bool, cx: &mut Context<'_>) -> Poll<()> {
+    *yielded = !*yielded;
+    if !*yielded {
+        return Poll::Ready(());
+    }
+    cx.waker().wake_by_ref();
+    Poll::Pending
+}
+
+/// True if a push is the reply to a request.
+fn is_reply(kind: &PushKind) -> bool {
+    use PushKind::{PSubscribe, PUnsubscribe, SSubscribe, SUnsubscribe, Subscribe, Unsubscribe};
+    matches!(kind, Subscribe | Unsubscribe | PSubscribe | PUnsubscribe | SSubscribe | SUnsubscribe)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+
+    impl Socket for DuplexStream {}
+
+    fn get(key: &str) -> [Cmd; 1] {
+        let mut get = redis::cmd("GET");
+        get.arg(key);
+        [get]
+    }
+
+    fn open(socket: Box<dyn Socket>, shared_socket: bool) -> (Arc<Connection>, World) {
+        let world = World::with_thread("connection").unwrap();
+        (
+            Connection::new(
+                socket,
+                DeadlineWatch::new(world.clone()),
+                shared_socket,
+                Arc::new(|_| {}),
+            ),
+            world,
+        )
+    }
+
+    fn pair() -> (Arc<Connection>, DuplexStream) {
+        let (client, server) = duplex(64);
+        (open(Box::new(client), true).0, server)
+    }
+
+    /// Reads as many bytes as the commands have.
+    async fn receive(server: &mut DuplexStream, keys: &[&str]) {
+        for key in keys {
+            let expected = get(key)[0].get_packed_command();
+            let mut bytes = vec![0; expected.len()];
+            server.read_exact(&mut bytes).await.unwrap();
+            assert_eq!(bytes, expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn replies_go_to_their_requests_in_order_also_in_pieces() {
+        let (connection, mut server) = pair();
+        let first = connection.request(&get("a"), Instant::FAR);
+        let second = connection.request(&[get("b"), get("c")].concat(), Instant::FAR);
+        receive(&mut server, &["a", "b", "c"]).await;
+        for piece in ["$1\r\n", "1\r\n:", "2\r\n-ERR", " no\r\n"] {
+            server.write_all(piece.as_bytes()).await.unwrap();
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(first.await.unwrap(), [Value::BulkString(b"1".to_vec())]);
+        assert!(matches!(second.await.unwrap()[..], [Value::Int(2), Value::ServerError(_)]));
+    }
+
+    #[tokio::test]
+    async fn a_request_whose_caller_is_gone_is_sent_and_its_reply_discarded() {
+        let (connection, mut server) = pair();
+        drop(connection.request(&get("a"), Instant::FAR));
+        let second = connection.request(&get("b"), Instant::FAR);
+        receive(&mut server, &["a", "b"]).await;
+        server.write_all(b":1\r\n:2\r\n").await.unwrap();
+        assert_eq!(second.await, Ok(vec![Value::Int(2)]));
+    }
+
+    #[tokio::test]
+    async fn a_request_larger_than_the_socket_arrives_whole() {
+        let (connection, mut server) = pair();
+        let large = "x".repeat(100_000);
+        let reply = connection.request(&get(&large), Instant::FAR);
+        receive(&mut server, &[&large]).await;
+        server.write_all(b":1\r\n").await.unwrap();
+        assert_eq!(reply.await, Ok(vec![Value::Int(1)]));
+    }
+
+    #[tokio::test]
+    async fn a_buffer_that_the_server_does_not_empty_takes_no_more() {
+        let (client, mut server) = duplex(1 << 20);
+        let (connection, _) = open(Box::new(client), true);
+        let large = "x".repeat(MOST_UNSENT / 4);
+        let replies = [0; 8].map(|_| Box::pin(connection.request(&get(&large), Instant::FAR)));
+        let [.., last] = replies;
+        assert_eq!(last.await, Err(NoReply::NotSent));
+        receive(&mut server, &[&large]).await;
+    }
+
+    #[tokio::test]
+    async fn silence_after_an_overdue_request_is_told_from_a_slow_reply() {
+        let (connection, mut server) = pair();
+        let soon = connection.0.watch.world.now() + Duration::from_secs(3600);
+        let later = soon + Duration::from_secs(1);
+        let replies = [
+            connection.request(&get("a"), Instant::FAR),
+            connection.request(&get("b"), Instant::FAR),
+        ];
+        assert!(!connection.is_silent(later), "no request is overdue");
+        receive(&mut server, &["a", "b"]).await;
+        let overdue = connection.request(&get("c"), soon);
+        assert!(connection.is_silent(later) && connection.next_deadline() == Some(soon));
+        server.write_all(b":1\r\n").await.unwrap();
+        let [first, _second] = replies;
+        first.await.unwrap();
+        assert!(!connection.is_silent(later), "the server has said something since");
+        assert!(connection.is_silent(later + LONGEST_GAP), "and then nothing more");
+        connection.close();
+        assert_eq!(overdue.await, Err(NoReply::Unknown));
+    }
+
+    #[tokio::test]
+    async fn an_overdue_request_that_has_not_left_never_does() {
+        let (client, mut server) = duplex(1024);
+        // Only the connection's task writes, and it does not run before the first await.
+        let (connection, world) = open(Box::new(client), false);
+        let deadline = world.now() + Duration::from_millis(20);
+        let reply = connection.request(&get("a"), deadline);
+        while world.now() < deadline {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        assert_eq!(reply.await, Err(NoReply::Unknown));
+        assert_eq!(server.read_to_end(&mut Vec::new()).await.unwrap(), 0);
+    }
+
+    #[tokio::test]
+    async fn what_came_before_the_end_counts_and_the_rest_fails() {
+        let (connection, mut server) = pair();
+        let replies = ["a", "b"].map(|key| connection.request(&get(key), Instant::FAR));
+        receive(&mut server, &["a", "b"]).await;
+        server.write_all(b":1\r\n").await.unwrap();
+        drop(server);
+        let [first, second] = replies;
+        assert_eq!((first.await, second.await), (Ok(vec![Value::Int(1)]), Err(NoReply::Unknown)));
+        connection.ended().await;
+        assert_eq!(connection.request(&get("c"), Instant::FAR).await, Err(NoReply::NotSent));
+    }
+
+    #[tokio::test]
+    async fn a_message_goes_to_the_callback_and_a_subscription_is_a_reply() {
+        let (client, mut server) = duplex(1024);
+        let (sender, messages) = mpsc::channel();
+        let world = World::with_thread("connection").unwrap();
+        let on_push = Arc::new(move |push: PushInfo| sender.send(push.data).unwrap());
+        let connection =
+            Connection::new(Box::new(client), DeadlineWatch::new(world), true, on_push);
+        let reply = connection.request(&get("a"), Instant::FAR);
+        let text = b">3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n>3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n";
+        server.write_all(text).await.unwrap();
+        assert!(matches!(reply.await.unwrap()[..], [Value::Push { .. }]));
+        assert_eq!(messages.try_iter().count(), 1);
+    }
+
+    /// Returns the last result of reading on the server's side, which shows how the client closed
+    /// its socket.
+    async fn end_of(close: fn(&Connection)) -> io::Result<usize> {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (mut server, _) = listener.accept().await.unwrap();
+        close(&open(Box::new(client), true).0);
+        server.read(&mut [0]).await
+    }
+
+    #[tokio::test]
+    async fn what_an_abandoned_connection_has_not_delivered_is_discarded() {
+        // The system sends a reset if it discards unsent data.
+        assert_eq!(
+            end_of(Connection::abandon).await.unwrap_err().kind(),
+            ErrorKind::ConnectionReset
+        );
+        assert_eq!(end_of(Connection::close).await.unwrap(), 0, "a release must be delivered");
+    }
+
+    #[tokio::test]
+    async fn another_thread_can_close_while_the_runtime_is_blocked() {
+        let (client, mut server) = std::os::unix::net::UnixStream::pair().unwrap();
+        client.set_nonblocking(true).unwrap();
+        let (connection, _) =
+            open(Box::new(tokio::net::UnixStream::from_std(client).unwrap()), true);
+        let (sender, outcome) = mpsc::channel();
+        let on_reply = Box::new(move |reply| sender.send(reply).unwrap());
+        assert!(connection.send(&get("a"), Instant::FAR, on_reply).is_ok());
+        // This blocks the only thread of the runtime.
+        std::thread::spawn(move || connection.close()).join().unwrap();
+        assert_eq!(outcome.try_recv().unwrap(), Err(NoReply::Unknown));
+        std::io::Read::read_to_end(&mut server, &mut Vec::new()).unwrap();
+    }
+}

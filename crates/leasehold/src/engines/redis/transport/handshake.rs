@@ -1,0 +1,345 @@
+//! The first words on a connection: user, protocol, scripts, token counter, subscription.
+
+use super::config::{Address, Target};
+use super::connection::{Connection, DeadlineWatch, DeleteIfEqual, OnPush};
+use super::errors::CommandError;
+use super::node::{News, Subscriber};
+use super::script::{eval, replies};
+use super::socket;
+use crate::error::{Error, ErrorKind};
+use crate::net::dial;
+use crate::world::World;
+use leasehold_core::Instant;
+use leasehold_wire::{ALL, Reply, counter, raise, slot};
+use redis::{Cmd, PushInfo, PushKind, Value, cmd};
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// The results of a handshake.
+pub(crate) struct Handshake {
+    /// The token counter, raised to the server's clock. A Cluster has one in each slot instead.
+    pub(crate) counter: Option<u64>,
+    /// True if grants can be pushed.
+    pub(crate) subscribed: bool,
+    /// Warnings for the user about this server.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// The oldest server that has every command of the scripts.
+const OLDEST: (u32, u32) = (6, 2);
+
+/// Errors that another protocol would not mend.
+const MENDED_BY_NO_PROTOCOL: [&str; 5] = ["DENIED", "LOADING", "MASTERDOWN", "NOAUTH", "WRONGPASS"];
+
+/// Connects to the first address of the target that takes locks, and shakes hands. The connection
+/// lives on the current runtime. Messages of this client arrive on it if there is a subscriber.
+///
+/// # Errors
+/// Config, permission and unsupported, where waiting cannot mend it; else unavailable.
+pub(crate) async fn open(
+    target: &Target,
+    watch: &Arc<DeadlineWatch>,
+    subscriber: Option<&Subscriber>,
+    deadline: Instant,
+) -> Result<(Arc<Connection>, Handshake), Error> {
+    let listener = subscriber.map(|subscriber| Arc::clone(&subscriber.listener));
+    let on_push: OnPush = Arc::new(move |push| {
+        if let (Some(listener), Some(message)) = (&listener, message(push)) {
+            listener(News::Message(message));
+        }
+    });
+    let (world, on_push) = (&watch.world, &on_push);
+    let attempt = |address| async move {
+        let connection = attach(target, watch, on_push, address).await?;
+        let hands = Hands { target, connection: &connection, world, deadline };
+        let handshake = hands.finish(hands.shake(subscriber).await)?;
+        Ok((connection, handshake))
+    };
+    first(world, addresses(target).await?.into_iter().map(attempt).collect()).await
+}
+
+/// Connects and authenticates, but chooses no database, and prepares nothing for locks. Returns the
+/// server's reply to `HELLO`, or `None` if it does not support RESP3.
+///
+/// # Errors
+/// Errors of [`open`].
+pub(crate) async fn introduce(
+    target: &Target,
+    watch: &Arc<DeadlineWatch>,
+    on_push: OnPush,
+    deadline: Instant,
+) -> Result<(Arc<Connection>, Option<Reply>), Error> {
+    let (world, on_push) = (&watch.world, &on_push);
+    let attempt = |address| async move {
+        let connection = attach(target, watch, on_push, address).await?;
+        let hands = Hands { target, connection: &connection, world, deadline };
+        let hello = hands.finish(hands.introduce().await)?;
+        Ok((connection, hello))
+    };
+    first(world, addresses(target).await?.into_iter().map(attempt).collect()).await
+}
+
+/// Connects to a sentinel, whose announcements go to `on_push`.
+///
+/// # Errors
+/// The same, and config if it is no sentinel.
+pub(crate) async fn open_sentinel(
+    target: &Target,
+    watch: &Arc<DeadlineWatch>,
+    on_push: OnPush,
+    deadline: Instant,
+) -> Result<Arc<Connection>, Error> {
+    let (connection, hello) = introduce(target, watch, on_push, deadline).await?;
+    let mode = hello.as_ref().and_then(|hello| hello_field(hello, "mode"));
+    if mode.is_some_and(|mode| mode != "sentinel") {
+        return Err(Error::config(format!(
+            "{:?} is no sentinel: sentinels listen on port 26379 as a rule; for a single server write redis://",
+            target.address
+        )));
+    }
+    if hello.is_some() {
+        let hands = Hands { target, connection: &connection, world: &watch.world, deadline };
+        hands.finish(hands.subscribe("+switch-master").await)?;
+    }
+    Ok(connection)
+}
+
+async fn attach(
+    target: &Target,
+    watch: &Arc<DeadlineWatch>,
+    on_push: &OnPush,
+    address: Option<SocketAddr>,
+) -> Result<Arc<Connection>, Error> {
+    let opened = socket::open(target, address).await;
+    let socket = opened.map_err(|error| unopened(error).at_connect(target))?;
+    // A stream that the user hands in may not be used outside of its own task.
+    let shared_socket = !matches!(target.address, Address::Given(_));
+    Ok(Connection::new(socket, Arc::clone(watch), shared_socket, Arc::clone(on_push)))
+}
+
+async fn addresses(target: &Target) -> Result<Vec<Option<SocketAddr>>, Error> {
+    socket::addresses(target).await.map_err(|error| unopened(error).at_connect(target))
+}
+
+/// The connection to the first address that takes it. One that is silent does not hold up the next.
+async fn first<T, F>(world: &World, attempts: Vec<F>) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    let attempt = |attempt: F| async move {
+        match attempt.await {
+            // No other address has a better answer.
+            Err(error) if error.kind() != ErrorKind::Unavailable => Ok(Err(error)),
+            connected => connected.map(Ok),
+        }
+    };
+    let attempts: Vec<_> = attempts.into_iter().map(attempt).collect();
+    let none = || Err(Error::unavailable("the host has no address"));
+    dial::first(world, attempts).await.unwrap_or_else(none)?
+}
+
+fn unopened(error: io::Error) -> CommandError {
+    CommandError::Unopened(Arc::new(error))
+}
+
+/// The text of a published message.
+fn message(push: PushInfo) -> Option<Vec<u8>> {
+    let PushInfo { kind: PushKind::Message, data } = push else { return None };
+    match data.into_iter().nth(1)? {
+        Value::BulkString(message) => Some(message),
+        _ => None,
+    }
+}
+
+struct Hands<'a> {
+    target: &'a Target,
+    connection: &'a Arc<Connection>,
+    world: &'a World,
+    deadline: Instant,
+}
+
+impl Hands<'_> {
+    async fn shake(&self, subscriber: Option<&Subscriber>) -> Result<Handshake, CommandError> {
+        let started = self.world.now();
+        let hello = self.introduce().await?;
+        self.connection.set_round_trip(self.world.now().since(started));
+        self.check_mode(hello.as_ref())?;
+        let version = hello.as_ref().and_then(|hello| hello_field(hello, "version"));
+        let mut requests = vec![command(&["INFO", "server"]), command(&["INFO", "memory"])];
+        requests.extend(ALL.iter().map(|script| command(&["SCRIPT", "LOAD", script.source])));
+        requests.push(command(&["COMMAND", "INFO", "DELIFEQ", "DELEX"]));
+        requests.push(command(&["SELECT", &self.target.db.to_string()]));
+        let mut answers = self.ask(&requests).await?;
+        // Without the right to INFO or to load scripts, each script is sent whole once.
+        let selected = answers.pop().unwrap_or(Reply::Nil);
+        if matches!(selected, Reply::Error(..)) && self.target.db != 0 {
+            return Err(self.no_database(selected));
+        }
+        // Servers without them release by a script alone.
+        if let Some(Reply::List(known)) = answers.pop() {
+            let commands = known.iter().zip([DeleteIfEqual::DelIfEq, DeleteIfEqual::DelEx]);
+            let found = commands.into_iter().find(|(known, _)| matches!(known, Reply::List(_)));
+            found.into_iter().for_each(|(_, command)| self.connection.set_delete(command));
+        }
+        check_version(version.as_deref().or(info_field(&answers[0], "redis_version").as_deref()))?;
+        info_field(&answers[0], "run_id").into_iter().for_each(|run| self.connection.set_run(run));
+        let counter = if self.target.in_cluster { None } else { Some(self.raise_counter().await?) };
+        let subscribed = match subscriber {
+            Some(subscriber) if hello.is_some() => self.subscribe(&subscriber.channel).await?,
+            _ => false,
+        };
+        self.connection.set_subscribed(subscribed);
+        Ok(Handshake { counter, subscribed, warnings: warnings(&answers[1]) })
+    }
+
+    /// Authenticates, and switches to RESP3 if the server supports it, since messages need it.
+    /// Returns the server's reply in that case.
+    async fn introduce(&self) -> Result<Option<Reply>, CommandError> {
+        let Target { user, password, .. } = self.target;
+        let password = password.as_ref().map(|secret| secret.0.as_str());
+        let mut hello = command(&["HELLO", "3"]);
+        if let Some(password) = password {
+            hello.arg("AUTH").arg(user.as_deref().unwrap_or("default")).arg(password);
+        }
+        let answer = self.ask(&[hello]).await?.remove(0);
+        let mut rest = vec![command(&["CLIENT", "SETNAME", "leasehold"])];
+        match answer {
+            Reply::Error(code, detail)
+                if MENDED_BY_NO_PROTOCOL.contains(&code.as_str())
+                    || detail.starts_with("max number of clients") =>
+            {
+                Err(CommandError::Refused { code, detail, what: "HELLO" })
+            }
+            // A proxy that does not know HELLO may still support locks.
+            Reply::Error(..) => {
+                let words =
+                    ["AUTH"].into_iter().chain(user.as_deref()).chain(password).collect::<Vec<_>>();
+                rest.extend(password.map(|_| command(&words)));
+                let answers = self.ask(&rest).await?;
+                match answers.into_iter().nth(1) {
+                    Some(refusal @ Reply::Error(..)) => Err(CommandError::refused(refusal, "AUTH")),
+                    _ => Ok(None),
+                }
+            }
+            answer => {
+                self.ask(&rest).await?;
+                Ok(Some(answer))
+            }
+        }
+    }
+
+    /// A sentinel has no locks. A node of a Cluster takes `SET`, but refuses scripts whose keys are in several slots: the
+    /// lock could not be released.
+    fn check_mode(&self, hello: Option<&Reply>) -> Result<(), CommandError> {
+        let mode = hello.and_then(|hello| hello_field(hello, "mode"));
+        if mode.as_deref() == Some("sentinel") {
+            return Err(CommandError::IsSentinel);
+        }
+        if self.target.in_cluster {
+            let is_node = mode.is_none_or(|mode| mode == "cluster");
+            return if is_node { Ok(()) } else { Err(CommandError::NoCluster) };
+        }
+        let space = &self.target.space;
+        // A prefix with a hash tag puts all keys into one slot.
+        let one_slot = slot(space.counter()) == slot(&space.clients());
+        if !one_slot && mode.as_deref() == Some("cluster") {
+            return Err(CommandError::Refused {
+                code: "CROSSSLOT".to_owned(),
+                detail: String::new(),
+                what: "HELLO",
+            });
+        }
+        Ok(())
+    }
+
+    async fn raise_counter(&self) -> Result<u64, CommandError> {
+        let raise = raise(self.target.space.counter());
+        for whole in [false, true] {
+            match self.ask(&[eval(&raise, whole)]).await?.remove(0) {
+                Reply::Error(code, _) if code == "NOSCRIPT" && !whole => {}
+                refusal @ Reply::Error(..) => {
+                    return Err(CommandError::refused(refusal, raise.script.name));
+                }
+                answer => return Ok(counter(answer)?),
+            }
+        }
+        Err(CommandError::Unknown)
+    }
+
+    /// False if the server refuses: then waiters find their grants by repeating their requests.
+    async fn subscribe(&self, channel: &str) -> Result<bool, CommandError> {
+        Ok(!matches!(self.ask(&[command(&["SUBSCRIBE", channel])]).await?[..], [Reply::Error(..)]))
+    }
+
+    async fn ask(&self, commands: &[Cmd]) -> Result<Vec<Reply>, CommandError> {
+        replies(self.connection.request(commands, self.deadline).await)
+    }
+
+    fn no_database(&self, refusal: Reply) -> CommandError {
+        match CommandError::refused(refusal, "SELECT") {
+            CommandError::Refused { code, .. } if code == "ERR" => {
+                CommandError::NoDatabase(self.target.db)
+            }
+            error => error,
+        }
+    }
+
+    /// Closes the connection after an error, and translates the error.
+    fn finish<T>(&self, result: Result<T, CommandError>) -> Result<T, Error> {
+        result.map_err(|error| {
+            let is_garbled = self.connection.is_garbled();
+            self.connection.close();
+            let error = if is_garbled { CommandError::NotRedis } else { error };
+            error.at_connect(self.target)
+        })
+    }
+}
+
+fn command(words: &[&str]) -> Cmd {
+    let mut command = cmd(words[0]);
+    command.arg(&words[1..]);
+    command
+}
+
+/// Refuses servers older than 6.2. A server that hides its version passes this check. If it is too
+/// old, a later command fails.
+pub(crate) fn check_version(version: Option<&str>) -> Result<(), CommandError> {
+    let version = version.unwrap_or_default();
+    let mut numbers = version.split('.').map_while(|number| number.parse::<u32>().ok());
+    let Some(major) = numbers.next() else { return Ok(()) };
+    if (major, numbers.next().unwrap_or(0)) < OLDEST {
+        return Err(CommandError::TooOld(version.to_owned()));
+    }
+    Ok(())
+}
+
+fn hello_field(reply: &Reply, field: &str) -> Option<String> {
+    let Reply::List(items) = reply else { return None };
+    items.chunks(2).find_map(|pair| match pair {
+        [Reply::Bytes(key), Reply::Bytes(value)] if key == field.as_bytes() => {
+            Some(String::from_utf8_lossy(value).into_owned())
+        }
+        _ => None,
+    })
+}
+
+fn info_field(reply: &Reply, field: &str) -> Option<String> {
+    let Reply::Bytes(text) = reply else { return None };
+    let text = String::from_utf8_lossy(text);
+    let mut lines = text.lines().filter_map(|line| line.split_once(':'));
+    lines.find(|(name, _)| *name == field).map(|(_, value)| value.trim().to_owned())
+}
+
+fn warnings(memory: &Reply) -> Vec<String> {
+    let limit =
+        info_field(memory, "maxmemory").and_then(|limit| limit.parse::<u64>().ok()).unwrap_or(0);
+    let policy = info_field(memory, "maxmemory_policy").unwrap_or_default();
+    if limit == 0 || policy.is_empty() || policy == "noeviction" {
+        return Vec::new();
+    }
+    vec![format!(
+        "the server may evict locks when memory is short (maxmemory-policy is {policy}; noeviction keeps them)"
+    )]
+}

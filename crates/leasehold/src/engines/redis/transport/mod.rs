@@ -1,0 +1,15 @@
+//! Connections to Redis: one server, Sentinel or a Cluster.
+
+pub(super) mod cluster;
+pub(super) mod config;
+pub(super) mod confirmations;
+pub(super) mod connection;
+pub(super) mod errors;
+pub(super) mod handshake;
+pub(super) mod node;
+pub(super) mod script;
+pub(super) mod sentinel;
+pub(super) mod servers;
+pub(super) mod socket;
+#[cfg(feature = "tls")]
+pub(super) mod tls;

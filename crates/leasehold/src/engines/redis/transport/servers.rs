@@ -1,0 +1,77 @@
+//! The servers of a client: one, or the nodes of a Cluster.
+
+use super::cluster::{Cluster, Redirect};
+use super::connection::Connection;
+use super::errors::{CommandError, REPLICA};
+use super::node::Node;
+use crate::error::Error;
+use std::sync::Arc;
+
+#[derive(Debug)]
+pub(crate) enum Servers {
+    One(Arc<Node>),
+    Cluster(Arc<Cluster>),
+}
+
+impl Servers {
+    /// Connects, and keeps the connections up from then on.
+    ///
+    /// # Errors
+    /// Those of the first attempt.
+    pub(crate) async fn connect(&self) -> Result<(), Error> {
+        match self {
+            Servers::One(node) => node.connect().await,
+            Servers::Cluster(cluster) => cluster.connect().await,
+        }
+    }
+
+    /// The server that has a slot. `None` stands for the keys that all locks share.
+    ///
+    /// # Errors
+    /// No server has this slot.
+    pub(crate) fn of(&self, slot: Option<u16>) -> Result<Arc<Node>, Error> {
+        match self {
+            Servers::One(node) => Ok(Arc::clone(node)),
+            Servers::Cluster(cluster) => cluster.owner(slot),
+        }
+    }
+
+    /// The driver's connection to the server that has the keys of all locks.
+    ///
+    /// # Errors
+    /// Why there is none.
+    pub(crate) fn shared(&self) -> Result<Arc<Connection>, Error> {
+        self.of(None)?.driver()
+    }
+
+    /// True if `node` has the slot.
+    pub(crate) fn are_at(&self, node: &Arc<Node>, slot: Option<u16>) -> bool {
+        self.of(slot).is_ok_and(|owner| Arc::ptr_eq(&owner, node))
+    }
+
+    /// Learns from a refusal where the servers are. Returns where the request can go instead, if
+    /// that is another node of the Cluster.
+    pub(crate) fn refused(
+        &self,
+        by: &Connection,
+        error: &CommandError,
+    ) -> Option<(Arc<Cluster>, Redirect)> {
+        if error.says("READONLY") {
+            // The next connection looks the address up again, which leads to the new primary.
+            by.close_because(REPLICA);
+        }
+        let Servers::Cluster(cluster) = self else { return None };
+        if error.says("CLUSTERDOWN") {
+            // Another node may know which replica has taken over.
+            cluster.may_have_changed();
+        }
+        Some((Arc::clone(cluster), Redirect::of(error)?))
+    }
+
+    pub(crate) fn close(&self) {
+        match self {
+            Servers::One(node) => node.close(),
+            Servers::Cluster(cluster) => cluster.close(),
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Byte streams to a server.
+
+use super::config::{Address, Target};
+use crate::net::dial;
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
+
+/// A byte stream in both directions.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// The socket of a [`Connection`](super::connection::Connection).
+pub(crate) trait Socket: Stream {
+    /// Makes the system discard undelivered data when the socket is closed. Otherwise it continues
+    /// to send them.
+    fn forget_undelivered(&self) {}
+}
+
+impl Socket for TcpStream {
+    fn forget_undelivered(&self) {
+        // It fails only if the connection has ended, and then there is nothing to forget.
+        let _ = self.set_zero_linger();
+    }
+}
+
+impl Socket for UnixStream {}
+
+impl Socket for Box<dyn Stream> {}
+
+type Opening = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send>>;
+
+/// Opens one more stream.
+pub(crate) type Connector = Arc<dyn Fn() -> Opening + Send + Sync>;
+
+/// The addresses of the target's host, or `None` once if it has no host.
+///
+/// # Errors
+/// Not found for an unknown host.
+pub(crate) async fn addresses(target: &Target) -> io::Result<Vec<Option<SocketAddr>>> {
+    let (host, port) = match &target.address {
+        Address::Tcp(host, port) => (host, *port),
+        #[cfg(feature = "tls")]
+        Address::Tls(host, port, _) => (host, *port),
+        _ => return Ok(vec![None]),
+    };
+    Ok(dial::addresses(host, port).await?.into_iter().map(Some).collect())
+}
+
+/// Opens a stream to the target, at one of its [`addresses`].
+///
+/// # Errors
+/// Those of the operating system and of the TLS handshake.
+pub(crate) async fn open(target: &Target, at: Option<SocketAddr>) -> io::Result<Box<dyn Socket>> {
+    let tcp = async || dial::connect(at.ok_or(io::ErrorKind::AddrNotAvailable)?).await;
+    match &target.address {
+        Address::Tcp(..) => Ok(Box::new(tcp().await?)),
+        #[cfg(feature = "tls")]
+        Address::Tls(host, _, config) => {
+            super::tls::handshake(host, config.clone(), tcp().await?).await
+        }
+        Address::Unix(path) => Ok(Box::new(UnixStream::connect(path).await?)),
+        Address::Given(connect) => Ok(Box::new(connect().await?)),
+        // The node asks the sentinels first.
+        Address::Primary(_) => Err(io::ErrorKind::AddrNotAvailable.into()),
+    }
+}

@@ -1,0 +1,366 @@
+//! The store in ZooKeeper 3.6 or newer.
+//!
+//! | node | data |
+//! |---|---|
+//! | `leasehold/NAME` | the record |
+//! | `leasehold/.CLIENT` | the last notifications of one client; ends with its session |
+//!
+//! No lock depends on a session. Each write returns the leader's clock, which tells how old a
+//! record is; then clients measure the leases: see [`Leases`].
+
+mod messages;
+mod opener;
+mod session;
+
+use crate::engine::changes::NextChange;
+use crate::engine::{Context, Engine};
+use crate::engines::record::RecordEngine;
+use crate::engines::record::leases::{self, Leases, StoreTimes};
+use crate::engines::record::link::Link;
+use crate::engines::record::store::{Change, Claims, Notification, RecordStore, Stored, Write};
+use crate::error::Error;
+use crate::url::parts::StoreUrl;
+use crate::world::World;
+use futures_util::future::{join, join_all};
+use leasehold_core::table::Tokens;
+use leasehold_core::{Instant, ResourceName};
+use messages::{Message, Reader, Stat, code, operation};
+use opener::{Connection, ZookeeperOpener};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use session::{ZooKeeperError, explain};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// Connects to the servers at `url`: `zookeeper://[user:password@]host[:port][,host…][/path]`.
+///
+/// # Errors
+/// Config for what the URL says, permission for user, password and rights, else unavailable. There
+/// is one attempt; later losses are mended in the background.
+///
+/// # Cancel safety
+/// If the future is dropped, nothing stays behind.
+pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
+    let claims = Claims::new(context.events.clone());
+    let opener = read(url, &context, claims.clone()).map_err(|error| error.on(Zookeeper::NAME))?;
+    let root = opener.root.clone();
+    let link = Link::new(Arc::new(opener), &context.world, claims.clone());
+    link.session().await.map_err(|error| error.on(Zookeeper::NAME))?;
+    let store = Zookeeper {
+        link,
+        root,
+        world: context.world.clone(),
+        leases: Leases::default(),
+        versions: Mutex::default(),
+        names: Mutex::default(),
+    };
+    Ok(RecordEngine::start(store, &context, claims))
+}
+
+fn read(url: &str, context: &Context, claims: Claims) -> Result<ZookeeperOpener, Error> {
+    let own = StoreUrl::split(url, &["tls", "ca", "cert", "key"])?;
+    ZookeeperOpener::new(&own, context, claims)
+}
+
+/// Where a URL leads, without a connection.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error> {
+    let opener = read(url, context, Claims::new(context.events.clone()))?;
+    Ok(format!("{} {}", crate::engines::record::link::Opener::place(&opener), opener.root))
+}
+
+/// Reads a message in every form, with its length and without.
+#[cfg(fuzzing)]
+pub(crate) fn read_any(bytes: &[u8]) {
+    use futures_util::FutureExt;
+
+    let _ = session::read(&mut &*bytes).now_or_never();
+    let mut reader = Reader(bytes);
+    let _ = (reader.flag(), reader.stat(), reader.texts(), reader.text());
+    let _ = Reader(bytes).texts();
+}
+
+struct Zookeeper {
+    link: Link<Connection>,
+    /// The path of the node `leasehold`.
+    root: String,
+    world: World,
+    leases: Leases,
+    versions: Mutex<HashMap<ResourceName, Version>>,
+    /// All names at the last time when a list began.
+    names: Mutex<Vec<String>>,
+}
+
+/// What a client knows of a node that it has read or written.
+#[derive(Clone, Copy, Debug)]
+struct Version {
+    /// The number of its last write, as the engine knows it.
+    write: u64,
+    /// How often it was written, as the server compares it.
+    count: i32,
+    /// When it was read or written.
+    seen: Instant,
+}
+
+/// A client remembers so many nodes. One that it has forgotten costs a round trip more.
+const MOST_VERSIONS: usize = 10_000;
+
+/// A client relies on a version for so long. A node that was free for ten minutes may be removed,
+/// and counts from 0 if it comes back.
+const VERSION_LIFE: Duration = Duration::from_secs(300);
+
+/// So many records are read at once.
+const PAGE: usize = 256;
+
+/// One write has this many tokens.
+const TOKENS: u64 = Tokens::PER_WRITE as u64;
+
+/// All else is escaped in the name of a node. So none begins with a dot.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b':');
+
+fn write_number(stat: &Stat) -> u64 {
+    stat.written.cast_unsigned().saturating_mul(TOKENS)
+}
+
+/// An instant by the leader's clock.
+fn leader_time(millis: i64) -> Instant {
+    Instant::from_nanos(millis.cast_unsigned().saturating_mul(1_000_000))
+}
+
+impl Zookeeper {
+    fn path(&self, name: &str) -> String {
+        format!("{}/{}", self.root, utf8_percent_encode(name, ESCAPED))
+    }
+
+    fn versions(&self) -> MutexGuard<'_, HashMap<ResourceName, Version>> {
+        self.versions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn known(&self, name: &ResourceName) -> Option<Version> {
+        let known = self.versions().get(name).copied();
+        known.filter(|known| self.world.now().since(known.seen) < VERSION_LIFE)
+    }
+
+    fn remember(&self, name: &ResourceName, stat: &Stat) -> u64 {
+        let version =
+            Version { write: write_number(stat), count: stat.version, seen: self.world.now() };
+        let mut versions = self.versions();
+        if versions.len() >= MOST_VERSIONS {
+            versions.clear();
+        }
+        versions.insert(name.clone(), version);
+        version.write
+    }
+
+    fn stored(
+        &self,
+        name: &ResourceName,
+        (text, stat): (String, Stat),
+        connection: &Connection,
+    ) -> Stored {
+        let age = connection.clock.age(&stat, &self.world);
+        let (version, now) = (self.remember(name, &stat), leases::now(&self.world));
+        let stored =
+            Stored { version, token_base: version, time_base: now, now, text, blocker: None };
+        // The server cuts its clock to milliseconds.
+        let written = leader_time(stat.mtime.saturating_add(1));
+        let now = if age.is_zero() { leader_time(stat.mtime) } else { written + age };
+        self.leases.measured_at(
+            name,
+            stored,
+            StoreTimes { written: Some(written), now, likely_now: now },
+        )
+    }
+
+    /// What a read has found. A node may be gone.
+    async fn found(
+        &self,
+        name: &ResourceName,
+        found: Result<(String, Stat), ZooKeeperError>,
+        connection: &Connection,
+    ) -> Result<Stored, Error> {
+        match found {
+            Ok(found) => {
+                connection.refresh_clock(&self.world).await?;
+                Ok(self.stored(name, found, connection))
+            }
+            Err(ZooKeeperError::Refused(code::NO_NODE)) => {
+                self.versions().remove(name);
+                Ok(Stored::absent())
+            }
+            Err(error) => Err(explain(error)),
+        }
+    }
+
+    /// Writes a node that has been written `count` times, and the notifications with it.
+    ///
+    /// `count` is odd while the lock is free, and even while it is not. So a late claim of a free
+    /// lock never replaces a holder, though a node that was removed counts from 0 again.
+    async fn put(
+        &self,
+        name: &ResourceName,
+        count: i32,
+        change: Change<'_>,
+    ) -> Result<Write, Error> {
+        let connection = self.link.session().await?;
+        let sent = leases::now(&self.world);
+        let inboxes = Notification::by_client(change.notifications).into_iter();
+        let mut writes: Vec<_> =
+            inboxes.map(|(client, text)| (opener::inbox(&self.root, client), text, -1)).collect();
+        let text = self.leases.stamped(name, change.text);
+        let record = (self.path(name.as_str()), text.clone(), count);
+        let twice = count % 2 == 0 && !change.text.is_empty();
+        if twice {
+            writes.push(record.clone());
+        }
+        writes.push((record.0, record.1, count.wrapping_add(i32::from(twice))));
+        let stat = loop {
+            let written = match &writes[..] {
+                [(path, data, count)] => {
+                    connection.session.write(path, data, *count).await.map_err(|error| (0, error))
+                }
+                _ => connection.session.write_all(&writes).await,
+            };
+            match written {
+                Ok(stat) => break stat,
+                // That client has no session at present. It repeats its requests when it is back.
+                Err((which, ZooKeeperError::Refused(code::NO_NODE))) if writes[which].2 == -1 => {
+                    drop(writes.remove(which))
+                }
+                Err((_, ZooKeeperError::Refused(code::BAD_VERSION | code::NO_NODE))) => {
+                    return self.load(name).await.map(Write::Conflict);
+                }
+                Err((_, error)) => return Err(explain(error)),
+            }
+        };
+        connection.clock.set(&stat, &self.world);
+        let write = self.remember(name, &stat);
+        self.leases.wrote(name, &text, (write, change.time_base.unwrap_or(sent)));
+        Ok(Write::Done(write))
+    }
+}
+
+impl RecordStore for Zookeeper {
+    const NAME: &'static str = "zookeeper";
+    const APPENDS_UP_TO: Duration = Duration::ZERO;
+
+    fn notifies(&self) -> bool {
+        true
+    }
+
+    async fn create(&self, name: &ResourceName, text: &str, _: &str) -> Result<Write, Error> {
+        let change = Change {
+            version: 0,
+            time_base: None,
+            valid_for: Change::ALWAYS,
+            text,
+            notifications: &[],
+        };
+        if text.is_empty() {
+            // A session begins after the writes of those before it, so a read misses none.
+            return self.load(name).await.map(Write::Conflict);
+        }
+        if let Some(Version { count, .. }) = self.known(name).filter(|known| known.count % 2 == 1) {
+            return self.put(name, count, change).await;
+        }
+        let connection = self.link.session().await?;
+        let (path, sent) = (self.path(name.as_str()), leases::now(&self.world));
+        let created = connection.session.create(&path, text, (&connection.rights, 0));
+        let (created, found) = join(created, connection.session.read(&path, false)).await;
+        match created {
+            Ok(stat) => {
+                connection.clock.set(&stat, &self.world);
+                let write = self.remember(name, &stat);
+                self.leases.wrote(name, text, (write, sent));
+                return Ok(Write::Done(write));
+            }
+            Err(ZooKeeperError::Refused(code::NODE_EXISTS)) => {}
+            Err(error) => return Err(explain(error)),
+        }
+        match found {
+            Ok((_, stat)) if stat.version % 2 == 1 => self.put(name, stat.version, change).await,
+            found => self.found(name, found, &connection).await.map(Write::Conflict),
+        }
+    }
+
+    async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
+        let read = |known: &Version| known.write == change.version;
+        if let Some(known) = self.known(name).filter(read) {
+            return self.put(name, known.count, change).await;
+        }
+        let stored = self.load(name).await?;
+        match self.known(name).filter(read) {
+            Some(known) => self.put(name, known.count, change).await,
+            None => Ok(Write::Conflict(stored)),
+        }
+    }
+
+    async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
+        let connection = self.link.session().await?;
+        let found = connection.session.read(&self.path(name.as_str()), false).await;
+        self.found(name, found, &connection).await
+    }
+
+    async fn subscribe(&self, name: &ResourceName) -> Result<NextChange, Error> {
+        let connection = self.link.session().await?;
+        connection.session.watch(&self.path(name.as_str())).await.map_err(explain)
+    }
+
+    async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
+        let connection = self.link.session().await?;
+        let is_first = self.names.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
+        if after.is_empty() || is_first {
+            let request = Message::default().bytes(&self.root).flag(false);
+            let reply =
+                connection.session.send(operation::CHILDREN, request).await.map_err(explain)?;
+            let children = Reader(&reply).texts().into_iter();
+            let mut names: Vec<String> = children
+                .filter(|child| !child.starts_with('.'))
+                .filter_map(|child| {
+                    Some(percent_decode_str(&child).decode_utf8().ok()?.into_owned())
+                })
+                .collect();
+            names.sort_unstable();
+            *self.names.lock().unwrap_or_else(PoisonError::into_inner) = names;
+        }
+        let page: Vec<String> = {
+            let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+            let first = names.partition_point(|name| name.as_str() <= after);
+            names[first..].iter().take(PAGE).cloned().collect()
+        };
+        let read =
+            join_all(page.iter().map(|name| connection.session.read(&self.path(name), false)))
+                .await;
+        connection.refresh_clock(&self.world).await?;
+        let mut records = Vec::with_capacity(page.len());
+        for (name, found) in page.into_iter().zip(read) {
+            // A name that is none was written by no client of ours.
+            let Ok(resource) = ResourceName::new(&name) else { continue };
+            let stored = match found {
+                Ok(found) => self.stored(&resource, found, &connection),
+                Err(ZooKeeperError::Refused(code::NO_NODE)) => Stored::absent(),
+                Err(error) => return Err(explain(error)),
+            };
+            records.push((name, stored));
+        }
+        Ok(records)
+    }
+
+    async fn remove(&self, name: &str, version: u64) -> Result<(), Error> {
+        let known = ResourceName::new(name).ok().and_then(|name| self.known(&name));
+        let Some(known) = known.filter(|known| known.write == version) else { return Ok(()) };
+        let request = Message::default().bytes(self.path(name)).int(known.count);
+        match self.link.session().await?.session.send(operation::DELETE, request).await {
+            Ok(_) | Err(ZooKeeperError::Refused(code::NO_NODE | code::BAD_VERSION)) => Ok(()),
+            Err(error) => Err(explain(error)),
+        }
+    }
+
+    fn suspect(&self, _: &ResourceName) {
+        self.link.suspect();
+    }
+
+    fn close(&self) {
+        self.link.close();
+    }
+}

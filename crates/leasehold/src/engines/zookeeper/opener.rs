@@ -1,0 +1,279 @@
+//! Opens sessions on the servers of a URL.
+
+use super::messages::{Message, Stat, code, operation};
+use super::session::{Session, ZooKeeperError, explain};
+use super::{leader_time, write_number};
+use crate::engine::Context;
+use crate::engines::record::link::{Opener, Work};
+use crate::engines::record::servers::{Servers, host_and_port};
+use crate::engines::record::store::Claims;
+use crate::error::Error;
+use crate::net::dial;
+use crate::url::parts::StoreUrl;
+use crate::world::World;
+use futures_util::future::select;
+use leasehold_core::Instant;
+use std::io;
+use std::pin::pin;
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::sync::Notify;
+
+/// After this long without a write, a client asks for the leader's time again.
+const CLOCK_LIFE: Duration = Duration::from_secs(10);
+
+/// A session, and what the requests in it need.
+pub(super) struct Connection {
+    pub(super) session: Session,
+    /// The rights to new nodes.
+    pub(super) rights: Message,
+    pub(super) clock: Clock,
+    inbox: String,
+}
+
+/// The last write of this client, which has the leader's time, and when its reply came by the
+/// client's own clock.
+#[derive(Debug)]
+pub(super) struct Clock(Mutex<(Stat, Instant)>);
+
+impl Clock {
+    fn read(&self) -> (Stat, Instant) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set(&self, stat: &Stat, world: &World) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = (*stat, world.now());
+    }
+
+    /// How long ago a node was written, or a little less.
+    pub(super) fn age(&self, written: &Stat, world: &World) -> Duration {
+        let (last, seen) = self.read();
+        let passed = world.now().since(seen);
+        // A fast clock of this client must not end a lease early. The server cuts its clock to
+        // milliseconds.
+        let leader = leader_time(last.mtime) + passed.mul_f64(0.99);
+        let age = leader.since(leader_time(written.mtime.saturating_add(1)));
+        // The leader's clock may have been set back since. But this write came after the last one.
+        if written.written > last.written { age.min(passed) } else { age }
+    }
+}
+
+impl Connection {
+    /// Reads the leader's time again if it was read long ago.
+    pub(super) async fn refresh_clock(&self, world: &World) -> Result<(), Error> {
+        if world.now().since(self.clock.read().1) > CLOCK_LIFE {
+            let stat = self.session.write(&self.inbox, "", -1).await.map_err(explain)?;
+            self.clock.set(&stat, world);
+        }
+        Ok(())
+    }
+}
+
+/// Where one client finds its notifications.
+pub(super) fn inbox(root: &str, client: u64) -> String {
+    format!("{root}/.{client:016x}")
+}
+
+/// Tries the servers in turn.
+pub(super) struct ZookeeperOpener {
+    servers: Servers,
+    #[cfg(feature = "tls")]
+    tls: Option<Arc<rustls::ClientConfig>>,
+    pub(super) root: String,
+    client: u64,
+    /// The newest write that this client has seen: a server that lacks it is not used.
+    latest: Arc<AtomicI64>,
+    claims: Claims,
+    world: World,
+    attempts: AtomicUsize,
+}
+
+impl ZookeeperOpener {
+    /// Reads a URL.
+    ///
+    /// # Errors
+    /// Config, for what the URL says.
+    pub(super) fn new(
+        own: &StoreUrl,
+        context: &Context,
+        claims: Claims,
+    ) -> Result<ZookeeperOpener, Error> {
+        let servers = Servers::read(own, 2181).ok_or_else(|| {
+            Error::config("the URL cannot be read: write zookeeper://HOST:PORT,HOST:PORT/PATH or zookeeper://USER:PASSWORD@HOST, and @ : / ? # % of a password as %40 %3A %2F %3F %23 %25")
+        })?;
+        own.refuse_others("tls, ca, cert and key")?;
+        if servers.path.split('/').skip(1).any(|node| ["", ".", ".."].contains(&node)) {
+            return Err(Error::config(
+                "the path of the URL names no node of ZooKeeper: write it without //, /./ and /../",
+            ));
+        }
+        let encrypted = own.wants_tls(false)?;
+        #[cfg(feature = "tls")]
+        let tls = if encrypted {
+            Some(crate::net::tls::client_config(own.roots().into(), own.certificate())?)
+        } else {
+            None
+        };
+        #[cfg(not(feature = "tls"))]
+        if encrypted {
+            return Err(Error::unsupported("TLS needs the feature tls, which this build lacks"));
+        }
+        let (root, latest) = (format!("{}/leasehold", servers.path), Arc::new(AtomicI64::new(0)));
+        Ok(ZookeeperOpener {
+            servers,
+            #[cfg(feature = "tls")]
+            tls,
+            root,
+            client: context.client,
+            latest,
+            claims,
+            world: context.world.clone(),
+            attempts: AtomicUsize::new(0),
+        })
+    }
+
+    async fn open_at(&self, host: &str) -> Result<(Connection, Work), Error> {
+        let unreachable = |error: io::Error| {
+            Error::unavailable(dial::no_connection(host, error.kind())).caused_by(error)
+        };
+        let stream = self.dial(host).await.map_err(unreachable)?;
+        #[cfg(feature = "tls")]
+        if let Some(config) = &self.tls {
+            let name = rustls::pki_types::ServerName::try_from(host_and_port(host).0.to_owned());
+            let name = name.map_err(|error| {
+                Error::config("the server's name cannot be used for TLS").caused_by(error)
+            })?;
+            let failed = |error: io::Error| {
+                let failed = crate::net::tls::failed(host, "zookeeper://", &error);
+                failed.unwrap_or_else(|| unreachable(error))
+            };
+            let connector = tokio_rustls::TlsConnector::from(Arc::clone(config));
+            let stream = connector.connect(name, stream).await.map_err(failed)?;
+            return self.open_on(stream, host).await;
+        }
+        self.open_on(stream, host).await
+    }
+
+    /// Connects to the first address of a host that answers. Each attempt begins with another one,
+    /// since a server that hangs still takes connections.
+    async fn dial(&self, host: &str) -> io::Result<TcpStream> {
+        let (name, port) = host_and_port(host);
+        let mut addresses = dial::addresses(name, port).await?;
+        let first = self.attempts.fetch_add(1, Ordering::Relaxed) % addresses.len().max(1);
+        addresses.rotate_left(first);
+        let connected = dial::first(&self.world, addresses.into_iter().map(dial::connect)).await;
+        connected.unwrap_or_else(|| Err(io::ErrorKind::NotFound.into()))
+    }
+
+    async fn open_on<S>(&self, stream: S, host: &str) -> Result<(Connection, Work), Error>
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let changed = Arc::new(Notify::new());
+        let opened = Session::open(
+            stream,
+            Arc::clone(&self.latest),
+            Arc::clone(&changed),
+            self.world.clone(),
+        )
+        .await;
+        let (session, moving) = opened.map_err(|error| {
+            let why = "refuses a session: it may be starting, or have all the connections that maxClientCnxns allows to one host, 60 by default";
+            Error::unavailable(format!("{host} {why}")).caused_by(error)
+        })?;
+        let mut moving = Box::pin(moving);
+        let connection = {
+            let prepared = pin!(self.prepare(session.clone()));
+            match select(prepared, &mut moving).await {
+                futures_util::future::Either::Left((connection, _)) => {
+                    connection.map_err(|failure| explain(failure).at(host))?
+                }
+                futures_util::future::Either::Right(_) => {
+                    return Err(Error::unavailable("the connection was lost"));
+                }
+            }
+        };
+        let (claims, inbox) = (self.claims.clone(), connection.inbox.clone());
+        let work = async move {
+            select(moving, pin!(listen(&session, &inbox, &changed, &claims))).await;
+        };
+        Ok((connection, Box::pin(work)))
+    }
+
+    /// Logs in and creates the inbox. Its creation also brings the server up to date.
+    async fn prepare(&self, session: Session) -> Result<Connection, ZooKeeperError> {
+        let rights =
+            |scheme: &str, id: &str| Message::default().int(1).int(31).bytes(scheme).bytes(id);
+        let mut allowed = rights("world", "anyone");
+        if let Some((name, password)) = &self.servers.login {
+            let login =
+                Message::default().int(0).bytes("digest").bytes(format!("{name}:{password}"));
+            session.send(operation::LOG_IN, login).await?;
+            allowed = rights("auth", "");
+        }
+        let inbox = inbox(&self.root, self.client);
+        let stat = loop {
+            match session.create(&inbox, "", (&allowed, 1)).await {
+                Ok(stat) => break stat,
+                Err(ZooKeeperError::Refused(code::NO_NODE)) => {
+                    self.create_root(&session, &allowed).await?
+                }
+                // That of an earlier session.
+                Err(ZooKeeperError::Refused(code::NODE_EXISTS)) => {
+                    let _ = session
+                        .send(operation::DELETE, Message::default().bytes(&inbox).int(-1))
+                        .await?;
+                }
+                Err(error) => return Err(error),
+            }
+        };
+        session.read(&inbox, true).await?;
+        let clock = Clock(Mutex::new((stat, self.world.now())));
+        Ok(Connection { session, rights: allowed, clock, inbox })
+    }
+
+    async fn create_root(&self, session: &Session, rights: &Message) -> Result<(), ZooKeeperError> {
+        let ends =
+            self.root.match_indices('/').skip(1).map(|(end, _)| end).chain([self.root.len()]);
+        for end in ends {
+            match session.create(&self.root[..end], "", (rights, 0)).await {
+                // A user may lack the right to create a node that is there.
+                Ok(_) | Err(ZooKeeperError::Refused(code::NODE_EXISTS)) => {}
+                Err(ZooKeeperError::Refused(code::NO_AUTH)) if end < self.root.len() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Opener for ZookeeperOpener {
+    type Session = Connection;
+
+    async fn open(self: &Arc<Self>) -> Result<(Connection, Work), Error> {
+        self.servers.first(&self.world, |which| self.open_at(&self.servers.hosts[which])).await
+    }
+
+    fn place(&self) -> String {
+        self.servers.hosts.join(", ")
+    }
+}
+
+/// Reads the inbox after each change.
+async fn listen(session: &Session, inbox: &str, changed: &Notify, claims: &Claims) {
+    let mut last = 0;
+    loop {
+        changed.notified().await;
+        let Ok((text, stat)) = session.read(inbox, true).await else { return };
+        if stat.version == last + 1 {
+            claims.delivered(&text, write_number(&stat));
+        } else if stat.version != last {
+            // Some were overwritten before they were read.
+            claims.reconnected();
+        }
+        last = stat.version;
+    }
+}

@@ -1,0 +1,261 @@
+//! The other half of fencing: what a lock protects refuses the writes of late holders.
+//!
+//! A process can be paused between its last look at the lock and its write, and another holds the
+//! lock by then. [`Guard::fence`](crate::Guard::fence) returns a [`Fence`], which goes with each
+//! write. What is written to compares it in one call, and refuses it if a newer holder has written:
+//!
+//! | you write to | use |
+//! |---|---|
+//! | rows of PostgreSQL or SQLite | [`Fence::sql`], in your transaction |
+//! | rows of MySQL or MariaDB | [`Fence::mysql`], in your transaction |
+//! | a value in Redis | [`Fence::redis`] |
+//! | a service of your own | [`Checker`], in that service |
+//!
+//! If the lock itself is in the database that you write to,
+//! [`Guard::transaction_check`](crate::Guard::transaction_check) needs no table.
+//!
+//! # Examples
+//! ```
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! use leasehold::fence::SqlFence;
+//!
+//! # let mut database = rusqlite::Connection::open_in_memory()?;
+//! # database.execute_batch("CREATE TABLE orders (id, paid)")?;
+//! let locks = leasehold::Client::connect("memory:").await?; // or redis://localhost
+//! let guard = locks.mutex("order:123:pay")?.acquire().await?;
+//!
+//! let SqlFence { create_table, sql, resource, token, claim, .. } = guard.fence().sql("order:123");
+//! database.execute(create_table, [])?; // once
+//! let transaction = database.transaction()?;
+//! transaction.execute(sql, (resource, token, claim))?; // fails if a newer holder has written
+//! transaction.execute("UPDATE orders SET paid = true WHERE id = 123", [])?;
+//! transaction.commit()?;
+//! # Ok(())
+//! # }
+//! ```
+
+use crate::error::Error;
+use leasehold_core::{ClaimId, Token};
+use std::collections::HashMap;
+use std::fmt;
+use std::str::FromStr;
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::OwnedMutexGuard;
+
+/// The token of a hold, and its claim. It travels as text, such as the header of a request.
+///
+/// # Examples
+/// ```
+/// # use leasehold::fence::Fence;
+/// let text = "1760000000000000-00000000deadbeef0000000000000007";
+/// let fence: Fence = text.parse()?;
+/// assert_eq!((fence.token.as_u64(), fence.to_string()), (1_760_000_000_000_000, text.to_owned()));
+/// # Ok::<(), leasehold::Error>(())
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Fence {
+    /// The fencing token.
+    pub token: Token,
+    /// The claim that got it. It tells two equal tokens apart, which a store that lost its data may
+    /// issue.
+    pub claim: ClaimId,
+}
+
+/// A statement for your own transaction, from [`Fence::sql`] or [`Fence::mysql`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SqlFence {
+    /// Creates the table `leasehold_fence`, unless it exists. Run it once, not in the transaction.
+    pub create_table: &'static str,
+    /// The statement. Its parameters are `resource`, `token` and `claim`.
+    pub sql: &'static str,
+    /// The name of what is written to.
+    pub resource: String,
+    /// The token of the writer.
+    pub token: i64,
+    /// The claim of the writer.
+    pub claim: String,
+}
+
+/// A script that sets a value, from [`Fence::redis`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RedisFence {
+    /// The script, for `EVAL`. It has two keys, then the arguments `token`, `claim` and the value.
+    pub script: &'static str,
+    /// The first key: the value.
+    pub value_key: String,
+    /// The second key, which has the newest writer.
+    pub fence_key: String,
+    /// The token of the writer.
+    pub token: String,
+    /// The claim of the writer.
+    pub claim: String,
+}
+
+impl Fence {
+    /// The call for rows in PostgreSQL or SQLite. `resource` names what you write to, such as
+    /// `order:123`.
+    ///
+    /// Run it first in the transaction that writes. It fails if a newer holder has written, and your
+    /// transaction with it. Other writers of the same resource wait until the transaction ends.
+    pub fn sql(self, resource: impl Into<String>) -> SqlFence {
+        let (create_table, sql) = (include_str!("table.sql"), include_str!("write.sql"));
+        self.statement(resource.into(), (create_table, sql))
+    }
+
+    /// The same for MySQL 8.0.16 or newer, and MariaDB.
+    pub fn mysql(self, resource: impl Into<String>) -> SqlFence {
+        let (create_table, sql) =
+            (include_str!("mysql_table.sql"), include_str!("mysql_write.sql"));
+        self.statement(resource.into(), (create_table, sql))
+    }
+
+    fn statement(self, resource: String, text: (&'static str, &'static str)) -> SqlFence {
+        let (create_table, sql) = text;
+        let (token, claim) = (self.token.as_i64(), self.claim.to_string());
+        SqlFence { create_table, sql, resource, token, claim }
+    }
+
+    /// The call that sets the value at `key` in Redis. It returns `OK`, or the error `STALE` if a
+    /// newer holder has set it.
+    ///
+    /// The newest writer is in a key beside it, `KEY:fence`. In a Cluster, give the key a tag, as in
+    /// `{stock:7}`, so that both have the same slot.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # #[cfg(feature = "redis")]
+    /// # fn example(
+    /// #     guard: leasehold::Guard,
+    /// #     mut connection: redis::Connection,
+    /// # ) -> redis::RedisResult<()> {
+    /// let fence = guard.fence().redis("stock:7");
+    /// let mut set = redis::cmd("EVAL");
+    /// set.arg(fence.script).arg(2).arg(fence.value_key).arg(fence.fence_key);
+    /// set.arg(fence.token).arg(fence.claim).arg(24).exec(&mut connection)?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn redis(self, key: impl Into<String>) -> RedisFence {
+        let value_key = key.into();
+        RedisFence {
+            script: include_str!("write.lua"),
+            fence_key: format!("{value_key}:fence"),
+            value_key,
+            token: self.token.to_string(),
+            claim: self.claim.to_string(),
+        }
+    }
+
+    fn may_follow(self, newest: Fence) -> bool {
+        self.token > newest.token || self == newest
+    }
+}
+
+impl fmt::Display for Fence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.token, self.claim)
+    }
+}
+
+impl FromStr for Fence {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Fence, Error> {
+        let read = || {
+            let (token, claim) = text.split_once('-')?;
+            let number: u64 = token.parse().ok()?;
+            let epoch = u16::try_from(number >> 53).ok()?;
+            let token = Token::new(epoch, number & Token::MAX_COUNTER)?;
+            Some(Fence { token, claim: claim.parse().ok()? })
+        };
+        read().ok_or_else(|| Error::config(format!("{text:?} is not the fence of a lock")))
+    }
+}
+
+/// Refuses late holders in a service that a lock protects.
+///
+/// It remembers the newest writer of each resource in the memory of this process. Where several
+/// processes write to the same place, or must remember it after a restart, use [`Fence::sql`] there.
+/// Use it too for names without end, such as one for each order: this forgets none.
+///
+/// # Examples
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), leasehold::Error> {
+/// use leasehold::fence::Checker;
+///
+/// let checker = Checker::new(); // one for the whole service
+/// # let guard = leasehold::Client::connect("memory:").await?.mutex("a")?.acquire().await?;
+/// let header = guard.fence().to_string(); // comes with the request
+///
+/// let writing = checker.enter("order:123", header.parse()?).await?; // an error: refuse the request
+/// // … write …
+/// drop(writing);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Default)]
+pub struct Checker {
+    writers: Mutex<HashMap<String, Arc<NewestWriter>>>,
+}
+
+/// Locked by the request that writes.
+type NewestWriter = tokio::sync::Mutex<Option<Fence>>;
+
+/// A write that a [`Checker`] has let in. Others of the same resource wait until it is dropped.
+#[derive(Debug)]
+#[must_use = "keep it until the write is done, or a newer holder may write in between"]
+pub struct FencedWrite {
+    _newest: OwnedMutexGuard<Option<Fence>>,
+}
+
+impl Checker {
+    /// A checker that has seen no holder yet.
+    pub fn new() -> Checker {
+        Checker::default()
+    }
+
+    /// Waits for the write to `resource` that is under way, then lets the next one in.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if a newer holder has written.
+    ///
+    /// # Cancel safety
+    /// Nothing is changed.
+    pub async fn enter(&self, resource: &str, fence: Fence) -> Result<FencedWrite, Error> {
+        let mut newest = self.writer(resource).lock_owned().await;
+        if newest.is_some_and(|newest| !fence.may_follow(newest)) {
+            return Err(Error::lost(format!("a newer holder has written to {resource:?}")));
+        }
+        *newest = Some(fence);
+        Ok(FencedWrite { _newest: newest })
+    }
+
+    fn writer(&self, resource: &str) -> Arc<NewestWriter> {
+        let mut writers = self.writers.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(writer) = writers.get(resource) {
+            return Arc::clone(writer);
+        }
+        Arc::clone(writers.entry(resource.to_owned()).or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fence_is_read_back_as_it_was_written_and_nothing_else_is() {
+        for (epoch, counter) in [(0, 1), (0, Token::MAX_COUNTER), (1023, 7)] {
+            let token = Token::new(epoch, counter).unwrap();
+            let fence = Fence { token, claim: ClaimId::new(1, 2) };
+            assert_eq!(fence.to_string().parse::<Fence>().unwrap(), fence);
+        }
+        for text in ["", "7", "0-00000000000000010000000000000002", "7-x", "-1-2"] {
+            assert!(text.parse::<Fence>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,278 @@
+//! The handle of every kind of lock: a claim for some of a resource's permits.
+
+use crate::driver::{LockSpec, PreparedLock, WaitLimit};
+use crate::error::Error;
+use crate::lock::guard::Guard;
+use crate::lock::session::{ClientSession, Owner};
+use leasehold_core::{Durability, HoldPolicy, Renewal, ResourceName, Want};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The limit of [`Lock::label`], in bytes.
+const LONGEST_LABEL: usize = 256;
+
+/// A lock. This is a cheap handle: clone it, keep it, or make a new one for each use.
+///
+/// All kinds of locks have this type and these options. They differ in how many permits a resource
+/// has, and how many of them one holder takes:
+///
+/// | made by | takes | holders at a time |
+/// |---|---|---|
+/// | [`Client::mutex`](crate::Client::mutex) | all | one |
+/// | [`Client::semaphore`](crate::Client::semaphore) | one of *n*, or [more](Lock::permits) | up to *n* |
+/// | [`RwLock::read`](crate::RwLock::read) | one | any number of readers |
+/// | [`RwLock::write`](crate::RwLock::write) | all | one |
+///
+/// Options are set by value: `client.mutex("order:123:pay")?.ttl(Duration::from_secs(10))`. An
+/// acquire checks them.
+///
+/// A task that acquires a lock which it holds already waits for itself, unless both handles have
+/// the same [`Lock::owner`]. With the feature `tracing` such a wait logs a warning.
+///
+/// # Examples
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), leasehold::Error> {
+/// use std::time::Duration;
+///
+/// let client = leasehold::Client::connect("memory:").await?; // or redis://localhost
+/// let lock = client.mutex("order:123:pay")?.ttl(Duration::from_secs(10));
+///
+/// let guard = lock.acquire().await?; // waits for its turn
+/// assert!(lock.try_acquire().await?.is_none()); // does not wait: the lock is held
+/// assert!(lock.acquire_timeout(Duration::from_millis(10)).await?.is_none()); // waits for 10 ms at most
+///
+/// drop(guard); // releases the lock
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "a lock does nothing until it is acquired"]
+pub struct Lock {
+    session: Arc<ClientSession>,
+    order: PreparedLock,
+    owner: Option<Owner>,
+    /// A number of permits that the resource cannot have. An acquire refuses it.
+    misfit: Option<u32>,
+}
+
+/// A [`Lock`] with one holder at a time.
+pub type Mutex = Lock;
+
+impl Lock {
+    /// Fails if `name` is not legal, or if the store cannot grant a part of the permits.
+    pub(crate) fn new(session: &Arc<ClientSession>, name: &str, want: Want) -> Result<Lock, Error> {
+        let resource = ResourceName::new(name)?;
+        let capabilities = session.driver().engine().capabilities();
+        if want != Want::ALL_OF_ONE && !capabilities.permits {
+            let why = "this store grants a lock to one holder at a time: it has mutexes and elections only";
+            return Err(Error::unsupported(why).on(capabilities.name).about(&resource));
+        }
+        let mut policy = HoldPolicy::default();
+        policy.longest_beat = capabilities.longest_beat;
+        let order = LockSpec { resource, want, policy, full_ttl: false, shared: true, label: None };
+        let (session, order) = (Arc::clone(session), PreparedLock::new(order));
+        Ok(Lock { session, order, owner: None, misfit: None })
+    }
+
+    fn with(self, change: impl FnOnce(&mut LockSpec)) -> Lock {
+        Lock { order: self.order.with(change), ..self }
+    }
+
+    pub(super) fn session(&self) -> &Arc<ClientSession> {
+        &self.session
+    }
+
+    pub(super) fn want(&self) -> Want {
+        self.order.want
+    }
+
+    /// The resource.
+    pub fn resource(&self) -> &ResourceName {
+        &self.order.resource
+    }
+
+    /// How many permits an acquire takes: 1 by default, at most as many as the semaphore has.
+    ///
+    /// # Examples
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), leasehold::Error> {
+    /// let client = leasehold::Client::connect("memory:").await?;
+    /// let cores = client.semaphore("build:cores", 8)?;
+    /// let _large = cores.clone().permits(6).acquire().await?; // or cores.acquire_many(6)
+    /// let _small = cores.acquire_many(2).await?;
+    /// assert!(cores.try_acquire().await?.is_none());
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn permits(self, permits: u32) -> Lock {
+        match Want::new(permits, self.order.want.capacity()) {
+            Some(want) => Lock { misfit: None, ..self.with(|order| order.want = want) },
+            None => Lock { misfit: Some(permits), ..self },
+        }
+    }
+
+    /// How long the store keeps a hold without a renewal: 400 ms to 24 h, default 30 s. A longer
+    /// one survives longer pauses; after a crash the next holder waits for its end.
+    pub fn ttl(self, ttl: Duration) -> Lock {
+        self.with(|order| order.policy.ttl = ttl)
+    }
+
+    /// Whether a hold is renewed in the background, at a third of the ttl; default
+    /// [`Renewal::Auto`].
+    pub fn renew(self, renew: Renewal) -> Lock {
+        self.with(|order| order.policy.renew = renew)
+    }
+
+    /// No renewal is sent later than this after the grant; the lease in force then runs out by
+    /// itself. Default: no limit.
+    pub fn max_hold(self, max_hold: Duration) -> Lock {
+        self.with(|order| order.policy.max_hold = Some(max_hold))
+    }
+
+    /// After a release, the lock stays closed until this long after the grant. For short jobs that
+    /// must not run twice. A semaphore becomes a limit of the rate: with 10 permits and 1 s, 10
+    /// grants per second. Default: zero.
+    pub fn min_hold(self, min_hold: Duration) -> Lock {
+        self.with(|order| order.policy.min_hold = min_hold)
+    }
+
+    /// After a lost hold, the lock stays closed for this much longer. A release has no such delay.
+    /// Default: zero.
+    pub fn lock_delay(self, lock_delay: Duration) -> Lock {
+        self.with(|order| order.policy.lock_delay = lock_delay)
+    }
+
+    /// Sets a free-form label of at most 256 bytes, which `list` and `inspect` show for this lock's
+    /// holder or waiter instead of [the client's](crate::ClientBuilder::label).
+    pub fn label(self, label: impl AsRef<str>) -> Lock {
+        self.with(|order| order.label = Some(label.as_ref().into()))
+    }
+
+    /// What must have the lock before it counts as held, on Redis: one or more replicas, or the
+    /// disk. Each grant and renewal then takes as long as that does. Default: the server alone.
+    ///
+    /// Where they do not confirm it in time, the lock is released and the acquire goes on.
+    pub fn durable(self, durability: Durability) -> Lock {
+        self.with(|order| order.policy.durability = durability)
+    }
+
+    /// Sets the whole hold policy. A [`longest_beat`](HoldPolicy::longest_beat) that is the default
+    /// becomes that of the store.
+    pub fn policy(self, policy: HoldPolicy) -> Lock {
+        self.with(|order| {
+            let of_store = order.policy.longest_beat;
+            order.policy = policy;
+            if policy.longest_beat == HoldPolicy::LONGEST_BEAT {
+                order.policy.longest_beat = of_store;
+            }
+        })
+    }
+
+    /// True if an acquire returns only once the full ttl is in force. A waiter's grant starts with
+    /// the time left of its place in the queue (up to three quarters of the ttl, 6 s at most) and
+    /// is renewed at once. Default: false.
+    pub fn full_ttl(self, full_ttl: bool) -> Lock {
+        self.with(|order| order.full_ttl = full_ttl)
+    }
+
+    /// Whether the lock is handed on inside the process, to tasks of the same client that wait for
+    /// the same resource on the same terms. Default: true.
+    ///
+    /// These tasks share one claim in the store and get the lock in the order in which they came. A
+    /// hand-off needs no request to the store. Once another process may wait, the lock goes back to
+    /// the store after up to 16 hand-offs or 50 ms. Tokens rise with each hand-off; among
+    /// *different* resources they rise in the order of the store's grants only. With false, each
+    /// acquire has its own claim in the store's queue, as if it came from another process.
+    ///
+    /// This is for mutexes. All other locks behave as with false, since several tasks hold them at
+    /// once.
+    pub fn local_queue(self, shared: bool) -> Lock {
+        self.with(|order| order.shared = shared)
+    }
+
+    #[allow(missing_docs)]
+    #[deprecated = "renamed to Mutex::local_queue"]
+    pub fn cohort(self, shared: bool) -> Mutex {
+        self.local_queue(shared)
+    }
+
+    /// Makes the lock re-entrant for `owner`: while it holds the lock, another acquire returns the
+    /// same hold with the same token, without a request to the store. [`Owner`] says when that is
+    /// an error.
+    pub fn owner(mut self, owner: Owner) -> Lock {
+        self.owner = Some(owner);
+        self
+    }
+
+    /// Acquires the lock if it is free, with one request to the store. `None` if another claim
+    /// holds it.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) for a policy out of its limits, more permits
+    /// than there are, or a name in other use,
+    /// [`ErrorKind::Permission`](crate::ErrorKind::Permission),
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store did not answer within
+    /// one beat (a quarter of the ttl, 2 s at most; 10 s in a bucket and in Kubernetes).
+    ///
+    /// # Cancel safety
+    /// Dropping the future withdraws the claim and leaves nothing behind.
+    pub async fn try_acquire(&self) -> Result<Option<Guard>, Error> {
+        self.take(WaitLimit::Once).await
+    }
+
+    /// Acquires the lock. Waits in the queue without a limit, also while the store is down.
+    ///
+    /// # Errors
+    /// Only errors that waiting cannot mend: [`ErrorKind::Config`](crate::ErrorKind::Config),
+    /// [`ErrorKind::Permission`](crate::ErrorKind::Permission),
+    /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported); and
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) once the client was shut down.
+    ///
+    /// # Cancel safety
+    /// Dropping the future gives up the place in the queue and leaves nothing behind.
+    pub async fn acquire(&self) -> Result<Guard, Error> {
+        let guard = self.take(WaitLimit::Forever).await?;
+        Ok(guard.expect("a wait without end ends with a grant or an error"))
+    }
+
+    /// Acquires so many permits, as [`Lock::permits`] and [`Lock::acquire`] do.
+    ///
+    /// # Errors
+    /// Those of [`Lock::acquire`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future gives up the place in the queue and leaves nothing behind.
+    pub async fn acquire_many(&self, permits: u32) -> Result<Guard, Error> {
+        self.clone().permits(permits).acquire().await
+    }
+
+    /// Acquires the lock. Waits in the queue for `timeout` at most, then returns `None`. A timeout
+    /// of zero sends one request, as [`Lock::try_acquire`] does.
+    ///
+    /// # Errors
+    /// Those of [`Lock::acquire`], and [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable)
+    /// if the store was down at the end of the wait.
+    ///
+    /// # Cancel safety
+    /// Dropping the future gives up the place in the queue and leaves nothing behind.
+    pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Option<Guard>, Error> {
+        self.take(WaitLimit::For(timeout)).await
+    }
+
+    pub(super) async fn take(&self, limit: WaitLimit) -> Result<Option<Guard>, Error> {
+        if let Some(permits) = self.misfit {
+            let capacity = self.order.want.capacity();
+            let why = format!("{permits} permits cannot be acquired: the lock has {capacity}");
+            return Err(Error::config(why).about(self.resource()));
+        }
+        if let Some(length) = self.order.label.as_deref().map(str::len)
+            && length > LONGEST_LABEL
+        {
+            let why = format!("a lock's label has at most {LONGEST_LABEL} bytes, got {length}");
+            return Err(Error::config(why).about(self.resource()));
+        }
+        Ok(self.session.acquire(&self.order, self.owner, limit).await?.map(Guard::of))
+    }
+}

@@ -1,0 +1,8 @@
+//! What users hold: the kinds of lock, their guards, and the state that they share.
+
+pub(crate) mod claimed;
+pub(crate) mod guard;
+pub(crate) mod kinds;
+#[cfg(feature = "tracing")]
+mod self_wait;
+pub(crate) mod session;

@@ -1,0 +1,275 @@
+//! A session: what the handles and guards of one client share, and the hold of a guard's clones.
+
+use crate::driver::{ActiveHold, Driver, LockSpec, PreparedLock, WaitLimit};
+use crate::error::Error;
+use crate::outcome::{GuardState, Released};
+use crate::weak_map::WeakMap;
+use crate::world::{ThreadKey, World};
+use leasehold_core::{Durability, HoldPolicy, Instant, ResourceName, Want};
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::time::Duration;
+
+/// How long the drop of the last handle waits for releases in flight.
+const FLUSH_LIMIT: Duration = Duration::from_millis(200);
+
+/// How long a shutdown waits for the store's answers.
+const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);
+
+/// The state that the handles and guards of one client share.
+pub(crate) struct ClientSession {
+    driver: Arc<Driver>,
+    /// Holds that an owner can find again.
+    owned: Mutex<WeakMap<(Owner, ResourceName), Hold>>,
+    #[cfg(feature = "tracing")]
+    pub(crate) held_by_task: crate::lock::self_wait::HeldByTask,
+}
+
+/// A part of your program that may acquire a lock again while it holds it.
+///
+/// An owner is a value that you create and pass around, so a task may move to another thread. All
+/// acquires of one resource with an equal owner, on one client, share one hold. Two acquires at the
+/// same time do not: the second waits for the first. So use an owner for one acquire at a time.
+///
+/// An owner that holds all permits gets the same hold if it asks for fewer. One that holds fewer
+/// gets an error if it asks for more, such as a reader that wants to write: it would wait for
+/// itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Owner(OwnerId);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum OwnerId {
+    Thread(ThreadKey),
+    Value(u64),
+}
+
+impl Owner {
+    /// An owner that is equal to no other.
+    #[allow(clippy::new_without_default, reason = "two defaults would not be equal")]
+    pub fn new() -> Owner {
+        Owner(OwnerId::Value(crate::world::World::unique()))
+    }
+
+    /// The calling thread as owner; for blocking code, since a task may move to another thread at
+    /// any await.
+    pub fn current_thread() -> Owner {
+        Owner(OwnerId::Thread(World::current_thread()))
+    }
+}
+
+impl ClientSession {
+    pub(crate) fn new(driver: Arc<Driver>) -> Arc<ClientSession> {
+        Arc::new(ClientSession {
+            driver,
+            owned: Mutex::default(),
+            #[cfg(feature = "tracing")]
+            held_by_task: Default::default(),
+        })
+    }
+
+    pub(crate) fn driver(&self) -> &Arc<Driver> {
+        &self.driver
+    }
+
+    /// Acquires the lock that `order` describes, or joins the hold that `owner` already has.
+    pub(crate) async fn acquire(
+        self: &Arc<ClientSession>,
+        order: &PreparedLock,
+        owner: Option<Owner>,
+        patience: WaitLimit,
+    ) -> Result<Option<Arc<Hold>>, Error> {
+        order.check(|policy| self.check(policy))?;
+        if let Some(owner) = owner
+            && let Some(hold) = self.held_by(owner, order)?
+        {
+            return Ok(Some(hold));
+        }
+        let acquire = self.driver.acquire(order, patience);
+        #[cfg(feature = "tracing")]
+        let acquire = self.held_by_task.warn(
+            &order.resource,
+            order.policy.beat(),
+            self.driver.world(),
+            acquire,
+        );
+        let granted = acquire.await?;
+        let hold = granted.map(|active| Hold::new(Arc::clone(self), active));
+        if let (Some(owner), Some(hold)) = (owner, &hold) {
+            self.remember(owner, hold);
+        }
+        Ok(hold)
+    }
+
+    /// Refuses a policy out of its limits. Also refuses a policy whose grants could end by our
+    /// clock before they arrive: the client would release and request them again without end.
+    fn check(&self, policy: &HoldPolicy) -> Result<(), Error> {
+        policy.check()?;
+        let capabilities = self.driver.engine().capabilities();
+        if policy.durability != Durability::Server && !capabilities.durability {
+            let why = "only a single Redis server, Sentinel and Cluster can wait for replicas or the disk; other stores keep a lock as durable as they are set up";
+            return Err(Error::unsupported(why).on(capabilities.name));
+        }
+        // A pushed grant may come up to two beats after the request from which its lease counts.
+        let start = Instant::from_nanos(0);
+        let place = self.driver.timing().deadline(start, policy.place_life());
+        if place.since(start) > policy.beat() * 2 {
+            return Ok(());
+        }
+        Err(Error::config(format!(
+            "drift and margin leave too little of a ttl of {:?}",
+            policy.ttl
+        )))
+    }
+
+    /// Returns the hold that `owner` has already. Refuses a request for more permits than that: it
+    /// would wait for its own owner.
+    fn held_by(&self, owner: Owner, spec: &LockSpec) -> Result<Option<Arc<Hold>>, Error> {
+        let owned = self.owned.lock().unwrap_or_else(PoisonError::into_inner);
+        let hold = owned.get(&(owner, spec.resource.clone()));
+        drop(owned);
+        let Some(hold) = hold.filter(|hold| !hold.remaining().is_zero()) else { return Ok(None) };
+        let has = hold.active.lock().want;
+        if covers(has, spec.want) {
+            return Ok(Some(hold));
+        }
+        let why = "this owner holds fewer permits of the lock already, and would wait for itself: \
+                   release them first";
+        Err(Error::config(why).about(&spec.resource))
+    }
+
+    fn remember(&self, owner: Owner, hold: &Arc<Hold>) {
+        let mut owned = self.owned.lock().unwrap_or_else(PoisonError::into_inner);
+        owned.insert((owner, hold.active.resource().clone()), hold);
+    }
+
+    /// Ends every hold and wait, waits for the store's replies for a limited time, and closes the
+    /// engine.
+    pub(crate) async fn shut_down(&self) {
+        let driver = Arc::clone(&self.driver);
+        let all = |_| async move {
+            driver.end_all().await;
+            Ok(())
+        };
+        // If the store does not answer now, it forgets this client by itself after one lease.
+        if self.driver.call(SHUTDOWN_LIMIT, all).await.is_ok() {
+            let _ = self.driver.call(FLUSH_LIMIT, |_| self.driver.engine().close()).await;
+        }
+    }
+}
+
+impl Drop for ClientSession {
+    fn drop(&mut self) {
+        let driver = Arc::clone(&self.driver);
+        let world = driver.world().clone();
+        let (done, flushed) = mpsc::channel();
+        let stop = world.clone();
+        world.spawn(async move {
+            driver.wait_idle().await;
+            // The same as in `shut_down`.
+            let _ = driver.engine().close().await;
+            let _ = done.send(());
+            stop.stop();
+        });
+        if !world.on_driver() {
+            let _ = flushed.recv_timeout(FLUSH_LIMIT);
+        }
+    }
+}
+
+impl fmt::Debug for ClientSession {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClientSession").field("driver", &self.driver).finish_non_exhaustive()
+    }
+}
+
+/// True if a hold of `has` leaves nothing to wait for to one that wants `wanted`.
+fn covers(has: Want, wanted: Want) -> bool {
+    has.is_exclusive() || (!wanted.is_exclusive() && wanted.permits() <= has.permits())
+}
+
+/// The hold that the clones of a guard share. It ends when this is dropped.
+pub(crate) struct Hold {
+    session: Arc<ClientSession>,
+    pub(crate) active: Arc<ActiveHold>,
+    /// True once the driver was told to end the hold, so that the drop does not repeat it.
+    ended: bool,
+    /// The task that acquired it.
+    #[cfg(feature = "tracing")]
+    task: crate::world::TaskKey,
+}
+
+impl Hold {
+    fn new(session: Arc<ClientSession>, active: Arc<ActiveHold>) -> Arc<Hold> {
+        Arc::new(Hold {
+            #[cfg(feature = "tracing")]
+            task: session.held_by_task.add(&active),
+            session,
+            active,
+            ended: false,
+        })
+    }
+
+    pub(crate) fn driver(&self) -> &Arc<Driver> {
+        self.session.driver()
+    }
+
+    pub(crate) fn remaining(&self) -> Duration {
+        let Some(deadline) = self.active.deadline() else { return Duration::ZERO };
+        let left = deadline.since(self.driver().world().now());
+        if left.is_zero() {
+            // Make the end final now: no renewal may revive a hold that was reported as over.
+            self.active.tick(self.driver());
+            let renewed = self.active.deadline().unwrap_or(Instant::from_nanos(0));
+            return renewed.since(self.driver().world().now());
+        }
+        left
+    }
+
+    pub(crate) fn state(&self) -> GuardState {
+        // Apply the current time now: the driver's timers may be late.
+        self.active.tick(self.driver());
+        let held = !self.remaining().is_zero();
+        let state = self.active.lock();
+        match (held, state.lost, state.in_doubt) {
+            (_, Some(_), _) => GuardState::Lost,
+            (true, None, true) => GuardState::InDoubt,
+            (true, None, false) => GuardState::Held,
+            (false, None, _) => GuardState::Released,
+        }
+    }
+
+    /// Waits until the hold is lost or released.
+    pub(crate) async fn ended(&self) {
+        self.active.until(|state| state.ended_at).await;
+    }
+
+    /// The error of work that outlasted the hold.
+    pub(crate) fn why_over(&self) -> Error {
+        let message = match self.active.lock().lost {
+            Some(why) => format!("the lease was lost: {why}"),
+            None => "the lease was released".into(),
+        };
+        Error::lost(message).about(self.active.resource())
+    }
+
+    /// Ends a hold that was never used: `min_hold` does not keep the lock closed.
+    pub(crate) fn give_back_unused(mut self) {
+        self.ended = true;
+        self.driver().give_back(&self.active, false);
+    }
+
+    pub(crate) async fn release(mut self) -> Result<Released, Error> {
+        self.ended = true;
+        self.driver().release(&self.active).await
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        #[cfg(feature = "tracing")]
+        self.session.held_by_task.remove(self.task, &self.active);
+        if !self.ended {
+            self.driver().give_back(&self.active, true);
+        }
+    }
+}

@@ -1,0 +1,297 @@
+//! HTTP to a service that tells its time with each answer, and asks for a pause now and then.
+
+mod pool;
+
+use crate::error::Error;
+use crate::net::dial;
+use crate::net::tls::{self, Roots, client_config};
+use crate::world::World;
+use chrono::DateTime;
+use leasehold_core::Instant;
+use pool::HttpPool;
+use reqwest::header::{DATE, HeaderMap, HeaderName, RETRY_AFTER};
+use reqwest::{StatusCode, Url};
+use std::error::Error as StdError;
+use std::fmt;
+use std::future::Future;
+use std::io;
+use std::iter::successors;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Whose certificates are trusted.
+pub(crate) type Trust = Arc<rustls::ClientConfig>;
+
+/// How long a client may take to start. It may need credentials from another service first.
+const OPENING: Duration = Duration::from_secs(10);
+
+/// The longest pause, also if the service asks for more: leases end.
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+/// The connections to one service.
+pub(crate) struct Http {
+    trust: Trust,
+    /// True for a service on this host.
+    is_local: bool,
+    world: World,
+    state: Mutex<ServiceState>,
+}
+
+struct ServiceState {
+    client: HttpPool,
+    /// What the service's clock showed last, in seconds since 1970, and when the answer came.
+    told: Option<(i64, Instant)>,
+    /// The service has asked for a pause until then.
+    pause_end: Instant,
+    /// Until then, the service is assumed to limit the rate of writes to an object.
+    write_limit_end: Instant,
+}
+
+impl Http {
+    /// Opens no connection yet. `server` is the URL of the service, or empty if that is in a cloud.
+    ///
+    /// # Errors
+    /// Config, if the certificates cannot be used.
+    pub(crate) fn new(trust: Trust, server: &str, world: &World) -> Result<Http, Error> {
+        let is_local = is_local(server);
+        let state = ServiceState {
+            client: HttpPool::new(&trust, is_local)?,
+            told: None,
+            pause_end: Instant::from_nanos(0),
+            write_limit_end: Instant::from_nanos(0),
+        };
+        Ok(Http { trust, is_local, world: world.clone(), state: Mutex::new(state) })
+    }
+
+    fn state(&self) -> MutexGuard<'_, ServiceState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn world(&self) -> &World {
+        &self.world
+    }
+
+    /// The client for the next request.
+    ///
+    /// # Errors
+    /// Unavailable during a pause that the service has asked for. Nothing was sent then.
+    pub(crate) fn client(&self) -> Result<HttpPool, Error> {
+        let state = self.state();
+        if self.world.now() < state.pause_end {
+            return Err(Error::unavailable(format!("the server {TOO_MANY_REQUESTS}")));
+        }
+        Ok(state.client.clone())
+    }
+
+    /// Notes that a write was refused with 429. If the service asks for a pause with that, its limit
+    /// is on all requests, and the pause keeps to it.
+    pub(crate) fn note_write_limit(&self) {
+        let (now, mut state) = (self.world.now(), self.state());
+        if state.pause_end <= now {
+            state.write_limit_end = now + Duration::from_secs(300);
+        }
+    }
+
+    /// True for five minutes after [`Http::note_write_limit`].
+    pub(crate) fn limits_writes(&self) -> bool {
+        self.world.now() < self.state().write_limit_end
+    }
+
+    /// True if the service has answered this client before.
+    pub(crate) fn has_answered(&self) -> bool {
+        self.state().told.is_some()
+    }
+
+    /// Notes what an answer tells beside its content.
+    pub(crate) fn note(&self, status: StatusCode, headers: &HeaderMap) {
+        let (now, mut state) = (self.world.now(), self.state());
+        if let Some(date) =
+            text(headers, &DATE).and_then(|date| DateTime::parse_from_rfc2822(date).ok())
+        {
+            state.told = Some((date.timestamp(), now));
+        }
+        if is_throttled(status)
+            && let Some(seconds) = text(headers, &RETRY_AFTER).and_then(|span| span.parse().ok())
+        {
+            state.pause_end = now + Duration::from_secs(seconds).min(LONGEST_PAUSE);
+        }
+    }
+
+    /// Gives up the connections, which may be dead, for new ones.
+    pub(crate) fn reconnect(&self) {
+        // The same settings worked before.
+        if let Ok(client) = HttpPool::new(&self.trust, self.is_local) {
+            self.state().client = client;
+        }
+    }
+
+    /// The time by the last `Date` header, or a little less; by this host's clock if there was none.
+    /// It may be that of a proxy: see [`StoreClock`](crate::engines::record::store_clock::StoreClock).
+    pub(crate) fn date(&self) -> Instant {
+        let told = self.state().told.and_then(|(told, seen)| Some((stamp(told)?, seen)));
+        match told {
+            Some((told, seen)) => told + self.world.now().since(seen),
+            None => Instant::from_nanos(self.world.wall_micros().saturating_mul(1000)),
+        }
+    }
+
+    /// Microseconds since 1970 by the service's clock, which tells seconds. The host's clock tells the
+    /// rest if it is right.
+    pub(crate) fn micros(&self) -> u64 {
+        let (wall, told) = (self.world.wall_micros(), self.state().told);
+        let Some((told, seen)) =
+            told.and_then(|(told, seen)| Some((u64::try_from(told).ok()?, seen)))
+        else {
+            return wall;
+        };
+        let passed = u64::try_from(self.world.now().since(seen).as_micros()).unwrap_or(u64::MAX);
+        let earliest = told.saturating_mul(1_000_000).saturating_add(passed);
+        wall.clamp(earliest, earliest.saturating_add(1_000_000))
+    }
+}
+
+impl fmt::Debug for Http {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Http").finish_non_exhaustive()
+    }
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}
+
+/// True for a server of this host, as the clusters and buckets of developers are.
+fn is_local(server: &str) -> bool {
+    let url = Url::parse(server).ok();
+    let host = url.as_ref().and_then(Url::host_str).unwrap_or_default();
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
+}
+
+/// Trusts the certificates in the file `ca`, or else those of the system.
+///
+/// # Errors
+/// Config for a file that cannot be used, and for a system without certificates if the service
+/// needs them.
+pub(crate) fn trust(ca: Option<&str>, encrypted: bool) -> Result<Trust, Error> {
+    let roots = if encrypted { ca.into() } else { ca.map_or(Roots::SystemIfAny, Roots::File) };
+    client_config(roots, None)
+}
+
+/// True if the service has refused a request because there are too many.
+pub(crate) fn is_throttled(status: StatusCode) -> bool {
+    matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE)
+}
+
+const TOO_MANY_REQUESTS: &str = "has too many requests, and asks for a pause";
+
+/// The error of a request that was refused like that. Only 429 proves that the request was not
+/// executed: a gateway answers 503 also if it loses the server's response.
+pub(crate) fn throttled(status: StatusCode) -> Error {
+    let error = Error::unavailable(format!("the server {TOO_MANY_REQUESTS}"));
+    if status == StatusCode::TOO_MANY_REQUESTS { error } else { error.maybe_done() }
+}
+
+/// True if a request was certainly not executed, because there are too many.
+pub(crate) fn is_rate_limit(error: &Error) -> bool {
+    !error.outcome_unknown() && error.to_string().ends_with(TOO_MANY_REQUESTS)
+}
+
+/// The error of a request to `place` that got no answer.
+pub(crate) fn unanswered(place: &str, error: &(dyn StdError + 'static)) -> Error {
+    let mut causes = successors(Some(error), |&cause| cause.source());
+    let in_http = causes.find_map(|cause| cause.downcast_ref::<reqwest::Error>());
+    if !in_http.is_some_and(reqwest::Error::is_connect) {
+        let cause = dial::root_cause(error);
+        return Error::unavailable("the connection was lost").caused_by(cause).maybe_done();
+    }
+    if tls::is_untrusted(error) {
+        return tls::refused(place, error);
+    }
+    let cause = match dial::root_cause(error) {
+        _ if in_http.is_some_and(reqwest::Error::is_timeout) => io::ErrorKind::TimedOut.into(),
+        cause => cause,
+    };
+    Error::unavailable(dial::no_connection(place, cause.kind())).caused_by(cause)
+}
+
+/// Runs the first requests of a client on the driver's thread, where its connections stay. They get
+/// three times as long if `is_answered` says that the server is only slow.
+///
+/// # Errors
+/// Those of `work`, and unavailable if it takes too long.
+pub(crate) async fn open<T, F>(
+    world: &World,
+    is_answered: impl Fn() -> bool + Send + 'static,
+    work: F,
+) -> Result<T, Error>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T, Error>> + Send + 'static,
+{
+    let (told, answer) = oneshot::channel();
+    let clock = world.clone();
+    world.spawn(async move {
+        let silent = || Err(Error::unavailable("the server does not answer"));
+        let mut work = std::pin::pin!(work);
+        let mut done = clock.until(clock.now() + OPENING, &mut work).await;
+        if done.is_none() && is_answered() {
+            done = clock.until(clock.now() + OPENING * 2, work).await;
+        }
+        let done = done.unwrap_or_else(silent);
+        // The caller may have dropped its future.
+        let _ = told.send(done);
+    });
+    answer.await.unwrap_or_else(|_| Err(Error::unavailable("the client was closed")))
+}
+
+/// An instant of the store's clock. `None` for 1970, which stands for a missing header.
+pub(crate) fn stamp(seconds: i64) -> Option<Instant> {
+    let seconds = u64::try_from(seconds).ok().filter(|seconds| *seconds > 0)?;
+    Some(Instant::from_nanos(seconds.checked_mul(1_000_000_000)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(date: &str, pause: Option<&'static str>) -> HeaderMap {
+        let mut headers = HeaderMap::from_iter([(DATE, date.parse().unwrap())]);
+        headers.extend(pause.map(|pause| (RETRY_AFTER, pause.parse().unwrap())));
+        headers
+    }
+
+    fn http() -> Http {
+        Http::new(trust(None, false).unwrap(), "", &World::with_thread("http").unwrap()).unwrap()
+    }
+
+    #[test]
+    fn a_server_of_this_host_is_known_by_its_name_or_address() {
+        for server in ["https://127.0.0.1:6443", "http://localhost:9000", "https://[::1]:1/x"] {
+            assert!(is_local(server), "{server}");
+        }
+        for server in ["", "https://10.0.0.1", "https://localhost.example.com:6443"] {
+            assert!(!is_local(server), "{server}");
+        }
+    }
+
+    #[test]
+    fn the_date_header_tells_the_time() {
+        let http = http();
+        http.note(StatusCode::OK, &headers("Thu, 01 Jan 1970 00:01:40 GMT", None));
+        assert!((stamp(100)..stamp(160)).contains(&Some(http.date())));
+        assert!((100_000_000..160_000_000).contains(&http.micros()));
+    }
+
+    #[test]
+    fn a_pause_that_the_service_asks_for_is_kept() {
+        let http = http();
+        let date = "Thu, 01 Jan 1970 00:00:00 GMT";
+        http.note(StatusCode::OK, &headers(date, Some("9")));
+        assert!(http.client().is_ok());
+        http.note(StatusCode::TOO_MANY_REQUESTS, &headers(date, Some("9")));
+        assert!(!http.client().err().unwrap().outcome_unknown());
+    }
+}

@@ -1,0 +1,123 @@
+//! The HTTP connections of one client.
+
+use super::Trust;
+use crate::error::Error;
+#[cfg(feature = "_simulation")]
+use crate::world::simulation::{NetworkRequest, SimulatedPool};
+#[cfg(feature = "objects")]
+use object_store::client::{HttpRequest, HttpResponse, HttpService};
+use reqwest::Client;
+use reqwest::redirect::Policy;
+use std::error::Error as StdError;
+use std::time::Duration;
+
+/// How long a connection may take to open.
+const CONNECTING: Duration = Duration::from_secs(3);
+
+/// How long a connection may be idle. The service closes it too, and a request must not cross that.
+const IDLE: Duration = Duration::from_secs(5);
+
+/// Why a request got no response.
+pub(crate) type NoResponse = Box<dyn StdError + Send + Sync>;
+
+/// A connection pool. Clones share it.
+#[derive(Clone)]
+pub(crate) enum HttpPool {
+    Real(Client),
+    #[cfg(feature = "_simulation")]
+    Simulated(SimulatedPool),
+}
+
+impl HttpPool {
+    /// Opens no connection yet.
+    ///
+    /// # Errors
+    /// Config, if the certificates cannot be used.
+    pub(crate) fn new(trust: &Trust, is_local: bool) -> Result<HttpPool, Error> {
+        #[cfg(feature = "_simulation")]
+        if let Some(pool) = SimulatedPool::new() {
+            return Ok(HttpPool::Simulated(pool));
+        }
+        let builder = Client::builder();
+        // A proxy cannot reach this host by such a name, and `kubectl` uses none then.
+        let builder = if is_local { builder.no_proxy() } else { builder };
+        let client = builder
+            // A request that is given up then closes its connection, which may be dead.
+            .http1_only()
+            .redirect(Policy::none())
+            .connect_timeout(CONNECTING)
+            .tcp_keepalive(CONNECTING)
+            .pool_idle_timeout(IDLE)
+            .user_agent(concat!("leasehold/", env!("CARGO_PKG_VERSION")))
+            .tls_backend_preconfigured((**trust).clone())
+            .build();
+        let unusable =
+            |error| Error::config("the settings for HTTP cannot be used").caused_by(error);
+        client.map(HttpPool::Real).map_err(unusable)
+    }
+
+    /// Sends a request of the crate `object_store`.
+    #[cfg(feature = "objects")]
+    pub(crate) async fn call(&self, request: HttpRequest) -> Result<HttpResponse, NoResponse> {
+        match self {
+            HttpPool::Real(client) => Ok(client.call(request).await?),
+            #[cfg(feature = "_simulation")]
+            HttpPool::Simulated(pool) => {
+                let (head, body) = request.into_parts();
+                let body = http_body_util::BodyExt::collect(body).await?.to_bytes();
+                let request = simulated(&head.method, head.uri.to_string(), &head.headers, &body);
+                let response = pool.send(request).await?;
+                Ok(head_of(response.status, response.headers).body(response.body.into())?)
+            }
+        }
+    }
+
+    /// Sends a request.
+    #[cfg(feature = "kubernetes")]
+    pub(crate) async fn execute(
+        &self,
+        request: reqwest::Request,
+    ) -> Result<reqwest::Response, NoResponse> {
+        match self {
+            HttpPool::Real(client) => Ok(client.execute(request).await?),
+            #[cfg(feature = "_simulation")]
+            HttpPool::Simulated(pool) => {
+                let body = request.body().and_then(reqwest::Body::as_bytes).unwrap_or_default();
+                let url = request.url().to_string();
+                let response = pool.send(simulated(request.method(), url, request.headers(), body));
+                let response = response.await?;
+                let body = response.stream.map_or_else(|| response.body.into(), streamed);
+                Ok(head_of(response.status, response.headers).body(body)?.into())
+            }
+        }
+    }
+}
+
+#[cfg(feature = "_simulation")]
+fn simulated(
+    method: &http::Method,
+    target: String,
+    headers: &http::HeaderMap,
+    body: &[u8],
+) -> NetworkRequest {
+    let text = |value: &http::HeaderValue| value.to_str().unwrap_or_default().to_owned();
+    let headers = headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect();
+    NetworkRequest { method: method.to_string(), target, headers, body: body.to_vec() }
+}
+
+#[cfg(feature = "_simulation")]
+fn head_of(status: u16, headers: Vec<(&'static str, String)>) -> http::response::Builder {
+    let head = http::Response::builder().status(status);
+    headers.into_iter().fold(head, |head, (name, value)| head.header(name, value))
+}
+
+#[cfg(feature = "_simulation")]
+fn streamed(mut chunks: tokio::sync::mpsc::UnboundedReceiver<Vec<u8>>) -> reqwest::Body {
+    let frame = |chunk: Vec<u8>| {
+        Ok::<_, NoResponse>(http_body::Frame::data(tonic::codegen::Bytes::from(chunk)))
+    };
+    let frames = futures_util::stream::poll_fn(move |context| {
+        chunks.poll_recv(context).map(|chunk| chunk.map(frame))
+    });
+    reqwest::Body::wrap(http_body_util::StreamBody::new(frames))
+}

@@ -1,0 +1,283 @@
+//! Splits the URL of a store: who we are to it, where it is, and the options.
+
+use crate::error::Error;
+use crate::url::{clean_url, is_same_option};
+use percent_encoding::percent_decode_str;
+use std::collections::BTreeMap;
+use std::net::Ipv6Addr;
+
+/// The parts of a URL. All but the options are still encoded.
+#[derive(Default)]
+pub(crate) struct StoreUrl {
+    scheme: String,
+    /// `USER:PASSWORD`, or `USER`.
+    user: Option<String>,
+    /// `HOST:PORT,HOST:PORT`.
+    pub(crate) hosts: String,
+    /// With the slash that it begins with, or empty.
+    pub(crate) path: String,
+    /// Those that the store knows.
+    options: BTreeMap<String, String>,
+    /// All others, as `NAME=VALUE`.
+    pub(crate) others: Vec<String>,
+}
+
+/// The options that name files of certificates.
+const CERTIFICATES: [&str; 9] =
+    ["ca", "cert", "key", "ssl-ca", "ssl-cert", "ssl-key", "sslrootcert", "sslcert", "sslkey"];
+
+impl StoreUrl {
+    /// Splits a URL whose store knows the options `own`. Its errors never repeat what may be a
+    /// password.
+    ///
+    /// # Errors
+    /// Config, for an option that is given twice or is not UTF-8.
+    pub(crate) fn split(url: &str, own: &[&str]) -> Result<StoreUrl, Error> {
+        let url = clean_url(url)?;
+        let (scheme, rest) = url.split_once(':').unwrap_or_default();
+        let rest = rest.strip_prefix("//").unwrap_or(rest);
+        let (user, rest) = match user_end(rest, own) {
+            Some(end) => (Some(rest[..end].to_owned()), &rest[end + 1..]),
+            None => (None, rest),
+        };
+        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (hosts, path) = place.split_at(place.find('/').unwrap_or(place.len()));
+        let (hosts, path) = (hosts.to_owned(), path.to_owned());
+        let mut split =
+            StoreUrl { scheme: scheme.to_owned(), user, hosts, path, ..StoreUrl::default() };
+        for option in query.split('&').filter(|option| !option.is_empty()) {
+            let (name, value) = option.split_once('=').unwrap_or((option, ""));
+            let Some(name) = own.iter().copied().find(|known| is_same_option(known, name)) else {
+                split.others.push(option.to_owned());
+                continue;
+            };
+            let value = decoded(value).ok_or_else(|| {
+                Error::config(format!("the option {name} of the URL is not UTF-8"))
+            })?;
+            match split.options.get_mut(name) {
+                // SQLAlchemy names several hosts so.
+                Some(hosts) if name == "host" => *hosts = format!("{hosts},{value}"),
+                Some(_) => return Err(Error::config(format!("the option {name} is given twice"))),
+                None => {
+                    split.options.insert(name.to_owned(), value);
+                }
+            }
+        }
+        Ok(split)
+    }
+
+    /// The user's name and password, still encoded.
+    pub(crate) fn login(&self) -> Option<(&str, Option<&str>)> {
+        let user = self.user.as_deref()?;
+        Some(user.split_once(':').map_or((user, None), |(name, password)| (name, Some(password))))
+    }
+
+    /// Refuses an option that the store does not know: it may be a mistyped one, and lead to other
+    /// locks. `known` lists those that it knows.
+    ///
+    /// # Errors
+    /// Config, with the option's name.
+    #[cfg(any(
+        feature = "etcd",
+        feature = "kubernetes",
+        feature = "objects",
+        feature = "postgres",
+        feature = "zookeeper"
+    ))]
+    pub(crate) fn refuse_others(&self, known: &str) -> Result<(), Error> {
+        match self.others.first() {
+            Some(option) => Err(unknown_option(option, known)),
+            None => Ok(()),
+        }
+    }
+
+    /// True if the connection is to be encrypted: by the scheme, by `tls=on` or `ssl=true`, or as
+    /// `asked` by another option.
+    ///
+    /// # Errors
+    /// Config, for certificates that would not be used.
+    pub(crate) fn wants_tls(&self, asked: bool) -> Result<bool, Error> {
+        let name = if self.get("tls").is_some() { "tls" } else { "ssl" };
+        let value = self.get(name).map(|value| value.to_ascii_lowercase().replace(' ', ""));
+        let encrypted = match value.as_deref() {
+            None | Some("off" | "false" | "0" | "disable") => {
+                asked || self.scheme.ends_with("+tls")
+            }
+            // PlanetScale shows the last one, for drivers of Node.js.
+            Some(
+                "on" | "true" | "1" | "require" | "verify-full" | "{\"rejectunauthorized\":true}",
+            ) => true,
+            Some(_) => {
+                return Err(Error::config(format!(
+                    "the option {name} is on or off, and a certificate is always checked: ?ca=FILE names its roots"
+                )));
+            }
+        };
+        if let Some(name) = CERTIFICATES.iter().find(|name| !encrypted && self.get(name).is_some())
+        {
+            let scheme = self.scheme.replace("postgresql", "postgres");
+            return Err(Error::config(format!(
+                "the option {name} needs TLS: write {scheme}+tls://"
+            )));
+        }
+        if self.certificate().is_none()
+            && ["cert", "key", "sslcert", "sslkey", "ssl-cert", "ssl-key"]
+                .iter()
+                .any(|name| self.get(name).is_some())
+        {
+            return Err(Error::config("a client certificate needs both options, cert and key"));
+        }
+        Ok(encrypted)
+    }
+
+    /// An option that the store knows.
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        self.options.get(name).map(String::as_str)
+    }
+
+    /// The file of the roots that are trusted, if it is not the system's. Clients of PostgreSQL and
+    /// MySQL have other names for it.
+    #[cfg(feature = "tls")]
+    pub(crate) fn roots(&self) -> Option<&str> {
+        ["ca", "sslrootcert", "ssl-ca"].iter().find_map(|name| self.get(name))
+    }
+
+    /// The files of the client's certificate and of its key.
+    pub(crate) fn certificate(&self) -> Option<(&str, &str)> {
+        let either = |names: [&str; 3]| names.iter().find_map(|name| self.get(name));
+        either(["cert", "sslcert", "ssl-cert"]).zip(either(["key", "sslkey", "ssl-key"]))
+    }
+}
+
+/// Where the user ends, before its `@`. A password may have characters that need an escape
+/// elsewhere.
+fn user_end(rest: &str, own: &[&str]) -> Option<usize> {
+    let authority = rest.find(['/', '?']).unwrap_or(rest.len());
+    if let Some(at) = rest[..authority].rfind('@') {
+        return Some(at);
+    }
+    let query = rest.find('?').unwrap_or(rest.len());
+    let at = rest[..query].rfind('@').or_else(|| rest.find('@'))?;
+    let option = rest[..at].rsplit(['?', '&']).next().and_then(|option| option.split_once('='));
+    let is_option = at > query
+        && option.is_some_and(|(name, _)| own.iter().any(|known| is_same_option(known, name)));
+    (rest[..at].contains(':') && !is_option).then_some(at)
+}
+
+/// Decodes a part of a URL. `None` if it is not UTF-8.
+pub(crate) fn decoded(text: &str) -> Option<String> {
+    Some(percent_decode_str(text).decode_utf8().ok()?.into_owned())
+}
+
+/// The error for an option that is not known. A name with other characters may be a part of a
+/// password, and is not shown.
+pub(crate) fn unknown_option(option: &str, known: &str) -> Error {
+    let name = option.split('=').next().unwrap_or_default();
+    if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)) {
+        return Error::config(
+            "the URL has an option without a name: write ? and & of a password as %3F and %26",
+        );
+    }
+    Error::config(format!("the option {name:?} of the URL is not known; known are {known}"))
+}
+
+/// Splits `HOST:PORT` or `[HOST]:PORT`. `None` for anything else, which may be a part of a password
+/// and must not be shown.
+pub(crate) fn host_and_port(text: &str) -> Option<(&str, Option<u16>)> {
+    if text.parse::<Ipv6Addr>().is_ok() {
+        return Some((text, None));
+    }
+    let (name, port) = match text.strip_prefix('[') {
+        Some(rest) => rest.split_once(']')?,
+        None => text.split_at(text.find(':').unwrap_or(text.len())),
+    };
+    let port = match port.strip_prefix(':') {
+        None if port.is_empty() => None,
+        None => return None,
+        Some("") => None,
+        Some(port) => Some(port.parse().ok()?),
+    };
+    let is_name = name.chars().all(|c| c.is_alphanumeric() || "-._%:".contains(c));
+    is_name.then_some((name, port))
+}
+
+/// A host with its port, for messages and to connect to.
+pub(crate) fn place(name: &str, port: u16) -> String {
+    if name.contains(':') { format!("[{name}]:{port}") } else { format!("{name}:{port}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_options_of_a_store_are_taken_out_and_all_others_stay() {
+        let url = StoreUrl::split(
+            "postgres://u:p@h1,h2/db?schema=a%20b&nope=3&ca=x",
+            &["schema", "ca", "key"],
+        )
+        .unwrap();
+        assert_eq!((&*url.scheme, &*url.hosts, &*url.path), ("postgres", "h1,h2", "/db"));
+        assert_eq!(url.login(), Some(("u", Some("p"))));
+        assert_eq!(
+            (url.get("schema"), url.get("ca"), url.get("key")),
+            (Some("a b"), Some("x"), None)
+        );
+        let refused = unknown_option(&url.others[0], "schema").to_string();
+        assert_eq!(refused, "the option \"nope\" of the URL is not known; known are schema");
+        assert!(StoreUrl::split("postgres://h?ca=1&ca=2", &["ca"]).is_err());
+    }
+
+    #[test]
+    fn other_spellings_of_an_option_are_the_same_option() {
+        let own = &["ssl-mode", "host"];
+        for name in ["sslmode", "SSL_MODE", "sslMode"] {
+            let url = StoreUrl::split(&format!("mysql://h/app?{name}=REQUIRED"), own).unwrap();
+            assert_eq!(url.get("ssl-mode"), Some("REQUIRED"), "{name}");
+        }
+        let url = StoreUrl::split("postgres:///app?host=a:1&host=b:2", own).unwrap();
+        assert_eq!(url.get("host"), Some("a:1,b:2"));
+    }
+
+    #[test]
+    fn tls_is_asked_for_as_other_clients_do_and_never_without_a_check() {
+        let wants = |option: &str| {
+            let url = StoreUrl::split(&format!("mysql://h/app?{option}"), &["tls", "ssl"]);
+            url.unwrap().wants_tls(false)
+        };
+        for option in ["tls=on", "tls=true", "ssl=require", "ssl={\"rejectUnauthorized\": true}"] {
+            assert!(wants(option).unwrap(), "{option}");
+        }
+        assert!(!wants("ssl=false").unwrap() && !wants("tls=off").unwrap());
+        for option in ["tls=skip-verify", "ssl={\"rejectUnauthorized\":false}", "ssl=prefer"] {
+            let refused = wants(option).unwrap_err().to_string();
+            assert!(refused.contains("is always checked"), "{refused}");
+        }
+    }
+
+    #[test]
+    fn a_password_may_have_characters_that_need_an_escape_elsewhere() {
+        for password in ["p@ss", "p/ss", "p?ss", "p/s@s", "p%40ss", "p#ss", "p:ss"] {
+            let url =
+                StoreUrl::split(&format!("etcd://app:{password}@h:1/x?prefix=a"), &["prefix"]);
+            let url = url.unwrap();
+            assert_eq!(url.login(), Some(("app", Some(password))));
+            assert_eq!((&*url.hosts, &*url.path, url.get("prefix")), ("h:1", "/x", Some("a")));
+        }
+        let url = StoreUrl::split("etcd://h:1?prefix=a@b", &["prefix"]).unwrap();
+        assert_eq!((url.login(), &*url.hosts, url.get("prefix")), (None, "h:1", Some("a@b")));
+        let url = StoreUrl::split("etcd://h:1/?x=1&Prefix=a@b", &["x", "prefix"]).unwrap();
+        assert_eq!((url.login(), &*url.hosts, url.get("prefix")), (None, "h:1", Some("a@b")));
+    }
+
+    #[test]
+    fn what_is_no_host_is_not_taken_for_one() {
+        assert_eq!(host_and_port("h:1"), Some(("h", Some(1))));
+        assert_eq!(host_and_port("[::1]:2"), Some(("::1", Some(2))));
+        assert_eq!(host_and_port("::1"), Some(("::1", None)));
+        assert_eq!(host_and_port(""), Some(("", None)));
+        // A URL without `@HOST`.
+        assert_eq!(host_and_port("app:hunter2"), None);
+        assert_eq!(host_and_port("hunter+2"), None);
+    }
+}
