@@ -197,6 +197,69 @@ fn a_command_holds_several_locks_and_inner_runs_join_each() {
     });
 }
 
+/// Returns `count` lock names.
+fn names(count: usize) -> Vec<String> {
+    (0..count).map(|number| format!("account:{number:04}")).collect()
+}
+
+/// Returns how many connections the server has accepted, this one included.
+fn connections(server: &Server) -> u64 {
+    let stats = server.query("INFO stats");
+    let count = stats.lines().find_map(|line| line.strip_prefix("total_connections_received:"));
+    count.unwrap().trim().parse().unwrap()
+}
+
+#[test]
+fn a_thousand_names_need_the_connections_of_two_and_less_than_2_gb() {
+    let place = Place::new();
+    let server = Server::start(&place, &[]);
+    let opened = |count: usize| {
+        let (names, before) = (names(count), connections(&server));
+        let mut run = std::process::Command::new("sh");
+        run.args([
+            "-c",
+            "ulimit -v 2000000 && exec \"$0\" \"$@\"",
+            env!("CARGO_BIN_EXE_leasehold"),
+        ]);
+        run.args(["run", "--ttl", "10m"]).args(&names).arg("--");
+        // The inner run joins the last lock of the list. It would not be granted otherwise.
+        run.args([env!("CARGO_BIN_EXE_leasehold"), "run", &names[count - 1], "--wait", "0s"]);
+        run.args(["--", "true"]).env("LEASEHOLD_URL", server.url()).env_remove("LEASEHOLD_HELD");
+        let output = run.output().unwrap();
+        assert_eq!(code(&output), 0, "{}", err(&output));
+        connections(&server) - before
+    };
+
+    let (two, thousand) = (opened(2), opened(1000));
+
+    // On a stalled machine, a client may replace a connection that seems dead.
+    assert!(thousand <= two + 2, "{thousand} connections instead of {two}");
+    assert_eq!(out(&place.output(&["list", "--json", "--url", &server.url()])).trim(), "[]");
+}
+
+#[test]
+fn the_keeper_of_a_killed_run_releases_all_locks_with_one_client() {
+    let place = Place::new();
+    let server = Server::start(&place, &[]);
+    let site = Site { url: server.url(), place };
+    let names = names(50);
+    let words: Vec<&str> = names.iter().map(String::as_str).chain(["--ttl", "10m"]).collect();
+    let mut run = site.hold("many", &words);
+    let (before, mut looks) = (connections(&server), 0);
+
+    run.signal("KILL");
+    run.end();
+
+    until("the releases", || {
+        looks += 1;
+        let before_list = connections(&server);
+        let is_free = out(&site.output(&["list", "--json"])).trim() == "[]";
+        looks += connections(&server) - before_list;
+        is_free.then_some(())
+    });
+    assert!(connections(&server) - before < looks + 10);
+}
+
 #[test]
 fn a_lock_that_is_not_granted_gives_the_others_back() {
     on_each_store(|site| {

@@ -197,6 +197,19 @@ fn warns_of_several_schemas(url: &str) {
     assert_eq!(told("?schema=public&lock_schema=leasehold"), "");
 }
 
+/// PostgreSQL accepts 100 connections by default. The command needs one, too.
+fn holds_more_locks_than_the_server_has_connections(url: &str) {
+    let place = Place::new();
+    let names: Vec<String> = (0..120).map(|number| format!("many:{number}")).collect();
+    let mut words = vec!["run", "--wait", "2m", "--ttl", "10m"];
+    words.extend(names.iter().map(String::as_str));
+    words.extend(["--", "sh", "-c", "$LEASEHOLD list 'many:*'"]);
+
+    let (code, list) = Shell { place: &place, url }.run(&words);
+
+    assert_eq!((code, list.matches("many:").count()), (0, 120), "{list}");
+}
+
 #[test]
 fn postgres() {
     let server = PostgresServer::start();
@@ -204,6 +217,7 @@ fn postgres() {
     let as_app = server.url().replace("postgres@", "app@");
     tells_an_administrator_what_to_run(&as_app, |sql| drop(server.query(sql)));
     does_the_same(&server.url());
+    holds_more_locks_than_the_server_has_connections(&server.url());
     warns_of_several_schemas(&server.url());
     keeps_its_time_limit(&server.url(), |signal| server.signal_all(signal));
 }

@@ -5,6 +5,7 @@ mod bench;
 mod doctor;
 pub mod hints;
 mod kinds;
+pub mod options;
 mod run;
 mod serve;
 mod share;
@@ -18,14 +19,13 @@ pub use kinds::{Elect, Resize, Watch};
 pub use run::{OnLost, Run};
 pub use serve::Serve;
 pub use share::ShareArgs;
-pub use times::Wait;
 pub use top::{COLUMNS, Top};
 
-use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
-use leasehold::{ClaimId, Durability};
+use leasehold::{ClaimId, Renewal};
+use options::{LockOptions, Share, StoreOptions, Wait, WaitOptions};
 use std::path::PathBuf;
 use std::time::Duration;
 use times::{span, ttl, up_to_a_day, wait};
@@ -112,6 +112,14 @@ pub struct StoreArgs {
     pub quiet: bool,
 }
 
+impl StoreArgs {
+    /// Converts the arguments.
+    pub fn options(&self) -> StoreOptions {
+        let StoreArgs { url, url_file, fallback, quiet } = self.clone();
+        StoreOptions { url, url_file, fallback, quiet }
+    }
+}
+
 /// The hold's policy.
 #[derive(Clone, Debug, Args)]
 pub struct PolicyArgs {
@@ -137,23 +145,20 @@ pub struct PolicyArgs {
 }
 
 impl PolicyArgs {
-    /// What must have the lock before it counts as held.
-    pub fn durability(&self) -> Durability {
-        match self.replicas {
-            Some(replicas) => Durability::Replicas(replicas),
-            None if self.fsync => Durability::Fsync,
-            None => Durability::Server,
+    /// Converts the arguments.
+    pub fn options(&self, share: Share) -> LockOptions {
+        LockOptions {
+            share,
+            ttl: self.ttl,
+            renew: Renewal::Auto,
+            max_hold: self.max_hold,
+            min_hold: self.min_hold,
+            lock_delay: self.lock_delay.unwrap_or_default(),
+            replicas: self.replicas.unwrap_or(0),
+            fsync: self.fsync,
         }
     }
-
-    /// The ttl of a new lock.
-    pub fn ttl(&self) -> Duration {
-        self.ttl.unwrap_or(DEFAULT_TTL)
-    }
 }
-
-/// The ttl of a lock if none is given.
-pub const DEFAULT_TTL: Duration = Duration::from_secs(30);
 
 /// How to wait for the lock.
 #[derive(Clone, Debug, Args)]
@@ -171,19 +176,9 @@ pub struct WaitArgs {
 }
 
 impl WaitArgs {
-    /// Returns `fault` with the exit code that the user chose for a lock that was not granted in
-    /// time.
-    pub fn as_asked(&self, fault: Fault) -> Fault {
-        match self.busy_exit {
-            Some(code) if fault.code == exit::BUSY => Fault { code: Code::asked(code), ..fault },
-            _ => fault,
-        }
-    }
-
-    /// Returns true if nothing is printed when the lock is not granted in time: the user expects
-    /// that, and asked for silence.
-    pub fn hides_busy(&self, quiet: bool) -> bool {
-        quiet && self.busy_exit.is_some()
+    /// Converts the arguments.
+    pub fn options(&self) -> WaitOptions {
+        WaitOptions { wait: self.wait, busy_exit: self.busy_exit, label: self.label.clone() }
     }
 }
 
@@ -392,7 +387,7 @@ mod tests {
         let run = run(&["b", "--wait", "5s", "a", "--permits", "5", "--", "ls", "c"]).unwrap();
         assert_eq!(run.names, ["b", "a"]);
         assert_eq!(run.command, ["ls", "c"]);
-        assert_eq!(run.share.part(), Some(1));
+        assert_eq!(Share::from(run.share).part(), Some(1));
     }
 
     #[test]

@@ -63,9 +63,6 @@ pub struct Run {
     /// The command and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
-    /// True for `leasehold elect`: after a lost lock, the run begins again.
-    #[arg(skip)]
-    pub is_candidate: bool,
 }
 
 const RUN: &str = "\

@@ -1,7 +1,7 @@
 //! How much of a lock a command takes: all of it, a reader's part, or some of its permits.
 
+use super::options::{Permits, Share};
 use clap::Args;
-use std::fmt;
 
 /// How much of each lock to take. Without an option, all of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Args)]
@@ -14,34 +14,9 @@ pub struct ShareArgs {
     pub permits: Option<Permits>,
 }
 
-/// Some of the permits of a lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Permits {
-    /// How many are taken.
-    pub count: u32,
-    /// How many there are.
-    pub capacity: u32,
-}
-
-impl ShareArgs {
-    /// Returns how many permits are taken if others may hold the lock too; `None` for all.
-    pub fn part(self) -> Option<u32> {
-        match self.permits {
-            _ if self.shared => Some(1),
-            Some(Permits { count, capacity }) if count < capacity => Some(count),
-            _ => None,
-        }
-    }
-}
-
-/// The option as it was given, with a space behind it. Empty if all of the lock is taken.
-impl fmt::Display for ShareArgs {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.permits.filter(|_| self.part().is_some()) {
-            _ if self.shared => f.write_str("--shared "),
-            Some(Permits { count, capacity }) => write!(f, "--permits {count}/{capacity} "),
-            None => Ok(()),
-        }
+impl From<ShareArgs> for Share {
+    fn from(args: ShareArgs) -> Share {
+        if args.shared { Share::Reader } else { args.permits.map_or(Share::Mutex, Share::Permits) }
     }
 }
 
@@ -69,14 +44,5 @@ mod tests {
         for text in ["5/1", "0/5", "0", "", "/", "one", "1/5/9", "-1/5", "1.5"] {
             assert!(permits(text).unwrap_err().contains("1/5"), "{text}");
         }
-    }
-
-    #[test]
-    fn all_permits_are_the_whole_lock() {
-        let of = |text: &str| ShareArgs { shared: false, permits: Some(permits(text).unwrap()) };
-        assert_eq!((of("2/5").part(), of("5/5").part(), of("1").part()), (Some(2), None, None));
-        assert_eq!(of("2/5").to_string(), "--permits 2/5 ");
-        assert!(of("5/5").to_string().is_empty() && ShareArgs::default().to_string().is_empty());
-        assert_eq!(ShareArgs { shared: true, permits: None }.to_string(), "--shared ");
     }
 }

@@ -1,7 +1,7 @@
 //! `leasehold acquire`: a lock that outlives this process, for steps in different processes.
 
-use crate::args::{Acquire, Wait, claim};
-use crate::lease::acquire::{Granted, LockRequest, acquire_lock, silent, unless_signalled};
+use crate::args::{Acquire, claim};
+use crate::lease::acquire::{LockClient, LockRequest, unless_signalled};
 use crate::lease::detached::PROGRAM;
 use crate::os;
 use crate::os::signals::{self, Signals};
@@ -11,7 +11,7 @@ use crate::output::stdout::{json, print, write_all};
 use crate::output::view::millis;
 use crate::store::Store;
 use crate::store::client::{disconnect, on_runtime};
-use leasehold::{Detached, Renewal};
+use leasehold::Detached;
 use rustix::fs::{FileType, fstat};
 use serde::Serialize;
 use std::time::Duration;
@@ -32,15 +32,15 @@ struct AcquireOutput {
 
 /// Acquires, detaches and prints the claim.
 pub fn acquire(args: Acquire) -> Result<Code, Fault> {
-    let granted = grant(&args);
+    let (granted, waiting) = (grant(&args), args.waiting.options());
     let is_busy = matches!(&granted, Err(fault) if fault.code == exit::BUSY);
-    let answer = match granted.map_err(|fault| args.waiting.as_asked(fault)) {
+    let answer = match granted.map_err(|fault| waiting.as_asked(fault)) {
         Ok(answer) => answer,
         Err(fault) => {
             if !args.json {
                 fail_eval(fault.code)?;
             }
-            return if is_busy && args.waiting.hides_busy(args.store.quiet) {
+            return if is_busy && waiting.hides_busy(args.store.quiet) {
                 Ok(fault.code)
             } else {
                 Err(fault)
@@ -89,7 +89,7 @@ pub fn fail_eval(code: Code) -> Result<(), Fault> {
 
 fn grant(args: &Acquire) -> Result<AcquireOutput, Fault> {
     signals::block(&signals::FORWARDED).map_err(refused)?;
-    let store = Store::choose(&args.store)?;
+    let store = Store::choose(&args.store.options())?;
     if store.fallback().is_some() {
         let why = "with a fall-back, a lock cannot outlive its process; put the steps into one `leasehold run`";
         return Err(Fault::usage(why));
@@ -105,34 +105,33 @@ fn grant(args: &Acquire) -> Result<AcquireOutput, Fault> {
 }
 
 async fn detach(args: &Acquire, store: &Store) -> Result<Detached, Fault> {
-    let (signals, begun) = (Signals::open().map_err(refused)?, os::now());
-    let ttl = humantime::format_duration(args.policy.ttl());
+    let signals = Signals::open().map_err(refused)?;
+    let lock = args.policy.options(args.share.into());
     let request = LockRequest {
-        name: &args.name,
-        share: args.share,
-        store,
-        program: format!("{PROGRAM}{}--ttl {ttl}", args.share),
-        policy: &args.policy,
-        waiting: &args.waiting,
-        renew: Renewal::Auto,
+        lock,
+        waiting: args.waiting.options(),
+        program: format!("{PROGRAM}{}--ttl {}", lock.share, humantime::format_duration(lock.ttl())),
         reopens: false,
         quiet: args.store.quiet,
     };
-    let Granted { client, guard, .. } = acquire_lock(&request, &signals).await?;
-    let waited = os::now().since(begun);
-    let limit = match args.waiting.wait {
-        Wait::Forever => Duration::MAX,
-        Wait::For(wait) => wait.saturating_sub(waited).saturating_add(CONFIRMED),
+    let mut client = LockClient::new(&request, store);
+    let guard = match client.acquire(&args.name, &signals).await {
+        Ok(guard) => guard,
+        Err(fault) => {
+            client.give_up().await;
+            return Err(fault);
+        }
     };
+    let limit = client.time_left().unwrap_or(Duration::MAX).saturating_add(CONFIRMED);
     // If the store falls silent now, `detach` takes as long as the ttl. Dropping it releases the
     // lock.
     let detaching = async {
         match timeout(limit, guard.detach()).await {
             Ok(detached) => detached.map_err(Fault::from),
-            Err(_) => Err(silent(&request)),
+            Err(_) => Err(client.silent(&args.name)),
         }
     };
     let detached = unless_signalled(&signals, detaching).await;
-    disconnect(client).await;
+    client.disconnect().await;
     detached
 }

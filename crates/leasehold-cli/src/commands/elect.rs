@@ -1,29 +1,31 @@
 //! `leasehold elect`: runs a command whenever this process leads, until the command ends.
 
-use crate::args::{Elect, OnLost, Run, ShareArgs, Wait, WaitArgs};
-use crate::lease::run;
+use crate::args::Elect;
+use crate::args::options::{Share, Wait, WaitOptions};
+use crate::lease::acquire::LockRequest;
+use crate::lease::run::{self, Leftovers, RunPlan};
 use crate::output::exit::Code;
-use crate::output::fault::Fault;
 
 /// Runs the command under the election's lock, again after each lost one.
-pub fn elect(args: Elect) -> Result<Code, Fault> {
-    run::run(Run {
+pub fn elect(args: Elect) -> Code {
+    run::run(&RunPlan {
         names: vec![args.name],
         claim: None,
-        share: ShareArgs::default(),
-        store: args.store,
-        policy: args.policy,
-        waiting: WaitArgs { wait: Wait::Forever, busy_exit: None, label: args.address },
-        reopen: false,
-        reopen_on_failure: false,
-        no_renew: false,
-        on_lost: OnLost::Kill,
+        store: args.store.options(),
+        request: LockRequest {
+            lock: args.policy.options(Share::Mutex),
+            waiting: WaitOptions { wait: Wait::Forever, busy_exit: None, label: args.address },
+            program: run::program(&args.command),
+            reopens: false,
+            quiet: args.store.quiet,
+        },
+        command: args.command,
+        kills: true,
         grace: args.grace,
+        leftovers: Leftovers::Terminate,
+        reopen_on_failure: false,
         report: None,
         metrics_file: None,
-        wait_tree: false,
-        leave_tree: false,
-        command: args.command,
         is_candidate: true,
     })
 }

@@ -12,7 +12,8 @@ use leasehold::diagnose::text::quoted;
 /// Prints one lock.
 pub fn inspect(args: Inspect) -> Result<Code, Fault> {
     let name = args.name.clone();
-    let seen = with_client(&args.store, |client| async move { client.inspect(&name).await })?;
+    let seen =
+        with_client(&args.store.options(), |client| async move { client.inspect(&name).await })?;
     if args.json {
         print_json(&LockView::from(&seen))?;
     } else {

@@ -12,7 +12,7 @@ use crate::store::client::{choose_store, with_client_of};
 
 /// Prints all locks whose name matches.
 pub fn list(args: List) -> Result<Code, Fault> {
-    let store = choose_store(&args.store)?;
+    let store = choose_store(&args.store.options())?;
     let mut seen = with_client_of(&store, |client| async move { client.list().await })?;
     if let Some(pattern) = &args.pattern {
         seen.retain(|seen| matches(pattern, seen.resource.as_str()));

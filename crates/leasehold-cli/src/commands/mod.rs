@@ -24,8 +24,8 @@ use crate::output::stderr::print_message;
 /// Performs the command, and returns the exit code.
 pub fn perform(command: Command) -> Code {
     let answer = match command {
-        Command::Run(args) => run::run(args),
-        Command::Elect(args) => elect::elect(args),
+        Command::Run(args) => Ok(run::run(args)),
+        Command::Elect(args) => Ok(elect::elect(args)),
         Command::Acquire(args) => acquire::acquire(args),
         Command::Renew(args) => renew::renew(args),
         Command::Release(args) => release::release(args),

@@ -32,11 +32,9 @@ pub fn release(args: Release) -> Result<Code, Fault> {
 fn own(args: &Release, text: &str) -> Result<Code, Fault> {
     let claim = claim(text)?;
     let name = args.name.clone();
-    let released =
-        with_client(
-            &args.store,
-            |client| async move { client.claimed(&name, claim)?.release().await },
-        )?;
+    let released = with_client(&args.store.options(), |client| async move {
+        client.claimed(&name, claim)?.release().await
+    })?;
     let by = match released {
         Released::Taken { by } => by.map(|by| by.to_string()),
         _ => None,
@@ -57,7 +55,10 @@ fn own(args: &Release, text: &str) -> Result<Code, Fault> {
 fn force(args: &Release) -> Result<Code, Fault> {
     let (name, now) = (args.name.clone(), args.now);
     let revoked =
-        with_client(&args.store, |client| async move { revoke(&client, &name, now).await })?;
+        with_client(
+            &args.store.options(),
+            |client| async move { revoke(&client, &name, now).await },
+        )?;
     let Revoked { holds, is_foreign, .. } = revoked;
     if args.json {
         let answer = if is_foreign { "foreign" } else { "revoked" };

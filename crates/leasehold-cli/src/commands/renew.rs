@@ -25,11 +25,9 @@ struct RenewOutput {
 pub fn renew(args: Renew) -> Result<Code, Fault> {
     let claim = claim(&args.claim)?;
     let (name, ttl) = (args.name.clone(), args.ttl);
-    let left =
-        with_client(
-            &args.store,
-            |client| async move { lengthen(&client, (&name, claim), ttl).await },
-        )?;
+    let left = with_client(&args.store.options(), |client| async move {
+        lengthen(&client, (&name, claim), ttl).await
+    })?;
     if args.json {
         let answer = if left.is_some() { "renewed" } else { "lost" };
         print_json(&RenewOutput {

@@ -17,7 +17,7 @@ struct ResizeOutput {
 /// Changes the number, and prints the one before.
 pub fn resize(args: Resize) -> Result<Code, Fault> {
     let (name, permits) = (args.name.clone(), args.permits);
-    let (before, waiters) = with_client(&args.store, |client| async move {
+    let (before, waiters) = with_client(&args.store.options(), |client| async move {
         Ok(match client.resize(&name, permits).await? {
             None => (None, client.inspect(&name).await?.waiters.len()),
             before => (before, 0),

@@ -1,10 +1,37 @@
 //! `leasehold run`: runs a command under a lock, and ends it before the lock ends.
 
-use crate::args::Run;
+use crate::args::options::LockOptions;
+use crate::args::{OnLost, Run};
+use crate::lease::acquire::LockRequest;
+use crate::lease::run::{self, Leftovers, RunPlan};
 use crate::output::exit::Code;
-use crate::output::fault::Fault;
+use leasehold::Renewal;
 
 /// Runs the command, and exits with its code.
-pub fn run(args: Run) -> Result<Code, Fault> {
-    crate::lease::run::run(args)
+pub fn run(args: Run) -> Code {
+    let renew = if args.no_renew { Renewal::Off } else { Renewal::Auto };
+    run::run(&RunPlan {
+        names: args.names,
+        claim: args.claim,
+        store: args.store.options(),
+        request: LockRequest {
+            lock: LockOptions { renew, ..args.policy.options(args.share.into()) },
+            waiting: args.waiting.options(),
+            program: run::program(&args.command),
+            reopens: args.reopen,
+            quiet: args.store.quiet,
+        },
+        command: args.command,
+        kills: args.on_lost == OnLost::Kill,
+        grace: args.grace,
+        leftovers: match (args.wait_tree, args.leave_tree) {
+            (true, _) => Leftovers::Await,
+            (_, true) => Leftovers::Leave,
+            _ => Leftovers::Terminate,
+        },
+        reopen_on_failure: args.reopen_on_failure,
+        report: args.report,
+        metrics_file: args.metrics_file,
+        is_candidate: false,
+    })
 }

@@ -29,7 +29,7 @@ struct HolderChange<'a> {
 
 /// Prints the holder, and each later one, until the reader of the output is gone.
 pub fn watch(args: Watch) -> Result<Code, Fault> {
-    let store = Store::choose(&args.store)?;
+    let store = Store::choose(&args.store.options())?;
     if !args.store.quiet {
         store.warn_if_missing();
     }

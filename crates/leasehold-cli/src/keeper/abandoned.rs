@@ -3,28 +3,42 @@
 use super::messages::HeldLock;
 use crate::os::{now, runtime};
 use crate::output::fault::Fault;
-use leasehold::Instant;
+use crate::store::client::disconnect;
+use leasehold::{Client, Instant};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long the release may take. If it fails, the lease ends by itself.
+/// How long the release of one lock may take. If it fails, the lease ends by itself.
 const LIMIT: Duration = Duration::from_secs(2);
 
-/// Releases the lock by its claim, as `leasehold` would have done. Unless the job `is_done`,
-/// `--min-hold` does not keep others out: another host shall run it.
-pub fn release(hold: &HeldLock, is_done: bool) {
-    let closed = Instant::from_nanos(if is_done { hold.closed_until_ns } else { 0 });
-    if let Ok(runtime) = runtime() {
-        let _ = runtime.block_on(async { timeout(LIMIT, release_claim(hold, closed)).await });
-        runtime.shutdown_background();
-    }
+/// Releases the locks by their claims, with one client, as `leasehold` would have done. Unless the
+/// job `is_done`, `--min-hold` does not keep others out: another host shall run it.
+pub fn release(holds: &[HeldLock], is_done: bool) {
+    let Ok(runtime) = runtime() else { return };
+    runtime.block_on(async {
+        let mut client = None;
+        for hold in holds {
+            let _ = timeout(LIMIT, release_claim(&mut client, hold, is_done)).await;
+        }
+        if let Some(client) = client {
+            disconnect(client).await;
+        }
+    });
+    runtime.shutdown_background();
 }
 
-async fn release_claim(hold: &HeldLock, closed: Instant) -> Result<(), Fault> {
+async fn release_claim(
+    client: &mut Option<Client>,
+    hold: &HeldLock,
+    is_done: bool,
+) -> Result<(), Fault> {
     let claim = hold.claim.parse().map_err(|_| Fault::usage("no claim"))?;
-    let client = hold.store.connect(None).await?;
+    let client = match client {
+        Some(client) => client,
+        None => client.insert(hold.store.connect(None).await?),
+    };
+    let closed = Instant::from_nanos(if is_done { hold.closed_until_ns } else { 0 });
     let keep = closed.since(now()).max(Duration::from_millis(hold.delay_ms));
     client.claimed(&hold.name, claim)?.release_abandoned(keep).await?;
-    client.shutdown().await;
     Ok(())
 }

@@ -37,7 +37,7 @@ impl KeeperHandle {
     pub fn start(
         setup: &KeeperSetup,
         command: &[OsString],
-        env: &[(&str, String)],
+        env: &[(String, String)],
     ) -> io::Result<KeeperHandle> {
         catch_child_exits()?;
         // If the keeper dies, the command's orphans become our children instead of those of init.

@@ -63,10 +63,10 @@ pub fn main(args: &[OsString]) -> ExitCode {
             return crate::output::exit::USAGE.into();
         }
     };
-    while let Some(hold) = child_process::next::<HeldLock>(&mut received) {
-        // No command has run, so neither `--min-hold` nor `--lock-delay` applies.
-        abandoned::release(&HeldLock { delay_ms: 0, ..hold }, false);
-    }
+    // No command has run, so neither `--min-hold` nor `--lock-delay` applies.
+    let holds = std::iter::from_fn(|| child_process::next::<HeldLock>(&mut received));
+    let holds: Vec<_> = holds.map(|hold| HeldLock { delay_ms: 0, ..hold }).collect();
+    abandoned::release(&holds, false);
     ExitCode::SUCCESS
 }
 

@@ -1,9 +1,9 @@
 //! Acquires a lock: connects, requests, waits, names the holder, and gives up on a signal.
 
-use crate::args::{PolicyArgs, ShareArgs, Wait, WaitArgs};
-use crate::lease::nested;
-use crate::lease::permits::{self, CapacityWarning};
-use crate::os;
+use super::lock::{CapacityWarning, lock};
+use super::nested;
+use crate::args::options::{LockOptions, Wait, WaitOptions};
+use crate::os::now;
 use crate::os::signals::{self, Signals};
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
@@ -13,10 +13,9 @@ use crate::store::Store;
 use crate::store::client::disconnect;
 use crate::store::outages::Outages;
 use leasehold::{
-    Client, ClientInfo, Durability, Error, ErrorKind, Guard, HoldPolicy, Inspection, Instant, Lock,
-    Observed, Observer, Renewal, What,
+    Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, Guard, HoldPolicy, Inspection,
+    Instant, Lock, Observed, Observer, What,
 };
-use std::cell::RefCell;
 use std::error::Error as _;
 use std::future::{Future, pending};
 use std::io::{self, ErrorKind as IoKind};
@@ -36,76 +35,192 @@ const LATE: Duration = Duration::from_millis(600);
 /// How long naming the holder may take once the wait is over.
 const LAST_LOOK: Duration = Duration::from_millis(300);
 
-/// A request for a lock.
+/// With less of the wait left, a further lock gets one attempt: a timeout could beat the reply.
+const SHORTEST_WAIT: Duration = Duration::from_millis(100);
+
+/// How a command acquires its locks.
 #[derive(Debug)]
-pub struct LockRequest<'a> {
-    /// The lock's name.
-    pub name: &'a str,
-    /// How much of the lock is taken.
-    pub share: ShareArgs,
-    /// The store.
-    pub store: &'a Store,
+pub struct LockRequest {
+    /// The kind and the policy of each lock.
+    pub lock: LockOptions,
+    /// How long to wait.
+    pub waiting: WaitOptions,
     /// The program name that others see for the holder.
     pub program: String,
-    /// The terms of the lease.
-    pub policy: &'a PolicyArgs,
-    /// How long to wait.
-    pub waiting: &'a WaitArgs,
-    /// Whether the lease is renewed.
-    pub renew: Renewal,
     /// True if a lock that `--min-hold` keeps closed is opened first.
     pub reopens: bool,
     /// True if only errors are printed.
     pub quiet: bool,
 }
 
-/// A lock that was granted, and the client that holds it.
+/// The one client of a command, for all its locks. It connects on first use.
 #[derive(Debug)]
-pub struct Granted {
-    /// The client.
-    pub client: Client,
-    /// Its guard.
-    pub guard: Guard,
+pub struct LockClient<'a> {
+    request: &'a LockRequest,
+    /// The store.
+    pub store: &'a Store,
     /// Tells the user if the store stops answering.
     pub outages: Arc<Outages>,
+    client: Option<Client>,
+    /// The start of the wait, which all locks share.
+    begun: Instant,
+    /// The time limit of the last acquire.
+    limit: Instant,
+    observer: Arc<RequestFailures>,
+    futile: UnboundedReceiver<Error>,
 }
 
-/// Acquires the lock.
-///
-/// # Errors
-/// A [`Fault`] with the exit code for the reason. [`exit::BUSY`] means that others held the lock
-/// until the end of the wait. A signal withdraws the claim first.
-pub async fn acquire_lock(request: &LockRequest<'_>, signals: &Signals) -> Result<Granted, Fault> {
-    let name = request.name.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
-    if name != request.name && !request.quiet {
-        print_message(format_args!(
-            "warning: white space surrounds the name, so this is another lock than {name}"
-        ));
+impl<'a> LockClient<'a> {
+    /// Starts the wait, without connecting.
+    pub fn new(request: &'a LockRequest, store: &'a Store) -> LockClient<'a> {
+        let outages = Arc::new(Outages::new(store, request.quiet));
+        let (sender, futile) = unbounded_channel();
+        let observer = Arc::new(RequestFailures { outages: Arc::clone(&outages), futile: sender });
+        let (begun, limit) = (now(), Instant::FAR);
+        LockClient { request, store, outages, client: None, begun, limit, observer, futile }
     }
-    let client = RefCell::new(None);
-    let outages = Arc::new(Outages::new(request.store, request.quiet));
-    let end = match request.waiting.wait {
-        // One attempt may take as long as the store needs: a distant one answers late.
-        Wait::Forever | Wait::For(Duration::ZERO) => Instant::FAR,
-        Wait::For(wait) => os::now() + wait + LATE,
-    };
-    let in_time = async {
-        let waiting = timeout(end.since(os::now()), connect_and_wait(request, &client, &outages));
-        waiting.await.unwrap_or_else(|_| Err(silent(request)))
-    };
-    let answer = unless_signalled(signals, in_time).await;
-    let client = client.into_inner();
-    match (answer, client) {
-        (Ok(guard), Some(client)) => Ok(Granted { client, guard, outages }),
-        (Ok(_), None) => unreachable!("a guard comes from a client"),
-        (Err(fault), client) => {
-            if let Some(client) = client {
-                // The withdrawal has left. Its answer changes nothing.
-                let left = end.since(os::now()).max(LATE / 9);
-                let _ = timeout(left, disconnect(client)).await;
-            }
-            Err(fault)
+
+    /// Acquires the lock `name`. After an error, [`LockClient::give_up`] completes the withdrawal.
+    ///
+    /// # Errors
+    /// A [`Fault`] with the exit code for the reason. [`exit::BUSY`] means that others held the lock
+    /// until the end of the wait.
+    pub async fn acquire(&mut self, name: &str, signals: &Signals) -> Result<Guard, Fault> {
+        let trimmed = name.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
+        if trimmed != name && !self.request.quiet {
+            print_message(format_args!(
+                "warning: white space surrounds the name, so this is another lock than {trimmed}"
+            ));
         }
+        // One attempt may take as long as the store needs: a distant one answers late.
+        let is_one_attempt = self.request.waiting.wait == Wait::For(Duration::ZERO);
+        let time_left = self.time_left().filter(|_| !is_one_attempt);
+        self.limit = time_left.map_or(Instant::FAR, |left| now() + left + LATE);
+        let in_time = async {
+            let waiting = timeout(self.limit.since(now()), self.connect_and_wait(name));
+            waiting.await.unwrap_or_else(|_| Err(self.silent(name)))
+        };
+        unless_signalled(signals, in_time).await
+    }
+
+    async fn connect_and_wait(&mut self, name: &str) -> Result<Guard, Fault> {
+        let (request, is_first) = (self.request, self.client.is_none());
+        let client = self.connect(name).await?;
+        let lock = lock(&client, name, &request.lock)?.full_ttl(true);
+        if let Some(warning) = client.lock_warning(name).filter(|_| !request.quiet) {
+            print_message(format_args!("warning: {warning}"));
+        }
+        if request.reopens {
+            client.reopen(name).await?;
+        }
+        // These are failures of an earlier lock, which was granted after all.
+        while self.futile.try_recv().is_ok() {}
+        let granting = match self.time_left() {
+            Some(left) if !is_first && left < SHORTEST_WAIT => {
+                wait_for_grant(&lock, Some(Duration::ZERO))
+            }
+            time_left => wait_for_grant(&lock, time_left),
+        };
+        let granted = tokio::select! {
+            granted = report_wait(request, name, &client, granting) => granted?,
+            Some(error) = self.futile.recv() => return Err(error.into()),
+        };
+        if let Some(guard) = granted {
+            return Ok(guard);
+        }
+        let why = match timeout(LAST_LOOK, client.inspect(name)).await {
+            Ok(Ok(inspection)) => view::holder_text(&inspection),
+            _ => "held by another client".into(),
+        };
+        Err(Fault { code: exit::BUSY, message: format!("{name} was not granted: {why}") })
+    }
+
+    /// Returns the client, to acquire `name`. If the store is down, retries while the wait lasts.
+    ///
+    /// # Errors
+    /// Errors of [`Client::connect`]: that of the last attempt that came to an end.
+    pub async fn connect(&mut self, name: &str) -> Result<Client, Fault> {
+        if let Some(client) = &self.client {
+            return Ok(client.clone());
+        }
+        let mut pause = Duration::from_millis(100);
+        let (mut time_for_attempt, mut last) = (Duration::MAX, None);
+        loop {
+            let is_first = last.is_none();
+            let attempt = timeout(time_for_attempt, self.store.connect_by(self.builder())).await;
+            let error = match (attempt, last) {
+                (Ok(Ok(client)), _) => {
+                    self.warn_of_settings(&client);
+                    return Ok(self.client.insert(client).clone());
+                }
+                (Ok(Err(error)), _) | (Err(_), Some(error)) => error,
+                (Err(_), None) => return Err(self.silent(name)),
+            };
+            let time_left = self.time_left().unwrap_or(Duration::MAX);
+            let may_pass = error.kind() == ErrorKind::Unavailable && !is_futile(&error);
+            if !may_pass || time_left.is_zero() {
+                return Err(error.into());
+            }
+            if is_first && !self.request.quiet {
+                let why = Fault::from(error.clone()).message;
+                print_message(format_args!("waiting for the store: {why}"));
+            }
+            sleep(pause.min(time_left)).await;
+            // The last attempt may begin as the wait ends, and ends before `acquire` gives up.
+            time_for_attempt = time_left.saturating_sub(pause).saturating_add(LATE / 2);
+            last = Some(error);
+            pause = (pause * 2).min(Duration::from_secs(2));
+        }
+    }
+
+    fn builder(&self) -> ClientBuilder {
+        let LockRequest { waiting, program, quiet, .. } = self.request;
+        let builder = Client::builder().label(waiting.label.clone()).program(program.clone());
+        let builder = builder.observer(self.observer.clone());
+        if *quiet { builder } else { builder.observer(Arc::new(CapacityWarning::default())) }
+    }
+
+    /// Warns once of what endangers locks in the store. `elect` connects again for each term.
+    fn warn_of_settings(&self, client: &Client) {
+        static IS_TOLD: AtomicBool = AtomicBool::new(false);
+        if let Some(warning) = client.warnings().first()
+            && !self.request.quiet
+            && !IS_TOLD.swap(true, Ordering::Relaxed)
+        {
+            print_message(format_args!("warning: {}: {warning}", self.store.title()));
+        }
+    }
+
+    /// Returns the rest of the wait; `None` if it has no limit.
+    pub fn time_left(&self) -> Option<Duration> {
+        match self.request.waiting.wait {
+            Wait::Forever => None,
+            Wait::For(wait) => Some(wait.saturating_sub(now().since(self.begun))),
+        }
+    }
+
+    /// Returns the fault for a store that did not answer until the end of the wait.
+    pub fn silent(&self, name: &str) -> Fault {
+        let message = format!("{name} was not granted: {} does not answer", self.store.title());
+        Fault { code: exit::UNAVAILABLE, message }
+    }
+
+    /// Returns the client if it is connected.
+    pub fn connected(&self) -> Option<&Client> {
+        self.client.as_ref()
+    }
+
+    /// Disconnects. That releases all locks that are still held.
+    pub async fn disconnect(self) {
+        if let Some(client) = self.client {
+            disconnect(client).await;
+        }
+    }
+
+    /// Disconnects after a failed acquire, within its time limit.
+    pub async fn give_up(self) {
+        // The withdrawal was sent. Its reply changes nothing.
+        let _ = timeout(self.limit.since(now()).max(LATE / 9), self.disconnect()).await;
     }
 }
 
@@ -127,77 +242,18 @@ pub async fn unless_signalled<T>(
     }
 }
 
-async fn connect_and_wait(
-    request: &LockRequest<'_>,
-    connected: &RefCell<Option<Client>>,
-    outages: &Arc<Outages>,
-) -> Result<Guard, Fault> {
-    let begun = os::now();
-    let time_left = || time_left(request, begun);
-    let (observer, failures) = RequestFailures::channel(Arc::clone(outages));
-    let client = connect(request, Some(observer)).await?;
-    let lock = lock(request, &client)?;
-    *connected.borrow_mut() = Some(client.clone());
-    if let Some(warning) = client.lock_warning(request.name).filter(|_| !request.quiet) {
-        print_message(format_args!("warning: {warning}"));
-    }
-    if request.reopens {
-        client.reopen(request.name).await?;
-    }
-    let granted = tokio::select! {
-        granted = report_wait(request, &client, wait_for_grant(&lock, time_left())) => granted?,
-        error = next_of(failures) => return Err(error.into()),
-    };
-    match granted {
-        Some(guard) => Ok(guard),
-        None => {
-            let inspection = timeout(LAST_LOOK, client.inspect(request.name)).await;
-            let why = match inspection {
-                Ok(Ok(inspection)) => view::holder_text(&inspection),
-                _ => "held by another client".into(),
-            };
-            Err(Fault {
-                code: exit::BUSY,
-                message: format!("{} was not granted: {why}", request.name),
-            })
-        }
-    }
-}
-
-/// Returns the fault for a store that did not answer until the end of the wait.
-pub fn silent(request: &LockRequest<'_>) -> Fault {
-    let (name, store) = (request.name, request.store.title());
-    let message = format!("{name} was not granted: {store} does not answer");
-    Fault { code: exit::UNAVAILABLE, message }
-}
-
-/// Returns the rest of the wait; `None` if it has no limit.
-fn time_left(request: &LockRequest<'_>, begun: Instant) -> Option<Duration> {
-    match request.waiting.wait {
-        Wait::Forever => None,
-        Wait::For(wait) => Some(wait.saturating_sub(os::now().since(begun))),
-    }
-}
-
-async fn wait_for_grant(lock: &Lock, time_left: Option<Duration>) -> Result<Option<Guard>, Fault> {
+async fn wait_for_grant(lock: &Lock, time_left: Option<Duration>) -> Result<Option<Guard>, Error> {
     match time_left {
-        None => Ok(Some(lock.acquire().await?)),
-        Some(Duration::ZERO) => Ok(lock.try_acquire().await?),
-        Some(time_left) => Ok(lock.acquire_timeout(time_left).await?),
+        None => lock.acquire().await.map(Some),
+        Some(time_left) => lock.acquire_timeout(time_left).await,
     }
 }
 
 /// Reports outages of the store, and passes on the failures that no wait can end.
+#[derive(Debug)]
 struct RequestFailures {
     outages: Arc<Outages>,
     futile: UnboundedSender<Error>,
-}
-
-impl RequestFailures {
-    fn channel(outages: Arc<Outages>) -> (Arc<dyn Observer>, UnboundedReceiver<Error>) {
-        let (futile, failures) = unbounded_channel();
-        (Arc::new(RequestFailures { outages, futile }), failures)
-    }
 }
 
 impl Observer for RequestFailures {
@@ -214,13 +270,6 @@ impl Observer for RequestFailures {
     }
 }
 
-async fn next_of(mut failures: UnboundedReceiver<Error>) -> Error {
-    match failures.recv().await {
-        Some(error) => error,
-        None => pending().await,
-    }
-}
-
 /// True if no wait ends this: the disk of this host is full, and the command may be the one that
 /// would make room; or this process may open no more files.
 fn is_futile(error: &Error) -> bool {
@@ -232,82 +281,10 @@ fn is_futile(error: &Error) -> bool {
         })
 }
 
-/// Connects. If the store is down, tries again while the wait lasts.
-///
-/// # Errors
-/// Errors of [`Client::connect`]: that of the last attempt that came to an end.
-pub async fn connect(
-    request: &LockRequest<'_>,
-    observer: Option<Arc<dyn Observer>>,
-) -> Result<Client, Fault> {
-    let begun = os::now();
-    let mut pause = Duration::from_millis(100);
-    let mut is_reported = request.quiet;
-    let (mut time_for_attempt, mut last) = (Duration::MAX, None);
-    loop {
-        let mut client = Client::builder()
-            .label(request.waiting.label.clone())
-            .program(request.program.clone())
-            .observer(CapacityWarning::new(request.quiet));
-        if let Some(observer) = &observer {
-            client = client.observer(Arc::clone(observer));
-        }
-        let error = match (timeout(time_for_attempt, request.store.connect_by(client)).await, last)
-        {
-            (Ok(Ok(client)), _) => {
-                if let Some(warning) = client.warnings().first() {
-                    warn_of_settings(request, warning);
-                }
-                return Ok(client);
-            }
-            (Ok(Err(error)), _) | (Err(_), Some(error)) => error,
-            (Err(_), None) => return Err(silent(request)),
-        };
-        let time_left = time_left(request, begun).unwrap_or(Duration::MAX);
-        let may_pass = error.kind() == ErrorKind::Unavailable && !is_futile(&error);
-        if !may_pass || time_left.is_zero() {
-            return Err(error.into());
-        }
-        if !std::mem::replace(&mut is_reported, true) {
-            let why = Fault::from(error.clone()).message;
-            print_message(format_args!("waiting for the store: {why}"));
-        }
-        sleep(pause.min(time_left)).await;
-        // The last attempt may begin as the wait ends, and ends before `acquire_lock` gives up.
-        time_for_attempt = time_left.saturating_sub(pause).saturating_add(LATE / 2);
-        last = Some(error);
-        pause = (pause * 2).min(Duration::from_secs(2));
-    }
-}
-
-/// Warns once of what endangers locks in the store. A run may connect several times.
-fn warn_of_settings(request: &LockRequest<'_>, warning: &str) {
-    static IS_TOLD: AtomicBool = AtomicBool::new(false);
-    if !request.quiet && !IS_TOLD.swap(true, Ordering::Relaxed) {
-        print_message(format_args!("warning: {}: {warning}", request.store.title()));
-    }
-}
-
-fn lock(request: &LockRequest<'_>, client: &Client) -> Result<Lock, Fault> {
-    let policy = request.policy;
-    let lock = permits::lock(client, request.name, request.share)?;
-    let mut lock = lock.ttl(policy.ttl()).renew(request.renew).full_ttl(true);
-    if let Some(max_hold) = policy.max_hold {
-        lock = lock.max_hold(max_hold);
-    }
-    if let Some(min_hold) = policy.min_hold {
-        lock = lock.min_hold(min_hold);
-    }
-    lock = lock.durable(policy.durability());
-    if let Some(lock_delay) = policy.lock_delay {
-        lock = lock.lock_delay(lock_delay);
-    }
-    Ok(lock)
-}
-
 /// Awaits `work`. Prints the holder of the lock if that takes a while.
 async fn report_wait<T>(
-    request: &LockRequest<'_>,
+    request: &LockRequest,
+    name: &str,
     client: &Client,
     work: impl Future<Output = T>,
 ) -> T {
@@ -315,14 +292,13 @@ async fn report_wait<T>(
         sleep(WORTH_A_WORD).await;
         if !request.quiet {
             let inspection =
-                client.inspect(request.name).await.map(|inspection| obstacle(request, &inspection));
+                client.inspect(name).await.map(|inspection| obstacle(request, &inspection));
             print_message(format_args!(
-                "waiting for {}: {}",
-                request.name,
+                "waiting for {name}: {}",
                 inspection.unwrap_or_else(|error| Fault::from(error).message)
             ));
         }
-        warn_of_deadlock(request, client).await;
+        warn_of_deadlock(request, name, client).await;
         pending().await
     };
     tokio::select! {
@@ -332,11 +308,11 @@ async fn report_wait<T>(
 }
 
 /// Names what the claim waits for: the holder, or what must have a durable lock first.
-fn obstacle(request: &LockRequest<'_>, lock: &Inspection) -> String {
+fn obstacle(request: &LockRequest, lock: &Inspection) -> String {
     let own = ClientInfo::this_process(None);
     let is_own = |client: &ClientInfo| client.pid == own.pid && client.host == own.host;
     let is_free = lock.holders.iter().all(|holder| holder.about.as_ref().is_some_and(is_own));
-    match request.policy.durability() {
+    match request.lock.durability() {
         Durability::Replicas(_) if is_free => "the server's replicas do not have it yet".into(),
         Durability::Fsync if is_free => "the server's disk does not have it yet".into(),
         _ => view::holder_text(lock),
@@ -345,20 +321,19 @@ fn obstacle(request: &LockRequest<'_>, lock: &Inspection) -> String {
 
 /// Warns after one beat if a run holds the lock and waits for this very process. The URL may name
 /// the same store in another way.
-async fn warn_of_deadlock(request: &LockRequest<'_>, client: &Client) {
+async fn warn_of_deadlock(request: &LockRequest, name: &str, client: &Client) {
     let outer_locks: Vec<String> =
-        nested::outer_locks().into_iter().map(|held| held.claim).collect();
+        nested::outer_locks().iter().map(|held| held.claim.clone()).collect();
     if outer_locks.is_empty() {
         return;
     }
-    sleep(HoldPolicy::with_ttl(request.policy.ttl()).beat().saturating_sub(WORTH_A_WORD)).await;
-    let Ok(inspection) = client.inspect(request.name).await else { return };
+    sleep(HoldPolicy::with_ttl(request.lock.ttl()).beat().saturating_sub(WORTH_A_WORD)).await;
+    let Ok(inspection) = client.inspect(name).await else { return };
     if inspection
         .holders
         .iter()
         .any(|holder| holder.claim.is_some_and(|claim| outer_locks.contains(&claim.to_string())))
     {
-        let name = request.name;
         print_message(format_args!(
             "warning: {name} is held by the `leasehold run` that started this command, so this may wait for ever"
         ));

@@ -1,14 +1,15 @@
 //! A lock from `leasehold acquire`: renewed while a command runs under it, then left held.
 
-use crate::args::DEFAULT_TTL;
-use crate::lease::LeaseChange;
-use crate::lease::nested::{self, OuterRun};
+use super::nested::{self, OuterRun};
+use super::set::{Lease, LeaseChange, LeaseSource};
+use crate::args::options::DEFAULT_TTL;
 use crate::os::now;
 use crate::output::exit;
 use crate::output::fault::Fault;
 use crate::output::released::NOT_HELD;
 use crate::store::outages::Outages;
 use leasehold::{ClaimId, ClaimInfo, ClaimState, Claimed, Client, Instant};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -22,40 +23,27 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 /// The time before a failed renewal is repeated.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// The lock.
+/// A lock that another process acquired, and that this run renews.
 #[derive(Debug)]
-pub struct DetachedLease {
-    client: Client,
-    hold: Claimed,
-    /// The claim that holds it.
+pub struct Resumption<'a> {
+    /// The lock's name.
+    pub name: &'a str,
+    /// The claim that must hold it.
     pub claim: ClaimId,
-    /// The token of the claim. 0 if the store does not know it any more: every resource refuses 0.
-    pub token: u64,
-    /// How many permits it holds if others may hold the lock too; `None` for all.
-    pub part: Option<u32>,
-    /// How long one renewal lasts.
-    pub ttl: Duration,
-    /// The end of the lease, as far as is known.
-    pub deadline: Instant,
-    renew_at: Instant,
+    /// How long one renewal lasts; `None` for the ttl of the `acquire`.
+    pub ttl: Option<Duration>,
     /// The outer run that holds the lock, if it is no lock from `acquire`.
     pub outer: Option<OuterRun>,
-    /// Tells the user if the store stops answering.
-    pub outages: Option<Outages>,
 }
 
-impl DetachedLease {
-    /// Renews the lock `name`, which `claim` must hold. Without `ttl`, uses the ttl of the
-    /// `acquire`.
+impl Resumption<'_> {
+    /// Renews the lock for the first time.
     ///
     /// # Errors
     /// [`exit::LOST`] if the claim does not hold the lock, bad usage if it is not from `acquire`,
     /// and errors of the store.
-    pub async fn take(
-        client: Client,
-        (name, claim): (&str, ClaimId),
-        ttl: Option<Duration>,
-    ) -> Result<DetachedLease, Fault> {
+    pub async fn resume(self, client: &Client, outages: Arc<Outages>) -> Result<Lease, Fault> {
+        let Resumption { name, claim, ttl, outer } = self;
         let seen = client.inspect(name).await?;
         let holder = seen.holders.iter().find(|holder| holder.claim == Some(claim));
         // Another run uses this claim. Unless it waits for us, it would release the lock at its
@@ -68,80 +56,68 @@ impl DetachedLease {
             return Err(Fault::usage(format!("{name} {why}")));
         }
         let ttl = ttl.unwrap_or_else(|| ttl_of(holder));
-        let token = holder.and_then(|holder| holder.token).map_or(0, |token| token.as_u64());
-        let part = part_of(holder);
         let hold = client.claimed(name, claim)?;
         let Some(deadline) = hold.renew(ttl).await? else {
-            let message =
-                format!("this claim does not hold {name}: the name is wrong, {}", NOT_HELD);
+            let message = format!("this claim does not hold {name}: the name is wrong, {NOT_HELD}");
             return Err(Fault { code: exit::LOST, message });
         };
-        let mut detached = DetachedLease {
-            client,
-            hold,
-            claim,
-            token,
-            part,
+        Ok(Lease {
+            name: name.into(),
+            claim: claim.to_string(),
+            token: holder.and_then(|holder| holder.token).map_or(0, |token| token.as_u64()),
             ttl,
+            part: outer.as_ref().map_or_else(|| part_of(holder), |outer| outer.held.part()),
             deadline,
-            renew_at: now(),
-            outer: None,
-            outages: None,
-        };
-        detached.plan();
-        Ok(detached)
+            source: LeaseSource::Detached(DetachedHold { hold, ttl, outer, outages }),
+        })
     }
+}
 
-    /// Renews in time, and returns the new deadline or the loss. May be dropped at any await.
-    pub async fn changed(&mut self) -> LeaseChange {
-        let outer = self.outer.clone();
-        let lost = async {
-            match outer {
-                Some(outer) => outer.lost().await,
-                None => std::future::pending().await,
-            }
-        };
+/// The hold of a resumed lock.
+#[derive(Clone, Debug)]
+pub struct DetachedHold {
+    hold: Claimed,
+    ttl: Duration,
+    /// The outer run that holds the lock, if it is no lock from `acquire`.
+    pub outer: Option<OuterRun>,
+    outages: Arc<Outages>,
+}
+
+impl DetachedHold {
+    /// Renews before `deadline`, and returns the new deadline or the loss.
+    pub async fn changed(&self, deadline: Instant) -> LeaseChange {
+        let Some(outer) = &self.outer else { return self.renewed(deadline).await };
         tokio::select! {
-            change = self.renewed() => change,
-            () = lost => LeaseChange::Lost("the outer run has lost it".into()),
+            change = self.renewed(deadline) => change,
+            () = outer.lost() => LeaseChange::Lost("the outer run has lost it".into()),
         }
     }
 
-    async fn renewed(&mut self) -> LeaseChange {
+    async fn renewed(&self, deadline: Instant) -> LeaseChange {
+        let mut pause = (self.ttl / 3).min(LONGEST_PAUSE);
         loop {
-            sleep(self.renew_at.min(self.deadline).since(now())).await;
-            if now() >= self.deadline {
+            sleep(pause.min(deadline.since(now()))).await;
+            if now() >= deadline {
                 return LeaseChange::Lost("no renewal came through in time".into());
             }
             match self.hold.renew(self.ttl).await {
-                Ok(Some(deadline)) => {
-                    self.outages.iter().for_each(Outages::answered);
-                    self.deadline = self.deadline.max(deadline);
-                    self.plan();
-                    return LeaseChange::Until(self.deadline);
+                Ok(Some(renewed)) => {
+                    self.outages.answered();
+                    return LeaseChange::Until(deadline.max(renewed));
                 }
                 Ok(None) => {
                     return LeaseChange::Lost("it was released, taken away or has ended".into());
                 }
                 // If renewals keep failing, the command is ended in time.
-                Err(error) => {
-                    self.outages.iter().for_each(|outages| outages.failed(&error));
-                    self.renew_at = now() + RETRY;
-                }
+                Err(error) => self.outages.failed(&error),
             }
+            pause = RETRY;
         }
     }
 
-    /// Leaves the lock held, for a full ttl unless it was lost.
-    pub async fn leave(self, was_lost: bool) -> Client {
-        if !was_lost {
-            let _ = self.hold.renew(self.ttl).await;
-        }
-        self.client
-    }
-
-    fn plan(&mut self) {
-        self.renew_at = now() + (self.ttl / 3).min(LONGEST_PAUSE);
+    /// Leaves the lock held for a full ttl.
+    pub async fn leave(self) {
+        let _ = self.hold.renew(self.ttl).await;
     }
 }
 
@@ -153,7 +129,7 @@ pub fn ttl_of(holder: Option<&ClaimInfo>) -> Duration {
 }
 
 /// Returns how many permits this hold has if `acquire` was told to leave others; `None` for all.
-pub fn part_of(holder: Option<&ClaimInfo>) -> Option<u32> {
+fn part_of(holder: Option<&ClaimInfo>) -> Option<u32> {
     let (share, _) = options_of(holder)?;
     (!share.is_empty()).then(|| holder.and_then(|holder| holder.permits).unwrap_or(1))
 }

@@ -9,11 +9,15 @@ use crate::store::Store;
 use leasehold::ClaimId;
 use rustix::process::{Pid, getpid};
 use serde::{Deserialize, Serialize};
+use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::time::sleep;
 
 /// The environment variable.
-pub const VARIABLE: &str = "LEASEHOLD_HELD";
+const VARIABLE: &str = "LEASEHOLD_HELD";
+
+/// Linux starts no program with a variable of more than 128 KiB. A longer list continues in the next.
+const LONGEST_VARIABLE: usize = 131_000;
 
 /// How often an inner run checks that the outer keeper lives, and an outer run whether inner runs
 /// do.
@@ -60,20 +64,31 @@ pub fn store_text(store: &Store, part: Option<u32>) -> String {
     store.fingerprint() + &permits
 }
 
-/// Returns the locks that are held around this process, according to the environment.
-pub fn outer_locks() -> Vec<OuterLock> {
-    // A text of another version of this program is ignored. Then we request the lock from the
-    // store.
-    std::env::var(VARIABLE)
-        .ok()
-        .and_then(|text| serde_json::from_str(&text).ok())
-        .unwrap_or_default()
+/// Returns the name of the variable with this index: `LEASEHOLD_HELD`, `LEASEHOLD_HELD_2`, …
+fn variable(index: usize) -> String {
+    if index == 0 { VARIABLE.into() } else { format!("{VARIABLE}_{}", index + 1) }
 }
 
-/// Returns the text for the environment of a command that runs inside `held`, the innermost lock
-/// last.
-pub fn text(held: &[OuterLock]) -> String {
-    serde_json::to_string(held).expect("texts and numbers always serialise")
+/// Returns the locks that are held around this process, according to the environment.
+pub fn outer_locks() -> &'static [OuterLock] {
+    static LOCKS: OnceLock<Vec<OuterLock>> = OnceLock::new();
+    // A text of another version of this program is ignored. Then we request the lock from the
+    // store.
+    let read = |index| serde_json::from_str::<Vec<_>>(&std::env::var(variable(index)).ok()?).ok();
+    LOCKS.get_or_init(|| (0..).map_while(read).flatten().collect())
+}
+
+/// Returns the variables of a command that runs inside `held`, the innermost lock last.
+pub fn variables(held: &[OuterLock]) -> Vec<(String, String)> {
+    let mut lists: Vec<String> = Vec::new();
+    for lock in held {
+        let entry = serde_json::to_string(lock).expect("texts and numbers always serialise");
+        match lists.last_mut().filter(|list| list.len() + entry.len() < LONGEST_VARIABLE) {
+            Some(list) => list.extend([",", &entry]),
+            None => lists.push(entry),
+        }
+    }
+    lists.iter().enumerate().map(|(index, list)| (variable(index), format!("[{list}]"))).collect()
 }
 
 /// The lock of an outer run, which this run uses.
@@ -94,7 +109,7 @@ impl OuterRun {
                 && held.place.as_ref().is_none_or(|place| *place == store.place())
         };
         let held =
-            outer_locks().into_iter().rev().find(|held| held.name == name && is_in_store(held))?;
+            outer_locks().iter().rfind(|held| held.name == name && is_in_store(held))?.clone();
         let keeper =
             tree::ancestors(getpid()).into_iter().find(|&pid| tree::keeps(pid, &held.claim))?;
         Some(OuterRun { held, keeper })
@@ -163,7 +178,7 @@ mod tests {
             ttl_ms: 30_000,
             kills: true,
         };
-        let text = text(std::slice::from_ref(&held));
+        let (_, text) = variables(std::slice::from_ref(&held)).remove(0);
         assert_eq!(serde_json::from_str::<Vec<OuterLock>>(&text).unwrap(), [held]);
     }
 

@@ -1,77 +1,141 @@
-//! The leases of all locks that a command runs under: it ends with the first that is lost.
+//! The leases that a command runs under: it ends with the first that is lost.
 
-use crate::lease::{Lease, LeaseChange};
-use leasehold::Instant;
-use std::future::{Future, poll_fn};
-use std::task::Poll;
+use super::detached::DetachedHold;
+use super::nested::OuterRun;
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use leasehold::{Guard, Instant, LostWhy};
+use std::collections::BTreeMap;
+use std::future::pending;
 use std::time::Duration;
 
 /// A lock that the command runs under.
 #[derive(Debug)]
-pub struct NamedLease {
+pub struct Lease {
     /// The lock's name.
     pub name: String,
-    /// Its lease.
-    pub lease: Lease,
-    /// True once it was reported as lost.
-    is_lost: bool,
+    /// The claim that holds it.
+    pub claim: String,
+    /// The fencing token. 0 if the store does not know it any more: every resource refuses 0.
+    pub token: u64,
+    /// How long one renewal lasts.
+    pub ttl: Duration,
+    /// How many permits are held if others may hold the lock too; `None` for all.
+    pub part: Option<u32>,
+    /// The end of the lease, as last reported.
+    pub deadline: Instant,
+    /// Who acquired it.
+    pub source: LeaseSource,
 }
 
-impl NamedLease {
-    /// A lease that is held.
-    pub fn new(name: String, lease: Lease) -> NamedLease {
-        NamedLease { name, lease, is_lost: false }
-    }
+/// Who acquired a lock.
+#[derive(Clone, Debug)]
+pub enum LeaseSource {
+    /// This run, which also releases it.
+    Own(Guard),
+    /// An earlier command. This run renews the lock, and leaves it held.
+    Detached(DetachedHold),
+    /// An outer run, whose keeper ends this process in time, too.
+    Outer(OuterRun),
+}
 
-    async fn changed(&mut self) -> (String, LeaseChange) {
-        let change = self.lease.changed().await;
-        self.is_lost = matches!(change, LeaseChange::Lost(_));
-        (self.name.clone(), change)
+/// A change of a lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LeaseChange {
+    /// The lease lasts until then.
+    Until(Instant),
+    /// The lease is lost, for this reason.
+    Lost(String),
+}
+
+impl LeaseSource {
+    /// Waits until the lease lasts longer than `deadline`, or is lost.
+    async fn changed(self, deadline: Instant) -> LeaseChange {
+        match self {
+            LeaseSource::Own(guard) => tokio::select! {
+                biased;
+                why = guard.lost() => LeaseChange::Lost(match why {
+                    LostWhy::Ended => {
+                        "the ttl is over, and --no-renew or --max-hold ended its renewal".into()
+                    }
+                    other => other.to_string(),
+                }),
+                deadline = renewed(&guard, deadline) => LeaseChange::Until(deadline),
+            },
+            LeaseSource::Detached(detached) => detached.changed(deadline).await,
+            LeaseSource::Outer(outer) => {
+                outer.ended().await;
+                LeaseChange::Lost("the outer run is gone".into())
+            }
+        }
     }
 }
 
-/// The leases of a run, in the order in which the user named the locks.
-#[derive(Debug, Default)]
+async fn renewed(guard: &Guard, known: Instant) -> Instant {
+    loop {
+        // Subscribes before it reads the deadline, so that no change is missed.
+        let changed = guard.changed();
+        if guard.deadline() > known {
+            return guard.deadline();
+        }
+        changed.await;
+    }
+}
+
+/// The leases of a run.
+#[derive(Default)]
 pub struct LeaseSet {
-    /// At least one while the command runs.
-    pub leases: Vec<NamedLease>,
+    /// By the position of their names on the command line.
+    leases: BTreeMap<usize, Lease>,
+    /// The next change of each lease that is not lost.
+    changes: FuturesUnordered<LocalBoxFuture<'static, (usize, LeaseChange)>>,
 }
 
 impl LeaseSet {
+    /// Adds the lease of the name at `position`.
+    pub fn insert(&mut self, position: usize, lease: Lease) {
+        let change = lease.source.clone().changed(lease.deadline);
+        self.changes.push(change.map(move |change| (position, change)).boxed_local());
+        self.leases.insert(position, lease);
+    }
+
+    /// Returns the leases in the order of the command line.
+    pub fn iter(&self) -> impl Iterator<Item = &Lease> {
+        self.leases.values()
+    }
+
+    /// Stops watching the leases, and returns them. No clone of a guard is left.
+    pub fn into_leases(self) -> impl Iterator<Item = Lease> {
+        self.leases.into_values()
+    }
+
     /// Returns the lease of the first name.
     pub fn first(&self) -> &Lease {
-        &self.leases[0].lease
+        self.iter().next().expect("a command runs under at least one lock")
     }
 
     /// Returns the claims that hold the locks.
     pub fn claims(&self) -> Vec<String> {
-        self.leases.iter().map(|held| held.lease.claim()).collect()
-    }
-
-    /// Returns the shortest time that one renewal lasts.
-    pub fn ttl(&self) -> Duration {
-        self.leases.iter().map(|held| held.lease.ttl()).min().unwrap_or_default()
+        self.iter().map(|lease| lease.claim.clone()).collect()
     }
 
     /// Returns the lock whose lease ends first, as last reported, and when.
     pub fn next_end(&self) -> (&str, Instant) {
-        let ends = self.leases.iter().map(|held| (held.name.as_str(), held.lease.deadline()));
+        let ends = self.iter().map(|lease| (lease.name.as_str(), lease.deadline));
         ends.min_by_key(|(_, end)| *end).unwrap_or(("", Instant::FAR))
     }
 
     /// Waits for the next change of a lease, and returns it with the lock's name. May be dropped at
     /// any await. Does not end once all leases are lost.
     pub async fn changed(&mut self) -> (String, LeaseChange) {
-        let held = self.leases.iter_mut().filter(|held| !held.is_lost);
-        let mut changes: Vec<_> = held.map(|held| Box::pin(held.changed())).collect();
-        poll_fn(|context| {
-            for change in &mut changes {
-                if let Poll::Ready(change) = change.as_mut().poll(context) {
-                    return Poll::Ready(change);
-                }
-            }
-            Poll::Pending
-        })
-        .await
+        let Some((position, change)) = self.changes.next().await else { return pending().await };
+        let name = self.leases[&position].name.clone();
+        if let LeaseChange::Until(deadline) = change
+            && let Some(lease) = self.leases.remove(&position)
+        {
+            self.insert(position, Lease { deadline, ..lease });
+        }
+        (name, change)
     }
 }

@@ -1,7 +1,7 @@
 //! The runtime and the client of a command.
 
 use super::Store;
-use crate::args::StoreArgs;
+use crate::args::options::StoreOptions;
 use crate::os::runtime;
 use crate::output::fault::{Fault, refused};
 use leasehold::Client;
@@ -19,20 +19,20 @@ pub fn on_runtime<T>(work: impl Future<Output = Result<T, Fault>>) -> Result<T, 
 }
 
 /// Returns the store for one request. `--url-file` may be a pipe, which can be read only once.
-pub fn choose_store(args: &StoreArgs) -> Result<Store, Fault> {
-    let store = Store::choose(args)?;
-    if !args.quiet {
+pub fn choose_store(options: &StoreOptions) -> Result<Store, Fault> {
+    let store = Store::choose(options)?;
+    if !options.quiet {
         store.warn_if_missing();
     }
     Ok(store)
 }
 
 /// Connects, sends the request, and disconnects.
-pub fn with_client<T, F>(args: &StoreArgs, ask: impl FnOnce(Client) -> F) -> Result<T, Fault>
+pub fn with_client<T, F>(options: &StoreOptions, ask: impl FnOnce(Client) -> F) -> Result<T, Fault>
 where
     F: Future<Output = Result<T, leasehold::Error>>,
 {
-    with_client_of(&choose_store(args)?, ask)
+    with_client_of(&choose_store(options)?, ask)
 }
 
 /// Does the same in a store that was chosen before.

@@ -4,7 +4,7 @@ pub mod client;
 pub mod outages;
 pub mod revoke;
 
-use crate::args::StoreArgs;
+use crate::args::options::StoreOptions;
 use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
 use leasehold::diagnose::text;
@@ -40,8 +40,8 @@ impl Store {
     /// # Errors
     /// Bad usage, if a file cannot be read, the URL has no scheme, or the locks would end with this
     /// process.
-    pub fn choose(args: &StoreArgs) -> Result<Store, Fault> {
-        let store = Store::choose_any(args)?;
+    pub fn choose(options: &StoreOptions) -> Result<Store, Fault> {
+        let store = Store::choose_any(options)?;
         if store.url.starts_with("memory:") {
             let why = "memory: locks nothing here, since it ends with this process; use sqlite:PATH or redis://HOST";
             return Err(Fault::usage(why));
@@ -53,31 +53,31 @@ impl Store {
     ///
     /// # Errors
     /// Errors of [`Store::choose`], except the last.
-    pub fn choose_any(args: &StoreArgs) -> Result<Store, Fault> {
-        let fallback = match &args.fallback {
+    pub fn choose_any(options: &StoreOptions) -> Result<Store, Fault> {
+        let fallback = match &options.fallback {
             Some(url) => Some(clean_url(url)?),
             None => variable("LEASEHOLD_FALLBACK")?,
         };
         let fallback = fallback.map(|url| {
             if url.eq_ignore_ascii_case(LOCAL_UNSAFE) { LOCAL_UNSAFE.to_owned() } else { url }
         });
-        Ok(Store { fallback, ..Store::choose_first(args)? })
+        Ok(Store { fallback, ..Store::choose_first(options)? })
     }
 
-    fn choose_first(args: &StoreArgs) -> Result<Store, Fault> {
-        let given = match (&args.url, &args.url_file) {
+    fn choose_first(options: &StoreOptions) -> Result<Store, Fault> {
+        let given = match (&options.url, &options.url_file) {
             (Some(url), _) => Some(clean_url(url)?),
             (None, Some(file)) => Some(first_line(file)?),
             (None, None) => variable("LEASEHOLD_URL")?,
         };
         // `sqlite:` without a path means the default file.
         if let Some(url) = given.filter(|url| url != "sqlite:") {
-            return Store::given(url, args.quiet);
+            return Store::given(url, options.quiet);
         }
         let path = default_path().map_err(|_| {
             Fault::usage("no store: set LEASEHOLD_URL, or HOME for a store of this user")
         })?;
-        if !args.quiet {
+        if !options.quiet {
             print_message(format_args!(
                 "using {}: a lock of this user on this host only; set LEASEHOLD_URL to share it",
                 path.display()

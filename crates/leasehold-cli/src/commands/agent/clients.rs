@@ -2,7 +2,7 @@
 
 use super::link::{ClientKey, StoreLink};
 use super::requests::Hello;
-use crate::args::StoreArgs;
+use crate::args::options::StoreOptions;
 use crate::store::{Store, is_relative};
 use leasehold::Error;
 use leasehold::engines::clean_url;
@@ -25,13 +25,13 @@ struct PooledClient {
 /// The clients of all processes.
 pub struct StoreClients {
     /// The agent's own store, for processes that name none.
-    store: StoreArgs,
+    store: StoreOptions,
     clients: RefCell<HashMap<ClientKey, PooledClient>>,
 }
 
 impl StoreClients {
     /// No clients yet.
-    pub fn new(store: StoreArgs) -> StoreClients {
+    pub fn new(store: StoreOptions) -> StoreClients {
         StoreClients { store, clients: RefCell::default() }
     }
 
@@ -41,7 +41,7 @@ impl StoreClients {
     /// # Errors
     /// A wrong URL.
     pub fn key(&self, hello: &Hello, pid: Option<i32>) -> Result<ClientKey, Error> {
-        let mut store = StoreArgs { quiet: true, ..self.store.clone() };
+        let mut store = StoreOptions { quiet: true, ..self.store.clone() };
         if let Some(url) = &hello.url {
             let url = clean_url(url)?;
             if is_relative(&url) {
@@ -125,7 +125,7 @@ mod tests {
     fn clients(url: &str) -> StoreClients {
         let cli = Cli::try_parse_from(["leasehold", "agent", "--url", url]).unwrap();
         let Command::Agent(args) = cli.command else { panic!("{:?}", cli.command) };
-        StoreClients::new(args.store)
+        StoreClients::new(args.store.options())
     }
 
     fn hello(url: Option<&str>) -> Hello {
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn a_client_can_do_without_the_fall_back_of_the_agent() {
         let own = Some("postgres://h:3/a".to_owned());
-        let store = StoreArgs { fallback: own, ..clients("redis://h:1").store };
+        let store = StoreOptions { fallback: own, ..clients("redis://h:1").store };
         let clients = StoreClients::new(store);
 
         let usual = clients.key(&hello(None), None).unwrap();

@@ -78,9 +78,9 @@ fn detach() -> io::Result<Code> {
 async fn serve(args: Agent) -> Result<Code, Fault> {
     let end = end_signal().map_err(refused)?;
     if args.store.url.is_some() || args.store.url_file.is_some() {
-        check(&Store::choose_any(&args.store)?).await?;
+        check(&Store::choose_any(&args.store.options())?).await?;
     }
-    let server = Rc::new(AgentServer::new(args.store.clone()));
+    let server = Rc::new(AgentServer::new(args.store.options()));
     let code = Cell::new(exit::OK);
     let end = async { code.set(end.await) };
     match (&args.socket, inherited_listener().map_err(refused)?) {

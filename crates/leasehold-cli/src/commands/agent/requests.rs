@@ -1,6 +1,8 @@
 //! The requests of the agent's protocol, which `docs/agent.md` describes.
 
-use leasehold::{Client, Durability, Error, Lock, LockSet};
+use crate::args::options::{DEFAULT_TTL, LockOptions, Permits, Share};
+use crate::lease::lock::lock;
+use leasehold::{Client, Error, Lock, LockSet, Renewal};
 use serde::Deserialize;
 use serde::de::value::StrDeserializer;
 use serde::de::{self, Deserializer, IgnoredAny, MapAccess, Visitor};
@@ -11,9 +13,6 @@ use std::time::Duration;
 
 /// The newest version of the protocol that this agent speaks. It speaks all earlier ones too.
 pub const VERSION: u64 = 2;
-
-/// The TTL of a lock if the client names none.
-const DEFAULT_TTL: Duration = Duration::from_secs(30);
 
 /// How many locks one `acquire` may name, since version 2.
 const MOST_NAMES: usize = 10_000;
@@ -325,24 +324,24 @@ impl AcquireOrder {
     }
 
     fn lock(&self, client: &Client, name: &str) -> Result<Lock, Error> {
-        let lock = match (self.permits, self.shared) {
-            (Some((wanted, all)), _) => client.semaphore(name, all)?.permits(wanted),
-            (None, Some(true)) => client.rw_lock(name)?.read(),
-            (None, Some(false)) => client.rw_lock(name)?.write(),
-            (None, None) => client.mutex(name)?,
+        let share = match (self.permits, self.shared) {
+            (Some((count, capacity)), _) => Share::Permits(Permits { count, capacity }),
+            (None, Some(true)) => Share::Reader,
+            (None, Some(false)) => Share::Writer,
+            (None, None) => Share::Mutex,
         };
-        let durability = match self.replicas {
-            0 if self.fsync => Durability::Fsync,
-            0 => Durability::Server,
-            replicas => Durability::Replicas(replicas),
+        let options = LockOptions {
+            share,
+            ttl: Some(self.ttl()),
+            renew: Renewal::Auto,
+            max_hold: None,
+            min_hold: Some(Duration::from_millis(self.min_hold_ms)),
+            lock_delay: Duration::from_millis(self.lock_delay_ms),
+            replicas: self.replicas,
+            fsync: self.fsync,
         };
-        let lock = lock
-            .ttl(self.ttl())
-            .min_hold(Duration::from_millis(self.min_hold_ms))
-            .lock_delay(Duration::from_millis(self.lock_delay_ms))
-            .durable(durability)
-            // After a loss, the delay must keep the tasks of this client out too.
-            .local_queue(self.lock_delay_ms == 0);
+        // After a loss, the delay must keep the tasks of this client out too.
+        let lock = lock(client, name, &options)?.local_queue(self.lock_delay_ms == 0);
         Ok(match &self.label {
             Some(label) => lock.label(label),
             None => lock,

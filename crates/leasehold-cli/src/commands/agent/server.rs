@@ -4,7 +4,7 @@ use super::clients::StoreClients;
 use super::host::ClientProcess;
 use super::lines::Outbox;
 use super::session::Session;
-use crate::args::StoreArgs;
+use crate::args::options::StoreOptions;
 use leasehold::Error;
 use std::cell::Cell;
 use std::fs::{self, Permissions};
@@ -37,7 +37,7 @@ pub struct AgentServer {
 
 impl AgentServer {
     /// A server whose clients use this store, unless they name another.
-    pub fn new(store: StoreArgs) -> AgentServer {
+    pub fn new(store: StoreOptions) -> AgentServer {
         AgentServer {
             clients: Rc::new(StoreClients::new(store)),
             sessions: Cell::new(0),

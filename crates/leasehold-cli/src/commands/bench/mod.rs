@@ -30,7 +30,7 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 /// Measures or verifies, and prints the results.
 pub fn bench(args: Bench) -> Result<Code, Fault> {
     signals::block(&signals::FORWARDED).map_err(refused)?;
-    let store = Store::choose_any(&args.store)?;
+    let store = Store::choose_any(&args.store.options())?;
     if store.fallback().is_some() {
         return Err(Fault::usage("bench measures one store: leave the fall-back out"));
     }

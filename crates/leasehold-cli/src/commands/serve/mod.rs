@@ -58,7 +58,7 @@ struct ServerState {
 pub fn serve(args: Serve) -> Result<Code, Fault> {
     let access = Access::new(&args)?;
     check_address(&args.listen)?;
-    let store = Store::choose(&args.store)?;
+    let store = Store::choose(&args.store.options())?;
     on_runtime(run(args, access, store))
 }
 

@@ -61,7 +61,7 @@ pub enum Event {
 /// Shows the locks until the user quits.
 pub fn top(args: Top) -> Result<Code, Fault> {
     needs_a_terminal()?;
-    let store = Store::choose(&args.store)?;
+    let store = Store::choose(&args.store.options())?;
     // Signals are blocked before any thread is started, so that they interrupt none.
     signals::block(&SIGNALS).map_err(refused)?;
     let begun = Instant::now();

@@ -1,66 +1,124 @@
 //! Takes all locks of a run, one by one.
 
-use super::{held_lock, lease, release_leases};
-use crate::args::{Run, Wait, WaitArgs};
+use super::report::RunReport;
+use super::{RunPlan, held_lock};
+use crate::args::claim;
 use crate::keeper::messages::HeldLock;
 use crate::keeper::standby::Standby;
-use crate::lease::run::report::RunReport;
-use crate::lease::set::{LeaseSet, NamedLease};
-use crate::lease::{Lease, LeaseChange};
+use crate::lease::acquire::{LockClient, unless_signalled};
+use crate::lease::detached::Resumption;
+use crate::lease::nested::OuterRun;
+use crate::lease::set::{Lease, LeaseChange, LeaseSet, LeaseSource};
 use crate::os::now;
 use crate::os::signals::Signals;
 use crate::output::exit;
 use crate::output::fault::Fault;
 use crate::output::view::{millis, timestamp};
-use crate::store::Store;
 use leasehold::Instant;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Joins or acquires all locks of the run. If one of them is not granted, gives the others back.
+/// Joins or acquires all locks of the run. After an error, `set` has those to release.
 pub async fn take_all(
-    args: &Run,
-    store: &Store,
+    plan: &RunPlan,
+    client: &mut LockClient<'_>,
+    set: &mut LeaseSet,
     signals: &Signals,
     report: &mut RunReport,
-) -> Result<LeaseSet, Fault> {
+) -> Result<(), Fault> {
     let begun = now();
     // Until the command has done its job, `--min-hold` must not close the locks.
-    report.leaves_open = args.policy.min_hold.is_some();
-    // Every client takes locks in this order. So no two of them wait for each other.
-    let mut names = args.names.clone();
-    names.sort_unstable();
-    names.dedup();
-    let mut set = LeaseSet::default();
-    let mut standby = None;
-    for name in names {
-        if let Some(held) = set.leases.last().filter(|held| matches!(held.lease, Lease::Own { .. }))
-        {
-            cover(&mut standby, &held_lock(args, store, held));
+    report.leaves_open = plan.request.lock.min_hold.is_some();
+    // Every client takes locks in the order of their names. So no two of them wait for each other.
+    let positions: BTreeMap<&String, usize> =
+        plan.names.iter().enumerate().rev().map(|(position, name)| (name, position)).collect();
+    let (mut standby, mut previous) = (None, None);
+    for (name, position) in positions {
+        if let Some(hold) = &previous {
+            cover(&mut standby, hold);
         }
-        let waiting = rest_of(&args.waiting, begun);
-        let single = Run { names: vec![name.clone()], waiting, ..args.clone() };
         let taken = tokio::select! {
-            taken = lease(&single, store, signals, report) => taken,
-            (fault, why) = lost(&mut set, &name) => {
+            taken = take(plan, name, client, signals, report) => taken,
+            (fault, why) = lost(set, name) => {
                 report.lost = Some(why);
                 Err(fault)
             }
         };
         report.waited = Some(now().since(begun));
-        match taken {
-            Ok(lease) => set.leases.push(NamedLease::new(name, lease)),
-            Err(fault) => {
-                tokio::select! {
-                    () = release_leases(set, report) => {}
-                    _ = signals.end() => {}
-                }
-                return Err(fault);
-            }
-        }
+        let lease = taken?;
+        previous = held_lock(plan, client.store, &lease);
+        set.insert(position, lease);
     }
-    set.leases.sort_by_key(|held| args.names.iter().position(|name| *name == held.name));
-    note_grant(report, &set);
-    Ok(set)
+    note_grant(report, set);
+    Ok(())
+}
+
+/// Joins the lease of an outer run, resumes a lock from `acquire`, or acquires the lock.
+async fn take(
+    plan: &RunPlan,
+    name: &str,
+    client: &mut LockClient<'_>,
+    signals: &Signals,
+    report: &mut RunReport,
+) -> Result<Lease, Fault> {
+    let lock = &plan.request.lock;
+    let outer = outer_run(plan, name, client)?;
+    report.joined |= outer.is_some();
+    let (text, ttl) = match (&outer, &plan.claim) {
+        (Some(outer), _) if outer.held.kills => return Ok(joined(outer.clone())),
+        // With `--on-lost warn`, the outer keeper ends nothing, so watch the lease here.
+        (Some(OuterRun { held, .. }), _) => (&held.claim, Some(Duration::from_millis(held.ttl_ms))),
+        (None, Some(text)) => (text, lock.ttl),
+        (None, None) => {
+            let granted = client.acquire(name, signals).await;
+            report.refused = matches!(&granted, Err(fault) if fault.code == exit::BUSY);
+            let guard = granted.map_err(|fault| plan.request.waiting.as_asked(fault))?;
+            return Ok(Lease {
+                name: name.into(),
+                claim: guard.claim().to_string(),
+                token: guard.token().as_u64(),
+                ttl: lock.ttl(),
+                part: lock.share.part(),
+                deadline: guard.deadline(),
+                source: LeaseSource::Own(guard),
+            });
+        }
+    };
+    let resuming = async {
+        let connected = client.connect(name).await?;
+        let resumption = Resumption { name, claim: claim(text)?, ttl, outer: outer.clone() };
+        resumption.resume(&connected, client.outages.clone()).await
+    };
+    unless_signalled(signals, resuming).await
+}
+
+/// Finds the outer run whose lock `name` this run uses.
+fn outer_run(
+    plan: &RunPlan,
+    name: &str,
+    client: &LockClient<'_>,
+) -> Result<Option<OuterRun>, Fault> {
+    match (OuterRun::find(name, client.store), &plan.claim) {
+        (outer, Some(claim)) => Ok(outer.filter(|outer| outer.held.claim == *claim)),
+        (Some(outer), None) if !outer.held.covers(plan.request.lock.share.part()) => {
+            Err(Fault::usage(format!(
+                "the `leasehold run` around this command holds a part of {name}, so a wait for more would never end"
+            )))
+        }
+        (outer, None) => Ok(outer),
+    }
+}
+
+fn joined(outer: OuterRun) -> Lease {
+    Lease {
+        name: outer.held.name.clone(),
+        claim: outer.held.claim.clone(),
+        token: outer.held.token,
+        ttl: Duration::from_millis(outer.held.ttl_ms),
+        part: outer.held.part(),
+        deadline: Instant::FAR,
+        source: LeaseSource::Outer(outer),
+    }
 }
 
 /// Makes sure that a lock is released if this process is killed during the wait for the next one.
@@ -77,21 +135,8 @@ fn note_grant(report: &mut RunReport, set: &LeaseSet) {
     report.granted_at = Some(timestamp());
     report.held_since = Some(now());
     report.waited_ms = report.waited.map(millis);
-    report.claim = Some(set.first().claim());
-    report.token = Some(set.first().token());
-}
-
-/// Returns the options for the next lock: all of them are waited for until the same instant.
-fn rest_of(waiting: &WaitArgs, begun: Instant) -> WaitArgs {
-    let wait = match waiting.wait {
-        Wait::For(wait) if !wait.is_zero() => {
-            // A wait of zero asks once, and has no limit for the store's answer.
-            let left = wait.saturating_sub(now().since(begun));
-            Wait::For(left.max(Duration::from_millis(1)))
-        }
-        wait => wait,
-    };
-    WaitArgs { wait, ..waiting.clone() }
+    report.claim = Some(set.first().claim.clone());
+    report.token = Some(set.first().token);
 }
 
 /// Waits until one of the locks that are held already is lost. Returns the reason, too.

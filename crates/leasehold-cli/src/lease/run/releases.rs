@@ -1,15 +1,14 @@
 //! Releases the locks of a run, and reports the store's answers.
 
-use crate::lease::Lease;
-use crate::lease::acquire::Granted;
-use crate::lease::run::report::RunReport;
-use crate::lease::set::LeaseSet;
+use super::report::RunReport;
+use crate::lease::acquire::LockClient;
+use crate::lease::set::{LeaseSet, LeaseSource};
 use crate::os::now;
 use crate::output::fault::Fault;
 use crate::output::released::{sentence, word};
 use crate::output::stderr::print_message;
-use crate::store::client::disconnect;
 use crate::store::outages::Outages;
+use futures_util::{StreamExt, stream};
 use leasehold::{ClaimInfo, ClaimState, Client, Error, ErrorKind, Guard, Released};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -20,60 +19,68 @@ const FAREWELL: Duration = Duration::from_secs(5);
 /// The pause before a silent store is asked again.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Releases all locks, one after the other.
-pub async fn release_leases(set: LeaseSet, report: &mut RunReport) {
-    for held in set.leases {
-        let before = report.release.take();
-        release_lease(held.lease, report).await;
-        report.keep_worse_release(before);
-    }
-}
+/// How many locks are released at a time.
+const CONCURRENT: usize = 32;
 
-/// Releases the lease. If that fails, the command's own exit code stands.
-async fn release_lease(lease: Lease, report: &mut RunReport) {
+/// Releases all locks. Returns false if the store did not answer. The command's exit code stands.
+pub async fn release_leases(
+    set: LeaseSet,
+    client: &LockClient<'_>,
+    report: &mut RunReport,
+) -> bool {
     report.not_held(now());
-    match lease {
-        Lease::Own { granted, .. } => release_own(granted, report).await,
-        Lease::Detached(detached) => {
-            report.release = Some(if report.joined { "joined" } else { "kept" }.into());
-            disconnect(detached.leave(report.lost.is_some()).await).await;
-        }
-        Lease::Outer(_) => report.release = Some("joined".into()),
+    let (before, mut is_answered) = (&*report, true);
+    let releases =
+        stream::iter(set.into_leases()).map(|lease| release(lease.source, client, before));
+    for answer in releases.buffered(CONCURRENT).collect::<Vec<_>>().await {
+        is_answered &= answer.is_some();
+        let earlier = report.release.replace(answer.unwrap_or("failed").into());
+        report.keep_worse_release(earlier);
     }
+    is_answered
 }
 
-async fn release_own(granted: Granted, report: &mut RunReport) {
-    let Granted { client, guard, outages } = granted;
-    let opens = report.leaves_open;
-    let released = timeout(FAREWELL, async {
-        if opens {
-            // The guard's own release would close the lock. It finds nothing to release any more.
-            release_open(&client, &guard, &outages).await
-        } else {
-            release_guard(&client, guard, &outages).await
+/// Releases one lease. Returns the word for the report; `None` if the store did not answer.
+async fn release(
+    source: LeaseSource,
+    client: &LockClient<'_>,
+    report: &RunReport,
+) -> Option<&'static str> {
+    let guard = match source {
+        LeaseSource::Own(guard) => guard,
+        LeaseSource::Detached(detached) => {
+            if report.lost.is_none() {
+                detached.leave().await;
+            }
+            return Some(if report.joined { "joined" } else { "kept" });
         }
-    });
-    let released = released.await;
-    let is_answered = released.is_ok();
-    report.release = Some(match released {
+        LeaseSource::Outer(_) => return Some("joined"),
+    };
+    let (client, outages) = (client.connected()?, &client.outages);
+    let releasing = async {
+        if report.leaves_open {
+            // The guard's own release would close the lock. It finds nothing to release any more.
+            release_open(client, &guard, outages).await
+        } else {
+            release_guard(client, guard, outages).await
+        }
+    };
+    match timeout(FAREWELL, releasing).await {
         Ok(Ok(released)) => {
             if released != Released::Released && report.lost.is_none() {
                 print_message(sentence(&released));
             }
-            word(&released).into()
+            Some(word(&released))
         }
         Ok(Err(error)) => {
             let why = Fault::from(error).message;
             print_message(format_args!("the lock ends by itself; its release failed: {why}"));
-            "failed".into()
+            Some("failed")
         }
         Err(_) => {
             print_message("the lock ends by itself; its release was not answered");
-            "failed".into()
+            None
         }
-    });
-    if is_answered {
-        disconnect(client).await;
     }
 }
 

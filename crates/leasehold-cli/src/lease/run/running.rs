@@ -1,27 +1,27 @@
 //! Handles events while the command runs: those of the keeper, changes of the lease, signals.
 
-use crate::args::{OnLost, Run, hints};
+use super::{Leftovers, RunPlan};
+use crate::args::hints;
 use crate::keeper::handle::KeeperHandle;
 use crate::keeper::messages::{CommandEnd, KeeperEvent, KeeperOrder};
-use crate::lease::LeaseChange;
 use crate::lease::nested::inner_runs_ended;
 use crate::lease::run::report::RunReport;
-use crate::lease::set::LeaseSet;
+use crate::lease::set::{LeaseChange, LeaseSet};
 use crate::os;
 use crate::os::signals::{self, ReceivedSignal, Signals};
 use crate::output::exit::{self, Code};
 use crate::output::stderr::{print_message, printable};
 use crate::output::view::timestamp;
-use leasehold::Instant;
 use leasehold::diagnose::text::humane;
+use leasehold::{Instant, Renewal};
 use std::io;
 use std::time::Duration;
 use tokio::time::sleep;
 
 /// One run, from the start of the keeper to the end of the command's process tree.
 pub struct RunningCommand<'a> {
-    /// The options of the user.
-    pub args: &'a Run,
+    /// The plan of the run.
+    pub plan: &'a RunPlan,
     /// The signals that reach this process.
     pub signals: &'a Signals,
     /// The leases under which the command runs.
@@ -58,7 +58,9 @@ impl RunningCommand<'_> {
     pub async fn wait(&mut self, mut keeper: KeeperHandle) -> Code {
         let (pid, claims) = (keeper.pid(), self.leases.claims());
         loop {
-            let to_sweep = self.state.end.is_some() && !self.state.swept && !self.args.wait_tree;
+            let to_sweep = self.state.end.is_some()
+                && !self.state.swept
+                && self.plan.leftovers != Leftovers::Await;
             tokio::select! {
                 // A Ctrl-C from before the command's start has not reached it. So it must be seen
                 // before the event that the command shares the terminal's signals.
@@ -75,7 +77,7 @@ impl RunningCommand<'_> {
                 change = self.leases.changed() => self.lease_changed(change, &mut keeper),
                 () = inner_runs_ended(pid, &claims), if to_sweep => {
                     self.state.swept = true;
-                    if self.args.leave_tree {
+                    if self.plan.leftovers == Leftovers::Leave {
                         keeper.send(KeeperOrder::Leave);
                     } else {
                         self.state.left_running = keeper.names();
@@ -91,8 +93,8 @@ impl RunningCommand<'_> {
             KeeperEvent::Started(_) | KeeperEvent::Gone(_) => {}
             KeeperEvent::NotStarted(errno) => {
                 self.command_ended(CommandEnd::NotStarted(errno));
-                let command = self.args.command[0].to_string_lossy();
-                let advice = hints::by_shell(&self.args.command)
+                let command = self.plan.command[0].to_string_lossy();
+                let advice = hints::by_shell(&self.plan.command)
                     .map_or(String::new(), |line| format!("; for a line of shell: -- {line}"));
                 let error = io::Error::from_raw_os_error(errno);
                 print_message(format_args!("{command}: {error}{advice}"));
@@ -147,8 +149,9 @@ impl RunningCommand<'_> {
 
     fn why_unrenewed(&self) -> &'static str {
         let held = os::now().since(self.begun);
-        match self.args.policy.max_hold {
-            _ if self.args.no_renew => "the ttl is nearly over, and --no-renew is set",
+        let lock = &self.plan.request.lock;
+        match lock.max_hold {
+            _ if lock.renew == Renewal::Off => "the ttl is nearly over, and --no-renew is set",
             Some(max_hold) if held >= max_hold => "--max-hold is reached",
             _ => "no renewal came through in time",
         }
@@ -162,13 +165,10 @@ impl RunningCommand<'_> {
             LeaseChange::Lost(why) => {
                 self.report.not_held(os::now());
                 keeper.send(KeeperOrder::Lost);
-                let ends = if self.args.on_lost == OnLost::Warn {
-                    ", and the command runs on without it"
-                } else {
-                    ""
-                };
+                let ends =
+                    if self.plan.kills { "" } else { ", and the command runs on without it" };
                 print_message(format_args!("lost the lock {name}: {why}{ends}"));
-                let is_only = self.args.names.len() == 1;
+                let is_only = self.plan.names.len() == 1;
                 self.report.lost = Some(if is_only { why } else { format!("{name}: {why}") });
             }
         }
@@ -189,7 +189,7 @@ impl RunningCommand<'_> {
     /// The process tree is gone.
     fn tree_ended(&mut self, lost: bool) -> Code {
         self.report.ended_at = Some(timestamp());
-        let with_failures = !self.args.reopen_on_failure && !self.report.told_to_end;
+        let with_failures = !self.plan.reopen_on_failure && !self.report.told_to_end;
         let is_done = !lost && self.state.end.is_some_and(|end| end.is_done(with_failures));
         self.report.leaves_open &= !is_done;
         if lost && self.state.end.is_none() && !self.state.ending {
@@ -198,10 +198,10 @@ impl RunningCommand<'_> {
                 self.leases.next_end().0
             ));
         }
-        if !self.state.left_running.is_empty() && !self.args.store.quiet {
+        if !self.state.left_running.is_empty() && !self.plan.store.quiet {
             // `elect` has no such option.
             let advice =
-                if self.args.is_candidate { "" } else { "; --leave-tree spares such processes" };
+                if self.plan.is_candidate { "" } else { "; --leave-tree spares such processes" };
             print_message(left_running_text(&self.state.left_running) + advice);
         }
         match self.state.end {

@@ -1,0 +1,150 @@
+//! The options after their conversion. No type here depends on clap.
+
+pub use super::times::Wait;
+use crate::output::exit::{self, Code};
+use crate::output::fault::Fault;
+use leasehold::{Durability, Renewal};
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The ttl of a lock if none is given.
+pub const DEFAULT_TTL: Duration = Duration::from_secs(30);
+
+/// The choice of a store.
+#[derive(Clone, Debug, Default)]
+pub struct StoreOptions {
+    /// The store's URL.
+    pub url: Option<String>,
+    /// The file whose first line is the URL.
+    pub url_file: Option<PathBuf>,
+    /// The URL of the fallback store.
+    pub fallback: Option<String>,
+    /// True if only errors are printed.
+    pub quiet: bool,
+}
+
+/// The kind and the policy of a lock, from the command line or from a client of the agent.
+#[derive(Clone, Copy, Debug)]
+pub struct LockOptions {
+    /// How much of the lock is acquired.
+    pub share: Share,
+    /// The TTL, if one was given.
+    pub ttl: Option<Duration>,
+    /// Whether the lease is renewed.
+    pub renew: Renewal,
+    /// The time from the grant to the last renewal.
+    pub max_hold: Option<Duration>,
+    /// Others wait until this long after the grant.
+    pub min_hold: Option<Duration>,
+    /// Others wait this much longer after a loss.
+    pub lock_delay: Duration,
+    /// How many replicas must have the lock.
+    pub replicas: u8,
+    /// True if the server's disk must have the lock.
+    pub fsync: bool,
+}
+
+impl LockOptions {
+    /// Returns the TTL of a new lock.
+    pub fn ttl(&self) -> Duration {
+        self.ttl.unwrap_or(DEFAULT_TTL)
+    }
+
+    /// Returns what must have the lock before it counts as held.
+    pub fn durability(&self) -> Durability {
+        match self.replicas {
+            0 if self.fsync => Durability::Fsync,
+            0 => Durability::Server,
+            replicas => Durability::Replicas(replicas),
+        }
+    }
+}
+
+/// How much of a lock is acquired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Share {
+    /// A mutex.
+    Mutex,
+    /// A read-write lock, as a reader.
+    Reader,
+    /// A read-write lock, as its writer.
+    Writer,
+    /// Permits of a semaphore.
+    Permits(Permits),
+}
+
+/// Some of the permits of a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Permits {
+    /// How many are taken.
+    pub count: u32,
+    /// How many there are.
+    pub capacity: u32,
+}
+
+impl Share {
+    /// Returns how many permits are taken if others may hold the lock too; `None` for all.
+    pub fn part(self) -> Option<u32> {
+        match self {
+            Share::Reader => Some(1),
+            Share::Permits(Permits { count, capacity }) if count < capacity => Some(count),
+            _ => None,
+        }
+    }
+}
+
+/// The command-line option, with a space behind it. Empty if all of the lock is taken.
+impl fmt::Display for Share {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Share::Reader => f.write_str("--shared "),
+            Share::Permits(Permits { count, capacity }) if count < capacity => {
+                write!(f, "--permits {count}/{capacity} ")
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// How to wait for a lock.
+#[derive(Clone, Debug)]
+pub struct WaitOptions {
+    /// The timeout, for all locks together.
+    pub wait: Wait,
+    /// The exit code if a lock is not granted in time.
+    pub busy_exit: Option<u8>,
+    /// The label that others see.
+    pub label: Option<String>,
+}
+
+impl WaitOptions {
+    /// Returns `fault` with the exit code that the user chose for a lock that was not granted in
+    /// time.
+    pub fn as_asked(&self, fault: Fault) -> Fault {
+        match self.busy_exit {
+            Some(code) if fault.code == exit::BUSY => Fault { code: Code::asked(code), ..fault },
+            _ => fault,
+        }
+    }
+
+    /// Returns true if nothing is printed when the lock is not granted in time: the user expects
+    /// that, and asked for silence.
+    pub fn hides_busy(&self, quiet: bool) -> bool {
+        quiet && self.busy_exit.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_permits_are_the_whole_lock() {
+        let of = |count, capacity| Share::Permits(Permits { count, capacity });
+        assert_eq!((of(2, 5).part(), of(5, 5).part(), of(1, 1).part()), (Some(2), None, None));
+        assert_eq!(of(2, 5).to_string(), "--permits 2/5 ");
+        assert!(of(5, 5).to_string().is_empty() && Share::Mutex.to_string().is_empty());
+        assert_eq!(Share::Reader.to_string(), "--shared ");
+    }
+}

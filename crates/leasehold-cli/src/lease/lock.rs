@@ -1,0 +1,56 @@
+//! Turns options into a lock, and warns if that lock has another number of permits.
+
+use crate::args::options::{LockOptions, Permits, Share};
+use crate::output::stderr::print_message;
+use crate::output::view::OF_RW_LOCK;
+use leasehold::diagnose::text::quoted;
+use leasehold::{Client, Error, Lock, Observed, Observer, ResourceName, What};
+use std::collections::HashSet;
+use std::sync::Mutex;
+
+/// Returns the lock `name` with these options, for `run`, `acquire` and the agent.
+///
+/// # Errors
+/// An invalid name, and a store without this kind of lock.
+pub fn lock(client: &Client, name: &str, options: &LockOptions) -> Result<Lock, Error> {
+    let lock = match options.share {
+        Share::Mutex => client.mutex(name)?,
+        Share::Reader => client.rw_lock(name)?.read(),
+        Share::Writer => client.rw_lock(name)?.write(),
+        Share::Permits(Permits { count, capacity }) => {
+            client.semaphore(name, capacity)?.permits(count)
+        }
+    };
+    let lock = lock
+        .ttl(options.ttl())
+        .renew(options.renew)
+        .min_hold(options.min_hold.unwrap_or_default())
+        .lock_delay(options.lock_delay)
+        .durable(options.durability());
+    Ok(options.max_hold.into_iter().fold(lock, Lock::max_hold))
+}
+
+/// Warns once for each lock that is in use with another number of permits than the options say.
+#[derive(Default)]
+pub struct CapacityWarning {
+    reported: Mutex<HashSet<ResourceName>>,
+}
+
+impl Observer for CapacityWarning {
+    fn saw(&self, event: &Observed) {
+        let What::Capacity { in_use, wanted } = event.what else { return };
+        if !self.reported.lock().is_ok_and(|mut reported| reported.insert(event.resource.clone())) {
+            return;
+        }
+        let name = event.resource.as_str();
+        if [in_use, wanted].map(u64::from).contains(&OF_RW_LOCK) {
+            return print_message(format_args!(
+                "warning: {name} is in use as another kind of lock: take another name, or the same of --shared and --permits everywhere"
+            ));
+        }
+        print_message(format_args!(
+            "warning: {name} is in use with {in_use} permits, not {wanted}, and this follows; to change it: leasehold resize {} {wanted}",
+            quoted(name)
+        ));
+    }
+}

@@ -1,0 +1,94 @@
+//! The plan of a run, which `run` and `elect` build from their arguments.
+
+use crate::args::options::{Share, StoreOptions};
+use crate::keeper::rules::EndingTimes;
+use crate::lease::acquire::LockRequest;
+use crate::output::fault::Fault;
+use leasehold::ResourceName;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Everything that a run does.
+#[derive(Debug)]
+pub struct RunPlan {
+    /// The locks, in the order of the command line.
+    pub names: Vec<String>,
+    /// The claim of a lock from `acquire`, which is used instead of a new one.
+    pub claim: Option<String>,
+    /// The choice of a store.
+    pub store: StoreOptions,
+    /// How the locks are acquired.
+    pub request: LockRequest,
+    /// The command and its arguments.
+    pub command: Vec<OsString>,
+    /// True if the command is terminated before a lease expires.
+    pub kills: bool,
+    /// The time between SIGTERM and SIGKILL.
+    pub grace: Option<Duration>,
+    /// What happens to processes that outlive the command.
+    pub leftovers: Leftovers,
+    /// True if `--min-hold` does not apply after a failed command.
+    pub reopen_on_failure: bool,
+    /// The file for the report.
+    pub report: Option<PathBuf>,
+    /// The file for the metrics.
+    pub metrics_file: Option<PathBuf>,
+    /// True for `leasehold elect`: after a lost lock, the run begins again.
+    pub is_candidate: bool,
+}
+
+/// What happens to processes that outlive the command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Leftovers {
+    /// They are terminated before the release.
+    Terminate,
+    /// The locks are held until they exit.
+    Await,
+    /// They continue without the locks.
+    Leave,
+}
+
+impl RunPlan {
+    /// Finds the mistakes that can be detected before any request.
+    pub(super) fn check(&self) -> Result<(), Fault> {
+        for name in &self.names {
+            ResourceName::new(name).map_err(|error| Fault::usage(error.to_string()))?;
+        }
+        let has_permits = matches!(self.request.lock.share, Share::Permits(_));
+        if has_permits && self.names.iter().any(|name| name == "/") {
+            return Err(Fault::usage("write the permits without spaces, such as --permits 1/5"));
+        }
+        if self.claim.is_some() && self.names.len() > 1 {
+            return Err(Fault::usage("--claim is for one lock: put a run inside the other"));
+        }
+        if self.report.is_some() && self.report == self.metrics_file {
+            return Err(Fault::usage("--report and --metrics-file want a file each"));
+        }
+        // The ttl of a lock from `acquire` is not known yet. The grace is limited to a third of it
+        // later.
+        let most = EndingTimes::most_grace(self.request.lock.ttl());
+        if self.claim.is_none()
+            && let Some(grace) = self.grace.filter(|grace| *grace > most)
+        {
+            return Err(Fault::usage(format!(
+                "--grace {grace:?} is more than a third of the ttl ({most:?}), so a healthy run would be ended"
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the program name that others see for the holder: the command without its arguments,
+/// which may be secret.
+pub fn program(words: &[OsString]) -> String {
+    let command = words[0].to_string_lossy();
+    // `PASSWORD=x job` in quotes is a line for a shell. It cannot be started, but waits before.
+    let is_end = |c: char| c.is_whitespace() || c == '=';
+    let command = match Path::new(&words[0]).exists() {
+        true => &*command,
+        false => command.trim_start().split(is_end).next().unwrap_or_default(),
+    };
+    let name = Path::new(command).file_name().unwrap_or(command.as_ref());
+    name.to_string_lossy().into_owned()
+}
