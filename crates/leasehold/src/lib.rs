@@ -26,6 +26,7 @@
 //! | the resource, so that it refuses late holders | [`fence`] |
 //! | metrics and logs | [`observers`], [`Observer`] |
 //! | the options in the URL of a store | [`engines`] |
+//! | a URL without its password, for logs | [`url`] |
 //! | an engine of your own, for another store | [`engine`], [`world`], `conformance`; no other code needs them |
 //!
 //! # What it promises
@@ -63,7 +64,7 @@ mod outcome;
 #[cfg(feature = "_simulation")]
 #[doc(hidden)]
 pub mod simulation;
-mod url;
+pub mod url;
 #[cfg(all(
     any(test, fuzzing),
     feature = "etcd",

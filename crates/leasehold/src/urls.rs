@@ -5,6 +5,7 @@ use crate::engines::{
     clean_url, etcd, kubernetes, mysql, objects, postgres, redis, sqlite, unknown, zookeeper,
 };
 use crate::error::Error;
+use crate::url::{Scheme, Url};
 
 /// Where [`open`](crate::engines::open) would connect to.
 ///
@@ -12,22 +13,24 @@ use crate::error::Error;
 /// Those of the URL.
 pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error> {
     let url = &clean_url(url)?;
-    match url.split_once(':').map_or("", |(scheme, _)| scheme) {
-        "memory" => Ok("memory".to_owned()),
-        "sqlite" => sqlite::destination(url),
-        scheme if scheme.starts_with("redis") => redis::destination(url),
-        "redlock" | "redlocks" => {
+    match Url::parse(url).scheme() {
+        Some(Scheme::Memory) => Ok("memory".to_owned()),
+        Some(Scheme::Sqlite) => sqlite::destination(url),
+        Some(Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster) => {
+            redis::destination(url)
+        }
+        Some(Scheme::Redlock) => {
             let servers = redis::quorum::servers(url)?;
             let places = servers.iter().map(|server| redis::destination(server));
             Ok(places.collect::<Result<Vec<_>, _>>()?.join(", "))
         }
-        "postgres" | "postgresql" | "postgres+tls" => postgres::destination(url),
-        "mysql" | "mariadb" | "mysql+tls" => mysql::destination(url),
-        "etcd" | "etcd+tls" => etcd::destination(url, context),
-        "zookeeper" | "zookeeper+tls" => zookeeper::destination(url, context),
-        "s3" | "gs" | "az" => objects::destination(url),
-        "kubernetes" => kubernetes::destination(url),
-        scheme => Err(unknown(scheme)),
+        Some(Scheme::Postgres) => postgres::destination(url),
+        Some(Scheme::MySql) => mysql::destination(url),
+        Some(Scheme::Etcd) => etcd::destination(url, context),
+        Some(Scheme::ZooKeeper) => zookeeper::destination(url, context),
+        Some(Scheme::Objects) => objects::destination(url),
+        Some(Scheme::Kubernetes) => kubernetes::destination(url),
+        None => Err(unknown(Url::parse(url).scheme_name())),
     }
 }
 

@@ -5,8 +5,8 @@ mod fallback;
 pub use crate::finding::{Finding, Severity, text};
 
 use crate::client::Client;
-use crate::engines::clean_url;
 use crate::error::Error;
+use crate::url::{Scheme, Url, clean_url};
 use crate::world::{self, World};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -74,33 +74,35 @@ async fn all(url: &str, fallback: Option<&str>, world: &World) -> Result<Vec<Fin
     allow(unused_variables, reason = "the other stores need no thread")
 )]
 async fn store(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
-    let (mut findings, latency) = match url.split(':').next().unwrap_or_default() {
+    let (mut findings, latency) = match Url::parse(url).scheme() {
         #[cfg(feature = "sqlite")]
-        "sqlite" => return crate::engines::sqlite::diagnose::diagnose(url, world).await,
+        Some(Scheme::Sqlite) => {
+            return crate::engines::sqlite::diagnose::diagnose(url, world).await;
+        }
         #[cfg(feature = "redis")]
-        scheme if scheme.starts_with("redis") => {
+        Some(Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster) => {
             return crate::engines::redis::diagnose::diagnose(url, world).await;
         }
         #[cfg(feature = "redis")]
-        "redlock" | "redlocks" => {
+        Some(Scheme::Redlock) => {
             return crate::engines::redis::redlock::diagnose::diagnose(url, world).await;
         }
         #[cfg(feature = "postgres")]
-        "postgres" | "postgresql" | "postgres+tls" => {
+        Some(Scheme::Postgres) => {
             (crate::engines::postgres::diagnose::diagnose(url, world).await?, "postgres.latency")
         }
         #[cfg(feature = "mysql")]
-        "mysql" | "mariadb" | "mysql+tls" => {
+        Some(Scheme::MySql) => {
             (crate::engines::mysql::diagnose::diagnose(url, world).await?, "mysql.latency")
         }
-        "etcd" | "etcd+tls" => (Vec::new(), "etcd.latency"),
-        "zookeeper" | "zookeeper+tls" => (Vec::new(), "zookeeper.latency"),
+        Some(Scheme::Etcd) => (Vec::new(), "etcd.latency"),
+        Some(Scheme::ZooKeeper) => (Vec::new(), "zookeeper.latency"),
         #[cfg(feature = "objects")]
-        "s3" | "gs" | "az" => {
+        Some(Scheme::Objects) => {
             (crate::engines::objects::diagnose::diagnose(url, world).await?, "objects.latency")
         }
         #[cfg(feature = "kubernetes")]
-        "kubernetes" => {
+        Some(Scheme::Kubernetes) => {
             let findings = crate::engines::kubernetes::diagnose::diagnose(url, world).await?;
             // Without all rights, the next check fails, and says less.
             if findings.iter().any(|finding| finding.severity == Severity::Danger) {

@@ -37,6 +37,7 @@ pub use crate::url::clean_url;
 
 use crate::engine::{Answer, Context, Engine};
 use crate::error::Error;
+use crate::url::{Scheme, Url};
 use fallback::{Config, Fallback, FallbackEngine, Parts};
 use leasehold_core::Timing;
 use std::sync::Arc;
@@ -74,48 +75,34 @@ pub const COMPILED: &[&str] = &[
 /// build, and the errors of the engine.
 pub(crate) async fn open(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     let url = &clean_url(url)?;
-    let Some((scheme, rest)) = url.split_once(':') else { return Err(unknown("")) };
-    match scheme {
-        "memory" => Ok(memory::open(rest, context)),
+    let parsed = Url::parse(url);
+    match parsed.scheme() {
+        Some(Scheme::Memory) => Ok(memory::open(&url["memory:".len()..], context)),
         #[cfg(feature = "sqlite")]
-        "sqlite" => sqlite::SqliteEngine::open(url, context),
-        #[cfg(not(feature = "sqlite"))]
-        "sqlite" => Err(lacks("sqlite")),
+        Some(Scheme::Sqlite) => sqlite::SqliteEngine::open(url, context),
         #[cfg(feature = "redis")]
-        _ if scheme.starts_with("redis") => {
+        Some(Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster) => {
             Ok(redis::RedisEngine::connect(url, redis::RedisOptions::new(), context).await?)
         }
         #[cfg(feature = "redis")]
-        "redlock" | "redlocks" => Ok(redis::redlock::RedlockEngine::connect(url, context).await?),
-        #[cfg(not(feature = "redis"))]
-        _ if scheme.starts_with("red") => Err(lacks("redis")),
+        Some(Scheme::Redlock) => Ok(redis::redlock::RedlockEngine::connect(url, context).await?),
         #[cfg(feature = "postgres")]
-        "postgres" | "postgresql" | "postgres+tls" => postgres::connect(url, context).await,
-        #[cfg(not(feature = "postgres"))]
-        "postgres" | "postgresql" | "postgres+tls" => Err(lacks("postgres")),
+        Some(Scheme::Postgres) => postgres::connect(url, context).await,
         #[cfg(feature = "mysql")]
-        "mysql" | "mariadb" | "mysql+tls" => mysql::connect(url, context).await,
-        #[cfg(not(feature = "mysql"))]
-        "mysql" | "mariadb" | "mysql+tls" => Err(lacks("mysql")),
+        Some(Scheme::MySql) => mysql::connect(url, context).await,
         #[cfg(feature = "etcd")]
-        "etcd" | "etcd+tls" => etcd::connect(url, context).await,
-        #[cfg(not(feature = "etcd"))]
-        "etcd" | "etcd+tls" => Err(lacks("etcd")),
+        Some(Scheme::Etcd) => etcd::connect(url, context).await,
         #[cfg(feature = "zookeeper")]
-        "zookeeper" | "zookeeper+tls" => zookeeper::connect(url, context).await,
-        #[cfg(not(feature = "zookeeper"))]
-        "zookeeper" | "zookeeper+tls" => Err(lacks("zookeeper")),
+        Some(Scheme::ZooKeeper) => zookeeper::connect(url, context).await,
         #[cfg(feature = "objects")]
-        "s3" | "gs" | "az" => objects::connect(url, context).await,
-        #[cfg(not(feature = "objects"))]
-        "s3" | "gs" | "az" => Err(lacks("objects")),
+        Some(Scheme::Objects) => objects::connect(url, context).await,
         #[cfg(feature = "kubernetes")]
-        "kubernetes" => kubernetes::connect(url, context).await,
-        #[cfg(not(feature = "kubernetes"))]
-        "kubernetes" => Err(lacks("kubernetes")),
+        Some(Scheme::Kubernetes) => kubernetes::connect(url, context).await,
         #[cfg(feature = "_simulation")]
-        "simulated" => simulated::connect(url, context).await,
-        _ => Err(unknown(scheme)),
+        None if parsed.scheme_name() == "simulated" => simulated::connect(url, context).await,
+        #[allow(unreachable_patterns, reason = "a build may have every engine")]
+        Some(scheme) => Err(lacks(scheme.feature())),
+        None => Err(unknown(parsed.scheme_name())),
     }
 }
 
@@ -150,16 +137,6 @@ pub async fn open_with_fallback(
     .await
 }
 
-#[cfg(not(all(
-    feature = "etcd",
-    feature = "kubernetes",
-    feature = "objects",
-    feature = "sqlite",
-    feature = "redis",
-    feature = "postgres",
-    feature = "mysql",
-    feature = "zookeeper"
-)))]
 fn lacks(feature: &str) -> Error {
     Error::unsupported(format!(
         "this build has no engine for that URL: turn on the feature {feature:?} of the crate leasehold, or install the program with --all-features"

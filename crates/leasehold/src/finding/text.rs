@@ -1,5 +1,6 @@
 //! Texts for people: times, shell commands, and URLs without their secrets.
 
+use crate::url::Url;
 use std::time::Duration;
 
 /// Formats a time: 340ms, 12s, 3m 5s, 2h 1m.
@@ -64,41 +65,12 @@ pub fn has_secret(url: &str) -> bool {
 
 /// Returns the URL without its secrets, for display.
 pub fn redacted(url: &str) -> String {
-    without_secret_options(&match user_part(url) {
-        Some((start, end)) => format!("{}…@{}", &url[..start], &url[end..]),
-        None => url.into(),
-    })
+    Url::parse(url).redacted()
 }
 
 /// Returns the URL without user and password.
 pub fn without_user(url: &str) -> String {
-    without_secret_options(&match user_part(url) {
-        Some((start, end)) => format!("{}{}", &url[..start], &url[end..]),
-        None => url.into(),
-    })
-}
-
-/// Returns the URL without the options for a user and a password, such as `sentinel_password`.
-fn without_secret_options(url: &str) -> String {
-    let Some((place, options)) = url.split_once('?') else { return url.into() };
-    let harmless = |option: &&str| {
-        let name = option.split('=').next().unwrap_or_default();
-        // The stores also take `Password` and `PASS_WORD`.
-        let name = name.replace(['-', '_'], "").to_ascii_lowercase();
-        !["user", "password"].iter().any(|secret| name.ends_with(secret))
-    };
-    let rest: Vec<&str> = options.split('&').filter(harmless).collect();
-    if rest.is_empty() { place.into() } else { format!("{place}?{}", rest.join("&")) }
-}
-
-/// Returns the range of the user's name and password, with the `@`.
-fn user_part(url: &str) -> Option<(usize, usize)> {
-    let start = url.find("://")? + 3;
-    let end = url[start..].find(['/', '?', '#']).map_or(url.len(), |at| start + at);
-    // A password may contain an unescaped `@` or `/`. To be safe, the last `@` of the whole URL
-    // counts then.
-    let at = url[start..end].rfind('@').or_else(|| url[start..].rfind('@'))?;
-    Some((start, start + at + 1))
+    Url::parse(url).without_login()
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use crate::engines::record::leases::{self, Keep, Leases};
 use crate::engines::record::link::Link;
 use crate::engines::record::store::{Change, Claims, Notification, RecordStore, Stored, Write};
 use crate::error::Error;
-use crate::url::parts::StoreUrl;
+use crate::url::settings::StoreUrl;
 use crate::world::World;
 use futures_util::future::{join_all, try_join_all};
 use leasehold_core::table::Tokens;

@@ -8,7 +8,7 @@ use crate::engines::record::servers::{Servers, host_and_port};
 use crate::engines::record::store::Claims;
 use crate::error::Error;
 use crate::net::dial;
-use crate::url::parts::StoreUrl;
+use crate::url::settings::StoreUrl;
 use crate::world::World;
 #[cfg(feature = "_simulation")]
 use crate::world::simulation::SimulatedPool;

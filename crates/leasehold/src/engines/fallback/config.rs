@@ -3,7 +3,7 @@
 use super::Spans;
 use crate::engine::Reach;
 use crate::error::Error;
-use crate::url::is_same_option;
+use crate::url::{Scheme, Url, is_same_option, with_options};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -72,13 +72,12 @@ impl Config {
         let spans = span
             .and_then(|span| span.parse().ok())
             .map_or(Spans::DEFAULT, |ms| Spans::new(Duration::from_millis(ms)));
-        let scheme = url.split(':').next().unwrap_or_default();
+        let scheme = Url::parse(url).scheme();
         let first = match scheme {
-            "memory" => url.to_owned(),
+            Some(Scheme::Memory) => url.to_owned(),
             #[cfg(feature = "_simulation")]
-            "simulated" => url.to_owned(),
-            // Also Sentinel, Cluster and Redlock.
-            _ if scheme.starts_with("redis") || scheme.starts_with("redlock") => {
+            None if url.starts_with("simulated:") => url.to_owned(),
+            Some(scheme) if scheme.is_redis() => {
                 if alone {
                     url.to_owned()
                 } else {
@@ -92,7 +91,7 @@ impl Config {
             }
         };
         let first_name = name.unwrap_or_else(|| without_secrets(url)).into();
-        let reach = if scheme == "memory" { Reach::Process } else { Reach::Network };
+        let reach = if scheme == Some(Scheme::Memory) { Reach::Process } else { Reach::Network };
         Ok(Config { first, first_name, second, spans, reach, alone })
     }
 }
@@ -103,8 +102,7 @@ fn take_option(url: &str, name: &str) -> (String, Option<String>) {
     let (own, rest): (Vec<&str>, Vec<&str>) = options
         .split('&')
         .partition(|option| is_same_option(option.split('=').next().unwrap_or_default(), name));
-    let rest =
-        if rest.is_empty() { place.to_owned() } else { format!("{place}?{}", rest.join("&")) };
+    let rest = with_options(place, &rest);
     let value = |option: &&str| option.split_once('=').map_or("", |(_, value)| value).to_owned();
     (rest, own.first().map(value))
 }
@@ -116,7 +114,7 @@ fn with_own_keys(url: &str) -> String {
 }
 
 /// The URL without user and password, and without white space, which would end it in the access
-/// record.
+/// record. Clients of different releases compare this text, so it must never change.
 fn without_secrets(url: &str) -> String {
     let url = ["user", "password", "ca", "cert", "key"]
         .iter()

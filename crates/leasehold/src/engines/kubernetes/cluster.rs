@@ -4,7 +4,7 @@ use super::credentials::{Credentials, Plugin};
 use crate::error::Error;
 use crate::net::http::Trust;
 use crate::net::tls::client_config_of;
-use crate::url::parts::StoreUrl;
+use crate::url::settings::StoreUrl;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -80,7 +80,10 @@ impl Cluster {
             && let Some(host) = variable("KUBERNETES_SERVICE_HOST")
             && let Some(port) = variable("KUBERNETES_SERVICE_PORT")
         {
-            return in_pod(address, &crate::url::parts::place(&host, port.parse().unwrap_or(443)));
+            return in_pod(
+                address,
+                &crate::url::settings::place(&host, port.parse().unwrap_or(443)),
+            );
         }
         let at_home = || variable("HOME").unwrap_or_default() + "/.kube/config";
         let paths = named.clone().unwrap_or_else(at_home);

@@ -3,7 +3,7 @@
 use super::SCHEMA;
 use crate::engines::record::statements::pasteable;
 use crate::error::Error;
-use crate::url::parts::{StoreUrl, decoded, host_and_port, place, unknown_option};
+use crate::url::settings::{StoreUrl, decoded, host_and_port, place, unknown_option};
 use mysql_async::{Opts, OptsBuilder, UrlError};
 use percent_encoding::percent_decode_str;
 use std::time::Duration;

@@ -4,7 +4,7 @@ use super::profile::Profile;
 use super::transport::{Transport, explain};
 use crate::error::Error;
 use crate::net::http::{self, Http};
-use crate::url::parts::{StoreUrl, decoded};
+use crate::url::settings::{StoreUrl, decoded};
 use crate::world::World;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, S3ConditionalPut};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};

@@ -5,7 +5,7 @@ use super::sql::Sql;
 use super::tls::Tls;
 use crate::error::Error;
 use crate::net::dial;
-use crate::url::parts::{StoreUrl, decoded, host_and_port, place};
+use crate::url::settings::{StoreUrl, decoded, host_and_port, place};
 use percent_encoding::percent_decode_str;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

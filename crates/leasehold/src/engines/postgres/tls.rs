@@ -2,7 +2,7 @@
 
 use crate::error::Error;
 use crate::net::tls::{Roots, X509, client_config};
-use crate::url::parts::StoreUrl;
+use crate::url::settings::StoreUrl;
 use rustls::crypto::ring::cipher_suite::{TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384};
 use rustls::pki_types::{InvalidDnsNameError, ServerName, alg_id};
 use rustls::{ClientConfig, SupportedCipherSuite};

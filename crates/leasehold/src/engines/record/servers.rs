@@ -2,7 +2,7 @@
 
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
-use crate::url::parts::{self, StoreUrl, decoded};
+use crate::url::settings::{self, StoreUrl, decoded};
 use crate::world::World;
 use std::future::Future;
 use std::io;
@@ -34,9 +34,9 @@ impl Servers {
             None => None,
         };
         let with_port = |host: &str| {
-            let (name, given) = parts::host_and_port(host)?;
+            let (name, given) = settings::host_and_port(host)?;
             let name = if name.is_empty() { "localhost" } else { name };
-            Some(parts::place(name, given.unwrap_or(port)))
+            Some(settings::place(name, given.unwrap_or(port)))
         };
         let hosts = own.hosts.split(',').map(with_port).collect::<Option<Vec<String>>>()?;
         let path = own.path.trim_end_matches('/').to_owned();

@@ -16,7 +16,7 @@ use crate::engine::{
     Answer, Capabilities, Context, Engine, Event, Inspection, Reach, Reply, Request,
 };
 use crate::error::Error;
-use crate::url::clean_url;
+use crate::url::{Scheme, Url, clean_url};
 use crate::world::World;
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use leasehold_wire::{SLOTS, Space};
@@ -37,7 +37,7 @@ const NAME: &str = "redis";
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str) -> Result<String, Error> {
     let options = RedisOptions::new();
-    let targets = if url.starts_with("redis+cluster:") || url.starts_with("rediss+cluster:") {
+    let targets = if Url::parse(url).scheme() == Some(Scheme::RedisCluster) {
         Cluster::read(url, &options)?
     } else {
         vec![Target::read(url, &options)?]
@@ -87,17 +87,16 @@ impl RedisEngine {
         let named = |error: Error| error.on(NAME);
         let url = &clean_url(url).map_err(named)?;
         let (inbox, for_permits) = (NewsInbox::default(), context.clone());
-        let (space, servers) =
-            if url.starts_with("redis+cluster:") || url.starts_with("rediss+cluster:") {
-                let seeds = Cluster::read(url, &options).map_err(named)?;
-                let space = seeds[0].space.clone();
-                let client = inbox.client_end(&space, &context, |_| false);
-                (space, Servers::Cluster(Cluster::new(seeds, client)))
-            } else {
-                let target = Target::read(url, &options).map_err(named)?;
-                let client = inbox.client_end(&target.space, &context, |_| false);
-                (target.space.clone(), Servers::One(Node::new(target, client)))
-            };
+        let (space, servers) = if Url::parse(url).scheme() == Some(Scheme::RedisCluster) {
+            let seeds = Cluster::read(url, &options).map_err(named)?;
+            let space = seeds[0].space.clone();
+            let client = inbox.client_end(&space, &context, |_| false);
+            (space, Servers::Cluster(Cluster::new(seeds, client)))
+        } else {
+            let target = Target::read(url, &options).map_err(named)?;
+            let client = inbox.client_end(&target.space, &context, |_| false);
+            (target.space.clone(), Servers::One(Node::new(target, client)))
+        };
         // Its drop ends the background work, also if this future is dropped.
         let engine = Arc::new(RedisEngine { locks: Locks::new(space, servers, context, &inbox) });
         lock::permits::start(&engine.locks, &for_permits);

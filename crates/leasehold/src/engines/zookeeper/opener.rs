@@ -9,7 +9,7 @@ use crate::engines::record::servers::{Servers, host_and_port};
 use crate::engines::record::store::Claims;
 use crate::error::Error;
 use crate::net::dial;
-use crate::url::parts::StoreUrl;
+use crate::url::settings::StoreUrl;
 use crate::world::World;
 use futures_util::future::select;
 use leasehold_core::Instant;

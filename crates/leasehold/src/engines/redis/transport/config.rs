@@ -3,7 +3,7 @@
 use super::sentinel::Sentinels;
 use super::socket::{Connector, Stream};
 use crate::error::Error;
-use crate::url::is_same_option;
+use crate::url::{Scheme, is_same_option};
 use leasehold_wire::Space;
 use percent_encoding::percent_decode_str;
 use std::fmt;
@@ -162,10 +162,10 @@ impl Target {
     /// # Errors
     /// Config errors, which list the known schemes or options.
     pub(crate) fn read(url: &str, options: &RedisOptions) -> Result<Target, Error> {
-        if url.starts_with("redis+sentinel:") || url.starts_with("rediss+sentinel:") {
+        if crate::url::Url::parse(url).scheme() == Some(Scheme::RedisSentinel) {
             return Sentinels::read(url, options);
         }
-        if names_several_hosts(url) {
+        if Hosts::read(url, "").is_ok_and(|hosts| hosts.names.len() > 1) {
             return Err(Error::config(
                 "the URL names several servers: write redis+cluster:// for a cluster, redis+sentinel://HOSTS/NAME for sentinels, or redlock:// for independent servers",
             ));
@@ -219,8 +219,7 @@ impl Target {
 pub(crate) struct Hosts<'a> {
     /// `redis` or `rediss`.
     scheme: &'static str,
-    /// With its `@`, or empty.
-    user: &'a str,
+    login: Option<&'a str>,
     pub(crate) names: Vec<&'a str>,
     pub(crate) path: &'a str,
     /// Name and encoded value of each option.
@@ -233,23 +232,23 @@ impl<'a> Hosts<'a> {
     /// # Errors
     /// If a password seems to be split in two.
     pub(crate) fn read(url: &'a str, secure: &str) -> Result<Hosts<'a>, Error> {
-        let (scheme, rest) = url.split_once("://").unwrap_or((url, ""));
-        let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-        let (user, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
-        if path.contains('@') {
+        let url = Some(crate::url::Url::parse(url)).filter(|url| url.has_slashes());
+        let url = url.unwrap_or_default();
+        let (hosts, path) =
+            url.place.split_at(url.place.find(['/', '#']).unwrap_or(url.place.len()));
+        if url.login.is_some_and(|login| login.contains(['/', '?', '#']))
+            || path.contains('@')
+            || url.query.is_some_and(|query| query.contains('@'))
+        {
             return Err(Error::config(format!("the URL has an @ behind its hosts: {ESCAPES}")));
         }
-        let (path, options) = path.split_once('?').unwrap_or((path, ""));
+        let options = url.options().map(|option| option.split_once('=').unwrap_or((option, "")));
         Ok(Hosts {
-            scheme: if scheme == secure { "rediss" } else { "redis" },
-            user,
+            scheme: if url.scheme_name() == secure { "rediss" } else { "redis" },
+            login: url.login,
             names: hosts.split(',').collect(),
             path,
-            options: options
-                .split('&')
-                .filter(|option| !option.is_empty())
-                .map(|option| option.split_once('=').unwrap_or((option, "")))
-                .collect(),
+            options: options.collect(),
         })
     }
 
@@ -270,16 +269,9 @@ impl<'a> Hosts<'a> {
         let options: Vec<String> =
             self.options.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let mark = if options.is_empty() { "" } else { "?" };
-        format!("{}://{}{host}{path}{mark}{}", self.scheme, self.user, options.join("&"))
+        let login = self.login.map_or(String::new(), |login| format!("{login}@"));
+        format!("{}://{login}{host}{path}{mark}{}", self.scheme, options.join("&"))
     }
-}
-
-/// True if there is a comma between the hosts. One before an `@` is a part of a password.
-fn names_several_hosts(url: &str) -> bool {
-    let rest = url.split_once("://").map_or("", |(_, rest)| rest);
-    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-    let hosts = authority.rsplit('@').next().unwrap_or_default();
-    hosts.contains(',') && !path.contains('@')
 }
 
 /// True if the URL seems to split a password in two. Its second part would be read, and shown, as a

@@ -1,7 +1,8 @@
-//! Splits the URL of a store: who we are to it, where it is, and the options.
+//! The decoded settings in the URL of a database: login, hosts, options and TLS.
 
+use super::clean::clean_url;
+use super::parse::{Url, is_same_option};
 use crate::error::Error;
-use crate::url::{clean_url, is_same_option};
 use percent_encoding::percent_decode_str;
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
@@ -34,18 +35,15 @@ impl StoreUrl {
     /// Config, for an option that is given twice or is not UTF-8.
     pub(crate) fn split(url: &str, own: &[&str]) -> Result<StoreUrl, Error> {
         let url = clean_url(url)?;
-        let (scheme, rest) = url.split_once(':').unwrap_or_default();
-        let rest = rest.strip_prefix("//").unwrap_or(rest);
-        let (user, rest) = match user_end(rest, own) {
-            Some(end) => (Some(rest[..end].to_owned()), &rest[end + 1..]),
-            None => (None, rest),
+        let url = Url::with_options(&url, own);
+        let mut split = StoreUrl {
+            scheme: url.scheme_name().to_owned(),
+            user: url.login.map(str::to_owned),
+            hosts: url.hosts().to_owned(),
+            path: url.path().to_owned(),
+            ..StoreUrl::default()
         };
-        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (hosts, path) = place.split_at(place.find('/').unwrap_or(place.len()));
-        let (hosts, path) = (hosts.to_owned(), path.to_owned());
-        let mut split =
-            StoreUrl { scheme: scheme.to_owned(), user, hosts, path, ..StoreUrl::default() };
-        for option in query.split('&').filter(|option| !option.is_empty()) {
+        for option in url.options() {
             let (name, value) = option.split_once('=').unwrap_or((option, ""));
             let Some(name) = own.iter().copied().find(|known| is_same_option(known, name)) else {
                 split.others.push(option.to_owned());
@@ -147,21 +145,6 @@ impl StoreUrl {
         let either = |names: [&str; 3]| names.iter().find_map(|name| self.get(name));
         either(["cert", "sslcert", "ssl-cert"]).zip(either(["key", "sslkey", "ssl-key"]))
     }
-}
-
-/// Where the user ends, before its `@`. A password may have characters that need an escape
-/// elsewhere.
-fn user_end(rest: &str, own: &[&str]) -> Option<usize> {
-    let authority = rest.find(['/', '?']).unwrap_or(rest.len());
-    if let Some(at) = rest[..authority].rfind('@') {
-        return Some(at);
-    }
-    let query = rest.find('?').unwrap_or(rest.len());
-    let at = rest[..query].rfind('@').or_else(|| rest.find('@'))?;
-    let option = rest[..at].rsplit(['?', '&']).next().and_then(|option| option.split_once('='));
-    let is_option = at > query
-        && option.is_some_and(|(name, _)| own.iter().any(|known| is_same_option(known, name)));
-    (rest[..at].contains(':') && !is_option).then_some(at)
 }
 
 /// Decodes a part of a URL. `None` if it is not UTF-8.

@@ -1,0 +1,361 @@
+//! Reads the URL of a store as it arrives from a secret, an `.env` file or a copied text.
+
+use super::parse::is_same_option;
+use super::redact::with_options;
+use crate::error::Error;
+
+/// Options that other clients have for their pools, time limits and texts. They change neither the
+/// server nor its locks, and no store here ever had an option of that name, but for the
+/// `connect_timeout` of PostgreSQL. [`is_same_option`] finds their other spellings.
+const OPTIONS_OF_OTHERS: &[&str] = &[
+    "allowMultiQueries",
+    "allowNativePasswords",
+    "allowPublicKeyRetrieval",
+    "allowUsernameInURI",
+    "autoReconnect",
+    "binary_parameters",
+    "cachePrepStmts",
+    "characterEncoding",
+    "charset",
+    "checkout_timeout",
+    "client_encoding",
+    "clientFoundRows",
+    "client_name",
+    "collation",
+    "command_timeout",
+    "connection_limit",
+    "conn_max_idle_time",
+    "conn_max_lifetime",
+    "connect_timeout",
+    "context_timeout_enabled",
+    "dateStrings",
+    "decode_responses",
+    "default_query_exec_mode",
+    "defaultRowFetchSize",
+    "description_cache_capacity",
+    "dial_timeout",
+    "enableKeepAlive",
+    "enableOfflineQueue",
+    "enableReadyCheck",
+    "encoding",
+    "encoding_errors",
+    "fallback_application_name",
+    "family",
+    "gssencmode",
+    "gsslib",
+    "health_check_interval",
+    "idle_timeout",
+    "interpolateParams",
+    "keepalives_count",
+    "krbsrvname",
+    "lazyConnect",
+    "libraryName",
+    "loc",
+    "loginTimeout",
+    "max_active_conns",
+    "max_connections",
+    "max_idle_conns",
+    "max_retries",
+    "maxRetriesPerRequest",
+    "max_retry_backoff",
+    "min_idle_conns",
+    "min_retry_backoff",
+    "multipleStatements",
+    "multiStatements",
+    "parseTime",
+    "pgbouncer",
+    "pool",
+    "pool_fifo",
+    "pool_health_check_period",
+    "pool_max_conn_idle_time",
+    "pool_max_conn_lifetime",
+    "pool_max_conn_lifetime_jitter",
+    "pool_max_conns",
+    "pool_min_conns",
+    "pool_recycle",
+    "pool_size",
+    "pool_timeout",
+    "prepared_statement_cache_size",
+    "prepared_statements",
+    "prepareThreshold",
+    "prepStmtCacheSize",
+    "prepStmtCacheSqlLimit",
+    "protocol",
+    "queueLimit",
+    "read_timeout",
+    "reaping_frequency",
+    "reconnect",
+    "reconnect_attempts",
+    "retry_on_timeout",
+    "reWriteBatchedInserts",
+    "rewriteBatchedStatements",
+    "serverTimezone",
+    "serverVersion",
+    "single_use_connections",
+    "skip_verify",
+    "socket_connect_timeout",
+    "socket_keepalive",
+    "socket_timeout",
+    "ssl_cert_reqs",
+    "ssl_check_hostname",
+    "sslcompression",
+    "sslsni",
+    "statement_cache_capacity",
+    "statement_cache_mode",
+    "statement_cache_size",
+    "supa",
+    "tcpKeepAlive",
+    "timeout",
+    "timezone",
+    "useServerPrepStmts",
+    "use_unicode",
+    "visibility_timeout",
+    "waitForConnections",
+    "workaround",
+    "write_timeout",
+    "zeroDateTimeBehavior",
+];
+
+/// Returns the URL without what was left around it, so that two spellings of one URL never become
+/// two locks. Every URL of this crate is read through this function.
+///
+/// White space and control characters at both ends do not count, nor do tabs and line ends
+/// anywhere, as in the [URL standard](https://url.spec.whatwg.org/#concept-basic-url-parser). The
+/// same applies to white space between hosts. The scheme becomes lower case. Write `%20` and `%0A`
+/// for characters that belong to the URL.
+///
+/// The URL of another client is understood: `valkey://`, `zk://` and `k8s://` are `redis://`,
+/// `zookeeper://` and `kubernetes://`, the driver in `postgresql+asyncpg://` does not count, nor do options for pools and
+/// time limits, such as `connection_limit`. A password may have an `@` and a `/`.
+///
+/// # Errors
+/// [`ErrorKind::Config`](crate::ErrorKind::Config) for a URL in quotes: the shell would have removed
+/// them, and a secret or docker's `--env-file` keeps them. Also for what consoles show beside a URL:
+/// a command, or a list of `host=`, `password=` and so on.
+///
+/// # Examples
+/// ```
+/// use leasehold::engines::clean_url;
+///
+/// assert_eq!(clean_url("REDIS://cache\r\n")?, "redis://cache");
+/// assert!(clean_url("\"redis://cache\"").is_err());
+/// # Ok::<(), leasehold::Error>(())
+/// ```
+pub fn clean_url(url: &str) -> Result<String, Error> {
+    let url = url.trim_matches(is_blank);
+    let quotes = ['"', '\'', '`', '“', '”', '‘', '’', '„', '«', '»'];
+    // A command line may end with a quote. Its own message names the URL in it.
+    let ends_with_quote = url.ends_with(quotes) && !url.contains(char::is_whitespace);
+    if url.starts_with(quotes) || ends_with_quote || url.contains("=\"") {
+        return Err(Error::config(
+            "the URL of the store is in quotes: leave them out, since secrets and the --env-file of docker keep them",
+        ));
+    }
+    let url = url.replace(['\t', '\n', '\r'], "");
+    if let Some(advice) = form_of_others(&url) {
+        return Err(Error::config(advice));
+    }
+    let Some((scheme, rest)) = url.split_once(':') else { return Ok(url) };
+    let scheme = usual_scheme(&scheme.to_ascii_lowercase());
+    let rest = with_joined_hosts(&with_escaped_login(&scheme, rest));
+    let rest = without_options_of_others(&scheme, &rest);
+    Ok(format!("{scheme}:{rest}"))
+}
+
+/// What to write for a text that names a server without a URL, as consoles show it. It may hold a
+/// password, and is not repeated.
+fn form_of_others(text: &str) -> Option<&'static str> {
+    let first = text.split([' ', '=']).next().unwrap_or_default();
+    let is_variable = |name: &str| name.chars().all(|c| c.is_ascii_uppercase() || c == '_');
+    let has_port = || text.split(':').nth(1)?.chars().next().map(|c| c.is_ascii_digit());
+    match &*first.to_ascii_lowercase() {
+        "psql" | "redis-cli" | "valkey-cli" if first.len() < text.len() => {
+            Some("the URL of the store is a command: write only the URL, from its scheme on")
+        }
+        "data" | "dbname" | "host" | "hostaddr" | "server" | "user" if text.contains('=') => Some(
+            "the store is named by a URL: write postgres://USER:PASSWORD@HOST:PORT/DATABASE or mysql://",
+        ),
+        "export" if text.contains("://") => {
+            Some("the URL of the store is a command: write only the URL, from its scheme on")
+        }
+        _ if first.len() < text.len() && is_variable(first) && text.contains("://") => Some(
+            "the URL of the store begins with the name of a variable: leave it out, with its =",
+        ),
+        _ if text.contains("@tcp(") && !text.contains("://") => Some(
+            "the store is named by a URL: write mysql://USER:PASSWORD@HOST:PORT/DATABASE, without tcp()",
+        ),
+        // Of StackExchange.Redis. The path of a file may contain anything.
+        _ if text.contains(",password=") && has_port() == Some(true) => Some(
+            "the store is named by a URL: write rediss://:PASSWORD@HOST:PORT, or redis:// without TLS",
+        ),
+        _ => None,
+    }
+}
+
+/// The name that a scheme has here.
+fn usual_scheme(scheme: &str) -> String {
+    let (store, kind) = scheme.split_once('+').unwrap_or((scheme, ""));
+    let store = match store {
+        "valkey" => "redis",
+        "valkeys" => "rediss",
+        "zk" => "zookeeper",
+        "mysql2" => "mysql",
+        "pgsql" | "postgis" | "psql" => "postgres",
+        "s3a" => "s3",
+        "gcs" => "gs",
+        "azure" => "az",
+        "k8s" => "kubernetes",
+        store => store,
+    };
+    match (store, kind) {
+        (_, "") => store.to_owned(),
+        ("postgres" | "postgresql", "tls") => "postgres+tls".to_owned(),
+        ("mysql" | "mariadb", "tls") => "mysql+tls".to_owned(),
+        ("redis", "ssl" | "tls") => "rediss".to_owned(),
+        ("redis", "socket") => "redis+unix".to_owned(),
+        // Some frameworks name the driver, as in `postgresql+asyncpg`.
+        ("postgres" | "postgresql" | "mysql" | "mariadb", _) => store.to_owned(),
+        _ => format!("{store}+{kind}"),
+    }
+}
+
+/// Escapes characters of a password that would end the host: `//u:p@s/s@h/1` names the host `h`. The
+/// database of Redis is a number, and no name of another one has an `@` before a `/`.
+fn with_escaped_login(scheme: &str, rest: &str) -> String {
+    let place = rest.split('?').next().unwrap_or_default();
+    let parts = place.strip_prefix("//").and_then(|place| place.rsplit_once('@'));
+    let Some((login, host)) = parts else { return rest.to_owned() };
+    let may_be_path = match scheme {
+        "redis+unix" => true,
+        _ if scheme.starts_with("red") => false,
+        _ if ["postgres", "mysql", "mariadb"].iter().any(|sql| scheme.starts_with(sql)) => {
+            !host.contains('/')
+        }
+        _ => true,
+    };
+    // Behind a database's number, a `#` ends the URL.
+    let is_whole =
+        place.split_once('#').and_then(|(url, _)| url.rsplit_once('@')?.1.split_once('/'));
+    let is_whole = is_whole.is_some_and(|(_, number)| number.bytes().all(|c| c.is_ascii_digit()));
+    let starts_with_user = login.find([':', '/']).is_some_and(|at| login[at..].starts_with(':'));
+    if may_be_path || is_whole || !starts_with_user {
+        return rest.to_owned();
+    }
+    let login = login.replace('@', "%40").replace('/', "%2F").replace('#', "%23");
+    format!("//{login}@{host}{}", &rest[place.len()..])
+}
+
+fn without_options_of_others(scheme: &str, rest: &str) -> String {
+    let Some((place, options)) = rest.split_once('?').filter(|_| rest.starts_with("//")) else {
+        return rest.to_owned();
+    };
+    // What has an `@` may be a password with a `?`.
+    let is_of_others = |option: &&str| {
+        let name = option.split('=').next().unwrap_or_default();
+        let is_own = scheme.starts_with("postgres") && name == "connect_timeout";
+        let is_known = || OPTIONS_OF_OTHERS.iter().any(|other| is_same_option(other, name));
+        !options.contains('@') && !is_own && is_known()
+    };
+    let own: Vec<&str> = options.split('&').filter(|option| !is_of_others(option)).collect();
+    with_options(place, &own)
+}
+
+/// True for characters that nobody sees at the end of a line.
+fn is_blank(c: char) -> bool {
+    // A byte order mark, and what editors and web pages insert between words.
+    c.is_whitespace()
+        || c.is_control()
+        || matches!(c, '\u{feff}' | '\u{200b}'..='\u{200f}' | '\u{2060}')
+}
+
+/// Removes white space from the list of hosts: `//a, b` names the same servers as `//a,b`.
+fn with_joined_hosts(rest: &str) -> String {
+    let Some(place) = rest.strip_prefix("//") else { return rest.to_owned() };
+    let (authority, path) = place.split_at(place.find(['/', '?', '#']).unwrap_or(place.len()));
+    let (user, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
+    format!("//{user}{}{path}", hosts.replace(char::is_whitespace, ""))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_nobody_sees_makes_no_other_url() {
+        let plain = "etcd://u:p w@a,b?prefix=x y/";
+        for url in [
+            "etcd://u:p w@a,b?prefix=x y/\r",
+            "\u{feff}etcd://u:p w@a,b?prefix=x y/\r\n\n\n",
+            " \tetcd://u:p w@a,b?prefix=x y/ \u{a0}\u{200b}\0",
+            "ETCD://u:p w@a, b\r?prefix=x y/",
+            "Etcd://u:p w@a ,\n  b?prefix=x\r y/",
+        ] {
+            assert_eq!(clean_url(url).unwrap(), plain, "{url:?}");
+        }
+    }
+
+    #[test]
+    fn the_url_of_another_client_becomes_the_usual_one() {
+        for (url, usual) in [
+            ("valkey://h", "redis://h"),
+            ("valkeys+cluster://a,b?prefix=x", "rediss+cluster://a,b?prefix=x"),
+            ("zk://u:p@a,b/app", "zookeeper://u:p@a,b/app"),
+            ("postgresql+asyncpg://h/app", "postgresql://h/app"),
+            ("postgresql+tls://h/app", "postgres+tls://h/app"),
+            ("mysql+pymysql://h/app?charset=utf8mb4", "mysql://h/app"),
+            (
+                "postgres://h/app?connection_limit=1&schema=x&pgbouncer=true",
+                "postgres://h/app?schema=x",
+            ),
+            ("redis://h/1?protocol=3", "redis://h/1"),
+            ("redis+tls://h", "rediss://h"),
+            ("redis+socket:///run/r.sock", "redis+unix:///run/r.sock"),
+            ("postgis://h/app", "postgres://h/app"),
+            ("mysql://h/app?connectTimeout=9&cache_prep_stmts=1", "mysql://h/app"),
+            ("postgres://h/app?connect_timeout=9", "postgres://h/app?connect_timeout=9"),
+        ] {
+            assert_eq!(clean_url(url).unwrap(), usual);
+        }
+    }
+
+    #[test]
+    fn a_password_with_an_at_and_a_slash_leads_to_no_other_host() {
+        for (url, clean) in [
+            ("redis://:p@s/s@h:1/2?prefix=x", "redis://:p%40s%2Fs@h:1/2?prefix=x"),
+            ("redis://u:a/b+c=@h", "redis://u:a%2Fb+c=@h"),
+            ("redis://:p@a/0#x@b", "redis://:p@a/0#x@b"),
+            ("rediss+cluster://u:p/w#@a,b", "rediss+cluster://u:p%2Fw%23@a,b"),
+            ("postgres://u:p@s/s@h/app?a=b@c", "postgres://u:p%40s%2Fs@h/app?a=b@c"),
+            ("mysql://u:p@s/s@h/app", "mysql://u:p%40s%2Fs@h/app"),
+            ("postgres://u:p@h/my@app", "postgres://u:p@h/my@app"),
+            ("redis+unix:///run/a:b/c@d", "redis+unix:///run/a:b/c@d"),
+            ("zookeeper://u:p@h/a@b/c", "zookeeper://u:p@h/a@b/c"),
+        ] {
+            assert_eq!(clean_url(url).unwrap(), clean);
+            assert_eq!(clean_url(clean).unwrap(), clean);
+        }
+    }
+
+    #[test]
+    fn what_belongs_to_a_url_stays() {
+        let password = "postgres://u:a?pool&b@h/app";
+        assert_eq!(clean_url(password).unwrap(), password);
+        for url in ["sqlite:/My Files, a/L.db?fs=any", "redis://U:P@h/0?prefix=A%0A", "h", ""] {
+            assert_eq!(clean_url(url).unwrap(), url);
+        }
+    }
+
+    #[test]
+    fn quotes_are_named_and_the_password_is_not() {
+        for url in [
+            "\"redis://:hunter2@h\"",
+            "'redis://:hunter2@h'\n",
+            "redis://:hunter2@h\"",
+            "etcd://u:hunter2@h?prefix=\"a/\"&x=1",
+            "\"\"",
+        ] {
+            let error = clean_url(url).unwrap_err().to_string();
+            assert!(error.contains("quotes") && !error.contains("hunter2"), "{error}");
+        }
+    }
+}

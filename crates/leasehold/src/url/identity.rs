@@ -1,0 +1,95 @@
+//! Decides whether two URLs name the same store.
+//!
+//! Different releases compare these texts, or their hashes, so they must never change.
+
+use super::parse::Url;
+use super::redact::with_options;
+use super::scheme::Scheme;
+
+impl Url<'_> {
+    /// Returns one text for all spellings of a store: without the login, and with the default port
+    /// and Redis database. Compare it or hash it, and use [`Url::redacted`] for display.
+    pub fn identity(&self) -> String {
+        let literal = self.literal_identity();
+        let (scheme, port) = match self.scheme_name() {
+            _ if !self.has_slashes() => return literal,
+            scheme @ ("redis" | "rediss") => (scheme, 6379),
+            "postgres" | "postgresql" => ("postgres", 5432),
+            "mysql" | "mariadb" => ("mysql", 3306),
+            "etcd" => ("etcd", 2379),
+            "zookeeper" => ("zookeeper", 2181),
+            _ => return literal,
+        };
+        let url = Url { tail: &literal[self.head.len()..], ..*self }.split_at(None);
+        let (host, mut path) = (url.hosts(), url.path().to_owned());
+        // An IPv6 address has colons inside its brackets.
+        let has_port = host.rsplit(']').next().is_some_and(|end| end.contains(':'));
+        let is_one = !host.is_empty() && !host.contains(',');
+        let port = if is_one && !has_port { format!(":{port}") } else { String::new() };
+        let mut options: Vec<&str> = url.options().collect();
+        if self.scheme() == Some(Scheme::Redis) {
+            // The option overrides the path.
+            if let Some(at) = options.iter().position(|option| option.starts_with("db=")) {
+                path = options.remove(at).replacen("db=", "/", 1);
+            } else if path.len() < 2 {
+                path = "/0".into();
+            }
+        }
+        with_options(&format!("{scheme}://{host}{port}{path}"), &options)
+    }
+
+    /// Returns the identity that the earliest releases use: the URL as spelled, without the login.
+    pub fn literal_identity(&self) -> String {
+        // Released versions cut at the last `@` if the authority has none, even inside an option.
+        let authority = self.tail.split(['/', '?', '#']).next().unwrap_or_default();
+        let at = authority.rfind('@').or_else(|| self.tail.rfind('@'));
+        let url = self.split_at(at.filter(|_| self.has_slashes()));
+        format!("{}{}", self.head, url.without_secrets())
+    }
+
+    /// Returns the user if it selects the database, as in a PostgreSQL URL without a database.
+    pub fn database_of_user(&self) -> Option<&str> {
+        let is_named = self.path().len() > 1 || self.option("dbname").is_some();
+        let user = self.option("user").or_else(|| self.login?.split([':', '@']).next());
+        user.filter(|_| self.scheme() == Some(Scheme::Postgres) && !is_named)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn identities_are_those_of_released_versions() {
+        for (url, literal, identity) in [
+            ("redis://u:p@h", "redis://h", "redis://h:6379/0"),
+            (
+                "rediss://[::1]/1?db=2&ca=x",
+                "rediss://[::1]/1?db=2&ca=x",
+                "rediss://[::1]:6379/2?ca=x",
+            ),
+            ("postgresql://h/d?password=p", "postgresql://h/d", "postgres://h:5432/d"),
+            ("mariadb://u@h:1/d", "mariadb://h:1/d", "mysql://h:1/d"),
+            ("etcd://a,b?prefix=x", "etcd://a,b?prefix=x", "etcd://a,b?prefix=x"),
+            ("etcd://h?prefix=a@b", "etcd://b", "etcd://b:2379"),
+            ("redlock://:p@a,b,c", "redlock://a,b,c", "redlock://a,b,c"),
+            ("sqlite:/a@b.db?", "sqlite:/a@b.db?", "sqlite:/a@b.db?"),
+        ] {
+            let url = Url::parse(url);
+            assert_eq!((&*url.literal_identity(), &*url.identity()), (literal, identity));
+        }
+    }
+
+    #[test]
+    fn the_user_selects_a_postgres_database_only_if_the_url_has_none() {
+        for (url, user) in [
+            ("postgres://u:p@h", Some("u")),
+            ("postgres://u:p@h/?user=v", Some("v")),
+            ("postgres://u:p@h/d", None),
+            ("postgres://u@h?dbname=d", None),
+            ("mysql://u@h", None),
+        ] {
+            assert_eq!(Url::parse(url).database_of_user(), user, "{url}");
+        }
+    }
+}

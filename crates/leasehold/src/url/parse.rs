@@ -1,0 +1,126 @@
+//! Splits a URL into scheme, login, hosts, path and options.
+
+use super::scheme::Scheme;
+
+/// The options that hold a user or a password. Their values may contain an `@`.
+const LOGIN_OPTIONS: [&str; 5] =
+    ["user", "password", "sentinel_user", "sentinel_password", "sslpassword"];
+
+/// The parts of a store's URL, all still percent-encoded. `Debug` shows no password.
+///
+/// # Examples
+/// ```
+/// use leasehold::url::{Scheme, Url};
+///
+/// let url = Url::parse("redis://app:secret@cache/2");
+/// assert_eq!((url.scheme(), url.hosts()), (Some(Scheme::Redis), "cache"));
+/// assert_eq!(url.redacted(), "redis://…@cache/2");
+/// assert_eq!(url.identity(), "redis://cache:6379/2");
+/// ```
+#[derive(Clone, Copy, Default)]
+pub struct Url<'a> {
+    /// The scheme with its `:` or `://`.
+    pub(super) head: &'a str,
+    /// All that follows the head.
+    pub(super) tail: &'a str,
+    /// `USER:PASSWORD`, or `USER`.
+    pub(crate) login: Option<&'a str>,
+    /// The hosts and the path.
+    pub(crate) place: &'a str,
+    /// All that follows the `?`.
+    pub(crate) query: Option<&'a str>,
+}
+
+impl<'a> Url<'a> {
+    /// Splits a URL that [`clean_url`](super::clean_url) has returned. It never fails: the engine
+    /// validates the parts when it connects.
+    pub fn parse(url: &'a str) -> Url<'a> {
+        Url::with_options(url, &LOGIN_OPTIONS)
+    }
+
+    /// Splits a URL in which an `@` in the value of a `known` option does not end a password.
+    pub(super) fn with_options(url: &'a str, known: &[&str]) -> Url<'a> {
+        let colon = url.find(':').map_or(0, |at| at + 1);
+        let slashes = if url[colon..].starts_with("//") { 2 } else { 0 };
+        let (head, tail) = url.split_at(colon + slashes);
+        let url = Url { head, tail, ..Url::default() };
+        url.split_at(login_end(tail, known).filter(|_| !url.is_local()))
+    }
+
+    /// Splits the tail, with the login ending at the `@` at this index.
+    pub(super) fn split_at(self, at: Option<usize>) -> Url<'a> {
+        let rest = &self.tail[at.map_or(0, |at| at + 1)..];
+        let (place, query) = rest.split_once('?').map_or((rest, None), |(a, b)| (a, Some(b)));
+        Url { login: at.map(|at| &self.tail[..at]), place, query, ..self }
+    }
+
+    /// Returns the kind of store, or `None` for an unknown scheme.
+    pub fn scheme(&self) -> Option<Scheme> {
+        Scheme::named(self.scheme_name())
+    }
+
+    /// Returns the text before the first colon. In a malformed URL, it may be part of a password.
+    pub(crate) fn scheme_name(&self) -> &'a str {
+        self.head.split(':').next().unwrap_or_default()
+    }
+
+    /// Returns true if `//` follows the scheme.
+    pub(crate) fn has_slashes(&self) -> bool {
+        self.head.ends_with("://")
+    }
+
+    /// Returns true for a store without a server, whose URL has no login.
+    pub(super) fn is_local(&self) -> bool {
+        matches!(self.scheme(), Some(Scheme::Memory | Scheme::Sqlite))
+    }
+
+    /// Returns `HOST:PORT,HOST:PORT`, a bucket or a namespace. It may be empty.
+    pub fn hosts(&self) -> &'a str {
+        self.place.split('/').next().filter(|_| !self.is_local()).unwrap_or_default()
+    }
+
+    /// Returns the path with its leading slash, or the file of a `sqlite:` URL. It may be empty.
+    pub fn path(&self) -> &'a str {
+        &self.place[self.hosts().len()..]
+    }
+
+    /// Returns all that follows the `?`.
+    pub fn query(&self) -> Option<&'a str> {
+        self.query
+    }
+
+    /// Returns each option as `NAME=VALUE`.
+    pub(crate) fn options(&self) -> impl Iterator<Item = &'a str> + use<'a> {
+        self.query.unwrap_or_default().split('&').filter(|option| !option.is_empty())
+    }
+
+    /// Returns the value of the first option with exactly this name.
+    pub(super) fn option(&self, name: &str) -> Option<&'a str> {
+        self.options().find_map(|option| option.strip_prefix(name)?.strip_prefix('='))
+    }
+}
+
+/// Finds the `@` that ends the login. A password may contain an unescaped `@`, `/` or `?`.
+fn login_end(tail: &str, known: &[&str]) -> Option<usize> {
+    let authority = tail.find(['/', '?']).unwrap_or(tail.len());
+    if let Some(at) = tail[..authority].rfind('@') {
+        return Some(at);
+    }
+    let query = tail.find('?').unwrap_or(tail.len());
+    let at = tail[..query].rfind('@').or_else(|| tail.find('@'))?;
+    let is_value_of = |names: &[&str], separators: &[char]| {
+        let option = tail.get(query + 1..at).and_then(|options| options.rsplit(separators).next());
+        let name = option.and_then(|option| Some(option.split_once('=')?.0));
+        name.is_some_and(|name| names.iter().any(|known| is_same_option(known, name)))
+    };
+    let is_option = is_value_of(known, &['?', '&']) || is_value_of(&LOGIN_OPTIONS, &['&']);
+    (tail[..at].contains(':') && !is_option).then_some(at)
+}
+
+/// True if two names of an option differ only in letter case, `-` and `_`: `sslMode` is `ssl-mode`.
+pub(crate) fn is_same_option(one: &str, other: &str) -> bool {
+    fn letters(name: &str) -> impl Iterator<Item = char> {
+        name.chars().filter(|c| !matches!(c, '-' | '_')).map(|c| c.to_ascii_lowercase())
+    }
+    letters(one).eq(letters(other))
+}

@@ -1,0 +1,123 @@
+//! A URL for messages, without user and password.
+
+use super::parse::Url;
+use super::scheme::Scheme;
+use std::fmt;
+
+impl Url<'_> {
+    /// Returns the URL for display: `…` replaces the login, and options with a user or a password
+    /// are left out.
+    pub fn redacted(&self) -> String {
+        let (has_login, rest) = self.public_part();
+        format!("{}{}{rest}", self.head, if has_login { "…@" } else { "" })
+    }
+
+    /// Returns the URL without its login, and without options that hold a user or a password.
+    pub fn without_login(&self) -> String {
+        format!("{}{}", self.head, self.public_part().1)
+    }
+
+    /// Names the store and its address for a message, as in `Redis at cache:6379`.
+    pub fn title(&self) -> String {
+        let (_, rest) = self.public_part();
+        let url = Url { tail: &rest, ..*self }.split_at(None);
+        let host = Some(url.hosts()).filter(|host| !host.is_empty());
+        let kind = match self.scheme() {
+            Some(Scheme::Objects) => return format!("the bucket {}", url.hosts()),
+            Some(Scheme::Kubernetes) => {
+                return format!("Kubernetes, namespace {}", host.unwrap_or("of this user"));
+            }
+            Some(Scheme::Sqlite) => "the lock file",
+            Some(Scheme::Postgres) => "PostgreSQL",
+            Some(Scheme::MySql) if self.scheme_name() == "mariadb" => "MariaDB",
+            Some(Scheme::MySql) => "MySQL",
+            Some(Scheme::Etcd) => "etcd",
+            Some(Scheme::ZooKeeper) => "ZooKeeper",
+            Some(scheme) if scheme.is_redis() => "Redis",
+            _ => "the store",
+        };
+        // A PostgreSQL URL may have its host in an option.
+        format!("{kind} at {}", host.or(url.option("host")).unwrap_or(url.place))
+    }
+
+    /// Returns whether there is a login, and the text after it that is safe to show.
+    fn public_part(&self) -> (bool, String) {
+        let rest = self.without_secrets();
+        // If the login is absent or has unescaped characters, any later `@` may end a password.
+        let is_certain = self.is_local() || self.login.is_some_and(|it| !it.contains(['/', '?']));
+        match rest.rsplit_once('@').filter(|_| !is_certain) {
+            Some((_, rest)) => (true, rest.to_owned()),
+            None => (self.login.is_some(), rest),
+        }
+    }
+
+    /// Returns hosts, path and options, without options such as `user` and `sentinel_password`.
+    pub(super) fn without_secrets(&self) -> String {
+        let is_harmless = |option: &&str| {
+            let name = option.split('=').next().unwrap_or_default();
+            // The stores also accept `Password` and `PASS_WORD`.
+            let name = name.replace(['-', '_'], "").to_ascii_lowercase();
+            !["user", "password"].iter().any(|secret| name.ends_with(secret))
+        };
+        let options = self.query.iter().flat_map(|query| query.split('&'));
+        with_options(self.place, &options.filter(is_harmless).collect::<Vec<_>>())
+    }
+}
+
+/// Appends options to a URL that has none.
+pub(crate) fn with_options(place: &str, options: &[&str]) -> String {
+    if options.is_empty() { place.to_owned() } else { format!("{place}?{}", options.join("&")) }
+}
+
+impl fmt::Debug for Url<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.redacted())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::url::clean_url;
+
+    #[test]
+    fn no_part_of_a_password_is_shown() {
+        let forms = [
+            "redis://u:PW@h/0",
+            "rediss+cluster://:PW@a,b?prefix=x",
+            "postgres://u:PW@h:1/db?sslmode=require",
+            "etcd://u:PW@h:1?prefix=x",
+            "postgres://h:1/db?password=PW&schema=x",
+            "postgres://h/db?user=me@server&password=PW",
+            "redis+unix:///s?db=1&Pass_Word=PW",
+            "redis+sentinel://h:1/n?sentinel_password=PW",
+            "redis:u:PW@h",
+        ];
+        for form in forms {
+            for password in ["QQ", "QQ@QQ", "QQ/QQ", "QQ?QQ", "QQ#QQ", "QQ:QQ", "QQ?QQ=QQ@QQ"] {
+                let text = clean_url(&form.replace("PW", password)).unwrap();
+                let url = Url::parse(&text);
+                for shown in [url.redacted(), url.without_login(), url.title()] {
+                    assert!(!shown.contains("QQ"), "{text} is shown as {shown}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn all_but_the_login_is_shown() {
+        for (url, redacted, title) in [
+            ("redis://h:1/0", "redis://h:1/0", "Redis at h:1"),
+            ("redis://u:p@h?prefix=a@b", "redis://…@h?prefix=a@b", "Redis at h"),
+            ("redis+unix:///s?db=1&user=u", "redis+unix:///s?db=1", "Redis at /s"),
+            ("postgres:///d?host=h&user=a@b", "postgres:///d?host=h", "PostgreSQL at h"),
+            ("mariadb://u@h/d", "mariadb://…@h/d", "MariaDB at h"),
+            ("sqlite:///a@b/c.db", "sqlite:///a@b/c.db", "the lock file at /a@b/c.db"),
+            ("s3://b/locks", "s3://b/locks", "the bucket b"),
+            ("kubernetes://", "kubernetes://", "Kubernetes, namespace of this user"),
+        ] {
+            let url = Url::parse(url);
+            assert_eq!((&*url.redacted(), &*url.title()), (redacted, title));
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! The kind of store that a URL names.
+
+/// The kind of store that a URL names, with or without TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Scheme {
+    /// `memory:`
+    Memory,
+    /// `sqlite:`
+    Sqlite,
+    /// `redis://`, `rediss://` and `redis+unix://`
+    Redis,
+    /// `redis+sentinel://` and `rediss+sentinel://`
+    RedisSentinel,
+    /// `redis+cluster://` and `rediss+cluster://`
+    RedisCluster,
+    /// `redlock://` and `redlocks://`
+    Redlock,
+    /// `postgres://`, `postgresql://` and `postgres+tls://`
+    Postgres,
+    /// `mysql://`, `mariadb://` and `mysql+tls://`
+    MySql,
+    /// `etcd://` and `etcd+tls://`
+    Etcd,
+    /// `zookeeper://` and `zookeeper+tls://`
+    ZooKeeper,
+    /// `s3://`, `gs://` and `az://`
+    Objects,
+    /// `kubernetes://`
+    Kubernetes,
+}
+
+impl Scheme {
+    /// Looks up a scheme as [`clean_url`](super::clean_url) spells it.
+    pub(super) fn named(name: &str) -> Option<Scheme> {
+        Some(match name {
+            "memory" => Scheme::Memory,
+            "sqlite" => Scheme::Sqlite,
+            "redis+sentinel" | "rediss+sentinel" => Scheme::RedisSentinel,
+            "redis+cluster" | "rediss+cluster" => Scheme::RedisCluster,
+            // The Redis engine answers a misspelled variant with a list of the right ones.
+            _ if name.starts_with("redis") => Scheme::Redis,
+            "redlock" | "redlocks" => Scheme::Redlock,
+            "postgres" | "postgresql" | "postgres+tls" => Scheme::Postgres,
+            "mysql" | "mariadb" | "mysql+tls" => Scheme::MySql,
+            "etcd" | "etcd+tls" => Scheme::Etcd,
+            "zookeeper" | "zookeeper+tls" => Scheme::ZooKeeper,
+            "s3" | "gs" | "az" => Scheme::Objects,
+            "kubernetes" => Scheme::Kubernetes,
+            _ => return None,
+        })
+    }
+
+    /// Returns the Cargo feature that has the engine. The in-memory engine needs none.
+    pub(crate) fn feature(self) -> &'static str {
+        match self {
+            Scheme::Memory => "",
+            Scheme::Sqlite => "sqlite",
+            Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster | Scheme::Redlock => {
+                "redis"
+            }
+            Scheme::Postgres => "postgres",
+            Scheme::MySql => "mysql",
+            Scheme::Etcd => "etcd",
+            Scheme::ZooKeeper => "zookeeper",
+            Scheme::Objects => "objects",
+            Scheme::Kubernetes => "kubernetes",
+        }
+    }
+
+    /// Returns true for one Redis server, Sentinel, Cluster and Redlock.
+    pub fn is_redis(self) -> bool {
+        self.feature() == "redis"
+    }
+}
