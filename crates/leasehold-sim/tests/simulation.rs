@@ -50,6 +50,7 @@ fn seeds_that_found_a_fault_pass() {
         (46276, "the checker did not allow for a hand-off to a waiter that then gave up"),
         (59061, "a set that ran out of time blamed a healthy store"),
         (79245, "a set with a very short timeout called a free lock busy"),
+        (93116, "a sweep that was cancelled kept an acquire from reading the store's clock"),
     ];
 
     for (seed, fault) in seeds {

@@ -70,8 +70,10 @@ impl StoreClock {
         if asked.is_some_and(|asked| now.since(asked) < READING_LIFE) {
             return;
         }
+        let outcome = http.world().until(now + READING_LIFE, probe).await;
+        // An attempt that its caller has cancelled must not keep others from reading.
         *asked = Some(now);
-        let stamp = match http.world().until(now + READING_LIFE, probe).await {
+        let stamp = match outcome {
             Some(Ok(Some(stamp))) => stamp,
             // A user that may only read must not fill the store's log with refused writes.
             Some(Err(error)) if error.kind() == ErrorKind::Permission => {
