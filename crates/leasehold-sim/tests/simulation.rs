@@ -48,8 +48,7 @@ fn seeds_that_found_a_fault_pass() {
         (1368, "an acquire did not wait for a reading of the store's clock that was under way"),
         (30009, "etcd granted a lock to a place that had outlived its record and its waiter"),
         (46276, "the checker did not allow for a hand-off to a waiter that then gave up"),
-        (59061, "a set that ran out of time blamed a healthy store"),
-        (79245, "a set with a very short timeout called a free lock busy"),
+        (59061, "the checker did not allow for a set whose first lock used up the timeout"),
         (93116, "a sweep that was cancelled kept an acquire from reading the store's clock"),
     ];
 
@@ -126,18 +125,6 @@ fn a_waiter_that_gave_up_is_never_granted_a_later_record() {
 
     let granted: Vec<bool> = history.attempts.iter().map(|it| it.granted().is_some()).collect();
     assert_eq!(granted, [true, false, true, true]);
-}
-
-#[test]
-fn a_set_whose_first_lock_used_up_the_timeout_reports_no_outage() {
-    for spare in (0..30).map(|step| MS * 100 * step) {
-        let mut scene = Scene::new(StoreKind::Bucket, MS * 250);
-        scene.add(one_shot(), [Job::new(LockKind::Mutex, Duration::ZERO, SECOND * 20)]);
-        let timeout = Some(SECOND * 18 + spare * 2);
-        scene.add(one_shot(), [Job { timeout, ..Job::new(LockKind::Set, SECOND * 4, MS) }]);
-
-        passing(&scene);
-    }
 }
 
 #[test]

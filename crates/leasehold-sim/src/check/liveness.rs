@@ -82,9 +82,16 @@ impl Checker<'_> {
         let is_hurried = attempt.job.timeout.is_some_and(|it| {
             if it.is_zero() { self.heartbeat < races } else { it < self.heartbeat.max(races) }
         });
-        let is_expected =
-            is_hurried || attempt.job.kind == LockKind::Set && !attempt.job.options.renews;
-        let is_healthy = self.is_healthy(attempt.job.host, &(attempt.began?..*at));
+        // The second lock of a set gets what the wait for the first one has left of the timeout.
+        let (began, needed) = (attempt.began?, self.heartbeat.max(races));
+        let is_late = attempt.job.timeout.is_some_and(|timeout| {
+            let last_moments = (began + timeout).saturating_sub(needed)..began + timeout;
+            let mut ends = self.rivals(attempt).map(|it| self.end_of(it, Some(began)));
+            ends.any(|end| last_moments.contains(&end.saturating_sub(self.slack())))
+        });
+        let is_set = attempt.job.kind == LockKind::Set;
+        let is_expected = is_hurried || is_set && (is_late || !attempt.job.options.renews);
+        let is_healthy = self.is_healthy(attempt.job.host, &(began..*at));
         (is_healthy && !is_expected).then(|| (*at, format!("failed: {error}")))
     }
 

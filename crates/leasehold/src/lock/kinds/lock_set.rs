@@ -2,7 +2,7 @@
 
 use super::Lock;
 use crate::driver::WaitLimit;
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::lock::guard::Guard;
 use crate::outcome::Released;
 use futures_util::StreamExt;
@@ -41,9 +41,6 @@ pub struct LockSet {
     /// In the order of their names, none of them twice.
     locks: Vec<Lock>,
 }
-
-/// With less of its timeout left than this, a request may not get its answer from a healthy store.
-const LAST_MOMENT: Duration = Duration::from_secs(2);
 
 /// A set of one.
 impl From<Lock> for LockSet {
@@ -116,27 +113,18 @@ impl LockSet {
     /// `None` and holds none.
     ///
     /// # Errors
-    /// Those of [`LockSet::acquire`] and [`Lock::acquire_timeout`].
+    /// Those of [`LockSet::acquire`] and [`Lock::acquire_timeout`]. Each lock gets the rest of the
+    /// timeout. If that ends before the store can answer, the error is
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable), since the lock may be free.
     ///
     /// # Cancel safety
     /// Dropping the future gives back the locks that were acquired so far.
     pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Option<GuardSet>, Error> {
-        let (give_up, mut left) = (self.now() + timeout, timeout);
-        let limit = || {
-            left = give_up.since(self.now());
-            WaitLimit::For(left)
-        };
-        let taken = self.take(limit).await;
-        // The wait for the earlier locks used up the time. The store has just granted one of them,
-        // so it is not down.
-        let is_spent = !left.is_zero() && left < LAST_MOMENT && left + LAST_MOMENT <= timeout;
-        match taken {
-            Err(error) if error.kind() == ErrorKind::Unavailable && is_spent => Ok(None),
-            taken => taken,
-        }
+        let give_up = self.now() + timeout;
+        self.take(|| WaitLimit::For(give_up.since(self.now()))).await
     }
 
-    async fn take(&self, mut limit: impl FnMut() -> WaitLimit) -> Result<Option<GuardSet>, Error> {
+    async fn take(&self, limit: impl Fn() -> WaitLimit) -> Result<Option<GuardSet>, Error> {
         // A return drops it, and so does the caller that drops this future.
         let mut part = PartOfSet { guards: Vec::with_capacity(self.locks.len()) };
         let (first, others) = self.locks.split_first().expect("a set has a lock");
@@ -162,11 +150,7 @@ struct PartOfSet {
 impl PartOfSet {
     /// Acquires the other locks in turn; false if one is busy. Stops waiting once an earlier one is
     /// lost: the set is not held as a whole any more, and others may wait for the rest.
-    async fn take(
-        &mut self,
-        locks: &[Lock],
-        mut limit: impl FnMut() -> WaitLimit,
-    ) -> Result<bool, Error> {
+    async fn take(&mut self, locks: &[Lock], limit: impl Fn() -> WaitLimit) -> Result<bool, Error> {
         // Each guard is watched once, so that the work is linear in the number of locks.
         let mut ends = FuturesUnordered::new();
         for lock in locks {
