@@ -4,7 +4,7 @@
 mod support;
 
 use leasehold::engine::{Event, Operation, Request};
-use leasehold::{ClaimId, ErrorKind, Instant, Token};
+use leasehold::{ClaimId, ErrorKind, Instant, Released, Token};
 use leasehold_core::{ClaimReply, LeaseSpan, ReleaseReply, RenewReply};
 use leasehold_wire::Space;
 use std::time::Duration;
@@ -70,6 +70,31 @@ async fn a_renewal_or_release_whose_answer_was_lost_may_be_repeated() {
     assert!(!exists(&server, "r"));
     client.hear_reconnect().await;
     assert_eq!(client.release("r", claim).await.unwrap(), ReleaseReply::Absent);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_release_of_an_abandoned_hold_is_retried_while_the_caller_wants_it() {
+    let server = RedisServer::start();
+    let proxy = Proxy::to(server.port());
+    let owner = leasehold::Client::connect(&server.url()).await.unwrap();
+    let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
+    for retries in [true, false] {
+        let lock = owner.mutex(format!("r{retries}")).unwrap().ttl(Duration::from_secs(600));
+        let hold = lock.acquire().await.unwrap().detach().await.unwrap();
+        let claimed = client.claimed(&hold.resource, hold.claim).unwrap();
+        proxy.lose_answer_to(hold.claim.to_string().as_bytes());
+        let mut errors = 0;
+
+        let released = claimed.release_abandoned_retrying(Duration::ZERO, |_| {
+            errors += 1;
+            retries
+        });
+        let released = released.await.map_err(|error| error.kind());
+
+        let expected = if retries { Ok(Released::Released) } else { Err(ErrorKind::Unavailable) };
+        assert_eq!((released, errors > 0), (expected, true));
+    }
+    assert!(!exists(&server, "rtrue"));
 }
 
 /// Claims until the engine reports at once that it has no connection. That claim was not sent.

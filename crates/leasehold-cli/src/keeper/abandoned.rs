@@ -4,7 +4,7 @@ use super::messages::HeldLock;
 use crate::os::{now, runtime};
 use crate::output::fault::Fault;
 use crate::store::client::disconnect;
-use leasehold::{Client, Instant};
+use leasehold::{Client, Error, ErrorKind, Instant};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -39,6 +39,7 @@ async fn release_claim(
     };
     let closed = Instant::from_nanos(if is_done { hold.closed_until_ns } else { 0 });
     let keep = closed.since(now()).max(Duration::from_millis(hold.delay_ms));
-    client.claimed(&hold.name, claim)?.release_abandoned(keep).await?;
+    let is_outage = |error: &Error| error.kind() == ErrorKind::Unavailable;
+    client.claimed(&hold.name, claim)?.release_abandoned_retrying(keep, is_outage).await?;
     Ok(())
 }

@@ -21,6 +21,10 @@ pub struct Claimed {
 /// How long a call waits for its reply.
 const LIMIT: Duration = Duration::from_secs(2);
 
+/// The first and the longest pause before a retry.
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
+const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+
 impl Claimed {
     pub(crate) fn new(
         session: Arc<ClientSession>,
@@ -87,6 +91,37 @@ impl Claimed {
     /// The store may still execute the release.
     pub async fn release_abandoned(&self, keep: Duration) -> Result<Released, Error> {
         self.end(ReleaseMode::Own { keep }).await
+    }
+
+    /// Like [`Claimed::release_abandoned`], but retries after each error for which `retry_if`
+    /// returns true. If a retry finds the hold gone, an earlier attempt counts as its release.
+    ///
+    /// # Errors
+    /// The first error for which `retry_if` returns false.
+    ///
+    /// # Cancel safety
+    /// Dropping the future stops the retries. The store may still execute the release.
+    pub async fn release_abandoned_retrying(
+        &self,
+        keep: Duration,
+        mut retry_if: impl FnMut(&Error) -> bool,
+    ) -> Result<Released, Error> {
+        let (driver, mut pause) = (self.session.driver(), Duration::ZERO);
+        loop {
+            match self.release_abandoned(keep).await {
+                Err(error) if retry_if(&error) => {}
+                Ok(Released::Gone) if !pause.is_zero() => return Ok(Released::Released),
+                result => return result,
+            }
+            pause = (pause * 2).clamp(FIRST_PAUSE, LONGEST_PAUSE);
+            // The caller's runtime may have no timers, so the driver's thread sleeps.
+            let world = driver.world().clone();
+            let sleep = |_| async move {
+                world.sleep(pause).await;
+                Ok(())
+            };
+            let _ = driver.call(pause + LIMIT, sleep).await;
+        }
     }
 
     /// True if the claim holds and was not detached.

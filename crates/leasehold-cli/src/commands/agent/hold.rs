@@ -7,10 +7,6 @@ use futures_util::future::join_all;
 use leasehold::{Client, Error, Guard, GuardSet, Instant, LostWhy, Released};
 use std::fmt;
 use std::time::Duration;
-use tokio::time::sleep;
-
-/// The pause after an attempt that the store did not answer.
-const RETRY: Duration = Duration::from_millis(500);
 
 /// What one `acquire` of a client has brought: a lock, or several at once.
 pub struct AgentHold {
@@ -181,8 +177,9 @@ impl AgentHold {
         let end = async |guard: &Guard| {
             let Ok(claimed) = client.claimed(guard.resource(), guard.claim()) else { return };
             // Until the store answers, the guard keeps the lock.
-            while !guard.remaining().is_zero() && claimed.release_abandoned(keep).await.is_err() {
-                sleep(RETRY).await;
+            let is_held = || !guard.remaining().is_zero();
+            if is_held() {
+                let _ = claimed.release_abandoned_retrying(keep, |_| is_held()).await;
             }
         };
         join_all(self.guards().iter().map(end)).await;

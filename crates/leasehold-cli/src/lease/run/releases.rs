@@ -93,7 +93,7 @@ async fn release_guard(
 ) -> Result<Released, Error> {
     let (name, claim, deadline) = (guard.resource().clone(), guard.claim(), guard.deadline());
     match guard.release().await {
-        Err(error) if error.kind() == ErrorKind::Unavailable => outages.failed(&error),
+        Err(error) if is_outage(&error, outages) => {}
         answer => return answer,
     }
     let holds = |info: &ClaimInfo| info.claim == Some(claim) && info.state != ClaimState::Cooldown;
@@ -114,15 +114,14 @@ async fn release_open(
     outages: &Outages,
 ) -> Result<Released, Error> {
     let claimed = client.claimed(guard.resource(), guard.claim())?;
-    let mut is_repeated = false;
-    loop {
-        match claimed.release_abandoned(Duration::ZERO).await {
-            Err(error) if error.kind() == ErrorKind::Unavailable => outages.failed(&error),
-            // Only the answer to the release before was lost.
-            Ok(Released::Gone) if is_repeated => return Ok(Released::Released),
-            answer => return answer,
-        }
-        is_repeated = true;
-        sleep(RETRY).await;
+    claimed.release_abandoned_retrying(Duration::ZERO, |error| is_outage(error, outages)).await
+}
+
+/// Returns true for an error that a retry may overcome, and reports the outage.
+fn is_outage(error: &Error, outages: &Outages) -> bool {
+    let is_outage = error.kind() == ErrorKind::Unavailable;
+    if is_outage {
+        outages.failed(error);
     }
+    is_outage
 }
