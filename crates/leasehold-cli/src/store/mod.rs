@@ -7,9 +7,8 @@ pub mod revoke;
 use crate::args::options::StoreOptions;
 use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
-use leasehold::diagnose::text;
-use leasehold::engines::clean_url;
 use leasehold::engines::sqlite::default_path;
+use leasehold::url::{Scheme, Url, clean_url};
 use leasehold::{Client, ClientBuilder, Error, Fallback, Observed, Observer, What};
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -29,7 +28,7 @@ const LOCAL_UNSAFE: &str = "local-unsafe";
 
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&text::redacted(&self.url))
+        f.write_str(&Url::parse(&self.url).redacted())
     }
 }
 
@@ -42,7 +41,7 @@ impl Store {
     /// process.
     pub fn choose(options: &StoreOptions) -> Result<Store, Fault> {
         let store = Store::choose_any(options)?;
-        if store.url.starts_with("memory:") {
+        if store.scheme() == Some(Scheme::Memory) {
             let why = "memory: locks nothing here, since it ends with this process; use sqlite:PATH or redis://HOST";
             return Err(Fault::usage(why));
         }
@@ -92,7 +91,7 @@ impl Store {
         }
         let Some(whole) = from_root(&url) else { return Ok(Store::at(url)) };
         if !quiet {
-            let path = whole.trim_start_matches("sqlite:").split('?').next().unwrap_or_default();
+            let path = Url::parse(&whole).path();
             print_message(format_args!(
                 "using {path}: a relative path names another lock file in each directory"
             ));
@@ -113,10 +112,9 @@ impl Store {
     /// Warns if the URL names a lock file that does not exist yet. A command that only reads may
     /// have a mistyped path.
     pub fn warn_if_missing(&self) {
-        let Some(rest) = self.url.strip_prefix("sqlite:") else { return };
-        let path = Path::new(rest.split('?').next().unwrap_or_default().trim_start_matches("//"));
+        let path = Path::new(Url::parse(&self.url).path());
         // A path with an escaped character is not decoded here.
-        if !path.exists() && !rest.contains('%') {
+        if self.scheme() == Some(Scheme::Sqlite) && !path.exists() && !self.url.contains('%') {
             print_message(format_args!(
                 "{} is a new lock file: nothing was locked there before",
                 path.display()
@@ -129,15 +127,20 @@ impl Store {
         &self.url
     }
 
+    /// Returns the kind of store; `None` for an unknown scheme.
+    pub fn scheme(&self) -> Option<Scheme> {
+        Url::parse(&self.url).scheme()
+    }
+
     /// Names the store and its address, without a secret.
     pub fn title(&self) -> String {
         let urls = std::iter::once(self.url()).chain(self.fallback());
-        urls.map(titled).collect::<Vec<_>>().join(" or ")
+        urls.map(|url| Url::parse(url).title()).collect::<Vec<_>>().join(" or ")
     }
 
     /// Returns true if other programs may have locks in this store.
     pub fn is_redis(&self) -> bool {
-        ["redis", "valkey"].iter().any(|scheme| self.url.starts_with(scheme))
+        self.scheme().is_some_and(|scheme| scheme.is_redis() && scheme != Scheme::Redlock)
     }
 
     /// Connects.
@@ -165,18 +168,19 @@ impl Store {
 
     /// Returns a number that is equal for equal stores, and reveals no password.
     pub fn fingerprint(&self) -> String {
-        hashed(&usual(&text::without_user(&absolute(&self.url))))
+        hashed(&Url::parse(&absolute(&self.url)).identity())
     }
 
     /// Returns the fingerprint that `f572e2c` gives this store: that of the URL as it is spelled.
     pub fn literal_fingerprint(&self) -> String {
-        hashed(&text::without_user(&absolute(&self.url)))
+        hashed(&Url::parse(&absolute(&self.url)).literal_identity())
     }
 
     /// Returns such a number for the user and the variables that lead one URL to several stores.
     pub fn place(&self) -> String {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-        hashed(&(database_of_user(&self.url) + &led_by(&self.url, variable)))
+        let user = Url::parse(&self.url).database_of_user().map(|user| format!("@{user}"));
+        hashed(&(user.unwrap_or_default() + &led_by(&self.url, variable)))
     }
 }
 
@@ -233,36 +237,6 @@ fn first_line(file: &Path) -> Result<String, Fault> {
     Ok(url)
 }
 
-/// Returns the kind of store that a URL names, and its address.
-fn titled(url: &str) -> String {
-    let bare = text::without_user(url);
-    let (scheme, rest) = bare.split_once(':').unwrap_or((bare.as_str(), ""));
-    let kind = match scheme.split('+').next().unwrap_or_default() {
-        "etcd" => "etcd",
-        "mariadb" => "MariaDB",
-        "mysql" => "MySQL",
-        "postgres" | "postgresql" => "PostgreSQL",
-        "redis" | "rediss" | "redlock" | "redlocks" => "Redis",
-        "sqlite" => "the lock file",
-        "valkey" | "valkeys" => "Valkey",
-        "zookeeper" => "ZooKeeper",
-        "s3" | "gs" | "az" => "the bucket",
-        "kubernetes" => "Kubernetes",
-        _ => "the store",
-    };
-    let (place, options) = rest.split_once('?').unwrap_or((rest, ""));
-    let place = place.strip_prefix("//").unwrap_or(place);
-    let host = place.split('/').next().filter(|host| !host.is_empty());
-    // A URL of PostgreSQL may have its host there.
-    let option = options.split('&').find_map(|option| option.strip_prefix("host="));
-    match kind {
-        // The host of the URL is the name.
-        "the bucket" => format!("{kind} {}", host.unwrap_or_default()),
-        "Kubernetes" => format!("{kind}, namespace {}", host.unwrap_or("of this user")),
-        _ => format!("{kind} at {}", host.or(option).unwrap_or(place)),
-    }
-}
-
 /// Returns the URL that the user probably meant by hosts and ports: the usual port tells the store.
 /// `None` for a text that may hold a password.
 fn with_scheme(text: &str) -> Option<String> {
@@ -317,52 +291,6 @@ fn encoded(path: &Path) -> String {
     text
 }
 
-/// Returns one spelling of a URL without a user for all that lead to the same locks: with the port,
-/// and the number of a Redis database. Two that are not known to be the same stay different.
-fn usual(url: &str) -> String {
-    let Some((scheme, rest)) = url.split_once("://") else { return url.into() };
-    let (scheme, port) = match scheme {
-        "redis" | "rediss" => (scheme, 6379),
-        "postgres" | "postgresql" => ("postgres", 5432),
-        "mysql" | "mariadb" => ("mysql", 3306),
-        "etcd" => (scheme, 2379),
-        "zookeeper" => (scheme, 2181),
-        _ => return url.into(),
-    };
-    let (place, options) = rest.split_once('?').unwrap_or((rest, ""));
-    let (host, path) = place.split_at(place.find('/').unwrap_or(place.len()));
-    // An address of version 6 has brackets.
-    let has_port = host.rsplit(']').next().is_some_and(|end| end.contains(':'));
-    let is_one = !host.is_empty() && !host.contains(',');
-    let host = if has_port || !is_one { host.to_owned() } else { format!("{host}:{port}") };
-    let mut options: Vec<&str> = options.split('&').filter(|option| !option.is_empty()).collect();
-    let mut path = path.to_owned();
-    if scheme.starts_with("redis") {
-        // The option wins.
-        if let Some(at) = options.iter().position(|option| option.starts_with("db=")) {
-            path = options.remove(at).replacen("db=", "/", 1);
-        } else if path.len() < 2 {
-            path = "/0".into();
-        }
-    }
-    let mark = if options.is_empty() { "" } else { "?" };
-    format!("{scheme}://{host}{path}{mark}{}", options.join("&"))
-}
-
-/// Returns the user's name if it decides which database has the locks: PostgreSQL takes the one of
-/// that name for a URL without a database. Empty for all other URLs.
-fn database_of_user(url: &str) -> String {
-    let (scheme, rest) = url.split_once("://").unwrap_or_default();
-    let (place, options) = rest.split_once('?').unwrap_or((rest, ""));
-    let option = |name: &str| options.split('&').find_map(|option| option.strip_prefix(name));
-    let is_named = place.split_once('/').is_some_and(|(_, path)| !path.is_empty());
-    if !scheme.starts_with("postgres") || is_named || option("dbname=").is_some() {
-        return String::new();
-    }
-    let by_login = || rest.split([':', '@']).next().filter(|_| rest.contains('@'));
-    option("user=").or_else(by_login).map_or(String::new(), |user| format!("@{user}"))
-}
-
 /// The variables that lead the same URL to another store.
 const LEADING: [(&str, &[&str]); 3] = [
     ("az:", &["AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME"]),
@@ -379,9 +307,11 @@ fn led_by(url: &str, variable: impl Fn(&str) -> Option<String>) -> String {
 
 /// Resolves the path of a `sqlite:` URL, so that it means the same file from any directory.
 fn absolute(url: &str) -> String {
-    let Some(rest) = url.strip_prefix("sqlite:") else { return url.into() };
-    let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let path = path.strip_prefix("//").unwrap_or(path);
+    let parsed = Url::parse(url);
+    if parsed.scheme() != Some(Scheme::Sqlite) {
+        return url.into();
+    }
+    let (path, query) = (parsed.path(), parsed.query().unwrap_or_default());
     let whole = fs::canonicalize(path)
         .or_else(|_| std::path::absolute(path))
         .unwrap_or_else(|_| path.into());

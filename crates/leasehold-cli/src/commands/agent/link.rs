@@ -2,6 +2,7 @@
 
 use super::capacities::CapacityNews;
 use crate::store::Store;
+use leasehold::url::Scheme;
 use leasehold::{Client, Error, ErrorKind, Guard};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
@@ -140,8 +141,7 @@ impl StoreLink {
 
     /// Returns how long this store may take for one answer, as in a non-blocking acquire.
     fn answer_limit(&self) -> Duration {
-        let url = self.key.store.url();
-        let is_http = ["s3:", "gs:", "az:", "kubernetes:"].iter().any(|name| url.starts_with(name));
+        let is_http = matches!(self.key.store.scheme(), Some(Scheme::Objects | Scheme::Kubernetes));
         Duration::from_secs(if is_http { 10 } else { 2 })
     }
 

@@ -14,6 +14,7 @@ use crate::output::fault::{Fault, refused};
 use crate::output::view::millis;
 use crate::store::Store;
 use crate::store::client::disconnect;
+use leasehold::url::Scheme;
 use leasehold::{Client, HoldPolicy, Instant, Mutex};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -53,7 +54,7 @@ pub async fn verify(args: &Bench, store: &Store, signals: &Signals) -> Result<Ve
 
 fn check(args: &Bench, store: &Store, ttl: Duration) -> Result<(), Fault> {
     HoldPolicy::with_ttl(ttl).check().map_err(|error| Fault::usage(format!("--ttl: {error}")))?;
-    if store.url().starts_with("memory:") {
+    if store.scheme() == Some(Scheme::Memory) {
         return Err(Fault::usage(
             "--verify needs a store that processes can share, and memory: lives in one process",
         ));
