@@ -187,8 +187,13 @@ async fn serve_pipes(server: &Rc<AgentServer>) -> Result<(), Fault> {
     let requests = input.file().and_then(pipe::Receiver::from_file_unchecked).map_err(no_pipe)?;
     let answers = output.file().and_then(pipe::Sender::from_file_unchecked).map_err(no_pipe)?;
     let parent = getppid().map(|pid| pid.as_raw_nonzero().get());
-    Session::serve(server, (requests, answers), ClientProcess { pid: parent, is_client: false })
-        .await;
+    Session::serve(
+        &server.clients,
+        server.closes(),
+        (requests, answers),
+        ClientProcess { pid: parent, is_client: false },
+    )
+    .await;
     Ok(())
 }
 

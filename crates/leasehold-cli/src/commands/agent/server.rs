@@ -80,7 +80,8 @@ impl AgentServer {
                 write.await;
             } else {
                 Session::serve(
-                    &server,
+                    &server.clients,
+                    server.closes(),
                     stream.into_split(),
                     ClientProcess { pid: peer.pid(), is_client: true },
                 )

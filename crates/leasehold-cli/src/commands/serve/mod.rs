@@ -9,6 +9,7 @@ mod order;
 mod page;
 mod past;
 mod records;
+mod state;
 mod store_metrics;
 mod troubles;
 mod views;
@@ -29,8 +30,9 @@ use axum::routing::get;
 use futures_util::future::join;
 use listener::{LimitedListener, Peer};
 use monitor::StoreMonitor;
+use state::ServerState;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Mutex;
@@ -42,17 +44,6 @@ const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// How long answers in progress may take after a signal to end.
 const FAREWELL: Duration = Duration::from_secs(5);
-
-/// The state that all requests share.
-struct ServerState {
-    watcher: Arc<Watcher>,
-    /// The number of locks that have metrics of their own.
-    max: usize,
-    access: Access,
-    store: Store,
-    /// The findings of `leasehold doctor` as JSON, and when they were made.
-    findings: Mutex<Option<(Instant, String)>>,
-}
 
 /// Serves until a signal ends it.
 pub fn serve(args: Serve) -> Result<Code, Fault> {

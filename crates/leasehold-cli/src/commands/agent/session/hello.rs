@@ -1,10 +1,10 @@
 //! The first request of a connection, which chooses the protocol version and the store.
 
 use crate::commands::agent::answers::Greeting;
+use crate::commands::agent::clients::StoreClients;
 use crate::commands::agent::lines::{Outbox, RequestReader};
 use crate::commands::agent::link::StoreLink;
 use crate::commands::agent::requests::{AgentRequest, Hello, VERSION};
-use crate::commands::agent::server::AgentServer;
 use leasehold::{Error, ErrorKind};
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ const FIRST_LOOK: Duration = Duration::from_millis(100);
 
 /// Reads and answers the first request. Returns the protocol version and the store that it names.
 pub async fn begin(
-    server: &AgentServer,
+    clients: &Rc<StoreClients>,
     input: &mut RequestReader<impl AsyncRead + Unpin>,
     outbox: &Outbox,
     pid: Option<i32>,
@@ -26,22 +26,22 @@ pub async fn begin(
         outbox.fail(id, Error::config("the first request must be hello"));
         return None;
     };
-    let store = connect(server, &hello, pid).await.map_err(|error| outbox.fail(id, error)).ok()?;
+    let store = connect(clients, &hello, pid).await.map_err(|error| outbox.fail(id, error)).ok()?;
     let version = hello.version.min(VERSION);
-    let default_store = version > 1 && server.clients.is_default(&hello);
+    let default_store = version > 1 && clients.is_default(&hello);
     outbox.answer(id, Greeting { version, agent: env!("CARGO_PKG_VERSION"), default_store });
     Some((version, store))
 }
 
 async fn connect(
-    server: &AgentServer,
+    clients: &Rc<StoreClients>,
     hello: &Hello,
     pid: Option<i32>,
 ) -> Result<Rc<StoreLink>, Error> {
     if hello.version == 0 {
         return Err(Error::unsupported("hello must name a version of the messages, from 1 on"));
     }
-    let store = server.clients.join(server.clients.key(hello, pid)?);
+    let store = clients.join(clients.key(hello, pid)?);
     let error = if hello.version == 1 {
         store.attempt().await.err()
     } else {
@@ -49,6 +49,6 @@ async fn connect(
         error.filter(|error| error.kind() != ErrorKind::Unavailable)
     };
     let Some(error) = error else { return Ok(store) };
-    server.clients.leave(store.key());
+    clients.leave(store.key());
     Err(error)
 }

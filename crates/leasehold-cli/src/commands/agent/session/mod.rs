@@ -7,12 +7,12 @@ use super::answers::{
     AsText, BusyAnswer, ChangeNotice, GrantAnswer, LossNotice, OtherCapacity, StoreAnswer, TimeLeft,
 };
 use super::claims::{SessionClaim, SessionClaims};
+use super::clients::StoreClients;
 use super::hold::{AgentHold, LossReason};
 use super::host::ClientProcess;
 use super::lines::{Outbox, RequestReader};
 use super::link::{Connected, StoreLink};
 use super::requests::{AcquireOrder, AgentRequest, CheckOrder, OfHold, OfName, ResizeOrder};
-use super::server::AgentServer;
 use crate::os::now;
 use crate::output::view::{LockView, millis};
 use futures_util::future::join_all;
@@ -23,8 +23,8 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::{Notify, watch};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
@@ -50,9 +50,10 @@ pub struct Session {
 }
 
 impl Session {
-    /// Serves one connection until the client closes it.
+    /// Serves one connection until the client closes it, or it is idle once `closes` is true.
     pub async fn serve(
-        server: &Rc<AgentServer>,
+        clients: &Rc<StoreClients>,
+        closes: watch::Receiver<bool>,
         (input, output): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
         peer: ClientProcess,
     ) {
@@ -60,17 +61,17 @@ impl Session {
         let work = async move {
             let mut input = RequestReader::new(input);
             if let Some((version, store)) =
-                hello::begin(server, &mut input, &outbox, peer.pid).await
+                hello::begin(clients, &mut input, &outbox, peer.pid).await
             {
                 let (session, losses) = Session::new(version, store, outbox);
-                let supervisor = Rc::clone(&session).supervise(Rc::clone(server), peer, losses);
+                let supervisor = Rc::clone(&session).supervise(closes, peer, losses);
                 let mut supervisor = spawn_local(supervisor);
                 tokio::select! {
                     () = session.read(&mut input) => supervisor.abort(),
                     _ = &mut supervisor => {}
                 }
                 session.end().await;
-                server.clients.leave(session.store.key());
+                clients.leave(session.store.key());
             }
         };
         tokio::join!(work, write);

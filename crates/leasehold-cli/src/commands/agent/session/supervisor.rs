@@ -4,12 +4,12 @@ use super::Session;
 use crate::commands::agent::claims::SessionClaim;
 use crate::commands::agent::hold::LossReason;
 use crate::commands::agent::host::{ClientProcess, ProcessState, state_of};
-use crate::commands::agent::server::AgentServer;
 use crate::os::now;
 use leasehold::{Client, Instant, LostWhy};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::watch;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
@@ -21,11 +21,10 @@ impl Session {
     /// has exited, or once the agent is to exit and no claim is left.
     pub(super) async fn supervise(
         self: Rc<Session>,
-        server: Rc<AgentServer>,
+        mut closes: watch::Receiver<bool>,
         peer: ClientProcess,
         mut losses: UnboundedReceiver<(u64, LostWhy)>,
     ) {
-        let mut closes = server.closes();
         let (mut ran_at, mut look_at) = (now(), now());
         loop {
             let (now, is_idle) = (now(), self.claims.borrow().is_empty());

@@ -1,8 +1,8 @@
 //! The page for people: its files, its stream of events, and its one action.
 
-use super::ServerState;
 use super::access::Refusal;
 use super::listener::Peer;
+use super::state::ServerState;
 use super::views::{LockPage, Overview, StoreView, Wanted};
 use super::watcher::PageNews;
 use crate::checkup;

@@ -1,0 +1,22 @@
+//! The state of the server.
+
+use super::access::Access;
+use super::watcher::Watcher;
+use crate::store::Store;
+use std::sync::Arc;
+use std::time::Instant;
+use tokio::sync::Mutex;
+
+/// The state that all requests share.
+pub struct ServerState {
+    /// Polls the store.
+    pub watcher: Arc<Watcher>,
+    /// The number of locks that have metrics of their own.
+    pub max: usize,
+    /// Decides which requests are allowed.
+    pub access: Access,
+    /// The store.
+    pub store: Store,
+    /// The findings of `leasehold doctor` as JSON, and when they were made.
+    pub findings: Mutex<Option<(Instant, String)>>,
+}
