@@ -144,7 +144,9 @@ fn a_run_inside_one_of_the_other_kind_joins_it(old: &str) {
     let place = Place::new();
     let server = Server::start(&place, &[]);
 
-    for (outer, inner, url) in [(old, NEW, server.url()), (NEW, old, server.url() + "/0")] {
+    for (outer, inner, url) in
+        [(old, NEW, server.url()), (NEW, old, server.url() + "/0"), (NEW, old, server.url())]
+    {
         let mut run = Command::new(outer);
         run.args(["run", "a", "--", inner, "run", "a", "--wait", "0s", "--", "echo", "joined"]);
         let output = run.env("LEASEHOLD_URL", url).output().unwrap();

@@ -205,3 +205,23 @@ fn what_was_held_by_a_run_that_is_gone_is_acquired_anew() {
         assert!(begun.elapsed() < Duration::from_secs(5));
     }
 }
+
+/// A run of `f572e2c` looks for the FNV-1a hash of the URL as it is spelled.
+#[test]
+fn an_earlier_release_finds_the_lock_by_a_url_without_a_database() {
+    let place = Place::new();
+    let server = support::server::Server::start(&place, &[]);
+    let url = server.url();
+    let hash = url.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    });
+    let is_found = |options: &[&str]| {
+        let words = [&["run", "a", "--url", &url], options, &["--", "printenv", "LEASEHOLD_HELD"]];
+        let output = place.output(&words.concat());
+        let held: Vec<serde_json::Value> = serde_json::from_slice(&output.stdout).unwrap();
+        held.iter().any(|lock| lock["name"] == "a" && lock["store"] == format!("{hash:016x}"))
+    };
+
+    assert!(is_found(&[]));
+    assert!(!is_found(&["--shared"]), "it would take a reader's hold for the whole lock");
+}

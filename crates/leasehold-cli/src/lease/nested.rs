@@ -49,6 +49,13 @@ impl OuterLock {
         self.store.split_once('/').map(|(_, permits)| permits.parse().unwrap_or(1))
     }
 
+    /// Returns a second entry for a run of `f572e2c`, if that would miss this one. It compares URLs
+    /// as they are spelled, and knows only whole locks.
+    pub fn literal(self, store: &Store) -> Option<OuterLock> {
+        let store = store.literal_fingerprint();
+        (self.part().is_none() && self.store != store).then_some(OuterLock { store, ..self })
+    }
+
     /// Returns true if a run that wants `part` of the permits, or all, need not wait for more.
     pub fn covers(&self, part: Option<u32>) -> bool {
         self.part().is_none_or(|held| part.is_some_and(|part| part <= held))

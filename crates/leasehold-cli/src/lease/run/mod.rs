@@ -178,9 +178,7 @@ fn start_keeper(
 
 /// Returns the variables in which the command finds its locks.
 fn environment(plan: &RunPlan, store: &Store, set: &LeaseSet) -> Vec<(String, String)> {
-    let mut held = nested::outer_locks().to_vec();
-    let is_new = |lease: &&Lease| !matches!(lease.source, LeaseSource::Outer(_));
-    held.extend(set.iter().filter(is_new).map(|lease| OuterLock {
+    let entry = |lease: &Lease| OuterLock {
         name: lease.name.clone(),
         store: nested::store_text(store, lease.part),
         place: Some(store.place()),
@@ -188,7 +186,14 @@ fn environment(plan: &RunPlan, store: &Store, set: &LeaseSet) -> Vec<(String, St
         token: lease.token,
         ttl_ms: millis(lease.ttl),
         kills: plan.kills,
-    }));
+    };
+    let is_new = |lease: &&Lease| !matches!(lease.source, LeaseSource::Outer(_));
+    let mut held = nested::outer_locks().to_vec();
+    held.extend(set.iter().filter(is_new).map(entry));
+    // The list of a run with several names keeps exactly one entry for each.
+    if plan.names.len() == 1 && is_new(&set.first()) {
+        held.extend(entry(set.first()).literal(store));
+    }
     let mut variables = nested::variables(&held);
     variables.extend([
         ("LEASEHOLD_NAME".into(), set.first().name.clone()),
