@@ -188,8 +188,7 @@ async fn serve_pipes(server: &Rc<AgentServer>) -> Result<(), Fault> {
     let answers = output.file().and_then(pipe::Sender::from_file_unchecked).map_err(no_pipe)?;
     let parent = getppid().map(|pid| pid.as_raw_nonzero().get());
     Session::serve(
-        &server.clients,
-        server.closes(),
+        server.context(),
         (requests, answers),
         ClientProcess { pid: parent, is_client: false },
     )

@@ -3,7 +3,7 @@
 use super::clients::StoreClients;
 use super::host::ClientProcess;
 use super::lines::Outbox;
-use super::session::Session;
+use super::session::{Session, SessionContext};
 use crate::args::options::StoreOptions;
 use leasehold::Error;
 use std::cell::Cell;
@@ -80,8 +80,7 @@ impl AgentServer {
                 write.await;
             } else {
                 Session::serve(
-                    &server.clients,
-                    server.closes(),
+                    server.context(),
                     stream.into_split(),
                     ClientProcess { pid: peer.pid(), is_client: true },
                 )
@@ -97,9 +96,9 @@ impl AgentServer {
         self.closes.send_replace(true);
     }
 
-    /// Returns whether the agent is to end, and its changes.
-    pub fn closes(&self) -> watch::Receiver<bool> {
-        self.closes.subscribe()
+    /// Returns the context of a new session.
+    pub fn context(&self) -> SessionContext<'_> {
+        SessionContext { clients: &self.clients, closes: self.closes.subscribe() }
     }
 
     /// Returns once no connection is left.

@@ -18,15 +18,23 @@ use leasehold::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// A run that is acquiring its locks.
+pub struct Acquisition<'a, 'c> {
+    /// The plan of the run.
+    pub plan: &'a RunPlan,
+    /// The run's client.
+    pub client: &'a mut LockClient<'c>,
+    /// The signals that cancel the wait.
+    pub signals: &'a Signals,
+}
+
 /// Joins or acquires all locks of the run. After an error, `set` has those to release.
 pub async fn take_all(
-    plan: &RunPlan,
-    client: &mut LockClient<'_>,
+    mut run: Acquisition<'_, '_>,
     set: &mut LeaseSet,
-    signals: &Signals,
     report: &mut RunReport,
 ) -> Result<(), Fault> {
-    let begun = now();
+    let (plan, begun) = (run.plan, now());
     // Until the command has done its job, `--min-hold` must not close the locks.
     report.leaves_open = plan.request.lock.min_hold.is_some();
     // Every client takes locks in the order of their names. So no two of them wait for each other.
@@ -38,7 +46,7 @@ pub async fn take_all(
             cover(&mut standby, hold);
         }
         let taken = tokio::select! {
-            taken = take(plan, name, client, signals, report) => taken,
+            taken = take(&mut run, name, report) => taken,
             (fault, why) = lost(set, name) => {
                 report.lost = Some(why);
                 Err(fault)
@@ -46,7 +54,7 @@ pub async fn take_all(
         };
         report.waited = Some(now().since(begun));
         let lease = taken?;
-        previous = held_lock(plan, client.store, &lease);
+        previous = held_lock(plan, run.client.store, &lease);
         set.insert(position, lease);
     }
     note_grant(report, set);
@@ -55,10 +63,8 @@ pub async fn take_all(
 
 /// Joins the lease of an outer run, resumes a lock from `acquire`, or acquires the lock.
 async fn take(
-    plan: &RunPlan,
+    Acquisition { plan, client, signals }: &mut Acquisition<'_, '_>,
     name: &str,
-    client: &mut LockClient<'_>,
-    signals: &Signals,
     report: &mut RunReport,
 ) -> Result<Lease, Fault> {
     let lock = &plan.request.lock;

@@ -88,7 +88,8 @@ async fn run_locked(
 ) -> Result<Code, Fault> {
     let signals = Signals::open().map_err(refused)?;
     let (mut client, mut leases) = (LockClient::new(&plan.request, store), LeaseSet::default());
-    let taken = locks::take_all(plan, &mut client, &mut leases, &signals, report).await;
+    let acquisition = locks::Acquisition { plan, client: &mut client, signals: &signals };
+    let taken = locks::take_all(acquisition, &mut leases, report).await;
     let started = taken.and_then(|()| start_keeper(plan, store, mask, &leases).map_err(refused));
     let keeper = match started {
         Ok(keeper) => keeper,

@@ -49,11 +49,18 @@ pub struct Session {
     wake: Notify,
 }
 
+/// What a session needs of its agent.
+pub struct SessionContext<'a> {
+    /// The library's clients.
+    pub clients: &'a Rc<StoreClients>,
+    /// True once the agent is to exit.
+    pub closes: watch::Receiver<bool>,
+}
+
 impl Session {
-    /// Serves one connection until the client closes it, or it is idle once `closes` is true.
+    /// Serves one connection until the client closes it.
     pub async fn serve(
-        clients: &Rc<StoreClients>,
-        closes: watch::Receiver<bool>,
+        SessionContext { clients, closes }: SessionContext<'_>,
         (input, output): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
         peer: ClientProcess,
     ) {
