@@ -13,6 +13,7 @@ mod tidy;
 mod tree;
 
 use clap::{Parser, Subcommand};
+use processes::cargo;
 use std::process::{Command, ExitCode};
 
 /// The project's own chores.
@@ -76,9 +77,4 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-/// Returns the path of the cargo that runs this program.
-fn cargo() -> std::ffi::OsString {
-    std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
 }

@@ -180,6 +180,11 @@ fn look_at(pid: i32, dir: &Path) -> Option<Process> {
     traces.then_some(Process { pid, what })
 }
 
+/// Returns the path of the cargo that runs this program.
+pub fn cargo() -> std::ffi::OsString {
+    std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

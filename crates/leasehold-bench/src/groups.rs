@@ -4,6 +4,7 @@ use crate::contenders::Kind;
 use crate::placement::Placement::{self, Cross, Same};
 use crate::record::Hold;
 use crate::run::{Outcome, Shape};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The figure that a group compares.
@@ -160,6 +161,52 @@ fn latency(placement: Placement, quick: bool) -> Group {
         shape: Shape { processes: 2, hold: Hold::ms(1, 20), ..shape(placement, 1, time) },
         members,
         rounds: 1,
+    }
+}
+
+/// The outcomes of one group: for each contender one per repetition, and one more for the base at
+/// the end.
+#[derive(Clone, Debug)]
+pub struct Measured {
+    pub group: Group,
+    pub outcomes: BTreeMap<Kind, Vec<Outcome>>,
+}
+
+impl Measured {
+    /// The figure of each repetition of `kind`.
+    pub fn figures(&self, kind: Kind, figure: impl Fn(&Outcome) -> f64) -> Vec<f64> {
+        let repeats = if kind == self.group.base() { self.repeats() } else { usize::MAX };
+        self.outcomes.get(&kind).into_iter().flatten().take(repeats).map(figure).collect()
+    }
+
+    /// The ratio of each repetition of `kind` to its neighbours of `base`.
+    pub fn ratios(
+        &self,
+        kind: Kind,
+        base: Kind,
+        figure: impl Fn(&Outcome) -> f64 + Copy,
+    ) -> Vec<f64> {
+        let base: Vec<f64> = self.outcomes.get(&base).into_iter().flatten().map(figure).collect();
+        crate::stats::ratios(&self.figures(kind, figure), &base)
+    }
+
+    /// All values of all repetitions of `kind`, sorted.
+    pub fn pooled(&self, kind: Kind, of: impl Fn(&Outcome) -> &Vec<u64>) -> Vec<u64> {
+        let mut all: Vec<u64> = self
+            .outcomes
+            .get(&kind)
+            .into_iter()
+            .flatten()
+            .flat_map(|outcome| of(outcome).clone())
+            .collect();
+        all.sort_unstable();
+        all
+    }
+
+    /// Returns how often each contender ran, without the base's last run.
+    pub fn repeats(&self) -> usize {
+        let others = self.outcomes.iter().filter(|(kind, _)| **kind != self.group.base());
+        others.map(|(_, outcomes)| outcomes.len()).max().unwrap_or(usize::MAX)
     }
 }
 

@@ -2,9 +2,9 @@
 
 use crate::Fault;
 use crate::contenders::Kind;
-use crate::groups::Figure;
+use crate::groups::{Figure, Measured};
 use crate::stats::{percentile, spread};
-use crate::suite::{Measured, Results};
+use crate::suite::Results;
 use plotters::coord::Shift;
 use plotters::prelude::*;
 use std::path::Path;

@@ -1,10 +1,10 @@
 //! The document that a full run writes: all results, the test system, and the contenders.
 
 use crate::contenders::Kind;
-use crate::groups::Figure;
+use crate::groups::{Figure, Measured};
 use crate::server::Server;
 use crate::stats::spread;
-use crate::suite::{Measured, Results};
+use crate::suite::Results;
 use crate::{Fault, Options, plots, table, thresholds};
 use std::fs;
 use std::path::Path;

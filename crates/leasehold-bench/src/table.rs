@@ -1,10 +1,9 @@
 //! Tables, for the terminal and for the documents alike.
 
 use crate::contenders::Kind;
-use crate::groups::Figure;
-use crate::sections::Section;
+use crate::groups::{Figure, Measured};
 use crate::stats::{Spread, percentile, spread};
-use crate::suite::Measured;
+use crate::thresholds::Check;
 
 /// A table in Markdown whose columns line up.
 pub fn render(rows: &[Vec<String>]) -> String {
@@ -142,6 +141,17 @@ fn row(measured: &Measured, kind: Kind) -> Vec<String> {
         );
     }
     row
+}
+
+/// The results of a section.
+#[derive(Clone, Debug, Default)]
+pub struct Section {
+    pub name: String,
+    /// One sentence about the measurement.
+    pub about: String,
+    pub rows: Vec<Vec<String>>,
+    pub checks: Vec<Check>,
+    pub violations: Vec<String>,
 }
 
 #[cfg(test)]

@@ -1,10 +1,9 @@
 //! The thresholds that the library must reach, checked against the medians.
 
 use crate::contenders::Kind;
-use crate::groups::Figure;
+use crate::groups::{Figure, Measured};
 use crate::run::Outcome;
 use crate::stats::{percentile, spread};
-use crate::suite::Measured;
 use crate::table;
 
 /// One thing that must hold.

@@ -19,20 +19,9 @@ use crate::keeper::Status;
 use crate::placement::Placement;
 use crate::run::Process;
 use crate::server::Server;
-use crate::thresholds::Check;
+use crate::table::Section;
 use crate::worker::Spec;
 use crate::{Fault, Options};
-
-/// The results of a section.
-#[derive(Clone, Debug, Default)]
-pub struct Section {
-    pub name: String,
-    /// One sentence about the measurement.
-    pub about: String,
-    pub rows: Vec<Vec<String>>,
-    pub checks: Vec<Check>,
-    pub violations: Vec<String>,
-}
 
 /// How a section is measured.
 pub type Measure = fn(&mut Server, &Options) -> Result<Section, Fault>;

@@ -12,26 +12,20 @@ pub use redlock as quorum;
 pub use transport::config::RedisOptions;
 pub use transport::socket::Stream;
 
-use crate::engine::{
-    Answer, Capabilities, Context, Engine, Event, Inspection, Reach, Reply, Request,
-};
+use crate::engine::{Answer, Capabilities, Context, Engine, Inspection, Reach, Reply, Request};
 use crate::error::Error;
 use crate::url::{Scheme, Url, clean_url};
-use crate::world::World;
 use leasehold_core::{ClaimId, Instant, ResourceName};
-use leasehold_wire::{SLOTS, Space};
+use lock::NAME;
 use lock::locks::Locks;
+use lock::news::NewsInbox;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
-use tokio::sync::Notify;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use transport::cluster::Cluster;
 use transport::config::Target;
-use transport::node::{ClientEnd, News, Node, Subscriber};
+use transport::node::Node;
 use transport::servers::Servers;
-
-/// The engine's name, for errors.
-const NAME: &str = "redis";
 
 /// Where a URL leads, without a connection.
 #[cfg(any(test, fuzzing))]
@@ -194,87 +188,5 @@ impl Engine for RedisEngine {
             locks.close();
             left.map_err(|error| error.on(NAME))
         })
-    }
-}
-
-/// Passes the news of the servers to the locks. There is no news before the servers are connected.
-#[derive(Clone, Default)]
-struct NewsInbox(Arc<OnceLock<Weak<Locks>>>);
-
-impl NewsInbox {
-    /// `listens_first` gets all news first. If it returns true, the locks do not get them.
-    fn client_end(
-        &self,
-        space: &Space,
-        context: &Context,
-        listens_first: impl Fn(&News) -> bool + Send + Sync + 'static,
-    ) -> ClientEnd {
-        let inbox = self.clone();
-        let listener = move |news| {
-            let locks = inbox.0.get().and_then(Weak::upgrade);
-            if let Some(locks) = locks.filter(|_| !listens_first(&news)) {
-                locks.hear(news);
-            }
-        };
-        let channel = space.channel(context.client);
-        ClientEnd {
-            world: context.world.clone(),
-            subscriber: Subscriber { channel, listener: Arc::new(listener) },
-            home: World::current_handle(),
-            has_worked: Arc::default(),
-        }
-    }
-}
-
-impl Locks {
-    fn new(space: Space, servers: Servers, context: Context, inbox: &NewsInbox) -> Arc<Locks> {
-        let Context { world, client, about, events } = context;
-        let counters = if matches!(servers, Servers::Cluster(_)) { SLOTS } else { 1 };
-        let locks = Arc::new(Locks {
-            servers,
-            space,
-            world,
-            client,
-            about: serde_json::to_string(&about)
-                .expect("a struct of texts and a number has a JSON form"),
-            events,
-            floors: (0..counters).map(|_| AtomicU64::new(0)).collect(),
-            pushes: AtomicBool::new(false),
-            refuses_tracking: AtomicBool::new(false),
-            warnings: Mutex::default(),
-            registry: Notify::new(),
-            rewrite: AtomicBool::new(false),
-            claims: Mutex::default(),
-            closing: AtomicBool::new(false),
-            permits: OnceLock::new(),
-        });
-        inbox.0.get_or_init(|| Arc::downgrade(&locks));
-        locks
-    }
-
-    fn hear(self: &Arc<Locks>, news: News) {
-        let (node, handshake) = match news {
-            News::Message(message) => return self.message(&message),
-            News::Connected(node, handshake) => (node, handshake),
-        };
-        if let Some(counter) = handshake.counter {
-            self.floors[0].fetch_max(counter, Ordering::AcqRel);
-        }
-        self.pushes.store(handshake.subscribed, Ordering::Release);
-        *self.warnings.lock().unwrap_or_else(PoisonError::into_inner) = handshake.warnings;
-        self.rewrite.store(true, Ordering::Release);
-        self.registry.notify_one();
-        // Messages may have been missed. Collect the ids first: an event may end a claim, which
-        // locks the claims.
-        let at_node =
-            |resource: &ResourceName| self.servers.are_at(&node, self.space.slot_of(resource));
-        let claims = self.claims().ids(at_node);
-        claims.into_iter().for_each(|claim| self.events.send(Event::AskAgain(claim)));
-    }
-
-    fn close(&self) {
-        self.closing.store(true, Ordering::Release);
-        self.servers.close();
-        self.registry.notify_one();
     }
 }

@@ -151,13 +151,13 @@ impl Locks {
     pub(crate) fn answer(&self, request: &Request, reply: Reply) {
         let reply = match reply {
             Reply::Claim(Err(error)) => {
-                Reply::Claim(Err(error.on(crate::engines::redis::NAME).about(&request.resource)))
+                Reply::Claim(Err(error.on(super::NAME).about(&request.resource)))
             }
             Reply::Renew(Err(error)) => {
-                Reply::Renew(Err(error.on(crate::engines::redis::NAME).about(&request.resource)))
+                Reply::Renew(Err(error.on(super::NAME).about(&request.resource)))
             }
             Reply::Release(Err(error)) => {
-                Reply::Release(Err(error.on(crate::engines::redis::NAME).about(&request.resource)))
+                Reply::Release(Err(error.on(super::NAME).about(&request.resource)))
             }
             reply => reply,
         };
@@ -358,7 +358,7 @@ impl Locks {
 }
 
 pub(crate) fn refuse(request: &Request, error: Error) -> Option<Reply> {
-    Some(request.refuse(error.on(crate::engines::redis::NAME).about(&request.resource)))
+    Some(request.refuse(error.on(super::NAME).about(&request.resource)))
 }
 
 pub(crate) fn word(name: &str, key: &str) -> Cmd {

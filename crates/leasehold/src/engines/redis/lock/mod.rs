@@ -6,8 +6,12 @@ pub(super) mod durable;
 pub(super) mod inspect;
 pub(super) mod locks;
 pub(super) mod messages;
+pub(super) mod news;
 pub(super) mod permits;
 pub(super) mod redirects;
 pub(super) mod registry;
 pub(super) mod release;
 pub(super) mod tracking;
+
+/// The engine's name, for errors.
+pub(super) const NAME: &str = "redis";

@@ -211,7 +211,7 @@ fn closed() -> Error {
 }
 
 impl RecordStore for Records {
-    const NAME: &'static str = crate::engines::redis::NAME;
+    const NAME: &'static str = super::NAME;
     const SWEEPS: Option<Duration> = None;
     const HAS_OTHER_QUEUE: bool = true;
 

@@ -1,0 +1,99 @@
+//! Creates and closes the locks of a client, and passes the servers' news to them.
+
+use super::locks::Locks;
+use crate::engine::{Context, Event};
+use crate::engines::redis::transport::node::{ClientEnd, News, Subscriber};
+use crate::engines::redis::transport::servers::Servers;
+use crate::world::World;
+use leasehold_core::ResourceName;
+use leasehold_wire::{SLOTS, Space};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use tokio::sync::Notify;
+
+/// Passes the news of the servers to the locks. There is no news before the servers are connected.
+#[derive(Clone, Default)]
+pub(crate) struct NewsInbox(Arc<OnceLock<Weak<Locks>>>);
+
+impl NewsInbox {
+    /// `listens_first` gets all news first. If it returns true, the locks do not get them.
+    pub(crate) fn client_end(
+        &self,
+        space: &Space,
+        context: &Context,
+        listens_first: impl Fn(&News) -> bool + Send + Sync + 'static,
+    ) -> ClientEnd {
+        let inbox = self.clone();
+        let listener = move |news| {
+            let locks = inbox.0.get().and_then(Weak::upgrade);
+            if let Some(locks) = locks.filter(|_| !listens_first(&news)) {
+                locks.hear(news);
+            }
+        };
+        let channel = space.channel(context.client);
+        ClientEnd {
+            world: context.world.clone(),
+            subscriber: Subscriber { channel, listener: Arc::new(listener) },
+            home: World::current_handle(),
+            has_worked: Arc::default(),
+        }
+    }
+}
+
+impl Locks {
+    pub(crate) fn new(
+        space: Space,
+        servers: Servers,
+        context: Context,
+        inbox: &NewsInbox,
+    ) -> Arc<Locks> {
+        let Context { world, client, about, events } = context;
+        let counters = if matches!(servers, Servers::Cluster(_)) { SLOTS } else { 1 };
+        let locks = Arc::new(Locks {
+            servers,
+            space,
+            world,
+            client,
+            about: serde_json::to_string(&about)
+                .expect("a struct of texts and a number has a JSON form"),
+            events,
+            floors: (0..counters).map(|_| AtomicU64::new(0)).collect(),
+            pushes: AtomicBool::new(false),
+            refuses_tracking: AtomicBool::new(false),
+            warnings: Mutex::default(),
+            registry: Notify::new(),
+            rewrite: AtomicBool::new(false),
+            claims: Mutex::default(),
+            closing: AtomicBool::new(false),
+            permits: OnceLock::new(),
+        });
+        inbox.0.get_or_init(|| Arc::downgrade(&locks));
+        locks
+    }
+
+    fn hear(self: &Arc<Locks>, news: News) {
+        let (node, handshake) = match news {
+            News::Message(message) => return self.message(&message),
+            News::Connected(node, handshake) => (node, handshake),
+        };
+        if let Some(counter) = handshake.counter {
+            self.floors[0].fetch_max(counter, Ordering::AcqRel);
+        }
+        self.pushes.store(handshake.subscribed, Ordering::Release);
+        *self.warnings.lock().unwrap_or_else(PoisonError::into_inner) = handshake.warnings;
+        self.rewrite.store(true, Ordering::Release);
+        self.registry.notify_one();
+        // Messages may have been missed. Collect the ids first: an event may end a claim, which
+        // locks the claims.
+        let at_node =
+            |resource: &ResourceName| self.servers.are_at(&node, self.space.slot_of(resource));
+        let claims = self.claims().ids(at_node);
+        claims.into_iter().for_each(|claim| self.events.send(Event::AskAgain(claim)));
+    }
+
+    pub(crate) fn close(&self) {
+        self.closing.store(true, Ordering::Release);
+        self.servers.close();
+        self.registry.notify_one();
+    }
+}
