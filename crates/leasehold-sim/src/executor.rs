@@ -60,6 +60,7 @@ struct Task {
 
 #[derive(Default)]
 struct Executor {
+    network: Option<Transport>,
     now: Duration,
     random: Random,
     last_id: u64,
@@ -97,10 +98,18 @@ impl Executor {
     }
 }
 
+/// Sends the request of a host on a connection pool.
+type Transport = fn(usize, u64, NetworkRequest) -> Boxed<io::Result<NetworkResponse>>;
+
 /// Starts a run with one process for each clock.
-pub(crate) fn start(seed: u64, clocks: impl Iterator<Item = HostClock>) {
+pub(crate) fn start(seed: u64, clocks: impl Iterator<Item = HostClock>, network: Transport) {
     let processes = clocks.map(|clock| Process { clock, resumes: Duration::ZERO }).collect();
-    EXECUTOR.set(Executor { random: Random(seed), processes, ..Executor::default() });
+    EXECUTOR.set(Executor {
+        random: Random(seed),
+        processes,
+        network: Some(network),
+        ..Executor::default()
+    });
     READY.take();
     leasehold::simulation::install(Some(&VirtualWorld));
 }
@@ -275,7 +284,11 @@ impl Simulator for VirtualWorld {
     }
 
     fn send(&self, pool: u64, request: NetworkRequest) -> Boxed<io::Result<NetworkResponse>> {
-        let client = EXECUTOR.with_borrow(|executor| executor.running);
-        crate::network::send(client.expect("only clients send requests"), pool, request)
+        let (client, network) = EXECUTOR.with_borrow(|it| (it.running, it.network));
+        network.expect("a run has started")(
+            client.expect("only clients send requests"),
+            pool,
+            request,
+        )
     }
 }

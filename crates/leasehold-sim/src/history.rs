@@ -3,7 +3,7 @@
 use crate::check::Violation;
 use crate::executor::now;
 use crate::scene::{Job, Scene};
-use crate::stores::Writes;
+use crate::writes::Writes;
 use leasehold::LostWhy;
 use leasehold::simulation::{NetworkRequest, NetworkResponse};
 use std::cell::RefCell;

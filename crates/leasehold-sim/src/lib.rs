@@ -16,6 +16,7 @@ mod scene;
 mod shrink;
 mod stores;
 mod timeline;
+mod writes;
 
 pub use check::{Promise, Violation};
 pub use controls::Control;
@@ -25,8 +26,8 @@ pub use generate::{Size, generate};
 pub use history::{AcquireAnswer, Attempt, History, HostEvent};
 pub use scene::{Fault, FaultKind, Host, Job, JobEnd, LockKind, LockOptions, Scene, StoreKind};
 pub use shrink::shrink;
-pub use stores::Writes;
 pub use timeline::Timeline;
+pub use writes::Writes;
 
 use clap::ValueEnum;
 use std::ops::Range;
@@ -47,7 +48,7 @@ pub fn run_traced(scene: &Scene) -> History {
 }
 
 fn play(scene: &Scene, is_traced: bool) -> History {
-    executor::start(scene.seed, scene.hosts.iter().map(|host| host.clock));
+    executor::start(scene.seed, scene.hosts.iter().map(|host| host.clock), network::send);
     history::start(scene, is_traced);
     let panic = catch_unwind(|| {
         let scene = Rc::new(scene.clone());

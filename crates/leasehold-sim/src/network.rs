@@ -3,7 +3,8 @@
 use crate::executor::{self, EPOCH, now, sleep, sleep_until, with_random};
 use crate::history;
 use crate::scene::{FaultKind, Scene};
-use crate::stores::{self, Store, Writes};
+use crate::stores::{self, Store};
+use crate::writes::Writes;
 use leasehold::simulation::{Boxed, NetworkRequest, NetworkResponse};
 use std::cell::RefCell;
 use std::collections::BTreeMap;

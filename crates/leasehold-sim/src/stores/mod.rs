@@ -7,6 +7,7 @@ mod kubernetes;
 
 use crate::executor::{EPOCH, now};
 use crate::scene::StoreKind;
+use crate::writes::Writes;
 use chrono::{DateTime, Utc};
 use leasehold::simulation::{NetworkRequest, NetworkResponse};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -26,24 +27,6 @@ pub(crate) trait Store {
     /// True if the requests of one connection cannot overtake each other.
     fn keeps_order(&self) -> bool {
         false
-    }
-}
-
-/// The writes that a store has received.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Writes {
-    /// All of them.
-    pub total: u64,
-    /// Those whose condition did not hold.
-    pub conflicts: u64,
-}
-
-impl Writes {
-    /// Counts a write, and passes on whether its condition holds.
-    fn count(&mut self, holds: bool) -> bool {
-        self.total += 1;
-        self.conflicts += u64::from(!holds);
-        holds
     }
 }
 
