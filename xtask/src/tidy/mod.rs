@@ -1,14 +1,12 @@
 //! Checks style and architecture: reports every line that breaks a rule, and how to correct it.
 
-mod arrows;
-mod habits;
+mod code;
+mod layers;
 mod manifests;
 mod names;
-mod paths;
 mod scripts;
-mod shape;
 mod source;
-mod words;
+mod text;
 
 use crate::tree::{self, TextFile};
 use source::Source;
@@ -21,18 +19,18 @@ pub struct Violation {
     pub path: String,
     pub line: usize,
     pub what: String,
-    pub mend: String,
+    pub fix: String,
 }
 
 impl Violation {
-    fn new(path: &str, line: usize, what: impl Into<String>, mend: impl Into<String>) -> Violation {
-        Violation { path: path.into(), line, what: what.into(), mend: mend.into() }
+    fn new(path: &str, line: usize, what: impl Into<String>, fix: impl Into<String>) -> Violation {
+        Violation { path: path.into(), line, what: what.into(), fix: fix.into() }
     }
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}: {}; {}", self.path, self.line, self.what, self.mend)
+        write!(f, "{}:{}: {}; {}", self.path, self.line, self.what, self.fix)
     }
 }
 
@@ -53,25 +51,32 @@ pub fn check(root: &Path) -> std::io::Result<Findings> {
 }
 
 fn check_files(files: &[TextFile]) -> Findings {
-    let sources: Vec<Source> =
-        files.iter().filter(|file| file.ends_with(".rs")).map(Source::read).collect();
-    let mut violations = Vec::new();
-    for source in &sources {
-        violations.extend(shape::check(source));
-        violations.extend(habits::check_source(source));
-    }
+    let (mut sources, mut violations) = (Vec::new(), Vec::new());
     for file in files {
-        violations.extend(habits::check_text(file));
+        violations.extend(text::check(file));
         violations.extend(scripts::check(file));
         violations.extend(manifests::check(file));
-        violations.extend(shape::check_first_line(file));
+        match file.ends_with(".rs").then(|| Source::read(file)) {
+            Some(Ok(source)) => sources.push(source),
+            Some(Err(error)) => {
+                let line = error.span().start().line;
+                violations.push(Violation::new(
+                    &file.path,
+                    line,
+                    error.to_string(),
+                    "fix the syntax",
+                ));
+            }
+            None => {}
+        }
     }
-    violations.extend(arrows::check(&sources));
+    violations.extend(text::check_module_files(files));
+    violations.extend(sources.iter().flat_map(code::check));
+    violations.extend(layers::check(&sources));
     violations.extend(names::check(&sources));
-    violations.extend(words::check(&sources, files));
     violations.sort();
     violations.dedup();
-    Findings { violations, notes: sources.iter().filter_map(shape::note).collect() }
+    Findings { violations, notes: sources.iter().filter_map(code::note).collect() }
 }
 
 /// Prints the findings. Returns true if the tree is tidy.
@@ -103,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_violation_names_its_line_and_its_mend() {
+    fn a_violation_names_its_line_and_its_fix() {
         let file =
             TextFile::new("crates/leasehold/src/x.rs", "//! A module.\nfn a() { b().unwrap(); }\n");
 

@@ -1,7 +1,7 @@
 //! Type names: one name is one type in each crate.
 
 use super::Violation;
-use super::source::{Source, is_ident};
+use super::source::Source;
 
 /// The blocking twins of the library's types have the same names.
 const TWINS: &str = "crates/leasehold/src/blocking";
@@ -11,12 +11,9 @@ const PLATFORMS: &str = "crates/leasehold/src/world/";
 
 const ENGINES: &str = "crates/leasehold/src/engines/";
 
-/// The stores below this folder do not see each other.
-const RECORD: &str = "crates/leasehold/src/engines/record/";
-
 /// A type, and the place of its declaration.
 struct Type<'a> {
-    name: String,
+    name: &'a str,
     path: &'a str,
     line: usize,
 }
@@ -36,16 +33,7 @@ pub fn check(sources: &[Source]) -> Vec<Violation> {
 
 /// Returns the types that a file declares outside of functions, of types and of tests.
 fn types(source: &Source) -> impl Iterator<Item = Type<'_>> {
-    source.shipped().filter_map(|(line, text)| {
-        Some(Type { name: declared_type(&text.code)?.to_owned(), path: &source.path, line })
-    })
-}
-
-fn declared_type(code: &str) -> Option<&str> {
-    let mut words = code.split(' ').skip_while(|word| word.starts_with("pub") || *word == "unsafe");
-    let keyword = words.next()?;
-    let name = words.next()?.split(|c: char| !is_ident(c)).next()?;
-    ["struct", "enum", "union", "trait", "type"].contains(&keyword).then_some(name)
+    source.types.iter().map(|(line, name)| Type { name, path: &source.path, line: *line })
 }
 
 /// Returns true if a reader can take one type for the other. Two types of one file and name are
@@ -71,7 +59,7 @@ fn name_space(path: &str) -> &str {
     };
     let single = path.strip_prefix(ENGINES).filter(|file| *file != "mod.rs").map(|_| path);
     let whole = || path.split_inclusive("src/").next().unwrap_or(path);
-    below(RECORD).or_else(|| below(ENGINES)).or(single).unwrap_or_else(whole)
+    below(ENGINES).or(single).unwrap_or_else(whole)
 }
 
 #[cfg(test)]
@@ -81,12 +69,13 @@ mod tests {
 
     /// Checks two files, given by path and code.
     fn found(one: (&str, &str), other: (&str, &str)) -> Vec<String> {
-        let sources = [one, other].map(|(path, text)| Source::read(&TextFile::new(path, text)));
+        let sources =
+            [one, other].map(|(path, text)| Source::read(&TextFile::new(path, text)).unwrap());
         check(&sources).iter().map(Violation::to_string).collect()
     }
 
     fn is_caught(one: &str, other: &str) -> bool {
-        !found((one, "struct Queue {"), (other, "pub(super) enum Queue {")).is_empty()
+        !found((one, "struct Queue {}"), (other, "pub(super) enum Queue {}")).is_empty()
     }
 
     #[test]
@@ -132,14 +121,13 @@ mod tests {
         for (one, other) in [
             ("memory.rs", "sqlite/rows.rs"),
             ("record/link.rs", "sqlite/rows.rs"),
-            ("record/mysql/mod.rs", "record/postgres/mod.rs"),
+            ("mysql/mod.rs", "postgres/mod.rs"),
         ] {
             assert!(!is_caught(&engine(one), &engine(other)), "{one} {other}");
         }
         assert!(is_caught(&engine("sqlite/rows.rs"), &engine("sqlite/wake.rs")));
-        assert!(is_caught(&engine("record/link.rs"), &engine("record/mysql/mod.rs")));
-        for engine in [engine("memory.rs"), engine("record/mysql/mod.rs")] {
-            assert!(is_caught("crates/leasehold/src/engine.rs", &engine), "{engine}");
+        for engine in [engine("memory.rs"), engine("mysql/mod.rs")] {
+            assert!(is_caught("crates/leasehold/src/engine/mod.rs", &engine), "{engine}");
             assert!(is_caught("crates/leasehold/src/engines/mod.rs", &engine), "{engine}");
         }
     }

@@ -1,0 +1,147 @@
+//! The rules for Rust code that Clippy cannot check.
+
+use super::Violation;
+use super::source::Source;
+
+const FILE_LINES_MAX: usize = 800;
+const FILE_LINES_SOFT: usize = 400;
+const PARAMETERS_MAX: usize = 4;
+
+/// Functions whose parameters are set by a trait of another crate.
+const FOREIGN_SIGNATURES: [&str; 1] = ["verify_server_cert"];
+
+/// In the library, only `world` may use these. Clippy's `disallowed-methods` would also apply to
+/// the library's tests.
+const WORLD_ONLY: &str = "std::time::Instant std::time::SystemTime std::thread::spawn \
+    std::thread::sleep std::thread::Builder std::thread::scope std::thread::* tokio::time \
+    tokio::spawn tokio::task::spawn tokio::task::spawn_blocking tokio::task::spawn_local \
+    tokio::runtime::Builder tokio::runtime::Runtime getrandom rustix::time rustix::thread rustix::rand";
+
+/// The paths that `leasehold-wire` must not use. `leasehold-core` has no `std` at all.
+const IMPURE: &str = "std::net std::fs std::env std::process std::thread std::io \
+    std::time::Instant std::time::SystemTime";
+
+/// SQL with these beginnings belongs in a file of its own, if it has parameters or a condition.
+const SQL: [&str; 6] =
+    ["SELECT ", "INSERT INTO ", "INSERT OR ", "UPDATE OR ", "DELETE FROM ", "CREATE TABLE "];
+
+pub fn check(source: &Source) -> Vec<Violation> {
+    let mut found = Vec::new();
+    let mut report = |line: usize, what: &str, fix: &str| {
+        found.push(Violation::new(&source.path, line, what, fix));
+    };
+    let is_in = |name: &str| source.path.starts_with(&format!("crates/{name}"));
+    let (is_core, is_library) = (is_in("leasehold-core/"), is_in("leasehold/"));
+    let is_pure = is_core || is_in("leasehold-wire/");
+    if source.lines > FILE_LINES_MAX {
+        report(1, &format!("{} lines, at most {FILE_LINES_MAX}", source.lines), "split the file");
+    }
+    for ((line, name), count) in &source.functions {
+        if *count > PARAMETERS_MAX && !FOREIGN_SIGNATURES.contains(&name.as_str()) {
+            let what = format!("`{name}` has {count} parameters, at most {PARAMETERS_MAX}");
+            report(*line, &what, "group them in a struct");
+        }
+    }
+    for (line, name) in source.calls.iter().filter(|it| ["unwrap", "unwrap_err"].contains(&&*it.1))
+    {
+        report(
+            *line,
+            &format!("`{name}` outside tests"),
+            "use `expect(\"…\")`, or return the error",
+        );
+    }
+    for (line, text) in source.strings.iter().filter(|_| is_in("")) {
+        let has_input = text.contains('?') || text.contains(" WHERE ");
+        if text.contains("redis.call(") || (has_input && SQL.iter().any(|it| text.contains(it))) {
+            report(*line, "SQL or Lua inside Rust", "move it to a file, and use `include_str!`");
+        }
+        if (is_library || is_pure) && text.starts_with("../") {
+            report(*line, "a file outside this folder", "a package has only its own files");
+        }
+    }
+    for (line, name) in source.undocumented_futures.iter().filter(|_| is_library) {
+        report(*line, &format!("`{name}` lacks `# Cancel safety`"), "say what dropping it does");
+    }
+    for (line, path) in &source.paths {
+        if is_library && !is_in("leasehold/src/world/") && is_under(path, WORLD_ONLY) {
+            report(
+                *line,
+                &format!("`{path}` outside `world`"),
+                "use the `World` that you are given",
+            );
+        }
+        if is_pure && is_under(path, if is_core { "std" } else { IMPURE }) {
+            report(*line, &format!("`{path}` in a pure crate"), "take the value as an argument");
+        }
+    }
+    for line in source.asyncs.iter().filter(|_| is_pure) {
+        report(*line, "async in a pure crate", "move it to the driver");
+    }
+    found
+}
+
+/// Returns a note about a file over the soft limit.
+pub fn note(Source { path, lines, .. }: &Source) -> Option<String> {
+    let is_over = (FILE_LINES_SOFT + 1..=FILE_LINES_MAX).contains(lines);
+    is_over.then(|| format!("{path} has {lines} lines without tests, aim for {FILE_LINES_SOFT}"))
+}
+
+fn is_under(path: &str, parents: &str) -> bool {
+    let mut rests = parents.split(' ').filter_map(|parent| path.strip_prefix(parent));
+    rests.any(|rest| rest.is_empty() || rest.starts_with("::"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::TextFile;
+
+    fn count(path: &str, text: &str) -> usize {
+        check(&Source::read(&TextFile::new(format!("crates/{path}"), text)).unwrap()).len()
+    }
+
+    #[test]
+    fn each_rule_applies_to_shipped_code_and_not_to_tests() {
+        for (name, text) in [
+            ("leasehold", "fn a() { b().unwrap(); }"),
+            ("leasehold", "fn a() { format!(\"{}\", b().unwrap()); }"),
+            ("leasehold", "const A: &str = \"SELECT 1 FROM a WHERE b = ?1\";"),
+            ("leasehold", "const A: &str = \"return redis.call('GET')\";"),
+            ("leasehold", "const A: &str = include_str!(\"../../../README.md\");"),
+            ("leasehold", "impl A { pub async fn a() {} }"),
+            ("leasehold", "use std::time::{Duration, Instant};"),
+            ("leasehold", "fn a() { tokio::spawn(b); }"),
+            ("leasehold", &"a!();\n".repeat(801)),
+            ("leasehold-core", "use std::collections::BTreeMap;"),
+            ("leasehold-wire", "use std::fs;"),
+            ("leasehold-wire", "async fn a() {}"),
+        ] {
+            let path = format!("{name}/src/a.rs");
+            assert_eq!(count(&path, text), 1, "{text}");
+            assert_eq!(
+                count(&path, &format!("#[cfg(test)]\nmod tests {{\n{text}\n}}")),
+                0,
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn similar_code_is_accepted() {
+        for text in [
+            "/// b().unwrap();\nfn a() { b().expect(\"it exists\"); }",
+            "const A: &str = \"SELECT count(*) FROM a\";",
+            "/// # Cancel safety\npub async fn a() {}\npub(crate) async fn b() {}",
+            "use std::time::Duration;",
+        ] {
+            assert_eq!(count("leasehold/src/a.rs", text), 0, "{text}");
+        }
+        assert_eq!(count("leasehold/src/world/a.rs", "use std::time::Instant;"), 0);
+    }
+
+    #[test]
+    fn a_tuple_does_not_hide_a_fifth_parameter() {
+        assert_eq!(count("a/tests/a.rs", "fn a(b: u8, c: u8, d: u8, e: &(u8, u8)) {}"), 1);
+        assert_eq!(count("a/src/a.rs", "impl A { fn a(&self, b: u8, c: u8, d: (u8, u8)) {} }"), 0);
+    }
+}

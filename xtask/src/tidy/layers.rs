@@ -1,0 +1,189 @@
+//! The dependencies between the modules of each crate: layers, and no cycle across folders.
+
+use super::Violation;
+use super::source::Source;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The top-level modules of a crate, top to bottom. A module uses only those that follow it.
+const LAYERS: [(&str, &str); 2] = [
+    (
+        "crates/leasehold/src/",
+        "lib fuzzing urls simulation conformance diagnose blocking client lock driver observers \
+         engines finding fence engine outcome url net error weak_map world",
+    ),
+    (
+        "crates/leasehold-cli/src/",
+        "main commands lease keeper monitor checkup store args output os",
+    ),
+];
+
+/// The library's modules that see an engine only through the contract in `engine`.
+const ENGINE_AGNOSTIC: [&str; 4] = ["blocking", "driver", "lock", "observers"];
+
+/// Folders whose children must not use each other, and the child that all of them may use.
+const SIBLINGS: [(&str, &str); 2] = [("engines", "record"), ("commands", "")];
+
+/// A module: its crate's `src/` folder, and its path in the crate.
+type Module<'a> = (&'a str, Vec<&'a str>);
+
+/// For each file, the files that it uses, each with the first line that does.
+type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, usize>>;
+
+pub fn check(sources: &[Source]) -> Vec<Violation> {
+    let modules: BTreeMap<Module, &Source> =
+        sources.iter().filter_map(|source| Some((module(&source.path)?, source))).collect();
+    let mut graph = Graph::new();
+    for (here, source) in &modules {
+        for (line, path) in &source.paths {
+            if let Some(used) = resolve(&modules, here.clone(), path.split("::").collect(), 8) {
+                graph.entry(&source.path).or_default().entry(&used.path).or_insert(*line);
+            }
+        }
+    }
+    let reach: BTreeMap<_, _> = graph.keys().map(|&from| (from, reachable(&graph, from))).collect();
+    let mut found = Vec::new();
+    for (&from, used) in &graph {
+        for (&to, &line) in used {
+            let is_cycle =
+                folder(from) != folder(to) && reach.get(to).is_some_and(|it| it.contains(from));
+            let cycle = "that closes a cycle across folders: move the shared part below both";
+            let problem = forbidden(from, to).or(is_cycle.then_some(cycle));
+            found.extend(problem.map(|fix| Violation::new(from, line, format!("uses {to}"), fix)));
+        }
+    }
+    found
+}
+
+/// Returns the module of a file under `src/`: `engines/redis/mod.rs` is `engines::redis`.
+fn module(file: &str) -> Option<Module<'_>> {
+    let (root, path) = file.strip_suffix(".rs")?.split_at(file.find("/src/")? + "/src/".len());
+    let is_root = matches!(path, "lib" | "main");
+    Some((root, path.split('/').filter(|name| !is_root && *name != "mod").collect()))
+}
+
+fn folder(file: &str) -> &str {
+    file.rsplit_once('/').map_or("", |(folder, _)| folder)
+}
+
+/// Returns the file that defines `path`, following at most `hops` imports and re-exports. Returns
+/// `None` for a path into another crate.
+fn resolve<'a>(
+    modules: &BTreeMap<Module<'a>, &'a Source>,
+    mut at: Module<'a>,
+    path: Vec<&'a str>,
+    hops: usize,
+) -> Option<&'a Source> {
+    for (index, &name) in path.iter().enumerate() {
+        match name {
+            "crate" => at.1.clear(),
+            "super" => drop(at.1.pop()),
+            "self" => {}
+            _ => {
+                let source = *modules.get(&at)?;
+                at.1.push(name);
+                if modules.contains_key(&at) {
+                    continue;
+                }
+                at.1.pop();
+                let Some((_, import)) = source.imports.iter().find(|it| it.0 == name) else {
+                    return Some(source).filter(|_| index > 0);
+                };
+                let path = import.split("::").chain(path[index + 1..].iter().copied()).collect();
+                return resolve(modules, at, path, hops.checked_sub(1)?);
+            }
+        }
+    }
+    modules.get(&at).copied()
+}
+
+fn reachable<'a>(graph: &Graph<'a>, from: &'a str) -> BTreeSet<&'a str> {
+    let (mut reached, mut next) = (BTreeSet::new(), vec![from]);
+    while let Some(file) = next.pop() {
+        let used = graph.get(file).into_iter().flat_map(BTreeMap::keys);
+        next.extend(used.filter(|&&file| reached.insert(file)));
+    }
+    reached
+}
+
+/// Returns the rule that a dependency between two files breaks.
+fn forbidden(from: &str, to: &str) -> Option<&'static str> {
+    let ((root, from), (_, to)) = (module(from)?, module(to)?);
+    let (_, layers) = LAYERS.iter().find(|(folder, _)| *folder == root)?;
+    let layer = |path: &[&str]| match path.first() {
+        Some(top) => layers.split(' ').position(|layer| layer == *top),
+        None => Some(0),
+    };
+    let (Some(upper), Some(lower)) = (layer(&from), layer(&to)) else {
+        return Some("add the new module to the layers in xtask/src/tidy/layers.rs");
+    };
+    match (&from[..], &to[..]) {
+        _ if upper > lower => Some("a module uses only the layers below it"),
+        ([from, ..], ["engines", ..]) if ENGINE_AGNOSTIC.contains(from) => {
+            Some("use the contract in `engine`, and let `client` choose the engine")
+        }
+        ([top, from, ..], [same, to, ..]) if top == same && from != to => {
+            let are_apart = SIBLINGS.iter().any(|(folder, shared)| folder == top && shared != to);
+            are_apart.then_some("siblings do not use each other: move the shared part below both")
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::TextFile;
+
+    /// Returns the files of a crate that break a rule.
+    fn found(name: &str, files: &[(&str, &str)]) -> Vec<String> {
+        let root = format!("crates/{name}/src/");
+        let file = |(path, text): &(&str, &str)| TextFile::new(format!("{root}{path}"), *text);
+        let sources: Vec<_> = files.iter().map(|it| Source::read(&file(it)).unwrap()).collect();
+        check(&sources).iter().map(|it| it.path.replace(&root, "")).collect()
+    }
+
+    fn is_allowed(path: &str, text: &str) -> bool {
+        let others = ["client.rs", "engine.rs", "engines/mod.rs", "engines/record.rs"];
+        let mut files = others.map(|path| (path, "")).to_vec();
+        files.extend([
+            ("lib.rs", "pub use client::Client;"),
+            ("engines/etcd.rs", ""),
+            (path, text),
+        ]);
+        found("leasehold", &files).is_empty()
+    }
+
+    #[test]
+    fn a_module_uses_only_lower_layers() {
+        assert!(is_allowed("driver.rs", "use crate::engine::Engine;"));
+        assert!(is_allowed("driver.rs", "#[cfg(test)] mod tests { use crate::Client; }"));
+        for text in [
+            "use crate::{client::Client, engine::Engine};",
+            "fn a(client: crate::Client) {}",
+            "fn a() { println!(\"{}\", super::client::NAME); }",
+            "use crate::engines::etcd;",
+        ] {
+            assert!(!is_allowed("driver.rs", text), "{text}");
+        }
+        assert!(!is_allowed("unlisted.rs", "use crate::engine::Engine;"));
+    }
+
+    #[test]
+    fn an_engine_uses_no_other_engine_but_the_record_engine() {
+        assert!(is_allowed("engines/mysql.rs", "use super::record::RecordEngine;"));
+        assert!(!is_allowed("engines/mysql.rs", "use super::etcd::Session;"));
+    }
+
+    #[test]
+    fn a_cycle_stays_within_one_folder_in_any_crate() {
+        let cycle = |last: &str, back: &str| {
+            let root = format!("pub use {}::C;", last.replace('/', "::").replace(".rs", ""));
+            let files = [("a/mod.rs", "use b::B;"), ("a/b.rs", "use crate::C;"), (last, back)];
+            found("other", &[&files[..], &[("lib.rs", &root)]].concat())
+        };
+
+        assert_eq!(cycle("c.rs", "use crate::a::A;"), ["a/b.rs", "c.rs"]);
+        assert!(cycle("a/c.rs", "use crate::a::A;").is_empty());
+        assert!(cycle("c.rs", "").is_empty());
+    }
+}

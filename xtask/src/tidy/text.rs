@@ -1,0 +1,98 @@
+//! The rules for the text of any file, and for its name.
+
+use super::Violation;
+use crate::tree::TextFile;
+
+/// Words that mark unfinished work. They are split here, so that this file does not report itself.
+const UNFINISHED: [&str; 3] = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("X", "XX")];
+
+/// Paths and registries that are only valid on the machine where they were written.
+const MACHINE_TEXTS: [&str; 8] = [
+    concat!("/wo", "rk/"),
+    concat!("/ro", "ot/"),
+    concat!("/home", "/user"),
+    concat!("static.crates", ".io"),
+    concat!("index.crates", ".io"),
+    concat!("registry.npm", "js"),
+    concat!("pypi", ".org"),
+    concat!("replace-", "with ="),
+];
+
+pub fn check(file: &TextFile) -> Vec<Violation> {
+    let mut found = Vec::new();
+    let mut report = |line: usize, what: &str, fix: &str| {
+        found.push(Violation::new(&file.path, line, what, fix));
+    };
+    let is_code =
+        [".rs", ".lua", ".sql", ".toml", ".sh", ".ci/run"].iter().any(|it| file.ends_with(it));
+    for (number, line) in (1..).zip(file.text.lines()).filter(|_| !file.ends_with("Cargo.lock")) {
+        for text in MACHINE_TEXTS.iter().filter(|text| line.contains(*text)) {
+            report(number, &format!("`{text}` is specific to one machine"), "remove it");
+        }
+        if line.starts_with("<<<<<<< ") || line.starts_with(">>>>>>> ") {
+            report(number, "a conflict marker", "finish the merge");
+        }
+        let mut words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
+        if let Some(word) = words.find(|word| is_code && UNFINISHED.contains(word)) {
+            report(number, &format!("`{word}`"), "do it, or list it in docs/roadmap.md");
+        }
+    }
+    let first = file.text.lines().next().unwrap_or_default();
+    if file.ends_with(".rs")
+        && !(first.starts_with("//! ") && first.ends_with(['.', ':', '?', '…']))
+    {
+        report(1, "no first sentence", "begin with one `//!` sentence on the file's purpose");
+    }
+    let is_core_root = file.path == "crates/leasehold-core/src/lib.rs";
+    for attribute in ["#![no_std]", "#![forbid(unsafe_code)]"].iter().filter(|_| is_core_root) {
+        if !file.text.contains(attribute) {
+            report(1, &format!("no `{attribute}`"), "put it back");
+        }
+    }
+    found
+}
+
+/// Finds each `foo.rs` under `src/` that has a folder `foo/` beside it.
+pub fn check_module_files(files: &[TextFile]) -> impl Iterator<Item = Violation> {
+    files.iter().filter(|file| file.path.contains("/src/")).filter_map(|file| {
+        let folder = format!("{}/", file.path.strip_suffix(".rs")?);
+        let has_folder = files.iter().any(|other| other.path.starts_with(&folder));
+        let fix = format!("move it to {folder}mod.rs");
+        has_folder.then(|| Violation::new(&file.path, 1, "a module beside its folder", fix))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn count(path: &str, text: &str) -> usize {
+        check(&TextFile::new(path, text)).len()
+    }
+
+    #[test]
+    fn leftovers_are_caught() {
+        for text in MACHINE_TEXTS.iter().chain(&UNFINISHED).chain(&["<<<<<<< HEAD"]) {
+            assert_eq!(count("a.lua", text), 1, "{text}");
+        }
+        assert_eq!(count("a.lua", "-- a mastodont\n=======\n"), 0);
+    }
+
+    #[test]
+    fn a_rust_file_begins_with_a_sentence() {
+        for text in ["use std::fmt;\n", "//! no stop\n", "", "//!\n//! Late.\n", "// Plain.\n"] {
+            assert_eq!(count("a.rs", text), 1, "{text:?}");
+        }
+        assert_eq!(count("a.rs", "//! What it is for.\n"), 0);
+    }
+
+    #[test]
+    fn a_module_with_a_folder_is_its_mod_rs() {
+        let files = ["x/src/a.rs", "x/src/a/b.rs", "x/src/ab.rs"].map(|it| TextFile::new(it, ""));
+
+        assert_eq!(
+            check_module_files(&files).map(|it| it.path).collect::<Vec<_>>(),
+            ["x/src/a.rs"]
+        );
+    }
+}
