@@ -91,8 +91,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Stream<S> {
 
 /// Hashes a certificate as its signature did, see RFC 5929. `None` for a hash that is seldom used.
 fn fingerprint(certificate: &[u8]) -> Option<Vec<u8>> {
-    let algorithm = X509::read(certificate)?.algorithm;
-    let is = |known: &[alg_id::AlgorithmIdentifier]| known.iter().any(|id| id[..] == *algorithm);
+    let parsed = X509::read(certificate)?;
+    let is =
+        |known: &[alg_id::AlgorithmIdentifier]| known.iter().any(|id| parsed.is_signed_with(id));
     let suite = if is(&[alg_id::RSA_PKCS1_SHA256, alg_id::ECDSA_SHA256, alg_id::RSA_PSS_SHA256]) {
         TLS13_AES_128_GCM_SHA256
     } else if is(&[alg_id::RSA_PKCS1_SHA384, alg_id::ECDSA_SHA384, alg_id::RSA_PSS_SHA384]) {

@@ -81,7 +81,7 @@ pub(crate) fn client_config(
     };
     let key = provider.key_provider.load_private_key(key).map_err(unfit)?;
     // Only servers can read one of version 1.
-    let is_old = X509::read(&chain[0]).is_some_and(|certificate| certificate.is_old);
+    let is_old = X509::read(&chain[0]).is_some_and(|certificate| certificate.is_old());
     let own = CertifiedKey::new(chain, key);
     if !is_old {
         own.keys_match().map_err(unfit)?;
@@ -260,7 +260,7 @@ pub(crate) fn file_verifier(file: &str) -> Result<Arc<dyn ServerCertVerifier>, E
 pub(crate) fn signers(file: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
     let mut found = certificates(Path::new(file))?;
     found.retain(|certificate| {
-        X509::read(certificate).is_some_and(|it| it.is_authority() || it.issuer == it.subject)
+        X509::read(certificate).is_some_and(|it| it.is_authority() || it.names_issuer(&it))
     });
     Ok(found)
 }

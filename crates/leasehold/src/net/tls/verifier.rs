@@ -61,7 +61,7 @@ impl FileVerifier {
         if self.trusted.iter().any(|trusted| trusted[..] == shown[..]) {
             return true;
         }
-        certificate.is_old && self.leads_to_authority(certificate, intermediates, now)
+        certificate.is_old() && self.leads_to_authority(certificate, intermediates, now)
     }
 
     /// True if the file's authorities have signed a certificate, or one that leads to it.
@@ -91,12 +91,9 @@ impl FileVerifier {
     /// True if an authority has signed a certificate with `count` other authorities below it.
     fn has_issued(&self, authority: &X509<'_>, certificate: &X509<'_>, count: usize) -> bool {
         let mut algorithms = self.algorithms.all.iter();
-        authority.subject == certificate.issuer
+        certificate.names_issuer(authority)
             && authority.may_sign_above(count)
-            && algorithms.any(|algorithm| {
-                algorithm.signature_alg_id()[..] == *certificate.algorithm
-                    && authority.has_signed(certificate.signed, certificate.signature, *algorithm)
-            })
+            && algorithms.any(|algorithm| certificate.is_signed_by(authority, *algorithm))
     }
 
     /// WebPKI reads no certificate of version 1, so its key is used here.
@@ -106,7 +103,7 @@ impl FileVerifier {
         shown: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Option<HandshakeSignatureValid> {
-        let certificate = X509::read(shown).filter(|certificate| certificate.is_old)?;
+        let certificate = X509::read(shown).filter(X509::is_old)?;
         let mut schemes = self.algorithms.mapping.iter();
         let (_, algorithms) = schemes.find(|(scheme, _)| *scheme == signed.scheme)?;
         let mut algorithms = algorithms.iter();
