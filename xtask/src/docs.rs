@@ -2,12 +2,12 @@
 
 use crate::processes;
 use crate::tree::{self, TextFile};
+use leasehold_testkit::redis::RedisServer;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io;
-use std::net::{TcpListener, TcpStream};
 use std::path::{Component, Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 
 /// The time limit of a document's command.
@@ -226,8 +226,7 @@ fn blocks(text: &str) -> Vec<Block> {
 fn run_block(root: &Path, place: &Path, document: &str, block: &Block) -> io::Result<Vec<Check>> {
     let home = place.join("home");
     std::fs::create_dir_all(&home)?;
-    let servers =
-        (0..block.servers).map(|_| Server::start()).collect::<io::Result<Vec<Server>>>()?;
+    let servers = (0..block.servers).map(|_| RedisServer::start()).collect::<Vec<_>>();
     let mut checks = Vec::new();
     for (at, (line, prints)) in block.commands.iter().enumerate() {
         let mut command = Command::new("bash");
@@ -247,12 +246,13 @@ fn run_block(root: &Path, place: &Path, document: &str, block: &Block) -> io::Re
         command.env("HOME", &home).env("TMPDIR", place).env("PATH", path_with_ours(root)?);
         match &servers[..] {
             [] => {}
-            [server] => drop(command.env("LEASEHOLD_URL", format!("redis://{}", server.address))),
+            [server] => drop(command.env("LEASEHOLD_URL", server.url())),
             servers => {
-                let all: Vec<&str> = servers.iter().map(|server| server.address.as_str()).collect();
+                let all: Vec<String> =
+                    servers.iter().map(|server| format!("127.0.0.1:{}", server.port())).collect();
                 command.env("LEASEHOLD_URL", format!("redlock://{}", all.join(",")));
                 for (server, number) in servers.iter().zip(1..) {
-                    command.env(format!("SERVER_{number}"), format!("redis://{}", server.address));
+                    command.env(format!("SERVER_{number}"), server.url());
                 }
             }
         }
@@ -287,48 +287,6 @@ fn path_with_ours(root: &Path) -> io::Result<OsString> {
     let all =
         std::iter::once(tree::target(root).join("debug")).chain(std::env::split_paths(&others));
     std::env::join_paths(all).map_err(io::Error::other)
-}
-
-/// A Redis server for the commands of one block. It ends with the block.
-struct Server {
-    process: Child,
-    address: String,
-}
-
-impl Server {
-    fn start() -> io::Result<Server> {
-        let port = TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port();
-        let mut command = Command::new("redis-server");
-        // The server writes no files. Its command line does not mention `place`, by which left-over
-        // processes are found.
-        command.args([
-            "--port",
-            &port.to_string(),
-            "--bind",
-            "127.0.0.1",
-            "--save",
-            "",
-            "--logfile",
-            "/dev/null",
-        ]);
-        let process = command.current_dir("/").spawn()?;
-        let server = Server { process, address: format!("127.0.0.1:{port}") };
-        for _ in 0..3_000 {
-            if TcpStream::connect(("127.0.0.1", port)).is_ok() {
-                return Ok(server);
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        Err(io::Error::other("a redis-server did not start within 30 s"))
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // The server may have ended by itself.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
 }
 
 /// Returns the folders of the tools. They depend on `HOME`, which is different for the commands.

@@ -2,69 +2,48 @@
 
 use crate::Fault;
 use crate::placement::{self, Placement};
+use leasehold_testkit::redis::RedisServer;
 use redis::{Connection, FromRedisValue};
-use rustix::process::{Pid, Signal, kill_process};
 use std::collections::HashMap;
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
-use tempfile::TempDir;
 
 /// A redis-server that keeps nothing on disk, and is killed when this is dropped.
 pub struct Server {
-    process: Child,
-    port: u16,
+    process: RedisServer,
     control: Connection,
-    _dir: TempDir,
 }
 
 impl Server {
     /// Starts one and waits until it answers.
     ///
     /// # Errors
-    /// If none could be started.
+    /// If it refuses the connection.
     pub fn start() -> Result<Server, Fault> {
-        // Another process may take the free port before the server does.
-        for _ in 0..5 {
-            let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-            let dir = tempfile::tempdir()?;
-            let mut process = spawn(port, &dir)?;
-            if is_up(&mut process, port) {
-                let control = redis::Client::open(url(port))?.get_connection()?;
-                return Ok(Server { process, port, control, _dir: dir });
-            }
-            process.kill()?;
-            process.wait()?;
-        }
-        Err("redis-server did not start".into())
+        let process = RedisServer::start();
+        let control = redis::Client::open(process.url())?.get_connection()?;
+        Ok(Server { process, control })
     }
 
     pub fn url(&self) -> String {
-        url(self.port)
+        self.process.url()
     }
 
     pub fn port(&self) -> u16 {
-        self.port
+        self.process.port()
     }
 
     /// Stops the process without closing its connections.
-    ///
-    /// # Errors
-    /// Errors of the operating system.
-    pub fn freeze(&self) -> Result<(), Fault> {
-        Ok(kill_process(Pid::from_child(&self.process), Signal::STOP)?)
+    pub fn freeze(&self) {
+        self.process.freeze();
     }
 
     /// Binds the server to its processor in `placement`.
     pub fn place(&self, placement: Placement) -> Result<(), Fault> {
-        Ok(placement::pin(self.process.id(), placement.server_cpu())?)
+        Ok(placement::pin(self.process.pid(), placement.server_cpu())?)
     }
 
     /// Returns the processor time that the server has used so far, in nanoseconds.
     pub fn cpu_used(&self) -> Result<u64, Fault> {
-        Ok(placement::cpu_used(self.process.id())?)
+        Ok(placement::cpu_used(self.process.pid())?)
     }
 
     /// Sends one command on a connection that is kept for this.
@@ -103,59 +82,4 @@ impl Server {
         let found = lines.find(|(name, _)| *name == field).map(|(_, value)| value.to_owned());
         found.ok_or_else(|| format!("the server does not say {field}").into())
     }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // The process may be gone already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-fn url(port: u16) -> String {
-    format!("redis://127.0.0.1:{port}")
-}
-
-fn spawn(port: u16, dir: &TempDir) -> Result<Child, Fault> {
-    let mut command = Command::new("redis-server");
-    command.args([
-        "--port",
-        &port.to_string(),
-        "--bind",
-        "127.0.0.1",
-        "--save",
-        "",
-        "--appendonly",
-        "no",
-    ]);
-    command
-        .arg("--dir")
-        .arg(dir.path())
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null());
-    command.spawn().map_err(|error| format!("redis-server cannot be started: {error}").into())
-}
-
-fn is_up(process: &mut Child, port: u16) -> bool {
-    let patience = Instant::now() + Duration::from_secs(10);
-    while Instant::now() < patience && matches!(process.try_wait(), Ok(None)) {
-        if answers(process.id(), port) {
-            return true;
-        }
-        sleep(Duration::from_millis(5));
-    }
-    false
-}
-
-/// Returns true if the answer comes from this process, not from another one that took the port
-/// first.
-fn answers(pid: u32, port: u16) -> bool {
-    let Ok(mut socket) = TcpStream::connect(("127.0.0.1", port)) else { return false };
-    let mut answer = String::new();
-    let asked = socket
-        .write_all(b"INFO server\r\nQUIT\r\n")
-        .and_then(|()| socket.read_to_string(&mut answer));
-    asked.is_ok() && answer.contains(&format!("process_id:{pid}\r\n"))
 }

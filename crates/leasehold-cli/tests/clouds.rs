@@ -2,21 +2,8 @@
 
 mod support;
 
-#[path = "../../leasehold/tests/support/etcd_server.rs"]
-#[allow(dead_code)]
-mod etcd_server;
-#[path = "../../leasehold/tests/support/kube_server.rs"]
-#[allow(dead_code)]
-mod kube_server;
-#[path = "../../leasehold/tests/support/minio.rs"]
-#[allow(dead_code)]
-mod minio;
-#[path = "../../leasehold/tests/support/process.rs"]
-#[allow(dead_code)]
-mod process;
-
-use kube_server::KubeServer;
-use minio::MinioServer;
+use leasehold_testkit::kubernetes::KubeServer;
+use leasehold_testkit::minio::MinioServer;
 use rustix::process::Signal;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;

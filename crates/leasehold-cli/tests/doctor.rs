@@ -476,7 +476,7 @@ fn a_replica_is_told_and_its_primary_says_what_a_fail_over_loses() {
     assert!(primary.remedy("redis.min_replicas").starts_with("# add a second replica"));
     site.server.query("CONFIG SET min-replicas-to-write 1");
     assert_eq!(site.report().bad(), [""; 0]);
-    replica.signal("STOP");
+    replica.freeze();
     site.server.query("CONFIG SET min-replicas-max-lag 1");
     until("the replica to be told", || {
         (site.report().severity("redis.replicas") == "warning").then_some(())

@@ -2,14 +2,7 @@
 
 mod support;
 
-#[path = "../../leasehold/tests/support/postgres_server.rs"]
-#[allow(dead_code)]
-mod postgres_server;
-#[path = "../../leasehold/tests/support/process.rs"]
-#[allow(dead_code)]
-mod process;
-
-use postgres_server::PostgresServer;
+use leasehold_testkit::postgres::PostgresServer;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 use support::server::Server;

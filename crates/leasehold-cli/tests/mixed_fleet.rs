@@ -1,25 +1,8 @@
 //! During an upgrade, processes of an earlier release and of this state take turns on one lock.
 
-#[path = "../../leasehold/tests/support/etcd_server.rs"]
-#[allow(dead_code)]
-mod etcd_server;
-#[cfg(feature = "kubernetes")]
-#[path = "../../leasehold/tests/support/kube_server.rs"]
-#[allow(dead_code)]
-mod kube_server;
-#[cfg(feature = "objects")]
-#[path = "../../leasehold/tests/support/minio.rs"]
-#[allow(dead_code)]
-mod minio;
-#[path = "../../leasehold/tests/support/postgres_server.rs"]
-#[allow(dead_code)]
-mod postgres_server;
-#[path = "../../leasehold/tests/support/process.rs"]
-#[allow(dead_code)]
-mod process;
 mod support;
 
-use postgres_server::PostgresServer;
+use leasehold_testkit::postgres::PostgresServer;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -85,17 +68,17 @@ fn both_kinds_take_turns_on_postgres(old: &str) {
 }
 
 fn both_kinds_take_turns_on_etcd(old: &str) {
-    take_turns(old, &Place::new(), &etcd_server::EtcdServer::start().url());
+    take_turns(old, &Place::new(), &leasehold_testkit::etcd::EtcdServer::start().url());
 }
 
 #[cfg(feature = "objects")]
 fn both_kinds_take_turns_on_objects(old: &str) {
-    take_turns(old, &Place::new(), &minio::MinioServer::start().url());
+    take_turns(old, &Place::new(), &leasehold_testkit::minio::MinioServer::start().url());
 }
 
 #[cfg(feature = "kubernetes")]
 fn both_kinds_take_turns_on_kubernetes(old: &str) {
-    take_turns(old, &Place::new(), &kube_server::KubeServer::start().url());
+    take_turns(old, &Place::new(), &leasehold_testkit::kubernetes::KubeServer::start().url());
 }
 
 /// The old release grants the waiters when it releases, by its own rules.

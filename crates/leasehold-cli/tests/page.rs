@@ -215,9 +215,9 @@ fn a_store_that_is_down_is_told_and_the_last_state_stays() {
     let mut browser = open(&site, &served);
     browser.expect(&["order:1"]);
 
-    site.redis.signal("STOP");
+    site.redis.freeze();
     browser.expect(&["The store does not answer since", "Shown is what was seen at", "order:1"]);
-    site.redis.signal("CONT");
+    site.redis.thaw();
 
     browser.expect(&["live", "The store did not answer"]);
     until("an end of the alarm", || {

@@ -4,30 +4,10 @@
 //! file, which is free when the last of them is gone. The rival is a client of the library with its
 //! own connection to the server. It tries that flock as soon as its acquire returns.
 
-#[path = "../../leasehold/tests/support/etcd_server.rs"]
-#[allow(dead_code)]
-mod etcd_server;
-#[path = "../../leasehold/tests/support/mysql_server.rs"]
-#[allow(dead_code)]
-mod mysql_server;
-#[path = "../../leasehold/tests/support/postgres_server.rs"]
-#[allow(dead_code)]
-mod postgres_server;
-#[path = "../../leasehold/tests/support/process.rs"]
-#[allow(dead_code)]
-mod process;
-#[path = "../../leasehold/tests/support/proxy.rs"]
-#[allow(dead_code)]
-mod proxy;
-#[path = "../../leasehold/tests/support/rounds.rs"]
-mod rounds;
 mod support;
-#[path = "../../leasehold/tests/support/zookeeper_server.rs"]
-#[allow(dead_code)]
-mod zookeeper_server;
 
 use leasehold::blocking::{Client, Guard};
-use proxy::Proxy;
+use leasehold_testkit::proxy::Proxy;
 use std::fs::{self, File};
 use std::path::Path;
 use std::sync::mpsc::channel;
@@ -53,7 +33,7 @@ const TREE: &str = "
 /// Runs `fault` several times side by side. Repeats a run without a result: on a busy machine a
 /// holder may lose its lock too early.
 fn side_by_side(fault: impl Fn(u64) -> bool + Copy + Send + 'static) {
-    rounds::side_by_side(move |run| {
+    leasehold_testkit::rounds::side_by_side(move |run| {
         assert!((0..8).any(|_| fault(run)), "run {run} was void each time")
     });
 }
@@ -96,7 +76,8 @@ impl Scene {
 impl<S> Scene<S> {
     fn on(place: Place, store: Store<S>, user: &str, run: u64) -> Scene<S> {
         let Store { server, url, port } = store;
-        let (proxy, name, ttl) = (Proxy::to(port), format!("a{run}"), rounds::ttl(run));
+        let (proxy, name, ttl) =
+            (Proxy::to(port), format!("a{run}"), leasehold_testkit::rounds::ttl(run));
         let through_proxy = url
             .replace(&format!(":{port}"), &format!(":{}", proxy.port()))
             .replace("//", &format!("//{user}"));
@@ -210,10 +191,10 @@ fn is_exiting(process: &Path) -> bool {
 fn the_server_is_stopped() {
     side_by_side(|run| {
         let stop = |scene: &mut Scene| {
-            scene.server.signal("STOP");
+            scene.server.freeze();
             // Waits slightly longer than the lease, since the grant comes as early as possible.
             thread::sleep(scene.ttl);
-            scene.server.signal("CONT");
+            scene.server.thaw();
         };
         Scene::new(run).play(stop, Scene::holder_says_lost)
     });
@@ -225,7 +206,7 @@ fn the_server_is_killed_and_starts_again_with_its_data() {
         let restart = |scene: &mut Scene| {
             scene.server.kill();
             thread::sleep(scene.ttl);
-            scene.server.restart(&scene.place);
+            scene.server.restart();
         };
         Scene::with(run, &["--appendonly", "yes", "--appendfsync", "no"], "")
             .play(restart, Scene::holder_says_lost)
@@ -320,9 +301,9 @@ fn on_three_servers(run: u64, break_it: fn(&mut Scene<Vec<Server>>)) -> bool {
 fn a_majority_of_three_servers_is_stopped() {
     side_by_side(|run| {
         on_three_servers(run, |scene| {
-            scene.server[1..].iter().for_each(|server| server.signal("STOP"));
+            scene.server[1..].iter().for_each(|server| server.freeze());
             thread::sleep(scene.ttl);
-            scene.server[1..].iter().for_each(|server| server.signal("CONT"));
+            scene.server[1..].iter().for_each(|server| server.thaw());
         })
     });
 }
@@ -332,7 +313,7 @@ fn a_majority_of_three_servers_is_stopped() {
 fn one_of_three_servers_is_stopped_and_the_holder_is_cut_off_from_another() {
     side_by_side(|run| {
         on_three_servers(run, |scene| {
-            scene.server[2].signal("STOP");
+            scene.server[2].freeze();
             scene.proxy.black_hole(true);
         })
     });
@@ -354,25 +335,25 @@ fn on_a_store_that_all_share(url: String, port: u16) {
 
 #[test]
 fn a_holder_on_postgres_is_cut_off_or_killed() {
-    let server = postgres_server::PostgresServer::start_with(&["max_connections=500"]);
+    let server = leasehold_testkit::postgres::PostgresServer::start_with(&["max_connections=500"]);
     on_a_store_that_all_share(server.url(), server.port());
 }
 
 #[test]
 fn a_holder_on_mysql_is_cut_off_or_killed() {
-    let server = mysql_server::MysqlServer::start_with(&["--max-connections=500"]);
+    let server = leasehold_testkit::mysql::MysqlServer::start_with(&["--max-connections=500"]);
     server.query("CREATE DATABASE app");
     on_a_store_that_all_share(server.url("app"), server.port());
 }
 
 #[test]
 fn a_holder_on_etcd_is_cut_off_or_killed() {
-    let server = etcd_server::EtcdServer::start();
+    let server = leasehold_testkit::etcd::EtcdServer::start();
     on_a_store_that_all_share(server.url(), server.port());
 }
 
 #[test]
 fn a_holder_on_zookeeper_is_cut_off_or_killed() {
-    let server = zookeeper_server::ZookeeperServer::start();
+    let server = leasehold_testkit::zookeeper::ZookeeperServer::start();
     on_a_store_that_all_share(server.url(), server.port());
 }

@@ -146,7 +146,7 @@ fn a_store_that_stands_still_is_told_and_not_waited_for() {
         (served.metrics().get("leasehold_store_up"), served.ask("GET", "/healthz").status),
         (1.0, 200)
     );
-    server.signal("STOP");
+    server.freeze();
     for path in ["/metrics", "/healthz", "/metrics"] {
         let begun = Instant::now();
         let answer = served.ask("GET", path);
@@ -160,12 +160,12 @@ fn a_store_that_stands_still_is_told_and_not_waited_for() {
             assert!(seen.get("leasehold_store_scrape_errors_total") >= 1.0);
         }
     }
-    server.signal("CONT");
+    server.thaw();
     until("the store", || (served.metrics().get("leasehold_store_up") == 1.0).then_some(()));
     assert_eq!(served.ask("GET", "/healthz").status, 200);
-    server.signal("STOP");
+    server.freeze();
     assert!(served.end("INT") < SOON, "its end waits for no store");
-    server.signal("CONT");
+    server.thaw();
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn it_starts_without_its_store_and_finds_it_later() {
         (served.metrics().get("leasehold_store_up"), served.ask("GET", "/healthz").status),
         (0.0, 503)
     );
-    server.restart(&site.place);
+    server.restart();
     until("the store", || (served.metrics().get("leasehold_store_up") == 1.0).then_some(()));
     assert!(site.place.read("serve.err").contains("waiting for the store"));
     server.kill();
@@ -197,7 +197,7 @@ fn a_store_that_came_back_is_checked_again() {
     server.kill();
     assert!(findings().contains("no connection"));
 
-    server.restart(&site.place);
+    server.restart();
 
     let found = findings();
     assert!(found.contains("\"error\": null"), "{found}");
@@ -220,12 +220,12 @@ fn nothing_but_looking_is_served_and_no_password_is_shown() {
     }
     let head = served.ask("GET", "/metrics").head.to_lowercase();
     assert!(head.contains("content-type: text/plain; version=0.0.4"), "{head}");
-    server.signal("STOP");
+    server.freeze();
     for path in ["/metrics", "/healthz"] {
         let answer = served.ask("GET", path);
         assert!(!answer.body.contains("hunter2"), "{answer:?}");
     }
-    server.signal("CONT");
+    server.thaw();
     assert!(!site.place.read("serve.err").contains("hunter2"));
 }
 

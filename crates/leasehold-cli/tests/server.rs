@@ -152,7 +152,7 @@ fn an_outage_is_told_once_by_the_holder_and_by_each_waiter() {
     let mut waiter = start("waiter", &["run", "a", "--wait", "10s", "--", "true"]);
     let _quiet = start("quiet", &["run", "a", "--quiet", "--", "true"]);
     site.waiters(2);
-    site.server.signal("STOP");
+    site.server.freeze();
 
     let port = site.server.port();
     let line = format!("leasehold: Redis at 127.0.0.1:{port} does not answer, still trying");
@@ -163,7 +163,7 @@ fn an_outage_is_told_once_by_the_holder_and_by_each_waiter() {
 
     assert_eq!(["holder", "waiter", "quiet"].map(told), [1, 1, 0]);
     assert_eq!(site.place.read("quiet.err"), "");
-    site.server.signal("CONT");
+    site.server.thaw();
     holder.signal("TERM");
     holder.end();
 }
@@ -199,7 +199,7 @@ fn a_watch_waits_for_a_store_that_is_down_at_its_start() {
     let told = || site.place.read("watch.err").contains("still trying").then_some(());
     until("the message about the outage", told);
 
-    site.server.restart(&site.place);
+    site.server.restart();
 
     until("the holder", || site.place.read("watch.out").contains("none").then_some(()));
 }
@@ -211,12 +211,12 @@ fn a_release_that_goes_through_late_is_no_failure() {
     let words = ["run", "a", "--report", "story", "--", "sh", "-c", script];
     let mut run = site.place.start_command("run", site.leasehold(&words));
     until_exists(&site.place.path("up"));
-    site.server.signal("STOP");
+    site.server.freeze();
     std::fs::write(site.place.path("go"), "").unwrap();
     // The first release was not answered then.
     let is_told = || site.place.read("run.err").contains("still trying").then_some(());
     until("the message about the outage", is_told);
-    site.server.signal("CONT");
+    site.server.thaw();
 
     assert_eq!(run.end().code(), Some(0));
 

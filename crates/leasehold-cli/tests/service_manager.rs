@@ -19,9 +19,10 @@ const SERVICE: &str = "LEASEHOLD_TEST_SERVICE";
 /// own process in the variables.
 const MANAGER: &str = "export LISTEN_PID=$$ WATCHDOG_PID=$$ SYSTEMD_EXEC_PID=$$; exec \"$@\"";
 
-/// Not a test: this is the service. It looks at the variables as `sd_listen_fds` and
+/// This is the service. It looks at the variables as `sd_listen_fds` and
 /// `sd_watchdog_enabled` do, and gets descriptor 3 as its standard input.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn service_process() {
     if env::var_os(SERVICE).is_none() {
         return;
@@ -55,7 +56,8 @@ fn a_service_gets_its_sockets_and_its_watchdog_and_is_heard() {
     // The shell gets the socket as its input, and passes it on as descriptor 3.
     command.args(["-c", &format!("{MANAGER} 3<&0 </dev/null"), "sh"]);
     command.args([env!("CARGO_BIN_EXE_leasehold"), "run", "api", "--", "sh", "-c"]);
-    command.arg("exec \"$0\" --exact service_process --nocapture <&3").arg(service);
+    command.arg("exec \"$0\" \"$@\" --nocapture <&3").arg(service);
+    command.args(leasehold_testkit::child::arguments(module_path!(), "service_process"));
     command.env("LEASEHOLD_URL", place.url()).env_remove("LEASEHOLD_HELD").env(SERVICE, "1");
     command.env("NOTIFY_SOCKET", place.path("notify")).env("WATCHDOG_USEC", "30000000");
     command.env("LISTEN_FDS", "1").stdin(OwnedFd::from(listener));

@@ -2,45 +2,20 @@
 
 mod support;
 
-#[path = "../../leasehold/tests/support/etcd_server.rs"]
-#[allow(dead_code)]
-mod etcd_server;
+use leasehold_testkit::etcd::EtcdServer;
 #[cfg(feature = "kubernetes")]
-#[path = "../../leasehold/tests/support/kube_server.rs"]
-#[allow(dead_code)]
-mod kube_server;
+use leasehold_testkit::kubernetes::KubeServer;
 #[cfg(feature = "objects")]
-#[path = "../../leasehold/tests/support/minio.rs"]
-#[allow(dead_code)]
-mod minio;
-#[path = "../../leasehold/tests/support/mysql_server.rs"]
-#[allow(dead_code)]
-mod mysql_server;
-#[path = "../../leasehold/tests/support/postgres_server.rs"]
-#[allow(dead_code)]
-mod postgres_server;
-#[path = "../../leasehold/tests/support/process.rs"]
-#[allow(dead_code)]
-mod process;
-
-#[path = "../../leasehold/tests/support/zookeeper_server.rs"]
-#[allow(dead_code)]
-mod zookeeper_server;
-
-use etcd_server::EtcdServer;
-#[cfg(feature = "kubernetes")]
-use kube_server::KubeServer;
-#[cfg(feature = "objects")]
-use minio::MinioServer;
-use mysql_server::MysqlServer;
-use postgres_server::PostgresServer;
+use leasehold_testkit::minio::MinioServer;
+use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::postgres::PostgresServer;
+use leasehold_testkit::zookeeper::ZookeeperServer;
 use rustix::process::Signal;
 use std::process::Output;
 use std::time::{Duration, Instant};
 use support::metrics::Served;
 use support::server::Server;
 use support::{Place, until};
-use zookeeper_server::ZookeeperServer;
 
 struct Shell<'a> {
     place: &'a Place,
@@ -164,9 +139,7 @@ fn redis() {
     let place = Place::new();
     let server = Server::start(&place, &[]);
     does_the_same(&server.url());
-    keeps_its_time_limit(&server.url(), |signal| {
-        server.signal(if signal == Signal::STOP { "STOP" } else { "CONT" });
-    });
+    keeps_its_time_limit(&server.url(), |signal| server.signal(signal));
 }
 
 #[test]

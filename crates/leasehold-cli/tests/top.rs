@@ -1,22 +1,7 @@
 //! `leasehold top` on a terminal of its own: its display, its keys, and the terminal afterwards.
 //! The terminal is restored however `leasehold top` ends.
 
-#[path = "../../leasehold/tests/support/etcd_server.rs"]
-#[allow(dead_code)]
-mod etcd_server;
-#[path = "../../leasehold/tests/support/mysql_server.rs"]
-#[allow(dead_code)]
-mod mysql_server;
-#[path = "../../leasehold/tests/support/postgres_server.rs"]
-#[allow(dead_code)]
-mod postgres_server;
-#[path = "../../leasehold/tests/support/process.rs"]
-#[allow(dead_code)]
-mod process;
 mod support;
-#[path = "../../leasehold/tests/support/zookeeper_server.rs"]
-#[allow(dead_code)]
-mod zookeeper_server;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
@@ -279,24 +264,24 @@ fn shows_the_same(url: &str) {
 
 #[test]
 fn postgres_shows_the_same() {
-    shows_the_same(&postgres_server::PostgresServer::start().url());
+    shows_the_same(&leasehold_testkit::postgres::PostgresServer::start().url());
 }
 
 #[test]
 fn mysql_shows_the_same() {
-    let server = mysql_server::MysqlServer::start();
+    let server = leasehold_testkit::mysql::MysqlServer::start();
     server.query("CREATE DATABASE app");
     shows_the_same(&server.url("app"));
 }
 
 #[test]
 fn etcd_shows_the_same() {
-    shows_the_same(&etcd_server::EtcdServer::start().url());
+    shows_the_same(&leasehold_testkit::etcd::EtcdServer::start().url());
 }
 
 #[test]
 fn zookeeper_shows_the_same() {
-    shows_the_same(&zookeeper_server::ZookeeperServer::start().url());
+    shows_the_same(&leasehold_testkit::zookeeper::ZookeeperServer::start().url());
 }
 
 #[test]
@@ -469,7 +454,7 @@ fn a_store_that_was_killed_is_told_and_looked_at_again_when_it_is_back() {
     assert_eq!(names(&text), ["order:1"], "what was known stays: {text}");
     let text = terminal.shows("store down since 2s");
     assert!(!text.contains("(resource"), "no lock of the user: {text}");
-    server.restart(&place);
+    server.restart();
     terminal.expect("the store back", |text| {
         !text.contains("store down") && names(text) == ["order:1"]
     });
@@ -482,9 +467,9 @@ fn a_store_that_was_killed_is_told_and_looked_at_again_when_it_is_back() {
         0
     );
     terminal.shows("order:2");
-    server.signal("STOP");
+    server.freeze();
     terminal.shows("store down since");
-    server.signal("CONT");
+    server.thaw();
     terminal.expect("the store back", |text| !text.contains("store down"));
     terminal.press("\x03");
     assert_eq!(terminal.end().signal(), Some(libc::SIGINT), "a shell's loop around it ends too");
@@ -499,7 +484,7 @@ fn a_store_that_is_down_from_the_start_is_waited_for_and_no_password_is_shown() 
     command.env("LEASEHOLD_URL", format!("redis://:sesame@127.0.0.1:{}", server.port()));
     let mut terminal = Terminal::start(command);
     terminal.shows("store down since");
-    server.restart(&place);
+    server.restart();
     terminal.shows("no lock is held");
     terminal.press("q");
     assert_eq!(terminal.end().code(), Some(0));

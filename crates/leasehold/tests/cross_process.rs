@@ -3,12 +3,13 @@
 mod support;
 
 use leasehold::{Client, Inspection};
+use leasehold_testkit::child;
+use leasehold_testkit::clock;
 use std::collections::HashMap;
 use std::env;
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-use support::clock;
 
 const WORKER: &str = "LEASEHOLD_TEST_WORKER";
 const PROCESSES: usize = 4;
@@ -53,7 +54,7 @@ fn sixty_four_tasks_in_four_processes_take_turns_on_postgres() {
 #[cfg(feature = "mysql")]
 #[test]
 fn sixty_four_tasks_in_four_processes_take_turns_on_mysql() {
-    let server = support::mysql_server::MysqlServer::start();
+    let server = leasehold_testkit::mysql::MysqlServer::start();
     server.query("CREATE DATABASE app");
     take_turns(&server.url("app"));
 }
@@ -61,25 +62,25 @@ fn sixty_four_tasks_in_four_processes_take_turns_on_mysql() {
 #[cfg(feature = "etcd")]
 #[test]
 fn sixty_four_tasks_in_four_processes_take_turns_on_etcd() {
-    take_turns(&support::etcd_server::EtcdServer::start().url());
+    take_turns(&leasehold_testkit::etcd::EtcdServer::start().url());
 }
 
 #[cfg(feature = "zookeeper")]
 #[test]
 fn sixty_four_tasks_in_four_processes_take_turns_on_zookeeper() {
-    take_turns(&support::zookeeper_server::ZookeeperServer::start().url());
+    take_turns(&leasehold_testkit::zookeeper::ZookeeperServer::start().url());
 }
 
 #[cfg(feature = "objects")]
 #[test]
 fn sixty_four_tasks_in_four_processes_take_turns_on_objects() {
-    take_turns(&support::minio::MinioServer::start().url());
+    take_turns(&leasehold_testkit::minio::MinioServer::start().url());
 }
 
 #[cfg(feature = "kubernetes")]
 #[test]
 fn sixty_four_tasks_in_four_processes_take_turns_on_kubernetes() {
-    take_turns(&support::kube_server::KubeServer::start().url());
+    take_turns(&leasehold_testkit::kubernetes::KubeServer::start().url());
 }
 
 fn take_turns(url: &str) {
@@ -102,15 +103,17 @@ fn take_turns(url: &str) {
 
 fn spawn_worker(url: &str) -> Child {
     Command::new(env::current_exe().unwrap())
-        .args(["--exact", "worker", "--nocapture", "--test-threads=1"])
+        .args(child::arguments(module_path!(), "worker"))
+        .args(["--nocapture", "--test-threads=1"])
         .env(WORKER, url)
         .stdout(Stdio::piped())
         .spawn()
         .unwrap()
 }
 
-/// Not a test: this is the code of each process.
+/// This is the code of each process.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn worker() {
     let Ok(url) = env::var(WORKER) else { return };
     let runtime =

@@ -3,6 +3,7 @@
 mod support;
 
 use leasehold::{Client, Guard};
+use leasehold_testkit::child;
 use std::env;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
@@ -18,8 +19,9 @@ const BEAT: Duration = Duration::from_millis(250);
 const PROMISED: Duration = Duration::from_millis(250);
 const SLACK: Duration = Duration::from_millis(1_500);
 
-/// Not a test: this is the code of each killed process.
+/// This is the code of each killed process.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn doomed() {
     let Ok(job) = env::var(JOB) else { return };
     let [what, url, name] = job.split(' ').collect::<Vec<_>>()[..] else { panic!("{job}") };
@@ -55,7 +57,8 @@ impl Doomed {
     fn start(what: &str, url: &str, name: &str) -> Doomed {
         let mut command = Command::new(env::current_exe().unwrap());
         command
-            .args(["--exact", "doomed", "--nocapture", "--test-threads=1"])
+            .args(child::arguments(module_path!(), "doomed"))
+            .args(["--nocapture", "--test-threads=1"])
             .env(JOB, format!("{what} {url} {name}"));
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();

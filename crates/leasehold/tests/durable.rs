@@ -4,9 +4,9 @@
 mod support;
 
 use leasehold::{Client, Durability, ErrorKind, LostWhy, Mutex};
+use leasehold_testkit::sentinel::wait_until_linked;
 use std::time::{Duration, Instant};
 use support::redis::{RedisServer, residue};
-use support::sentinel::wait_until_linked;
 
 const TTL: Duration = Duration::from_secs(2);
 

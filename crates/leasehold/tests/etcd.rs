@@ -4,12 +4,12 @@
 mod support;
 
 use leasehold::{Client, Detached, ErrorKind, GuardState};
+use leasehold_testkit::clock;
+use leasehold_testkit::etcd::EtcdServer;
+use leasehold_testkit::proxy::Proxy;
 use std::io::Write;
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
-use support::clock;
-use support::etcd_server::EtcdServer;
-use support::proxy::Proxy;
 use support::scenes::{self, TTL, acquire, refused};
 
 async fn connect(server: &EtcdServer) -> Client {

@@ -36,6 +36,7 @@ mod web_orders;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
 use leasehold::{Client, Released};
+use leasehold_testkit::child;
 use rustix::process::{Pid, Signal, kill_process};
 use std::env;
 use std::future::Future;
@@ -203,8 +204,9 @@ fn an_order_is_paid_once_however_often_it_is_asked_for() {
 /// Names the store of a web service that runs as a process of its own.
 const SERVICE: &str = "LEASEHOLD_TEST_SERVICE";
 
-/// Not a test: this is that process. Beside the orders, it does a job under a lock.
+/// This is that process. Beside the orders, it does a job under a lock.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn service_process() {
     let Ok(url) = env::var(SERVICE) else { return };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -223,7 +225,10 @@ fn service_process() {
 /// Starts the service. Returns once it has paid an order, and keeps its output open.
 fn start_service(url: &str) -> (Child, BufReader<ChildStdout>) {
     let mut service = Command::new(env::current_exe().unwrap());
-    service.args(["--exact", "service_process", "--nocapture"]).env(SERVICE, url);
+    service
+        .args(child::arguments(module_path!(), "service_process"))
+        .args(["--nocapture"])
+        .env(SERVICE, url);
     let mut service = service.stdout(Stdio::piped()).spawn().unwrap();
     let mut output = BufReader::new(service.stdout.take().unwrap());
     let mut line = String::new();

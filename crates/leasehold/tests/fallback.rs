@@ -17,17 +17,17 @@ use leasehold::{
     What,
 };
 use leasehold_core::access::{AccessRequest, AccessWish, WhichStore};
+use leasehold_testkit::etcd::EtcdServer;
+use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::postgres::PostgresServer;
+use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::sentinel::Deployment;
+use leasehold_testkit::zookeeper::ZookeeperServer;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use support::cluster::RedisCluster;
-use support::etcd_server::EtcdServer;
-use support::mysql_server::MysqlServer;
-use support::postgres_server::PostgresServer;
-use support::proxy::Proxy;
 use support::redis::RedisServer;
-use support::sentinel::Deployment;
-use support::zookeeper_server::ZookeeperServer;
 
 /// Short, so that the tests need not wait a minute.
 const ACCESS_LEASE: Duration = Duration::from_secs(4);

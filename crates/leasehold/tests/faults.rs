@@ -4,14 +4,14 @@
 mod support;
 
 use leasehold::{Client, Guard, GuardState, LostWhy};
+use leasehold_testkit::clock;
+use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::rounds::{side_by_side, ttl};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
-use support::clock;
-use support::proxy::Proxy;
 use support::redis::RedisServer;
-use support::rounds::{side_by_side, ttl};
 use tokio::runtime::{Builder, Runtime};
 
 /// A holder behind a proxy, and a rival with its own connection. Each has its own runtime.

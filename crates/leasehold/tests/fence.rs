@@ -5,10 +5,10 @@ mod support;
 
 use leasehold::fence::{Checker, Fence, SqlFence};
 use leasehold::{ClaimId, Client, ErrorKind, Token};
+use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::postgres::PostgresServer;
 use sqlx::{MySqlPool, PgPool};
 use std::time::Duration;
-use support::mysql_server::MysqlServer;
-use support::postgres_server::PostgresServer;
 use support::redis::RedisServer;
 
 fn fence(token: u64, claim: u64) -> Fence {

@@ -5,11 +5,11 @@ mod support;
 
 use leasehold::{Client, Mutex, ResourceName};
 use leasehold_core::{ClaimId, LeaseTerms, ReleaseMode, Token};
+use leasehold_testkit::clock;
 use leasehold_wire::{Change, ClientRegistry, HoldState, NativeClaim, Space, registry, release};
 use redis::{Pipeline, cmd};
 use std::collections::HashMap;
 use std::time::Duration;
-use support::clock;
 use support::redis::RedisServer;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;

@@ -6,6 +6,8 @@ mod support;
 use leasehold::conformance::Store;
 use leasehold::engine::Context;
 use leasehold::{ClaimId, Client, ErrorKind, Guard, Lock};
+use leasehold_testkit::child;
+use leasehold_testkit::clock;
 use std::collections::HashMap;
 use std::env;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -13,7 +15,6 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
-use support::clock;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
 
@@ -426,8 +427,9 @@ impl Held {
     }
 }
 
-/// Not a test: this is the code of each process.
+/// This is the code of each process.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn worker() {
     let Ok(job) = env::var(JOB) else { return };
     let (job, url) = job.split_once(' ').unwrap();
@@ -491,7 +493,8 @@ async fn hold_until_killed(client: &Client) {
 
 fn spawn(job: &str, url: &str) -> Child {
     Command::new(env::current_exe().unwrap())
-        .args(["--exact", "worker", "--nocapture", "--test-threads=1"])
+        .args(child::arguments(module_path!(), "worker"))
+        .args(["--nocapture", "--test-threads=1"])
         .env(JOB, format!("{job} {url}"))
         .stdout(Stdio::piped())
         .spawn()

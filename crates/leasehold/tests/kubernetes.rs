@@ -4,11 +4,11 @@
 mod support;
 
 use leasehold::{Client, ErrorKind, GuardState, Observed, Observer, What};
+use leasehold_testkit::kubernetes::{KubeServer, Namespace};
+use leasehold_testkit::proxy::Proxy;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
-use support::kube_server::{KubeServer, Namespace};
-use support::proxy::Proxy;
 use support::scenes::{self, TTL, acquire, refused};
 
 async fn connect(space: &Namespace) -> Client {
@@ -218,7 +218,7 @@ async fn a_dead_holders_lock_is_free_soon_for_a_client_that_looks_once() {
         assert!(begun.elapsed() < TTL * 5, "the lock is still held");
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
-    assert!(support::clock::now() >= dead.deadline.as_nanos());
+    assert!(leasehold_testkit::clock::now() >= dead.deadline.as_nanos());
     assert!(next.token() > dead.token);
 }
 

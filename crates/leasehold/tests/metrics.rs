@@ -6,6 +6,7 @@ use leasehold::engine::{Context, Engine};
 use leasehold::engines::memory::MemoryStore;
 use leasehold::observers::Metrics;
 use leasehold::{Client, Error, LostWhy, Mutex, Observed, Observer, Renewal, ResourceName};
+use leasehold_testkit::child;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use prometheus_parse::{Scrape, Value};
 use std::env;
@@ -128,7 +129,8 @@ fn three_processes(url: &str) {
     let start = |number: usize| {
         let mut worker = Command::new(env::current_exe().unwrap());
         worker
-            .args(["--exact", "a_process_at_work", "--nocapture"])
+            .args(child::arguments(module_path!(), "a_process_at_work"))
+            .args(["--nocapture"])
             .env(WORKER, format!("{number} {url}"));
         worker.stdout(Stdio::piped()).spawn().unwrap()
     };
@@ -183,8 +185,9 @@ fn all_of_them(seen: &Seen) {
     assert!(seen.sum("leasehold_hold_seconds_sum", &[]) >= 3.0 * ENDED as f64 * 0.3);
 }
 
-/// Not a test: this is the code of each process that the tests above start.
+/// This is the code of each process that the tests above start.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn a_process_at_work() {
     let Ok(told) = env::var(WORKER) else { return };
     let (number, url) = told.split_once(' ').unwrap();

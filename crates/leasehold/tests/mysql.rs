@@ -4,8 +4,8 @@
 mod support;
 
 use leasehold::{Client, ErrorKind, GuardState};
-use support::mysql_server::MysqlServer;
-use support::proxy::Proxy;
+use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::proxy::Proxy;
 use support::scenes::{self, acquire, refused};
 
 fn start() -> MysqlServer {

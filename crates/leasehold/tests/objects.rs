@@ -4,12 +4,12 @@
 mod support;
 
 use leasehold::{Client, ErrorKind, GuardState};
+use leasehold_testkit::fake_bucket::{Contents, FakeBucket, status};
+use leasehold_testkit::minio::MinioServer;
+use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::web::{WebRequest, WebResponse, answer_all};
 use std::time::{Duration, Instant};
-use support::fake_bucket::{Contents, FakeBucket, status};
-use support::minio::MinioServer;
-use support::proxy::Proxy;
 use support::scenes::{self, TTL, acquire, refused};
-use support::web::{WebRequest, WebResponse, answer_all};
 
 async fn connect(server: &MinioServer) -> Client {
     Client::connect(&server.url()).await.unwrap()
@@ -272,7 +272,7 @@ async fn a_dead_holders_lock_is_free_soon_for_a_client_that_looks_once() {
         assert!(begun.elapsed() < TTL * 5, "the lock is still held");
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
-    assert!(support::clock::now() >= dead.deadline.as_nanos());
+    assert!(leasehold_testkit::clock::now() >= dead.deadline.as_nanos());
     assert!(next.token() > dead.token);
 }
 

@@ -4,13 +4,13 @@
 mod support;
 
 use leasehold::{Client, ErrorKind};
+use leasehold_testkit::clock;
+use leasehold_testkit::postgres::{Pooler, PostgresServer};
+use leasehold_testkit::proxy::Proxy;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
-use support::clock;
-use support::postgres_server::{Pooler, PostgresServer};
-use support::proxy::Proxy;
 use support::scenes::{self, TTL, acquire, refused};
 
 fn through(proxy: &Proxy) -> String {

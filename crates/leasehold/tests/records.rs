@@ -3,13 +3,13 @@
 mod support;
 
 use leasehold::{Client, Guard};
+use leasehold_testkit::clock;
+use leasehold_testkit::etcd::EtcdServer;
+use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::postgres::PostgresServer;
+use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::zookeeper::ZookeeperServer;
 use std::time::Duration;
-use support::clock;
-use support::etcd_server::EtcdServer;
-use support::mysql_server::MysqlServer;
-use support::postgres_server::PostgresServer;
-use support::proxy::Proxy;
-use support::zookeeper_server::ZookeeperServer;
 use tokio::task::JoinSet;
 
 /// Waits for a lock with so many claims.

@@ -625,7 +625,9 @@ fn a_verb_may_be_polled_without_any_runtime() {
             .count()
     };
     // The server notices a closed socket in its own time.
-    support::process::wait_until("a dead runtime keeps no connection open", || connections() == 1);
+    leasehold_testkit::process::wait_until("a dead runtime keeps no connection open", || {
+        connections() == 1
+    });
 }
 
 /// Polls a future on this thread alone.

@@ -6,9 +6,9 @@ mod support;
 use leasehold::engine::{Event, Operation, Request};
 use leasehold::{ClaimId, ErrorKind, Instant, Released, Token};
 use leasehold_core::{ClaimReply, LeaseSpan, ReleaseReply, RenewReply};
+use leasehold_testkit::proxy::Proxy;
 use leasehold_wire::Space;
 use std::time::Duration;
-use support::proxy::Proxy;
 use support::redis::RedisServer;
 use support::redis_client::{Client, PATIENCE, PLAIN, eventually, lasting, name};
 

@@ -6,7 +6,7 @@ mod support;
 use leasehold::ClaimId;
 use leasehold_wire::{Change, ClientRegistry, Detach, HoldState, Space, detach, registry};
 use std::time::Duration;
-use support::redis::{RedisServer, count, requests};
+use support::redis::{RedisServer, call_script, count, requests};
 use support::redis_client::name;
 
 /// How many writes to hashes there were.
@@ -73,7 +73,7 @@ async fn a_list_may_be_larger_than_what_a_server_keeps_for_a_subscribed_client()
     }
     locks.query::<()>(&mut server.connection()).unwrap();
     for some in changes.chunks(1_000) {
-        server.call(&registry(&space, own, &[], some));
+        call_script(&server, &registry(&space, own, &[], some));
     }
 
     let client = leasehold::Client::connect(&server.url()).await.unwrap();
@@ -96,12 +96,12 @@ fn what_is_known_of_clients_ends_with_the_longest_life_and_never_before() {
     };
     let write = |client| {
         let client = ClientRegistry { client, life: brief, about: "{}" };
-        server.call(&registry(&space, client, &[], &[]));
+        call_script(&server, &registry(&space, client, &[], &[]));
     };
     let left = |key: &str| server.query::<i64>(&["PTTL", key]);
     for client in 1..=2 {
         write(client);
-        server.call(&detach(&space, &hold(client, brief)));
+        call_script(&server, &detach(&space, &hold(client, brief)));
     }
     assert!((1..=400).contains(&left(&space.clients())), "{}", left(&space.clients()));
     let patience = std::time::Instant::now() + Duration::from_secs(20);
@@ -111,10 +111,10 @@ fn what_is_known_of_clients_ends_with_the_longest_life_and_never_before() {
     }
     // A set without an expiry, from an older version, gets one. A longer expiry is never shortened.
     server.query::<()>(&["ZADD", &space.clients(), "1", "0000000000000009"]);
-    server.call(&detach(&space, &hold(1, long)));
+    call_script(&server, &detach(&space, &hold(1, long)));
     write(1);
     write(2);
-    server.call(&detach(&space, &hold(2, brief)));
+    call_script(&server, &detach(&space, &hold(2, brief)));
     for key in [space.clients(), space.client(1)] {
         assert!((3_500_000..=3_600_000).contains(&left(&key)), "{key:?} {}", left(&key));
     }

@@ -6,6 +6,7 @@ mod support;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use leasehold::Client;
+use leasehold_testkit::child;
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -33,6 +34,7 @@ fn nothing_left_within(server: &RedisServer, patience: Duration) {
 
 /// Runs only in the process that the next test starts.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn a_process_that_drops_everything_at_its_end() {
     let Ok(url) = std::env::var(URL) else { return };
     one_thread().block_on(async {
@@ -52,7 +54,7 @@ fn a_guard_dropped_as_the_last_act_of_a_process_frees_its_lock() {
     for _ in 0..5 {
         let mut process = Command::new(std::env::current_exe().unwrap());
         process
-            .args(["--exact", "a_process_that_drops_everything_at_its_end"])
+            .args(child::arguments(module_path!(), "a_process_that_drops_everything_at_its_end"))
             .env(URL, server.url());
         assert!(process.output().unwrap().status.success());
         nothing_left_within(&server, Duration::from_secs(1));

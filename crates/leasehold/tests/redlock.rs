@@ -8,12 +8,12 @@ use leasehold::engines::redis::quorum::RedlockEngine;
 use leasehold::world::World;
 use leasehold::{ClaimId, Client, Error, ErrorKind, GuardState, Mutex, Released};
 use leasehold_core::{ClaimOptions, ReqNo, Want};
+use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::rounds::{side_by_side, ttl};
 use std::time::{Duration, Instant};
-use support::proxy::Proxy;
 use support::redis::{RedisServer, count, requests};
 use support::redis_client::{eventually, lasting, name};
 use support::redlock::Servers;
-use support::rounds::{side_by_side, ttl};
 
 const TTL: Duration = Duration::from_secs(1);
 /// The longest lease that a server may have forgotten, so that its quarantine is short.

@@ -4,9 +4,9 @@
 mod support;
 
 use leasehold::Client;
+use leasehold_testkit::crowd::{self, Cycle, contend, textbook};
+use leasehold_testkit::proxy::Proxy;
 use std::time::{Duration, Instant};
-use support::crowd::{contend, ours, textbook};
-use support::proxy::Proxy;
 use support::redis::RedisServer;
 use support::redlock::Servers;
 
@@ -87,4 +87,16 @@ fn a_client_that_waits_is_overtaken_less_often_than_with_textbook_rounds() {
         ours.p99_overtaken <= theirs.p99_overtaken / 2
     });
     assert!(holds, "see the figures above");
+}
+
+/// A client of this library.
+fn ours(url: &str) -> Cycle {
+    let client = leasehold::blocking::Client::connect(url).unwrap();
+    let lock = client.mutex("ours").unwrap();
+    crowd::client(
+        move || lock.acquire().unwrap(),
+        |guard| {
+            guard.release().unwrap();
+        },
+    )
 }

@@ -4,10 +4,10 @@
 mod support;
 
 use leasehold::{Client, ErrorKind, LostWhy};
+use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::sentinel::{Deployment, NAME, Sentinel};
 use std::time::{Duration, Instant};
-use support::proxy::Proxy;
 use support::redis::RedisServer;
-use support::sentinel::{Deployment, NAME, Sentinel};
 
 const TTL: Duration = Duration::from_secs(30);
 

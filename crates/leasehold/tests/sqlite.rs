@@ -26,8 +26,12 @@ fn renewal(resource: &str, claim: ClaimId) -> Request {
     Request::new(name(resource), claim, lasting(), Operation::Renew { detached: false, tokens: 0 })
 }
 
-/// Not a test: the other processes run this function, with a job in their environment.
+/// Where child processes find their entry point.
+const MODULE: &str = module_path!();
+
+/// The other processes run this function, with a job in their environment.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn a_process_of_its_own_does_its_job() {
     run_job();
 }

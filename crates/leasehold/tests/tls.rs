@@ -4,15 +4,15 @@
 mod support;
 
 use leasehold::{Client, ErrorKind};
+use leasehold_testkit::etcd::EtcdServer;
+use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::postgres::PostgresServer;
+use leasehold_testkit::process::Folder;
+use leasehold_testkit::zookeeper::ZookeeperServer;
 use std::net::TcpListener;
 use std::process::Command;
-use support::etcd_server::EtcdServer;
-use support::mysql_server::MysqlServer;
-use support::postgres_server::PostgresServer;
-use support::process::Folder;
 use support::redis::RedisServer;
 use support::scenes::{acquire, refused};
-use support::zookeeper_server::ZookeeperServer;
 
 /// A certificate authority of the test's own, and a key pair for `localhost`.
 struct Certificates(Folder);

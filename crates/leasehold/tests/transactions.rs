@@ -3,12 +3,12 @@
 mod support;
 
 use leasehold::{Client, ErrorKind, Guard, TransactionCheck};
+use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::postgres::PostgresServer;
+use leasehold_testkit::process::wait_until;
 use rusqlite::Connection;
 use sqlx::{AssertSqlSafe, MySqlPool, PgPool};
 use std::time::Duration;
-use support::mysql_server::MysqlServer;
-use support::postgres_server::PostgresServer;
-use support::process::wait_until;
 use support::scenes::acquire;
 
 /// Sells one piece under a lock, by a client for either database.

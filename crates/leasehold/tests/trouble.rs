@@ -4,6 +4,7 @@
 mod support;
 
 use leasehold::{Client, ErrorKind, Guard, GuardState, LostWhy, Mutex, Released};
+use leasehold_testkit::proxy::Proxy;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::pin::Pin;
@@ -11,7 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
-use support::proxy::Proxy;
 use support::redis::RedisServer;
 use tokio::time::{sleep, timeout};
 

@@ -36,7 +36,7 @@ async fn of_redis() {
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn of_postgres() {
-    let server = support::postgres_server::PostgresServer::start();
+    let server = leasehold_testkit::postgres::PostgresServer::start();
     server.query("CREATE ROLE app LOGIN SUPERUSER PASSWORD 'p/w?rd'");
     server.ask_for_password("app");
     let urls = [
@@ -55,7 +55,7 @@ async fn of_postgres() {
 #[cfg(feature = "mysql")]
 #[tokio::test]
 async fn of_mysql() {
-    let server = support::mysql_server::MysqlServer::start();
+    let server = leasehold_testkit::mysql::MysqlServer::start();
     server.query("CREATE DATABASE app; CREATE USER app IDENTIFIED BY 'p/w?rd'");
     server.query("GRANT ALL ON app.* TO app");
     let urls = [
@@ -71,7 +71,7 @@ async fn of_mysql() {
 #[cfg(feature = "etcd")]
 #[tokio::test]
 async fn of_etcd() {
-    let server = support::etcd_server::EtcdServer::start();
+    let server = leasehold_testkit::etcd::EtcdServer::start();
     let urls = [
         "etcd://127.0.0.1:PORT",
         "etcd://127.0.0.1:PORT,localhost:PORT/",
@@ -83,7 +83,7 @@ async fn of_etcd() {
 #[cfg(feature = "zookeeper")]
 #[tokio::test]
 async fn of_zookeeper() {
-    let server = support::zookeeper_server::ZookeeperServer::start();
+    let server = leasehold_testkit::zookeeper::ZookeeperServer::start();
     let urls =
         ["zookeeper://127.0.0.1:PORT/apps/web", "zk://127.0.0.1:PORT,localhost:PORT/apps/web/"];
     all_lead_to_the_same_lock(server.port(), &urls).await;

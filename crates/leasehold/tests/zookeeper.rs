@@ -4,12 +4,12 @@
 mod support;
 
 use leasehold::{Client, ErrorKind, GuardState};
+use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::zookeeper::ZookeeperServer;
 use rustix::process::Signal;
 use std::net::TcpListener;
 use std::time::Duration;
-use support::proxy::Proxy;
 use support::scenes::{self, TTL, acquire, refused};
-use support::zookeeper_server::ZookeeperServer;
 
 async fn connect(server: &ZookeeperServer) -> Client {
     Client::connect(&server.url()).await.unwrap()

@@ -63,12 +63,13 @@ const NO_SERVER: &str = "server did not start: ";
 pub fn lacked_only_a_server(lines: &[String], test: &str) -> bool {
     let heading = format!("---- {test} stdout ----");
     let is_end = |line: &&String| line.starts_with("---- ") || *line == "failures:";
+    let is_fixture = |panic: &str| panic.contains("leasehold-testkit/");
     let lacked = |start: usize| {
         let output: Vec<&String> = lines[start + 1..].iter().take_while(|it| !is_end(it)).collect();
         let mut panics =
             output.windows(2).filter(|pair| pair[0].contains(" panicked at ")).peekable();
         panics.peek().is_some()
-            && panics.all(|pair| pair[0].contains("support/") && pair[1].starts_with(NO_SERVER))
+            && panics.all(|pair| is_fixture(pair[0]) && pair[1].starts_with(NO_SERVER))
     };
     // Tests of several programs may have the same name.
     let outputs: Vec<usize> = (0..lines.len()).filter(|at| lines[*at] == heading).collect();
@@ -158,8 +159,7 @@ mod tests {
 
     #[test]
     fn a_test_is_retried_only_if_a_fixture_alone_failed_for_lack_of_its_server() {
-        let fixture =
-            "thread 'a' panicked at tests/support/process.rs:1:1:\nserver did not start: etcd";
+        let fixture = "thread 'a' panicked at crates/leasehold-testkit/src/process.rs:1:1:\nserver did not start: etcd";
         let assertion = "thread 'a' panicked at tests/kinds.rs:1:1:\nassertion failed: held <= 3";
         let imitation = "thread 'a' panicked at tests/kinds.rs:1:1:\nserver did not start: etcd";
         let is_retried = |outputs: &[&str]| {

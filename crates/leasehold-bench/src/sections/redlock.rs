@@ -1,20 +1,13 @@
 //! One lock on several servers: far away, with failed servers, and against the published algorithm.
 
-#[path = "../../support/crowd.rs"]
-#[allow(dead_code, reason = "the tests use more of it")]
-mod clients;
-#[path = "../../support/proxy.rs"]
-#[allow(dead_code)]
-mod proxy;
-
 use super::{Section, row};
 use crate::server::Server;
 use crate::stats::{percentile, spread};
 use crate::thresholds::Check;
 use crate::{Fault, Options, table};
-use clients::{contend, ours, textbook};
 use leasehold::Client;
-use proxy::Proxy;
+use leasehold_testkit::crowd::{self, Cycle, contend, textbook};
+use leasehold_testkit::proxy::Proxy;
 use std::time::{Duration, Instant};
 
 /// The delay of a message to a server, and of one back.
@@ -158,4 +151,16 @@ pub fn crowd(_: &mut Server, options: &Options) -> Result<Section, Fault> {
         section.checks.push(Check::new(what("p99 wait"), "≤ 0.5 ×".into(), seen, passed));
     }
     Ok(section)
+}
+
+/// A client of this library.
+fn ours(url: &str) -> Cycle {
+    let client = leasehold::blocking::Client::connect(url).expect("the private servers answer");
+    let lock = client.mutex("ours").expect("the name is valid");
+    crowd::client(
+        move || lock.acquire().expect("the private servers answer"),
+        |guard| {
+            guard.release().expect("the private servers answer");
+        },
+    )
 }

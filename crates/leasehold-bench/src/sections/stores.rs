@@ -1,21 +1,5 @@
 //! The lock on other stores, against the store's own lock.
 
-#[path = "../../support/etcd_server.rs"]
-#[allow(dead_code)]
-mod etcd_server;
-#[path = "../../support/mysql_server.rs"]
-#[allow(dead_code)]
-mod mysql_server;
-#[path = "../../support/postgres_server.rs"]
-#[allow(dead_code)]
-mod postgres_server;
-#[path = "../../support/process.rs"]
-#[allow(dead_code)]
-mod process;
-#[path = "../../support/zookeeper_server.rs"]
-#[allow(dead_code)]
-mod zookeeper_server;
-
 use super::etcd_lock::EtcdLock;
 use super::zookeeper_lock::ZookeeperLock;
 use super::{Section, row};
@@ -57,23 +41,23 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Fault> {
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        let server = postgres_server::PostgresServer::start();
+        let server = leasehold_testkit::postgres::PostgresServer::start();
         let mut own = OwnLock::postgres(&server.url()).await?;
         let figures = measure_one(&mut own, &server.url(), options).await?;
         add(&mut section, &own, &figures);
         drop(server);
-        let server = mysql_server::MysqlServer::start();
+        let server = leasehold_testkit::mysql::MysqlServer::start();
         server.query("CREATE DATABASE app");
         let mut own = OwnLock::Mysql(mysql_async::Conn::from_url(server.url("app")).await?);
         let figures = measure_one(&mut own, &server.url("app"), options).await?;
         add(&mut section, &own, &figures);
         drop(server);
-        let server = etcd_server::EtcdServer::start();
+        let server = leasehold_testkit::etcd::EtcdServer::start();
         let mut own = OwnLock::Etcd(EtcdLock::connect(server.port()).await?);
         let figures = measure_one(&mut own, &server.url(), options).await?;
         add(&mut section, &own, &figures);
         drop(server);
-        let server = zookeeper_server::ZookeeperServer::start();
+        let server = leasehold_testkit::zookeeper::ZookeeperServer::start();
         let mut own = OwnLock::Zookeeper(ZookeeperLock::connect(server.port()).await?);
         let figures = measure_one(&mut own, &server.url(), options).await?;
         add(&mut section, &own, &figures);

@@ -1,19 +1,9 @@
 //! `leasehold doctor` on PostgreSQL and MySQL.
 
-#[path = "../../../leasehold/tests/support/mysql_server.rs"]
-#[allow(dead_code)]
-mod mysql_server;
-#[path = "../../../leasehold/tests/support/postgres_server.rs"]
-#[allow(dead_code)]
-mod postgres_server;
-#[path = "../../../leasehold/tests/support/process.rs"]
-#[allow(dead_code)]
-mod process;
-
 use super::{HEALTHY, Report, Site, doctor_at};
 use crate::support::{Place, code, err};
-use mysql_server::MysqlServer;
-use postgres_server::PostgresServer;
+use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::postgres::PostgresServer;
 use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::process::Stdio;

@@ -23,7 +23,7 @@ fn a_command_that_held_the_server_up_is_named_without_its_arguments() {
 #[test]
 fn a_server_that_is_stopped_or_gone_ends_the_doctor_within_seconds() {
     let mut site = Site::new(&HEALTHY);
-    site.server.signal("STOP");
+    site.server.freeze();
     let begun = Instant::now();
     let output = site.doctor(&["--json"]);
     assert_eq!(
@@ -36,7 +36,7 @@ fn a_server_that_is_stopped_or_gone_ends_the_doctor_within_seconds() {
             && err(&output).contains("did not answer in time"),
         "{output:?}"
     );
-    site.server.signal("CONT");
+    site.server.thaw();
     site.server.kill();
     let output = site.doctor(&[]);
     assert_eq!(code(&output), 69, "{output:?}");
@@ -55,10 +55,10 @@ fn a_server_that_stops_in_the_middle_ends_the_doctor_too() {
             command
         });
         std::thread::sleep(Duration::from_millis(pause_ms));
-        site.server.signal("STOP");
+        site.server.freeze();
         let begun = Instant::now();
         let ended = running.end().code();
-        site.server.signal("CONT");
+        site.server.thaw();
         assert!(begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
         assert!(
             [Some(69), Some(1)].contains(&ended),

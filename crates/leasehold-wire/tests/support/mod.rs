@@ -1,24 +1,23 @@
 //! A Redis server of the test's own, and a connection to it that speaks plain RESP.
 #![allow(dead_code, reason = "each test target uses a part of it")]
 
+use leasehold_testkit::process::free_port;
+use leasehold_testkit::redis::RedisServer;
 use leasehold_wire::{Call, Reply};
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::net::TcpStream;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use tempfile::TempDir;
 
 /// How long a test waits for an expected reply or message.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A server that is killed when this is dropped.
 pub struct Server {
-    process: Child,
+    _process: RedisServer,
     pub port: u16,
     /// The port for other nodes of a Cluster.
     bus: u16,
-    dir: Option<TempDir>,
 }
 
 impl Server {
@@ -48,56 +47,14 @@ impl Server {
     }
 
     fn start_node() -> Server {
-        let (bus, dir) = (free_port(), tempfile::tempdir().unwrap());
-        let config = dir.path().join("nodes.conf");
+        let bus = free_port();
         let options = ["--cluster-enabled", "yes", "--cluster-port", &bus.to_string()];
-        let options = [&options[..], &["--cluster-config-file", config.to_str().unwrap()]].concat();
-        let mut server = Server::start_with(&options);
-        (server.bus, server.dir) = (bus, Some(dir));
-        server
+        Server { bus, ..Server::start_with(&options) }
     }
 
     fn start_with(options: &[&str]) -> Server {
-        let program = std::env::var("LEASEHOLD_REDIS_SERVER");
-        let program = program.unwrap_or_else(|_| "redis-server".to_owned());
-        // Another process may take the free port before the server does.
-        for _ in 0..5 {
-            let port = free_port();
-            let mut command = Command::new(&program);
-            command
-                .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""])
-                .args(options);
-            let process = command
-                .stdin(Stdio::null())
-                .stdout(Stdio::null())
-                .spawn()
-                .expect("redis-server is installed");
-            let mut server = Server { process, port, bus: 0, dir: None };
-            if server.is_up() {
-                return server;
-            }
-        }
-        panic!("{program} did not start");
-    }
-
-    fn is_up(&mut self) -> bool {
-        let deadline = Instant::now() + PATIENCE;
-        while self.process.try_wait().unwrap().is_none() && Instant::now() < deadline {
-            if self.answers() {
-                return true;
-            }
-            sleep(Duration::from_millis(5));
-        }
-        false
-    }
-
-    /// True if this server answers at the port, not another process that took the port first.
-    fn answers(&self) -> bool {
-        let Ok(mut socket) = TcpStream::connect(("127.0.0.1", self.port)) else { return false };
-        let mut answer = String::new();
-        let asked = socket.write_all(b"INFO server\r\nQUIT\r\n");
-        asked.and_then(|()| socket.read_to_string(&mut answer)).is_ok()
-            && answer.contains(&format!("process_id:{}\r\n", self.process.id()))
+        let process = RedisServer::start_with(options);
+        Server { port: process.port(), _process: process, bus: 0 }
     }
 
     pub fn connect(&self) -> Connection {
@@ -105,18 +62,6 @@ impl Server {
         stream.set_read_timeout(Some(PATIENCE / 4)).unwrap();
         Connection { stream: BufReader::new(stream) }
     }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 /// One connection.

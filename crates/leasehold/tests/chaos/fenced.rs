@@ -2,9 +2,9 @@
 //!
 //! Two may hold at once for a moment. The counter refuses writes with an old token.
 
-use super::support::clock;
+use super::leasehold_testkit::clock;
+use super::leasehold_testkit::sentinel::Deployment;
 use super::support::cluster::RedisCluster;
-use super::support::sentinel::Deployment;
 use super::workers::Workers;
 use super::{PROCESSES, QUIET, Quiet, seconds, starved, stay_quiet};
 use leasehold::world::World;

@@ -1,9 +1,10 @@
 //! The processes that count under a lock.
 
 use super::fenced::Fenced;
-use super::support::clock;
+use super::leasehold_testkit::clock;
 use super::{PROCESSES, TTL};
 use leasehold::Client;
+use leasehold_testkit::child;
 use std::env;
 use std::fs;
 use std::path::Path;
@@ -64,7 +65,8 @@ impl Workers {
 fn spawn(url: &str, counter: &Path, (worker, end): (usize, u64)) -> Child {
     let errors = if worker == 0 { Stdio::inherit() } else { Stdio::null() };
     Command::new(env::current_exe().unwrap())
-        .args(["--exact", "worker", "--nocapture", "--test-threads=1"])
+        .args(child::arguments(super::MODULE, "worker"))
+        .args(["--nocapture", "--test-threads=1"])
         .env(WORKER, format!("{} {end} {url}", counter.display()))
         .stdout(Stdio::piped())
         .stderr(errors)

@@ -1,11 +1,11 @@
 //! A private etcd server, and the engine on it.
 
-pub use super::etcd_server::EtcdServer;
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::etcd;
 use leasehold::world::World;
+pub use leasehold_testkit::etcd::EtcdServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 

@@ -1,11 +1,11 @@
 //! A namespace of a private API server, and the engine on it.
 
-pub use super::kube_server::KubeServer;
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::kubernetes;
 use leasehold::world::World;
+pub use leasehold_testkit::kubernetes::KubeServer;
 use std::sync::{Arc, OnceLock};
 
 /// The namespace that this test process shares: each suite has locks of its own.

@@ -1,11 +1,11 @@
 //! A private MariaDB server, and the engine on it.
 
-pub use super::mysql_server::MysqlServer;
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::mysql;
 use leasehold::world::World;
+pub use leasehold_testkit::mysql::MysqlServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 

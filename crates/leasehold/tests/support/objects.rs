@@ -1,10 +1,10 @@
 //! A bucket of a private MinIO server, and the engine on it.
 
-pub use super::minio::MinioServer;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::objects;
 use leasehold::world::World;
+pub use leasehold_testkit::minio::MinioServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 

@@ -1,11 +1,11 @@
 //! A private PostgreSQL server, and the engine on it.
 
-pub use super::postgres_server::PostgresServer;
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::postgres;
 use leasehold::world::World;
+pub use leasehold_testkit::postgres::PostgresServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 

@@ -1,7 +1,7 @@
 //! What must hold on every store while its connections are broken.
 
-use super::proxy::Proxy;
 use leasehold::{Client, ErrorKind, Guard, GuardState, Observed, Observer, What};
+use leasehold_testkit::proxy::Proxy;
 use rustix::process::Signal;
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,7 +61,7 @@ pub async fn a_dead_reader_expires_while_short_lived_clients_write(url: &str) {
         tokio::time::sleep(Duration::from_millis(300)).await;
     };
     assert!(writer.token() > dead.token);
-    assert!(super::clock::now() >= dead.deadline.as_nanos());
+    assert!(leasehold_testkit::clock::now() >= dead.deadline.as_nanos());
 }
 
 /// Four clients take turns while `disturb` is called every 100 ms: never two at once, each has its

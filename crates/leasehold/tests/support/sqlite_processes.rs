@@ -9,6 +9,7 @@ use leasehold::{ClaimId, Error, Instant, ResourceName};
 use leasehold_core::{
     ClaimOptions, ClaimReply, Grant, LeaseSpan, LeaseTerms, ReleaseMode, ReleaseReply, ReqNo,
 };
+use leasehold_testkit::child;
 use rusqlite::Connection;
 use rustix::fs::{FlockOperation, flock};
 use std::env;
@@ -147,7 +148,9 @@ impl Site {
     }
 
     fn give<'c>(&self, command: &'c mut Command, job: &str) -> &'c mut Command {
-        command.args(["--exact", "a_process_of_its_own_does_its_job", "--nocapture"]);
+        command
+            .args(child::arguments(super::MODULE, "a_process_of_its_own_does_its_job"))
+            .args(["--nocapture"]);
         command.env(JOB, job).env(DATABASE, self.path())
     }
 

@@ -1,11 +1,11 @@
 //! A private ZooKeeper server, and the engine on it.
 
-pub use super::zookeeper_server::ZookeeperServer;
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::zookeeper;
 use leasehold::world::World;
+pub use leasehold_testkit::zookeeper::ZookeeperServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 

@@ -1,8 +1,7 @@
 //! A private MinIO server, which speaks the protocol of S3.
 
-use super::process::{Folder, Process, text_of, wait_until};
+use crate::process::{Folder, Process, free_port, text_of, wait_until};
 use rustix::process::Signal;
-use std::net::TcpListener;
 use std::process::{Command, Output};
 
 /// A server that ends when this is dropped. Its bucket is `locks`.
@@ -13,8 +12,9 @@ pub struct MinioServer {
 }
 
 impl MinioServer {
+    /// Starts a server and waits until it answers.
     pub fn start() -> MinioServer {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = free_port();
         let folder = Folder::new();
         // A folder is a bucket.
         std::fs::create_dir_all(folder.join("data/locks")).unwrap();
@@ -86,18 +86,22 @@ impl MinioServer {
             .unwrap()
     }
 
+    /// Reads an object.
     pub fn get(&self, object: &str) -> String {
         self.call(object, &[])
     }
 
+    /// Writes an object.
     pub fn put(&self, object: &str, content: &str) {
         self.call(object, &["--request", "PUT", "--data-binary", content]);
     }
 
+    /// Deletes an object.
     pub fn delete(&self, object: &str) {
         self.call(object, &["--request", "DELETE"]);
     }
 
+    /// The port for clients.
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -111,10 +115,12 @@ impl MinioServer {
         )
     }
 
+    /// The URL for Leasehold.
     pub fn url(&self) -> String {
         self.url_at(self.port, "")
     }
 
+    /// Sends a signal to the server.
     pub fn signal(&self, signal: Signal) {
         self.process.as_ref().unwrap().signal(signal);
     }

@@ -1,6 +1,6 @@
 //! A private ZooKeeper server, or several that form an ensemble.
 
-use super::process::{Folder, Process, text_of, wait_until};
+use crate::process::{Folder, Process, text_of, wait_until};
 use rustix::process::Signal;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -14,6 +14,7 @@ pub struct ZookeeperServer {
 }
 
 impl ZookeeperServer {
+    /// Starts a server and waits until it answers.
     pub fn start() -> ZookeeperServer {
         ZookeeperServer::start_with("")
     }
@@ -94,14 +95,17 @@ impl ZookeeperServer {
         text
     }
 
+    /// The URL for Leasehold.
     pub fn url(&self) -> String {
         format!("zookeeper://127.0.0.1:{}", self.port)
     }
 
+    /// The port for clients.
     pub fn port(&self) -> u16 {
         self.port
     }
 
+    /// Sends a signal to the server.
     pub fn signal(&self, signal: Signal) {
         self.process.as_ref().unwrap().signal(signal);
     }
@@ -114,12 +118,14 @@ impl ZookeeperServer {
         String::from_utf8_lossy(&reply[4..4 + length]).into_owned()
     }
 
+    /// Writes a node.
     pub fn write(&self, path: &str, data: &str) {
         let data =
             [&(data.len() as i32).to_be_bytes(), data.as_bytes(), &(-1_i32).to_be_bytes()].concat();
         self.request(5, path, &data);
     }
 
+    /// Deletes a node.
     pub fn delete(&self, path: &str) {
         self.request(2, path, &(-1_i32).to_be_bytes());
     }

@@ -1,6 +1,6 @@
 //! A private etcd server, or several that form a cluster.
 
-use super::process::{Folder, Process, text_of, wait_until};
+use crate::process::{Folder, Process, free_port, text_of, wait_until};
 use rustix::process::Signal;
 use std::net::TcpListener;
 use std::process::Command;
@@ -14,6 +14,7 @@ pub struct EtcdServer {
 }
 
 impl EtcdServer {
+    /// Starts a server and waits until it answers.
     pub fn start() -> EtcdServer {
         EtcdServer::start_with(&[])
     }
@@ -69,7 +70,7 @@ impl EtcdServer {
 
     /// Takes TLS too, at the port that this returns.
     pub fn serve_tls(&mut self, key: &str, certificate: &str) -> u16 {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = free_port();
         let at = self.command.iter().position(|word| word == "--listen-client-urls").unwrap();
         self.command[at + 1] += &format!(",https://127.0.0.1:{port}");
         self.command.extend(["--key-file", key, "--cert-file", certificate].map(str::to_owned));
@@ -117,14 +118,17 @@ impl EtcdServer {
         self.ctl(&["auth", "enable"]);
     }
 
+    /// The URL for Leasehold.
     pub fn url(&self) -> String {
         format!("etcd://127.0.0.1:{}", self.port)
     }
 
+    /// The port for clients.
     pub fn port(&self) -> u16 {
         self.port
     }
 
+    /// Sends a signal to the server.
     pub fn signal(&self, signal: Signal) {
         self.process.as_ref().unwrap().signal(signal);
     }
@@ -152,6 +156,7 @@ impl EtcdServer {
             .collect())
     }
 
+    /// Runs `etcdctl`, and returns the lines of its output.
     pub fn ctl(&self, words: &[&str]) -> Vec<String> {
         self.try_ctl(words).unwrap_or_else(|error| panic!("{words:?}: {error}"))
     }

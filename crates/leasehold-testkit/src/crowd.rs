@@ -4,12 +4,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Locks, works and releases; returns how long it waited.
-type Cycle = Box<dyn FnMut() -> Duration>;
+pub type Cycle = Box<dyn FnMut() -> Duration>;
 
 /// Grants per second, and the longest waits but for one in a hundred.
 #[derive(Debug)]
 pub struct Figures {
+    /// Grants per second.
     pub grants_per_s: f64,
+    /// The 99th percentile of the waits.
     pub p99: Duration,
     /// As grants to others. A busy machine does not change it.
     pub p99_overtaken: u64,
@@ -44,15 +46,14 @@ pub fn contend(
     Figures { grants_per_s, p99: times[at], p99_overtaken: overtaken[at] }
 }
 
-/// A client of this library.
-pub fn ours(url: &str) -> Cycle {
-    let lock = leasehold::blocking::Client::connect(url).unwrap().mutex("ours").unwrap();
+/// A client of any lock.
+pub fn client<G>(acquire: impl Fn() -> G + 'static, release: impl Fn(G) + 'static) -> Cycle {
     Box::new(move || {
         let begun = Instant::now();
-        let guard = lock.acquire().unwrap();
+        let guard = acquire();
         let waited = begun.elapsed();
         std::thread::sleep(Duration::from_millis(10));
-        guard.release().unwrap();
+        release(guard);
         waited
     })
 }

@@ -1,7 +1,7 @@
 //! An in-memory S3 bucket with the quirks of services that cannot run locally.
 
-use super::process::Folder;
-use super::web::{WebRequest, WebResponse, answer_with};
+use crate::process::Folder;
+use crate::web::{WebRequest, WebResponse, answer_with};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -9,6 +9,7 @@ use std::time::Instant;
 /// Decides how a request is answered. It may pass the request on to [`Contents::execute`].
 type Quirk = Box<dyn FnMut(&mut Contents, &WebRequest) -> WebResponse + Send>;
 
+/// A running fake.
 pub struct FakeBucket {
     state: Arc<Mutex<(Contents, Quirk)>>,
     port: u16,
@@ -18,18 +19,23 @@ pub struct FakeBucket {
 /// The objects, by the path of their URL.
 #[derive(Default)]
 pub struct Contents {
+    /// The objects, by their path.
     pub objects: BTreeMap<String, FakeObject>,
     writes: u64,
 }
 
+/// A stored object.
 pub struct FakeObject {
+    /// The content.
     pub body: String,
     /// Without quotes.
     pub etag: String,
+    /// When it was written.
     pub written: Instant,
 }
 
 impl FakeBucket {
+    /// Starts a server and waits until it answers.
     pub fn start() -> FakeBucket {
         let quirk: Quirk = Box::new(Contents::execute);
         let state = Arc::new(Mutex::new((Contents::default(), quirk)));
@@ -44,6 +50,7 @@ impl FakeBucket {
         FakeBucket { state, port, folder }
     }
 
+    /// Sets a function that may answer a request in place of the fake.
     pub fn set_quirk(
         &self,
         quirk: impl FnMut(&mut Contents, &WebRequest) -> WebResponse + Send + 'static,
@@ -57,6 +64,7 @@ impl FakeBucket {
         self.state.lock().unwrap().0.put("/locks/leasehold/.checked", note);
     }
 
+    /// The URL for Leasehold.
     pub fn url(&self) -> String {
         let (port, credentials) = (self.port, self.folder.join("credentials"));
         let credentials = credentials.display();

@@ -1,20 +1,22 @@
 //! A private Kubernetes API server with its etcd, without a cluster.
 
-use super::etcd_server::EtcdServer;
-use super::process::{Folder, Process, text_of, wait_until};
+use crate::etcd::EtcdServer;
+use crate::process::{Folder, Process, free_port, text_of, wait_until};
 use rustix::process::Signal;
-use std::net::TcpListener;
 use std::process::Command;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A namespace of its own on a server that this test process shares.
 pub struct Namespace {
+    /// The API server, which all tests of this process share.
     pub server: &'static KubeServer,
+    /// The name of the namespace.
     pub name: String,
 }
 
 impl Namespace {
+    /// Creates a namespace with a new name.
     pub fn create() -> Namespace {
         static SERVER: OnceLock<KubeServer> = OnceLock::new();
         static NAMES: AtomicU32 = AtomicU32::new(0);
@@ -25,15 +27,18 @@ impl Namespace {
         Namespace { server, name }
     }
 
+    /// The URL for Leasehold, as this user.
     pub fn url_as(&self, user: &str) -> String {
         let url = self.server.url_at(self.server.port(), user);
         url.replace("//default", &format!("//{}", self.name))
     }
 
+    /// The URL for Leasehold.
     pub fn url(&self) -> String {
         self.url_as("admin")
     }
 
+    /// Sends a request for the Leases of this namespace, and returns the response.
     pub fn leases(&self, method: &str, rest: &str, body: &str) -> String {
         self.server.leases(&self.name, [method, rest, body])
     }
@@ -52,8 +57,9 @@ pub struct KubeServer {
 const USERS: &str = "admin,admin,admin,\"system:masters\"\napp,app,app\n";
 
 impl KubeServer {
+    /// Starts a server and waits until it answers.
     pub fn start() -> KubeServer {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = free_port();
         let (etcd, folder) = (EtcdServer::start(), Folder::new());
         std::fs::write(folder.join("tokens"), USERS).unwrap();
         let key = folder.join("key").display().to_string();
@@ -162,14 +168,17 @@ impl KubeServer {
         format!("kubernetes://default?kubeconfig={}", file.display())
     }
 
+    /// The URL for Leasehold.
     pub fn url(&self) -> String {
         self.url_at(self.port, "admin")
     }
 
+    /// The port for clients.
     pub fn port(&self) -> u16 {
         self.port
     }
 
+    /// Sends a signal to the server.
     pub fn signal(&self, signal: Signal) {
         self.process.as_ref().unwrap().signal(signal);
     }

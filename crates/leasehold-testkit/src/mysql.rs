@@ -1,9 +1,32 @@
 //! A private MariaDB server.
 
-use super::process::{Folder, Process, text_of, wait_until};
+use crate::process::{Folder, Process, free_port, text_of, wait_until};
 use rustix::process::Signal;
-use std::net::TcpListener;
 use std::process::Command;
+use std::sync::LazyLock;
+
+/// `mariadb-install-db` takes far longer than a copy of its result.
+static EMPTY_DATABASE: LazyLock<Folder> = LazyLock::new(|| {
+    let folder = Folder::new();
+    let data = format!("--datadir={}", folder.join("data").display());
+    let mut install = Command::new("mariadb-install-db");
+    // Two that run at the same time would remove each other's temporary tables.
+    install.env("TMPDIR", &*folder);
+    install.args([
+        "--no-defaults",
+        user(),
+        &data,
+        "--auth-root-authentication-method=normal",
+        "--skip-test-db",
+        SMALL_LOG,
+    ]);
+    let made = install.output().unwrap();
+    assert!(made.status.success(), "mariadb-install-db: {}", String::from_utf8_lossy(&made.stderr));
+    folder
+});
+
+/// The default redo log has 96 MB, which each server would copy.
+const SMALL_LOG: &str = "--innodb-log-file-size=16M";
 
 /// A server that ends when this is dropped.
 pub struct MysqlServer {
@@ -14,36 +37,17 @@ pub struct MysqlServer {
 }
 
 impl MysqlServer {
+    /// Starts a server and waits until it answers.
     pub fn start() -> MysqlServer {
         MysqlServer::start_with(&[])
     }
 
     /// With more options, as in `["--max-connections=3"]`.
     pub fn start_with(options: &[&str]) -> MysqlServer {
-        let folder = Folder::new();
+        let folder = EMPTY_DATABASE.copy();
         let data = format!("--datadir={}", folder.join("data").display());
-        let user = if rustix::process::geteuid().is_root() {
-            "--user=root"
-        } else {
-            "--skip-external-locking"
-        };
-        let mut install = Command::new("mariadb-install-db");
-        // Two that run at the same time would remove each other's temporary tables.
-        install.env("TMPDIR", &*folder);
-        install.args([
-            "--no-defaults",
-            user,
-            &data,
-            "--auth-root-authentication-method=normal",
-            "--skip-test-db",
-        ]);
-        let made = install.output().unwrap();
-        assert!(
-            made.status.success(),
-            "mariadb-install-db: {}",
-            String::from_utf8_lossy(&made.stderr)
-        );
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let user = user();
+        let port = free_port();
         let file = |option: &str, name: &str| format!("--{option}={}", folder.join(name).display());
         let (socket, pid, port_option) =
             (file("socket", "s"), file("pid-file", "pid"), format!("--port={port}"));
@@ -51,6 +55,7 @@ impl MysqlServer {
             "--innodb-flush-log-at-trx-commit=0",
             "--innodb-buffer-pool-size=64M",
             "--bind-address=127.0.0.1",
+            SMALL_LOG,
         ];
         let command = [
             &["mariadbd", "--no-defaults", user, &data, &socket, &pid, &port_option][..],
@@ -79,6 +84,7 @@ impl MysqlServer {
         });
     }
 
+    /// The URL of one database, for Leasehold.
     pub fn url(&self, database: &str) -> String {
         format!("mysql://root@127.0.0.1:{}/{database}", self.port)
     }
@@ -88,6 +94,7 @@ impl MysqlServer {
         self.process.as_ref().unwrap().signal(signal);
     }
 
+    /// The port for clients.
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -97,7 +104,10 @@ impl MysqlServer {
         self.try_query(sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
-    /// The same, or the server's refusal.
+    /// The rows of a statement, as text.
+    ///
+    /// # Errors
+    /// The server's refusal.
     pub fn try_query(&self, sql: &str) -> Result<Vec<String>, String> {
         let output = client(self.port, sql).output().unwrap();
         let (rows, error) =
@@ -108,6 +118,11 @@ impl MysqlServer {
             Err(error.into_owned())
         }
     }
+}
+
+/// The server runs as root only if it is told to.
+fn user() -> &'static str {
+    if rustix::process::geteuid().is_root() { "--user=root" } else { "--skip-external-locking" }
 }
 
 fn client(port: u16, sql: &str) -> Command {

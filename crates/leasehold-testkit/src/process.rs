@@ -2,6 +2,7 @@
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
 use std::ops::Deref;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -58,6 +59,7 @@ impl Process {
         Process { _keeper: keeper, pid: Pid::from_raw(pid.trim().parse().unwrap()).unwrap() }
     }
 
+    /// Sends a signal to the server.
     pub fn signal(&self, signal: Signal) {
         kill_process(self.pid, signal).unwrap();
     }
@@ -73,6 +75,7 @@ impl Process {
         }
     }
 
+    /// True until the server has exited.
     pub fn is_running(&self) -> bool {
         // One that has ended stays in the list until its keeper looks.
         let stat = text_of(Path::new(&format!("/proc/{}/stat", self.pid.as_raw_nonzero())));
@@ -87,11 +90,26 @@ pub struct Folder {
 }
 
 impl Folder {
+    /// Creates an empty folder.
     pub fn new() -> Folder {
         let path = tempfile::tempdir().unwrap().keep();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o777)).unwrap();
         let (cleaner, _) = Shell::run(CLEANER, &[path.to_str().unwrap()]);
         Folder { path, _cleaner: cleaner }
+    }
+
+    /// Creates a folder with the same content, owners and permissions.
+    pub fn copy(&self) -> Folder {
+        let copy = Folder::new();
+        let copied = Command::new("cp").arg("-pR").arg(self.join(".")).arg(&*copy).status();
+        assert!(copied.unwrap().success(), "cannot copy {}", self.display());
+        copy
+    }
+}
+
+impl Default for Folder {
+    fn default() -> Folder {
+        Folder::new()
     }
 }
 
@@ -101,6 +119,11 @@ impl Deref for Folder {
     fn deref(&self) -> &Path {
         &self.path
     }
+}
+
+/// A loopback port that is free now.
+pub fn free_port() -> u16 {
+    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 /// Waits until `is_so`.

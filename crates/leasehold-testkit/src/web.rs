@@ -8,10 +8,13 @@ use std::thread;
 
 /// A request. The names of its headers are in lower case.
 pub struct WebRequest {
+    /// Such as `GET`.
     pub method: String,
     /// With the query.
     pub path: String,
+    /// The headers, by name.
     pub headers: HashMap<String, String>,
+    /// The content.
     pub body: String,
 }
 

@@ -1,10 +1,23 @@
 //! A private PostgreSQL server.
 
-use super::process::{Folder, Process, text_of, wait_until};
+use crate::process::{Folder, Process, free_port, text_of, wait_until};
 use rustix::process::Signal;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
+
+/// `initdb` takes far longer than a copy of its result.
+static EMPTY_CLUSTER: LazyLock<Folder> = LazyLock::new(|| {
+    let folder = Folder::new();
+    let data = folder.join("data");
+    let made = as_postgres(&program("initdb"))
+        .args(["-A", "trust", "-N", "--no-locale", "-E", "UTF8", "-U", "postgres", "-D"])
+        .arg(&data)
+        .output()
+        .unwrap();
+    assert!(made.status.success(), "initdb: {}", String::from_utf8_lossy(&made.stderr));
+    folder
+});
 
 /// A server that ends when this is dropped.
 pub struct PostgresServer {
@@ -15,21 +28,15 @@ pub struct PostgresServer {
 }
 
 impl PostgresServer {
+    /// Starts a server and waits until it answers.
     pub fn start() -> PostgresServer {
         PostgresServer::start_with(&[])
     }
 
     /// With more settings, as in `["max_connections=3"]`.
     pub fn start_with(settings: &[&str]) -> PostgresServer {
-        let folder = Folder::new();
-        let data = folder.join("data");
-        let made = as_postgres(&program("initdb"))
-            .args(["-A", "trust", "-N", "--no-locale", "-E", "UTF8", "-U", "postgres", "-D"])
-            .arg(&data)
-            .output()
-            .unwrap();
-        assert!(made.status.success(), "initdb: {}", String::from_utf8_lossy(&made.stderr));
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let folder = EMPTY_CLUSTER.copy();
+        let port = free_port();
         let settings = settings.iter().map(|setting| (*setting).to_owned()).collect();
         let mut server = PostgresServer { process: None, port, folder, settings };
         server.run();
@@ -71,10 +78,12 @@ impl PostgresServer {
         });
     }
 
+    /// The URL for Leasehold.
     pub fn url(&self) -> String {
         format!("postgres://postgres@127.0.0.1:{}/postgres", self.port)
     }
 
+    /// The port for clients.
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -141,9 +150,9 @@ pub struct Pooler {
 }
 
 impl Pooler {
+    /// Starts PgBouncer in front of `server`.
     pub fn start(server: &PostgresServer) -> Pooler {
-        let (folder, port) =
-            (Folder::new(), TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port());
+        let (folder, port) = (Folder::new(), free_port());
         let (file, users) = (folder.join("pgbouncer.ini"), folder.join("users"));
         std::fs::write(&users, "\"postgres\" \"\"\n").unwrap();
         let rules = format!(
@@ -166,6 +175,7 @@ impl Pooler {
         Pooler { _process: process, port, _folder: folder }
     }
 
+    /// The URL for Leasehold.
     pub fn url(&self) -> String {
         format!("postgres://postgres@127.0.0.1:{}/postgres", self.port)
     }

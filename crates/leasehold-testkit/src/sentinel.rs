@@ -1,8 +1,8 @@
 //! A primary with replicas, and three sentinels that switch to one of them when it fails.
 
-use super::redis::RedisServer;
+use crate::process::free_port;
+use crate::redis::RedisServer;
 use std::fs;
-use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -11,9 +11,11 @@ use tempfile::TempDir;
 /// How the sentinels call the primary.
 pub const NAME: &str = "orders";
 
+/// Redis servers and the sentinels that watch them.
 pub struct Deployment {
     /// The first is the primary at the start.
     pub servers: Vec<RedisServer>,
+    /// The sentinels.
     pub sentinels: Vec<Sentinel>,
 }
 
@@ -34,6 +36,7 @@ impl Deployment {
         deployment
     }
 
+    /// The URL for Leasehold.
     pub fn url(&self) -> String {
         let hosts: Vec<String> =
             self.sentinels.iter().map(|sentinel| format!("127.0.0.1:{}", sentinel.port)).collect();
@@ -120,6 +123,7 @@ impl Deployment {
         }
     }
 
+    /// The server on this port.
     pub fn server(&mut self, port: u16) -> &mut RedisServer {
         self.servers.iter_mut().find(|server| server.port() == port).unwrap()
     }
@@ -135,15 +139,17 @@ pub fn wait_until_linked(replica: &RedisServer) {
 /// A sentinel that is killed when this is dropped.
 pub struct Sentinel {
     process: Child,
+    /// The port for clients.
     pub port: u16,
     _directory: TempDir,
 }
 
 impl Sentinel {
+    /// Starts a sentinel for the primary on this port.
     pub fn start(primary: u16) -> Sentinel {
         // Another process may take the free port before the sentinel does.
         for _ in 0..5 {
-            let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+            let port = free_port();
             let directory = tempfile::tempdir().unwrap();
             let file = directory.path().join("sentinel.conf");
             let text = format!(
@@ -172,6 +178,10 @@ impl Sentinel {
         panic!("server did not start: a sentinel");
     }
 
+    /// Sends one command.
+    ///
+    /// # Errors
+    /// Those of the sentinel, or no answer within a second.
     pub fn query<T: redis::FromRedisValue>(&self, words: &[&str]) -> redis::RedisResult<T> {
         let client = redis::Client::open(format!("redis://127.0.0.1:{}", self.port))?;
         let mut connection = client.get_connection_with_timeout(Duration::from_secs(1))?;

@@ -56,6 +56,7 @@ struct Flow {
 }
 
 impl Proxy {
+    /// Starts a proxy for the server on this port.
     pub fn to(server_port: u16) -> Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let shared = Arc::new(Shared {
@@ -80,10 +81,12 @@ impl Proxy {
         Proxy { port, shared }
     }
 
+    /// The port for clients.
     pub fn port(&self) -> u16 {
         self.port
     }
 
+    /// The URL for Leasehold.
     pub fn url(&self) -> String {
         format!("redis://127.0.0.1:{}", self.port)
     }
@@ -169,6 +172,7 @@ impl Proxy {
         *self.shared.split.lock().unwrap() = Some(bytes.to_vec());
     }
 
+    /// Sends the rest of a request that was held back.
     pub fn let_go(&self) {
         self.shared.halt.store(false, Ordering::SeqCst);
     }

@@ -1,0 +1,11 @@
+//! Runs a function of the test binary in a child process.
+
+/// The arguments with which the test binary runs only `function` of `module`, a `module_path!()`.
+///
+/// Mark the function `#[test]` and `#[ignore = "the entry point of a child process"]`, so that it
+/// does not count as a passed test.
+pub fn arguments(module: &str, function: &str) -> [String; 3] {
+    // The name of a test does not include the crate.
+    let name: Vec<&str> = module.split("::").skip(1).chain([function]).collect();
+    ["--exact", &name.join("::"), "--ignored"].map(str::to_owned)
+}

@@ -1,0 +1,24 @@
+//! Servers, proxies and waiting for tests, benchmarks and `xtask`.
+//!
+//! Each server listens on a free loopback port, keeps its files in a temporary directory, and ends
+//! when it is dropped. A fixture whose server does not start panics with `server did not start: …`,
+//! the only failure that `cargo xtask test` retries.
+
+pub mod child;
+pub mod clock;
+#[cfg(feature = "redis-client")]
+pub mod crowd;
+pub mod etcd;
+pub mod fake_bucket;
+pub mod kubernetes;
+pub mod minio;
+pub mod mysql;
+pub mod postgres;
+pub mod process;
+pub mod proxy;
+pub mod redis;
+pub mod rounds;
+#[cfg(feature = "redis-client")]
+pub mod sentinel;
+pub mod web;
+pub mod zookeeper;

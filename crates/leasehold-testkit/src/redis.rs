@@ -1,0 +1,197 @@
+//! A private Redis server.
+
+use crate::process::{free_port, text_of};
+#[cfg(feature = "redis-client")]
+use redis::{Connection, FromRedisValue, RedisResult};
+use rustix::process::{Pid, Signal, kill_process};
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+
+/// The file in the server's directory that gets its output.
+const LOG: &str = "server.out";
+
+/// A `redis-server`, or the program in `LEASEHOLD_REDIS_SERVER`. It is killed when this is dropped.
+pub struct RedisServer {
+    process: Child,
+    port: u16,
+    dir: PathBuf,
+    options: Vec<String>,
+    temporary: Option<TempDir>,
+}
+
+impl RedisServer {
+    /// Starts a server that keeps nothing on disk.
+    pub fn start() -> RedisServer {
+        RedisServer::start_with(&[])
+    }
+
+    /// Starts a server with more command-line options, such as `["--maxmemory", "1mb"]`.
+    pub fn start_with(options: &[&str]) -> RedisServer {
+        let dir = tempfile::tempdir().unwrap();
+        let mut server = RedisServer::start_in(dir.path(), options);
+        server.temporary = Some(dir);
+        server
+    }
+
+    /// Starts a server with its files in `dir`.
+    pub fn start_in(dir: &Path, options: &[&str]) -> RedisServer {
+        // Another process may take the free port before the server does.
+        for _ in 0..5 {
+            let port = free_port();
+            let options: Vec<String> = options.iter().map(|option| (*option).to_owned()).collect();
+            let process = spawn(port, dir, &options);
+            let mut server =
+                RedisServer { process, port, dir: dir.to_owned(), options, temporary: None };
+            if server.is_up() {
+                return server;
+            }
+        }
+        panic!("server did not start: Redis with {options:?}: {}", text_of(&dir.join(LOG)));
+    }
+
+    /// Kills the server, as a crash would.
+    pub fn kill(&mut self) {
+        self.process.kill().unwrap();
+        self.process.wait().unwrap();
+    }
+
+    /// Starts a killed server again on its port, with its data on disk.
+    pub fn restart(&mut self) {
+        self.process = spawn(self.port, &self.dir, &self.options);
+        let log = self.dir.join(LOG);
+        assert!(self.is_up(), "server did not start: Redis, again: {}", text_of(&log));
+    }
+
+    /// The server's port.
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// The server's process id.
+    pub fn pid(&self) -> u32 {
+        self.process.id()
+    }
+
+    /// The server's URL.
+    pub fn url(&self) -> String {
+        format!("redis://127.0.0.1:{}", self.port)
+    }
+
+    /// Sends inline commands on a new connection, and returns the raw replies.
+    ///
+    /// # Errors
+    /// Those of the connection.
+    pub fn send_inline(&self, commands: &str) -> io::Result<String> {
+        let mut socket = TcpStream::connect(("127.0.0.1", self.port))?;
+        socket.write_all(format!("{commands}\r\nQUIT\r\n").as_bytes())?;
+        let mut replies = String::new();
+        socket.read_to_string(&mut replies)?;
+        Ok(replies.strip_suffix("+OK\r\n").unwrap_or(&replies).to_owned())
+    }
+
+    /// Pauses the server without closing its connections.
+    pub fn freeze(&self) {
+        self.signal(Signal::STOP);
+    }
+
+    /// Resumes a frozen server.
+    pub fn thaw(&self) {
+        self.signal(Signal::CONT);
+    }
+
+    /// Resumes the server if it is frozen. Does nothing if it has ended.
+    pub fn thaw_if_frozen(&mut self) {
+        if self.process.try_wait().unwrap().is_none() {
+            self.thaw();
+        }
+    }
+
+    /// Sends a signal to the server.
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.process), signal).unwrap();
+    }
+
+    fn is_up(&mut self) -> bool {
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while Instant::now() < deadline && self.process.try_wait().unwrap().is_none() {
+            if self.answers() {
+                return true;
+            }
+            sleep(Duration::from_millis(5));
+        }
+        false
+    }
+
+    /// True if this server answers at the port, not another process that took the port first.
+    fn answers(&self) -> bool {
+        self.send_inline("INFO server").is_ok_and(|reply| {
+            // A server that requires a password or still loads its data is up as well.
+            let refuses = ["-NOAUTH", "-LOADING"].iter().any(|code| reply.starts_with(code));
+            refuses || reply.contains(&format!("process_id:{}\r\n", self.pid()))
+        })
+    }
+}
+
+#[cfg(feature = "redis-client")]
+impl RedisServer {
+    /// Opens a connection.
+    pub fn connection(&self) -> Connection {
+        redis::Client::open(self.url()).unwrap().get_connection().unwrap()
+    }
+
+    /// Sends one command on a new connection.
+    pub fn query<T: FromRedisValue>(&self, words: &[&str]) -> T {
+        self.try_query(words).unwrap_or_else(|error| panic!("{words:?}: {error}"))
+    }
+
+    /// Sends one command on a new connection.
+    ///
+    /// # Errors
+    /// Those of the server, which also closes its connections when it changes its role.
+    pub fn try_query<T: FromRedisValue>(&self, words: &[&str]) -> RedisResult<T> {
+        let mut connection = redis::Client::open(self.url())?.get_connection()?;
+        redis::cmd(words[0]).arg(&words[1..]).query(&mut connection)
+    }
+
+    /// All keys, sorted.
+    pub fn keys(&self) -> Vec<String> {
+        let mut keys: Vec<String> = self.query(&["KEYS", "*"]);
+        keys.sort();
+        keys
+    }
+
+    /// Waits until a restarted server has read its data.
+    pub fn wait_until_loaded(&self) {
+        while !self.query::<String>(&["INFO", "persistence"]).contains("\nloading:0\r\n") {
+            sleep(Duration::from_millis(5));
+        }
+    }
+}
+
+impl Drop for RedisServer {
+    fn drop(&mut self) {
+        // The test may have killed it.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+fn spawn(port: u16, dir: &Path, options: &[String]) -> Child {
+    let program = std::env::var("LEASEHOLD_REDIS_SERVER").unwrap_or_else(|_| "redis-server".into());
+    let log = File::options().create(true).append(true).open(dir.join(LOG)).unwrap();
+    Command::new(&program)
+        .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--dir"])
+        .arg(dir)
+        .args(options)
+        .stdin(Stdio::null())
+        .stdout(log.try_clone().unwrap())
+        .stderr(log)
+        .spawn()
+        .unwrap_or_else(|error| panic!("cannot run {program}: {error}"))
+}
