@@ -26,13 +26,13 @@ enum Store {
 }
 
 impl Store {
-    /// Returns words in the names of its tests.
+    /// Returns how the names of its tests begin.
     fn tests(self) -> &'static [&'static str] {
         match self {
-            Store::Redlock => &["quorum", "quarantine"],
-            Store::Fallback => &["fall_back"],
-            Store::Sentinel => &["sentinels_switch"],
-            Store::Cluster => &["cluster_fails_over"],
+            Store::Redlock => &["chaos::a_counter_under_a_quorum", "chaos::without_a_quarantine"],
+            Store::Fallback => &["chaos::a_counter_stays_exact_while_locks_fall_back"],
+            Store::Sentinel => &["chaos::fenced::a_fenced_counter_stays_exact_while_sentinels"],
+            Store::Cluster => &["chaos::fenced::a_fenced_counter_stays_exact_while_a_cluster"],
         }
     }
 }
@@ -49,7 +49,7 @@ pub fn run(root: &Path, options: &ChaosOptions) -> io::Result<bool> {
         "--workspace",
         "--all-features",
         "--test",
-        "chaos",
+        "integration",
         "--",
         "--nocapture",
         "--test-threads=1",

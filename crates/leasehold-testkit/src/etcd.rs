@@ -142,7 +142,10 @@ impl EtcdServer {
         command
     }
 
-    /// The lines that `etcdctl` prints, or its complaint.
+    /// Runs `etcdctl`, and returns the lines of its output.
+    ///
+    /// # Errors
+    /// Its error message.
     pub fn try_ctl(&self, words: &[&str]) -> Result<Vec<String>, String> {
         let output = self.etcdctl(words).output().unwrap();
         if !output.status.success() {

@@ -101,7 +101,10 @@ impl KubeServer {
         });
     }
 
-    /// Sends a request as this user. Returns the answer, or the complaint.
+    /// Sends a request as this user, and returns the response.
+    ///
+    /// # Errors
+    /// The error message.
     pub fn call(&self, user: &str, method: &str, path: &str, body: &str) -> Result<String, String> {
         let kind = if method == "PATCH" { "merge-patch+json" } else { "json" };
         self.send(user, [method, kind], path, body)

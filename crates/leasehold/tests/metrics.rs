@@ -1,7 +1,5 @@
 //! Metrics of three processes with known traffic: every count is exact, and all sums agree.
 
-mod support;
-
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::memory::MemoryStore;
 use leasehold::observers::Metrics;
@@ -114,7 +112,7 @@ async fn rendered(handle: &PrometheusHandle, wanted: impl Fn(&Seen) -> bool) -> 
 #[cfg(feature = "redis")]
 #[test]
 fn what_three_processes_did_on_redis_is_counted_exactly() {
-    let server = support::redis::RedisServer::start();
+    let server = leasehold_testkit::redis::RedisServer::start();
     three_processes(&server.url());
 }
 

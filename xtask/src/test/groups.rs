@@ -18,8 +18,8 @@ pub struct Group {
 pub enum How {
     /// Runs `cargo test --workspace` with these filters.
     Cargo(Vec<String>),
-    /// The same, with Redis in another version.
-    On(OtherServer, Vec<String>),
+    /// Runs some tests of the `integration` binaries.
+    Modules(Selection),
     /// Checks the completion scripts that the program prints for shells.
     Completions,
     /// Runs the tests of the Python client.
@@ -31,6 +31,42 @@ pub enum How {
     /// Type-checks the program for macOS.
     Macos,
 }
+
+/// A part of the `integration` binaries.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    pub modules: Vec<String>,
+    /// A part of each test's name within its module.
+    pub only: &'static str,
+    pub skip: Option<&'static str>,
+    /// True for the tests that `cargo test` ignores.
+    pub ignored: bool,
+    /// Another version of Redis.
+    pub server: Option<OtherServer>,
+}
+
+impl Selection {
+    fn of(modules: &[&str]) -> Selection {
+        let modules = modules.iter().map(|module| module.to_string()).collect();
+        Selection { modules, ..Selection::default() }
+    }
+
+    /// True if the test with this full name is selected, and matches none of `skips`. The filters of
+    /// `cargo test` cannot tell the module `redis` from `conformance::redis`.
+    pub fn has(&self, test: &str, skips: &[&str]) -> bool {
+        test.split_once("::").is_some_and(|(module, name)| {
+            self.modules.iter().any(|own| own == module)
+                && name.contains(self.only)
+                && !skips.iter().chain(&self.skip).any(|skip| name.contains(skip))
+        })
+    }
+}
+
+/// The name of each crate's test binary.
+pub const INTEGRATION: &str = "integration";
+
+/// Tests that install a global recorder or subscriber, and so need a binary of their own.
+const SEPARATE: [&str; 2] = ["metrics", "tracing"];
 
 /// The tests that need the program of the last release. Its build takes minutes, so only `--long`
 /// runs them.
@@ -49,27 +85,20 @@ pub fn all(root: &Path, long: bool) -> io::Result<Vec<Group>> {
         how: How::Cargo(filters.iter().map(|filter| filter.to_string()).collect()),
     };
     let mut groups = vec![cargo("units", &["--lib", "--bins"])];
-    let mut tests = integration_tests(root)?;
-    let is_mixed = tests.remove(MIXED_FLEET) && long;
-    let has_crowds = tests.remove(CROWDS) && long;
-    groups.extend(tests.iter().map(|name| cargo(name, &["--test", name])));
-    for server in OTHER_SERVERS {
+    let modules = |name: &str, selection| Group { name: name.into(), how: How::Modules(selection) };
+    let ignored = |name| modules(name, Selection { ignored: true, ..Selection::of(&[name]) });
+    let tests = integration_modules(root)?;
+    let short = tests.iter().filter(|name| ![MIXED_FLEET, CROWDS].contains(&name.as_str()));
+    groups.extend(short.map(|name| modules(name, Selection::of(&[name]))));
+    groups.extend(SEPARATE.map(|name| cargo(name, &["--test", name])));
+    for other in OTHER_SERVERS {
         let tests =
             ["redis", "redis_faults", "redis_list", "redis_queue", "durable", "queue", "scripts"];
-        let mut filters = tests.iter().flat_map(|test| ["--test", test]).collect::<Vec<_>>();
-        if server == OTHER_SERVERS[0] {
-            // The nodes of these tests have a port for each other, which Redis 7 introduced.
-            filters.extend(["--", "--skip", "cluster"]);
-        }
-        for (name, filters) in
-            [("", &filters[..]), ("-suites", &["--test", "conformance", "redis::"])]
-        {
-            let filters = filters.iter().map(|filter| filter.to_string()).collect();
-            groups.push(Group {
-                name: format!("{}{name}", server.name),
-                how: How::On(server, filters),
-            });
-        }
+        // The nodes of these tests have a port for each other, which Redis 7 introduced.
+        let (skip, server) = ((other == OTHER_SERVERS[0]).then_some("cluster"), Some(other));
+        groups.push(modules(other.name, Selection { skip, server, ..Selection::of(&tests) }));
+        let suites = Selection { only: "redis::", server, ..Selection::of(&["conformance"]) };
+        groups.push(modules(&format!("{}-suites", other.name), suites));
     }
     groups.push(cargo("doc-tests", &["--doc"]));
     groups.push(Group { name: "completions".into(), how: How::Completions });
@@ -78,30 +107,21 @@ pub fn all(root: &Path, long: bool) -> io::Result<Vec<Group>> {
     groups.push(Group { name: "install".into(), how: How::Install });
     if long {
         groups.push(Group { name: "macos".into(), how: How::Macos });
-    }
-    if has_crowds {
-        groups.push(cargo(CROWDS, &["--test", CROWDS, "--", "--ignored"]));
-    }
-    if is_mixed {
-        groups.push(cargo(MIXED_FLEET, &["--test", MIXED_FLEET, "--", "--ignored"]));
+        groups.extend([CROWDS, MIXED_FLEET].map(ignored));
     }
     Ok(groups)
 }
 
-/// Returns the names of the integration tests of every crate.
-fn integration_tests(root: &Path) -> io::Result<BTreeSet<String>> {
+/// Returns the modules of every crate's test binary.
+fn integration_modules(root: &Path) -> io::Result<BTreeSet<String>> {
     let mut names = BTreeSet::new();
     for entry in fs::read_dir(root.join("crates"))? {
-        let Ok(tests) = fs::read_dir(entry?.path().join("tests")) else { continue };
-        for test in tests {
-            let path = test?.path();
-            let is_test = path.extension().is_some_and(|ending| ending == "rs")
-                || path.join("main.rs").is_file();
-            if let (true, Some(name)) = (is_test, path.file_stem()) {
-                names.insert(name.to_string_lossy().into_owned());
-            }
+        let folder = entry?.path().join("tests").join(INTEGRATION);
+        for module in fs::read_dir(folder).into_iter().flatten() {
+            names.extend(module?.path().file_stem().map(|name| name.to_string_lossy().into()));
         }
     }
+    names.retain(|name: &String| name != "main" && name != "support");
     Ok(names)
 }
 
@@ -110,12 +130,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_integration_test_is_a_group_and_helpers_are_not() {
+    fn every_test_module_is_a_group_and_helpers_are_not() {
         let dir = tempfile::tempdir().unwrap();
-        let tests = dir.path().join("crates/a/tests");
+        let tests = dir.path().join("crates/a/tests/integration");
         fs::create_dir_all(tests.join("support")).unwrap();
         fs::create_dir_all(tests.join("big")).unwrap();
-        for file in ["faults.rs", "mixed_fleet.rs", "support/mod.rs", "big/main.rs", "notes.md"] {
+        for file in ["faults.rs", "mixed_fleet.rs", "support/mod.rs", "big/mod.rs", "main.rs"] {
             fs::write(tests.join(file), "").unwrap();
         }
 
@@ -125,6 +145,17 @@ mod tests {
         let short = names(false);
         assert_eq!(short[..3], ["units", "big", "faults"]);
         assert!(short.contains(&"valkey-9".to_owned()) && !short.contains(&"support".to_owned()));
-        assert_eq!(names(true), [short, vec!["macos".to_owned(), MIXED_FLEET.to_owned()]].concat());
+        let long = ["macos", CROWDS, MIXED_FLEET].map(String::from);
+        assert_eq!(names(true), [&short[..], &long].concat());
+    }
+
+    #[test]
+    fn a_selection_tells_a_module_from_a_part_of_another_one() {
+        let redis = Selection { skip: Some("cluster"), ..Selection::of(&["redis"]) };
+
+        assert!(redis.has("redis::a_lock_is_free", &["redis"]));
+        for other in ["conformance::redis::a", "redis_list::a", "redis::a_cluster", "redis::slow"] {
+            assert!(!redis.has(other, &["slow"]), "{other}");
+        }
     }
 }

@@ -8,7 +8,7 @@ mod report;
 
 use crate::processes::{self, Process};
 use crate::{cargo, dist, docs, python, tree};
-use groups::{Group, How, MIXED_FLEET};
+use groups::{Group, How, INTEGRATION, MIXED_FLEET, Selection};
 use report::{Report, Row, Tally};
 use std::ffi::OsString;
 use std::path::Path;
@@ -81,11 +81,13 @@ pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
     packages::install_missing()?;
     let place = tempfile::Builder::new().prefix("leasehold-test-").tempdir()?;
     let clouds = packages::Clouds::install(&tree::target(root));
-    let runner = Runner { root, place: place.path(), long: options.long, clouds };
+    let mut runner =
+        Runner { root, place: place.path(), long: options.long, clouds, tests: Vec::new() };
     if !runner.build(&groups)? {
         println!("the build failed, so no test was run\n0 passed, 1 failed");
         return Ok(false);
     }
+    runner.tests = runner.list()?;
     let mut report = Report::default();
     for tests in &runner.clouds.left_out {
         report.remarks.push(format!("{tests}: left out, since there is no server for it"));
@@ -115,6 +117,8 @@ struct Runner<'a> {
     place: &'a Path,
     long: bool,
     clouds: packages::Clouds,
+    /// See [`Runner::list`].
+    tests: Vec<String>,
 }
 
 impl Runner<'_> {
@@ -146,8 +150,11 @@ impl Runner<'_> {
         println!("\n=== {} ===", group.name);
         let started = Instant::now();
         let (mut tally, mut left) = match &group.how {
-            How::Cargo(filters) => self.run_cargo(group, (filters, None), report)?,
-            How::On(server, filters) => self.run_cargo(group, (filters, Some(server)), report)?,
+            How::Cargo(filters) => self.run_cargo(group, filters, &[], report)?,
+            How::Modules(selection) => {
+                let filters = ["--test", INTEGRATION].map(String::from);
+                self.run_cargo(group, &filters, &self.selected(selection)?, report)?
+            }
             How::Completions => self.run_completions(report)?,
             How::Python => self.run_python(report)?,
             How::Docs => (note(group, docs::check_all(self.root, self.place)?, report), Vec::new()),
@@ -173,13 +180,16 @@ impl Runner<'_> {
         Ok(())
     }
 
+    /// Runs the tests with these full names; all if there is none.
     fn run_cargo(
         &self,
         group: &Group,
-        (filters, server): (&[String], Option<&packages::OtherServer>),
+        filters: &[String],
+        tests: &[String],
         report: &mut Report,
     ) -> io::Result<(Tally, Vec<Process>)> {
-        let mut command = self.cargo_test(group, filters, server)?;
+        let mut command = self.cargo_test(group, filters)?;
+        command.arg("--exact").args(tests);
         let (outcome, mut left) = processes::run(&mut command, self.group_max(), self.place, true)?;
         let mut tally = Tally::of_cargo(&outcome.lines);
         for failed in report::failures(&outcome.lines) {
@@ -187,7 +197,7 @@ impl Runner<'_> {
                 report.remarks.push(format!("{}: {failed} failed", group.name));
                 continue;
             }
-            let mut alone = self.cargo_test(group, filters, server)?;
+            let mut alone = self.cargo_test(group, filters)?;
             alone.args(["--exact", failed]);
             let (again, more) = processes::run(&mut alone, self.group_max(), self.place, true)?;
             left.extend(more);
@@ -202,8 +212,8 @@ impl Runner<'_> {
         }
         if outcome.status.is_none() {
             report.remarks.push(format!(
-                "`cargo test {}` did not end within {:?}",
-                filters.join(" "),
+                "{} did not end within {:?}",
+                group.name,
                 self.group_max()
             ));
         }
@@ -215,26 +225,24 @@ impl Runner<'_> {
     }
 
     /// The command for a group. More options for the tests may follow.
-    fn cargo_test(
-        &self,
-        group: &Group,
-        filters: &[String],
-        server: Option<&packages::OtherServer>,
-    ) -> io::Result<Command> {
+    fn cargo_test(&self, group: &Group, filters: &[String]) -> io::Result<Command> {
         let mut command = processes::heedful(&cargo());
         command
             .args(["test", "--workspace", "--all-features", "--no-fail-fast"])
             .args(filters)
-            .args(self.skipped(group, filters))
+            .arg("--")
             .env("PATH", self.path()?)
             .current_dir(self.root);
-        command.env("TMPDIR", self.place).env("LEASEHOLD_REQUIRE_SERVERS", "1");
+        command.env("TMPDIR", self.place);
         if !BUSY.contains(&group.name.as_str()) {
             command.env("RUST_TEST_THREADS", AT_ONCE);
         }
         command.env_remove("LEASEHOLD_URL");
-        if let Some(server) = server {
-            command.env(packages::REDIS_SERVER, server.program(&self.root.join("target"))?);
+        if let How::Modules(Selection { server, ignored, .. }) = &group.how {
+            command.args(ignored.then_some("--ignored"));
+            if let Some(server) = server {
+                command.env(packages::REDIS_SERVER, server.program(&self.root.join("target"))?);
+            }
         }
         if group.name == MIXED_FLEET {
             command.envs(last_release::programs(self.root)?);
@@ -247,16 +255,27 @@ impl Runner<'_> {
         Ok(command)
     }
 
-    /// The options that leave out tests without a server, and those for `--long`. The unit tests need
-    /// no server.
-    fn skipped(&self, group: &Group, filters: &[String]) -> Vec<&'static str> {
-        let own = filters.iter().all(|filter| filter != "--").then_some("--");
-        if group.name == "units" || filters.iter().any(|filter| filter == "--doc") {
-            return Vec::from_iter(own);
-        }
+    /// The full names of a group's tests, except those without a server and those for `--long`.
+    fn selected(&self, selection: &Selection) -> io::Result<Vec<String>> {
         let long = SLOW.iter().filter(|_| !self.long);
-        let skips = self.clouds.left_out.iter().chain(long).flat_map(|tests| ["--skip", tests]);
-        own.into_iter().chain(skips).collect()
+        let skips: Vec<&str> = self.clouds.left_out.iter().chain(long).copied().collect();
+        let tests = self.tests.iter().filter(|test| selection.has(test, &skips));
+        let tests: Vec<String> = tests.cloned().collect();
+        if tests.is_empty() {
+            // Without a name, `cargo test` would run every test.
+            return Err(io::Error::other(format!("no test is in {:?}", selection.modules)));
+        }
+        Ok(tests)
+    }
+
+    /// The full names of all tests in the `integration` binaries.
+    fn list(&self) -> io::Result<Vec<String>> {
+        let mut command = Command::new(cargo());
+        command.args(["test", "--workspace", "--all-features", "--test", INTEGRATION]);
+        command.args(["--", "--list"]).current_dir(self.root);
+        let (outcome, _) = processes::run(&mut command, BUILD_MAX, self.place, false)?;
+        let names = outcome.lines.iter().filter_map(|line| line.strip_suffix(": test"));
+        Ok(names.map(String::from).collect())
     }
 
     /// The `PATH` of tests.

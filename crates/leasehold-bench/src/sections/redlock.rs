@@ -85,7 +85,7 @@ fn cycle(count: usize, fate: Option<Fate>, options: &Options) -> Result<f64, Fau
         lock.acquire().await?.release().await?;
         let minority = (count - 1) / 2;
         match fate {
-            Some(Fate::Frozen) => servers[..minority].iter().try_for_each(Server::freeze)?,
+            Some(Fate::Frozen) => servers[..minority].iter().for_each(Server::freeze),
             Some(Fate::Killed) => drop(servers.drain(..minority)),
             None => {}
         }

@@ -1,0 +1,232 @@
+//! When a rival gets the lock, no process of the command's tree is left, however `leasehold` fails.
+//!
+//! Every process of the tree shares an flock(2) on one open file. It is free once the last of them
+//! is gone. The rival waits for the same lock, and tries that flock first.
+
+use crate::support::{Place, Running, children, code, until, until_exists};
+use leasehold_testkit::redis::RedisServer;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+/// How often each fault is repeated.
+const ROUNDS: usize = 20;
+/// How many rounds run at a time. Their trees fork all the time, and the machine must still serve
+/// them.
+const AT_A_TIME: usize = 6;
+
+/// A tree that ignores all signals it can, double-forks into new sessions, and forks all the time.
+const TREE: &str = "
+    trap '' TERM HUP INT QUIT
+    exec 9>tree; flock 9
+    (setsid sh -c 'trap \"\" TERM HUP INT QUIT; (while :; do sleep 0.02; done) & while :; do sleep 0.02; done' &)
+    (sh -c 'sleep 300 & sleep 301' &)
+    touch up
+    while :; do sleep 0.02; done";
+
+struct Fault {
+    place: Place,
+    holder: Running,
+    rival: Running,
+}
+
+/// A holder with a process tree, and a waiting rival.
+fn set_up(ttl: &str) -> Fault {
+    (0..20)
+        .find_map(|_| try_to_set_up(ttl))
+        .expect("a busy machine may end a lease too early, but not each time")
+}
+
+/// `None` if the lease ended before the setup was complete.
+fn try_to_set_up(ttl: &str) -> Option<Fault> {
+    let (place, mut holder) = tree(&["--ttl", ttl])?;
+    assert!(!is_tree_gone(&place) || holder.has_ended(), "the tree's flock tells nothing");
+    let rival =
+        place.start("rival", &["run", "a", "--ttl", "10s", "--", "flock", "-n", "tree", "true"]);
+    let in_line = until("the rival in line", || {
+        let is_in_line = place.inspect("a")["waiters"].as_array()?.len() == 1;
+        (is_in_line || holder.has_ended()).then_some(is_in_line)
+    });
+    in_line.then_some(Fault { place, holder, rival })
+}
+
+/// A holder with a process tree. `None` if its lease ended before the tree ran.
+fn tree(options: &[&str]) -> Option<(Place, Running)> {
+    let place = Place::new();
+    let mut holder =
+        place.start("holder", &[&["run", "a"], options, &["--", "bash", "-c", TREE]].concat());
+    let up = place.path("up");
+    until("the tree", || (up.exists() || holder.has_ended()).then(|| up.exists()))
+        .then_some((place, holder))
+}
+
+fn is_tree_gone(place: &Place) -> bool {
+    let mut flock = std::process::Command::new("flock");
+    flock.args(["-n", "tree", "true"]).current_dir(place.path("")).status().unwrap().success()
+}
+
+impl Fault {
+    /// The rival was granted the lock, and found no process of the tree.
+    fn rival_found_nobody(&mut self) {
+        assert_eq!(self.rival.end().code(), Some(0), "{}", self.place.read("rival.err"));
+    }
+}
+
+/// Runs all rounds, several at a time, with several ttls.
+fn in_rounds(test: impl Fn(&str) + Sync) {
+    let next = AtomicUsize::new(0);
+    let work = || {
+        while let Some(ttl) =
+            ["1s", "2s", "3s"].iter().cycle().take(ROUNDS).nth(next.fetch_add(1, Ordering::Relaxed))
+        {
+            test(ttl);
+        }
+    };
+    std::thread::scope(|scope| (0..AT_A_TIME).for_each(|_| drop(scope.spawn(work))));
+}
+
+#[test]
+fn a_killed_leasehold_leaves_no_tree() {
+    in_rounds(|ttl| {
+        let mut fault = set_up(ttl);
+        fault.holder.signal("KILL");
+        fault.rival_found_nobody();
+    });
+}
+
+#[test]
+fn a_stopped_leasehold_leaves_no_tree() {
+    in_rounds(|ttl| {
+        let mut fault = set_up(ttl);
+        fault.holder.signal("STOP");
+        fault.rival_found_nobody();
+        fault.holder.signal("CONT");
+        assert_eq!(fault.holder.end().code(), Some(70));
+    });
+}
+
+#[test]
+fn a_killed_keeper_takes_the_tree_along_and_is_70() {
+    in_rounds(|ttl| {
+        let mut fault = set_up(ttl);
+        crate::support::send(fault.holder.only_child(), "KILL");
+        assert_eq!(fault.holder.end().code(), Some(70));
+        fault.rival_found_nobody();
+        assert!(fault.place.read("holder.err").contains("the keeper was killed"));
+    });
+}
+
+#[test]
+fn a_lease_that_runs_out_leaves_no_tree() {
+    in_rounds(|ttl| {
+        let (place, holder) = (0..20)
+            .find_map(|_| tree(&["--ttl", ttl, "--no-renew"]))
+            .expect("a lease that is long enough");
+        let rival = place
+            .start("rival", &["run", "a", "--ttl", "10s", "--", "flock", "-n", "tree", "true"]);
+        let mut fault = Fault { place, holder, rival };
+        fault.rival_found_nobody();
+        assert_eq!(fault.holder.end().code(), Some(70));
+    });
+}
+
+#[test]
+fn a_frozen_store_leaves_no_tree() {
+    let place = Place::new();
+    let server = RedisServer::start();
+    let url = server.url();
+    let run = |name: &str, words: &[&str]| {
+        let mut command = place.leasehold(&["run", "a", "--ttl", "2s", "--url", &url, "--"]);
+        command.args(words);
+        place.start_command(name, command)
+    };
+    let mut holder = run("holder", &["bash", "-c", TREE]);
+    until_exists(&place.path("up"));
+    let mut rival = run("rival", &["flock", "-n", "tree", "true"]);
+    until("the rival in line", || place.read("rival.err").contains("held by").then_some(()));
+    server.freeze();
+    until("the end of the tree", || is_tree_gone(&place).then_some(()));
+    server.thaw();
+    assert_eq!(rival.end().code(), Some(0), "{}", place.read("rival.err"));
+    assert_eq!(holder.end().code(), Some(70), "{}", place.read("holder.err"));
+}
+
+/// The figure in docs/operating.md, at several times after a renewal.
+#[test]
+fn a_command_survives_an_outage_of_half_a_ttl_less_its_grace() {
+    let (ttl, grace) = (Duration::from_secs(12), Duration::from_millis(500));
+    let outage = ttl.mul_f64(0.55) - grace - Duration::from_secs(1);
+    let survive = |after_the_grant: Duration| {
+        let place = Place::new();
+        let server = RedisServer::start();
+        let url = server.url();
+        let job = "trap 'touch told; exit' TERM; touch up; while :; do sleep 0.05; done";
+        let options = ["run", "a", "--ttl", "12s", "--grace", "500ms", "--url", &url];
+        let mut run = place.start("run", &[&options[..], &["--", "sh", "-c", job]].concat());
+        until_exists(&place.path("up"));
+        std::thread::sleep(after_the_grant);
+        let begun = Instant::now();
+        server.freeze();
+        until_exists(&place.path("told"));
+        assert!(begun.elapsed() >= outage, "told after {:?}, not {outage:?}", begun.elapsed());
+        assert_eq!(run.end().code(), Some(70));
+    };
+    std::thread::scope(|scope| {
+        for part in [0.0, 0.2, 0.32] {
+            scope.spawn(move || survive(ttl.mul_f64(part)));
+        }
+    });
+}
+
+#[test]
+fn a_tree_that_forks_faster_than_it_is_killed_is_killed() {
+    let place = Place::new();
+    // Each process starts a successor in a new session, and ends. So no process lives long enough
+    // to be found twice.
+    let script = "echo 'setsid sh hare & exit' > hare; trap '' TERM; exec 9>tree; flock 9; sh hare; sh hare; sh hare; touch up; sleep 300";
+    let mut holder = place
+        .start("holder", &["run", "a", "--ttl", "1s", "--no-renew", "--", "bash", "-c", script]);
+    assert_eq!(holder.end().code(), Some(70), "{}", place.read("holder.err"));
+    assert!(is_tree_gone(&place));
+}
+
+#[test]
+fn a_stopped_tree_is_killed_too() {
+    let place = Place::new();
+    let mut holder = place.start(
+        "holder",
+        &["run", "a", "--ttl", "1s", "--no-renew", "--", "bash", "-c", "kill -STOP $$"],
+    );
+    assert_eq!(holder.end().code(), Some(70));
+}
+
+#[test]
+fn children_that_we_had_before_survive_the_keepers_death() {
+    let place = Place::new();
+    let script = "sleep 300 & echo $! > mine; exec $LEASEHOLD run a -- sh -c 'touch up; sleep 300'";
+    let mut shell = std::process::Command::new("sh");
+    shell
+        .args(["-c", script])
+        .env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold"))
+        .env("LEASEHOLD_URL", place.url());
+    shell.current_dir(place.path(""));
+    let mut run = place.start_command("run", shell);
+    until_exists(&place.path("up"));
+    let mine: i32 = place.read("mine").trim().parse().unwrap();
+    let keeper = *children(run.pid()).iter().find(|child| **child != mine).unwrap();
+    crate::support::send(keeper, "KILL");
+    assert_eq!(run.end().code(), Some(70));
+    crate::support::send(mine, "KILL");
+}
+
+#[test]
+fn the_lock_is_free_at_once_after_a_keepers_death() {
+    let place = Place::new();
+    let mut holder = place
+        .start("holder", &["run", "a", "--ttl", "1h", "--", "sh", "-c", "touch up; sleep 300"]);
+    until_exists(&place.path("up"));
+    crate::support::send(holder.only_child(), "KILL");
+    assert_eq!(holder.end().code(), Some(70));
+    let begun = Instant::now();
+    assert_eq!(code(&place.output(&["run", "a", "--wait", "10s", "--", "true"])), 0);
+    assert!(begun.elapsed() < Duration::from_secs(10));
+}

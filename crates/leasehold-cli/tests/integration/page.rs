@@ -1,0 +1,409 @@
+//! The page of `leasehold serve`: in a real browser, and for requests that must not get through.
+
+use crate::support::browser::{Browser, pose};
+use crate::support::metrics::Served;
+use crate::support::server::Server;
+use crate::support::{LONG, Place, Running, code, err, until};
+use leasehold::Client;
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+const TOKEN: &str = "correct-horse-battery";
+
+const WIDE: (u32, u32) = (1100, 540);
+
+/// Shows the last minute in the timeline of a lock.
+const LAST_MINUTE: &str = "{ const range = document.getElementById('range'); range.value = '60000'; range.dispatchEvent(new Event('change')) }";
+
+/// A store, and a server with a page.
+struct Site {
+    place: Place,
+    redis: Server,
+}
+
+impl Site {
+    fn new() -> Site {
+        let place = Place::new();
+        let redis = Server::start(&place, &["--appendonly", "yes"]);
+        fs::write(place.path("token"), TOKEN).unwrap();
+        Site { place, redis }
+    }
+
+    fn start(&self, name: &str, words: &[&str]) -> Running {
+        let mut command = self.place.leasehold(words);
+        command.env("LEASEHOLD_URL", self.redis.url());
+        self.place.start_command(name, command)
+    }
+
+    /// Starts a run that holds or waits for `lock`, under a name for its output.
+    fn run(&self, name: &str, lock: &str) -> Running {
+        let words = ["run", lock, "--label", name, "--", "sh", "-c", "echo held; exec sleep 300"];
+        self.start(name, &words)
+    }
+
+    fn until_held(&self, name: &str) {
+        until(name, || self.place.read(&format!("{name}.out")).contains("held").then_some(()));
+    }
+
+    fn serve(&self, words: &[&str]) -> Served {
+        let mut command = self.place.leasehold(&[&["serve"], words].concat());
+        command.env("LEASEHOLD_URL", self.redis.url());
+        Served::start(&self.place, command)
+    }
+}
+
+fn open(site: &Site, served: &Served) -> Browser {
+    let mut browser = Browser::start(&site.place, WIDE);
+    browser.open(&format!("http://{}/", served.address));
+    browser.expect(&["Locks", "live"]);
+    browser
+}
+
+/// Ends a run as an operator does, who wants its command to end.
+fn end(mut run: Running) {
+    run.signal("TERM");
+    run.end();
+}
+
+#[test]
+fn a_lock_its_hand_over_and_its_loss_are_shown_at_once() {
+    let site = Site::new();
+    let served = site.serve(&[]);
+    let mut browser = open(&site, &served);
+    // A busy machine may delay one of them.
+    let quickest = (0..5).map(|at| {
+        let name = format!("order:{at}");
+        let holder = site.run(&name, &name);
+        site.until_held(&name);
+        let begun = Instant::now();
+        browser.expect(&[&name]);
+        let took = begun.elapsed();
+        end(holder);
+        took
+    });
+    let quickest = quickest.min().unwrap();
+    assert!(quickest < Duration::from_secs(1), "{quickest:?}");
+
+    let backup = site.run("host-a", "nightly-backup");
+    site.until_held("host-a");
+    let next = site.run("host-b", "nightly-backup");
+    browser.expect(&["sh pid", "“host-a”", "1 · first", "“host-b”"]);
+    pose();
+    browser.picture("page-held");
+    end(backup);
+    site.until_held("host-b");
+    until("the hand-over", || {
+        let row = browser.evaluate("document.querySelector('#locks tbody tr')?.innerText");
+        let row = row.as_str()?;
+        (row.contains("“host-b”") && !row.contains("first")).then_some(())
+    });
+    browser.open(&format!("http://{}/#lock=nightly-backup", served.address));
+    browser.expect(&["“host-a”", "“host-b”", "released", "holds it now"]);
+    browser.evaluate(LAST_MINUTE);
+    pose();
+    browser.picture("page-hand-over");
+
+    // The lease is lost if the store shows its last third, and then another holder or none.
+    until("a loss", || {
+        let words =
+            ["acquire", "nightly-report", "--ttl", "3s", "--wait", "0s", "--label", "host-c"];
+        site.start("lost", &words).end();
+        browser.open(&format!("http://{}/#lock=nightly-report", served.address));
+        std::thread::sleep(Duration::from_secs(5));
+        browser.text().contains("lost: its lease ran out").then_some(())
+    });
+    browser.evaluate(LAST_MINUTE);
+    browser.picture("page-loss");
+    browser.open(&format!("http://{}/#", served.address));
+    browser.expect(&["Lost nightly-report", "ran out without a release"]);
+    assert_eq!(browser.errors, Vec::<String>::new());
+    end(next);
+}
+
+#[test]
+fn texts_of_users_stay_texts() {
+    let site = Site::new();
+    let served = site.serve(&[]);
+    let mut browser = open(&site, &served);
+    let names = [
+        ("<img src=x onerror=alert(1)>", "<img src=x onerror=alert(1)>"),
+        ("\"quotes' & <b>bold</b>", "\"quotes' & <b>bold</b>"),
+        ("訂單:鎖", "訂單:鎖"),
+        ("a\u{202e}b/../?#%41", "a\\u{202e}b/../?#%41"),
+    ];
+    let label = "<script>alert(1)</script>\u{1b}[31m";
+    let shown_label = "“<script>alert(1)</script>\\u{1b}[31m”";
+    let mut holders = Vec::new();
+    for (at, (name, _)) in names.iter().enumerate() {
+        let words = ["run", name, "--label", label, "--", "sleep", "300"];
+        holders.push(site.start(&format!("holder{at}"), &words));
+    }
+    let shown: Vec<&str> = names.iter().map(|(_, shown)| *shown).collect();
+    browser.expect(&shown);
+    browser.expect(&[shown_label]);
+    for (_, shown) in names {
+        // The link of each lock leads to its own page.
+        let click = format!(
+            "[...document.querySelectorAll('#locks a')].find((a) => a.textContent === {}).click()",
+            serde_json::to_string(shown).unwrap()
+        );
+        browser.evaluate(&click);
+        browser.expect(&[shown, "Lately", "holds it now", shown_label]);
+        browser.evaluate("history.back()");
+        browser.expect(&["Trouble"]);
+    }
+    let foreign = "document.querySelectorAll('img, b > b, td b, td script, h2 b').length";
+    assert_eq!(browser.evaluate(foreign), 0);
+    assert_eq!(browser.errors, Vec::<String>::new());
+    holders.into_iter().for_each(end);
+}
+
+#[test]
+fn the_permits_of_a_semaphore_are_shown() {
+    let site = Site::new();
+    let served = site.serve(&[]);
+    let share = |name: &str, words: &[&str]| {
+        site.start(name, &[&["run"], words, &["--", "sleep", "300"]].concat())
+    };
+    let holders =
+        [share("two", &["pool", "--permits", "2/5"]), share("one", &["pool", "--permits", "1/5"])];
+    let mut browser = open(&site, &served);
+    browser.expect(&["+1 · permits: 3/5"]);
+    browser.open(&format!("http://{}/#lock=pool", served.address));
+    let permits = "[...document.querySelectorAll('#claims tr td:last-child')].map((td) => td.textContent).sort().join()";
+    until("both holders", || (browser.evaluate(permits) == "1/5,2/5").then_some(()));
+    holders.into_iter().for_each(end);
+}
+
+#[test]
+fn of_20000_locks_the_page_shows_some_and_finds_any() {
+    let site = Site::new();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (client, guards) = runtime.block_on(async {
+        let client = Client::connect(&site.redis.url()).await.unwrap();
+        let mut guards = Vec::new();
+        for at in 0..20_000 {
+            let lock = client.mutex(format!("order:{at}")).unwrap();
+            guards.push(lock.ttl(Duration::from_secs(3600)).acquire().await.unwrap());
+        }
+        // The client notes its locks in the store a moment later.
+        while client.list().await.unwrap().len() < guards.len() {}
+        (client, guards)
+    });
+    let served = site.serve(&[]);
+    let mut browser = open(&site, &served);
+    browser.expect(&["20000 held", "19800 more locks are not shown"]);
+    browser.evaluate(
+        "const box = document.getElementById('search'); box.value = 'order:1999'; box.dispatchEvent(new Event('input'))",
+    );
+    browser.expect(&["order:19990", "order:19999"]);
+    let rows = browser.evaluate("document.querySelectorAll('#locks tbody tr').length");
+    assert_eq!(rows, 11);
+    drop((guards, client));
+}
+
+#[test]
+fn a_store_that_is_down_is_told_and_the_last_state_stays() {
+    let site = Site::new();
+    let served = site.serve(&[]);
+    let holder = site.run("holder", "order:1");
+    let mut browser = open(&site, &served);
+    browser.expect(&["order:1"]);
+
+    site.redis.freeze();
+    browser.expect(&["The store does not answer since", "Shown is what was seen at", "order:1"]);
+    site.redis.thaw();
+
+    browser.expect(&["live", "The store did not answer"]);
+    until("an end of the alarm", || {
+        (browser.evaluate("document.getElementById('alarm').hidden") == true).then_some(())
+    });
+    end(holder);
+}
+
+#[test]
+fn a_page_comes_back_after_its_server_was_away() {
+    let site = Site::new();
+    let mut served = site.serve(&["--history", "history.json"]);
+    let holder = site.run("first", "order:1");
+    let mut browser = open(&site, &served);
+    browser.expect(&["order:1"]);
+    end(holder);
+    until("an end", || {
+        browser
+            .evaluate("document.querySelector('#locks tbody tr') === null")
+            .as_bool()?
+            .then_some(())
+    });
+    assert!(served.end("TERM") < Duration::from_secs(8), "an open page delays the end");
+    browser.expect(&["no connection to `leasehold serve`"]);
+
+    let address = served.address.to_string();
+    let words = ["serve", "--listen", &address, "--history", "history.json"];
+    let mut again = site.start("again", &words);
+    let holder = site.run("second", "order:2");
+
+    browser.expect(&["order:2", "live"]);
+    // The history of the time before is still there.
+    browser.open(&format!("http://{address}/#lock=order:1"));
+    browser.expect(&["“first”", "released", "held for"]);
+    end(holder);
+    again.signal("TERM");
+    assert_eq!(again.end().code(), Some(0));
+}
+
+#[test]
+fn a_lock_is_taken_away_with_the_token_and_the_log_says_by_which_person() {
+    let site = Site::new();
+    let served = site.serve(&["--token-file", "token", "--allow-release"]);
+    let mut holder = site.run("holder", "order:1");
+    let mut browser = Browser::start(&site.place, WIDE);
+    browser.open(&format!("http://{}/#lock=order:1", served.address));
+    browser.expect(&["Token of this page"]);
+    browser.evaluate(&format!("document.getElementById('token').value = '{TOKEN}'"));
+    browser.evaluate("document.querySelector('#login button').click()");
+    browser.expect(&["holds it now", "Take it away"]);
+    browser.evaluate("document.getElementById('take').click()");
+    browser.expect(&["Its holder is told"]);
+
+    browser.evaluate("document.getElementById('person').value = 'Ann'");
+    browser.evaluate("document.getElementById('go').click()");
+
+    browser.expect(&["revoked; free when its holder lets go"]);
+    assert_eq!(holder.end().code(), Some(70));
+    let log = site.place.read("serve.err");
+    assert!(log.contains("\"Ann\" at 127.0.0.1:"), "{log}");
+    assert!(log.contains("takes the lock \"order:1\" away from sh pid"), "{log}");
+    assert_eq!(browser.errors, Vec::<String>::new());
+}
+
+#[test]
+fn a_lock_that_another_client_has_since_is_not_taken_away() {
+    let site = Site::new();
+    let served = site.serve(&["--token-file", "token", "--allow-release"]);
+    let mut holder = site.run("holder", "order:1");
+    site.until_held("holder");
+    let mut inspect = site.place.leasehold(&["inspect", "order:1", "--json"]);
+    let seen = inspect.env("LEASEHOLD_URL", site.redis.url()).output().unwrap();
+    let seen: serde_json::Value = serde_json::from_slice(&seen.stdout).unwrap();
+    let (host, token) =
+        (format!("Host: {}", served.address), format!("Authorization: Bearer {TOKEN}"));
+    let release = |holders: &str| {
+        let path = format!("/release?name=order%3A1&by=Ann&now=true&holders={holders}");
+        served.send(("POST", &path), &[&host, &token]).status
+    };
+
+    assert_eq!(release("00000000000000010000000000000002"), 409);
+    assert!(!holder.has_ended());
+
+    let claim = seen["holders"][0]["claim"].as_str().unwrap();
+    until("a look at the holder", || (release(claim) == 200).then_some(()));
+    assert_eq!(holder.end().code(), Some(70));
+}
+
+#[test]
+fn pages_of_other_sites_get_neither_the_page_nor_its_data_nor_its_actions() {
+    let site = Site::new();
+    let served = site.serve(&["--token-file", "token", "--allow-release"]);
+    let own = format!("Host: {}", served.address);
+    let token = format!("Authorization: Bearer {TOKEN}");
+    let release = "/release?name=order%3A1&by=Ann";
+    let status = |method, path, headers: &[&str]| served.send((method, path), headers).status;
+    let evil = "Host: evil.example";
+    for path in ["/", "/page.js", "/events", "/doctor"] {
+        assert_eq!(status("GET", path, &[evil]), 403, "{path}");
+    }
+    assert_eq!(status("POST", release, &[evil, &token]), 403);
+    for headers in [&["Origin: http://evil.example"][..], &["Sec-Fetch-Site: cross-site"]] {
+        let headers = [&[own.as_str(), token.as_str()][..], headers].concat();
+        assert_eq!(status("GET", "/events", &headers), 403, "{headers:?}");
+        assert_eq!(status("POST", release, &headers), 403, "{headers:?}");
+    }
+    assert_eq!(status("POST", release, &[&own]), 401);
+    assert_eq!(status("POST", release, &[&own, &token]), 200);
+    for path in ["/metrics", "/healthz"] {
+        assert_eq!(status("GET", path, &[evil, "Origin: http://evil.example"]), 200, "{path}");
+    }
+    // A proxy on this host passes on the requests of others.
+    assert_eq!(status("GET", "/doctor", &[&own, "X-Forwarded-For: 10.0.0.7"]), 401);
+    assert_eq!(status("GET", "/doctor", &[&own, "X-Forwarded-For: 10.0.0.7", &token]), 200);
+    let page = served.send(("GET", "/"), &[&own]);
+    let head = page.head.to_lowercase();
+    assert!(head.contains("content-security-policy: default-src 'none'; script-src 'self'"));
+    assert!(!page.body.contains("<script>") && !page.body.contains(" style="), "inline code");
+}
+
+#[test]
+fn without_the_option_no_lock_can_be_taken_away() {
+    let site = Site::new();
+    let served = site.serve(&["--token-file", "token"]);
+    let (host, token) =
+        (format!("Host: {}", served.address), format!("Authorization: Bearer {TOKEN}"));
+    let answer = served.send(("POST", "/release"), &[&host, &token]);
+    assert_eq!(answer.status, 403);
+    assert!(answer.body.contains("--allow-release"), "{answer:?}");
+}
+
+#[test]
+fn wrong_options_are_told_and_no_other_file_is_replaced() {
+    let place = Place::new();
+    fs::write(place.path("short"), "secret\n").unwrap();
+    fs::write(place.path("notes"), "my notes").unwrap();
+    for (words, why) in [
+        (["--token-file", "short"], "16 characters"),
+        (["--token-file", "missing"], "--token-file missing: "),
+        (["--history", "notes"], "not a history of this program"),
+    ] {
+        let words = [&["serve", "--listen", "127.0.0.1:0"][..], &words].concat();
+        let refused = place.output(&words);
+        assert_eq!(code(&refused), 64, "{refused:?}");
+        assert!(err(&refused).contains(why), "{refused:?}");
+    }
+    assert_eq!(place.read("notes"), "my notes");
+}
+
+#[test]
+fn the_board_and_the_alerts_use_documented_metrics() {
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
+    let read = |name: &str| fs::read_to_string(docs.join(name)).unwrap();
+    let pages = fs::read_dir(&docs).unwrap().map(|entry| entry.unwrap().path());
+    let pages = pages.filter(|path| path.extension().is_some_and(|ending| ending == "md"));
+    let documented: String = pages.map(|path| fs::read_to_string(path).unwrap()).collect();
+    let board = read("grafana.json");
+    serde_json::from_str::<serde_json::Value>(&board).unwrap();
+    let mut found = 0;
+    for text in [board, read("alerts.yml")] {
+        for rest in text.split("leasehold_").skip(1) {
+            let end = rest.find(|c: char| !c.is_ascii_lowercase() && c != '_').unwrap();
+            let name = rest[..end].trim_end_matches("_bucket");
+            // A pattern for all of them has no name.
+            assert!(
+                name.is_empty() || documented.contains(&format!("`leasehold_{name}`")),
+                "{name}"
+            );
+            found += 1;
+        }
+    }
+    assert!(found > 40, "{found}");
+}
+
+#[test]
+fn a_stream_of_events_has_no_time_limit() {
+    let site = Site::new();
+    let served = site.serve(&[]);
+    let mut stream = TcpStream::connect(served.address).unwrap();
+    stream.set_read_timeout(Some(LONG)).unwrap();
+    write!(stream, "GET /events HTTP/1.1\r\nHost: {}\r\n\r\n", served.address).unwrap();
+    let (begun, mut events) = (Instant::now(), 0);
+    // Other connections end after 15 s.
+    for line in BufReader::new(stream).lines() {
+        events += u32::from(line.unwrap().starts_with("data: "));
+        if begun.elapsed() > Duration::from_secs(20) {
+            break;
+        }
+    }
+    assert!(begun.elapsed() > Duration::from_secs(20) && events > 3, "{events} events");
+}

@@ -1,0 +1,7 @@
+//! The integration tests of `leasehold-wire`, as one binary. Each module is a group of `cargo xtask test`.
+
+mod queue;
+mod quorum;
+mod record;
+mod scripts;
+mod support;

@@ -1,0 +1,148 @@
+//! The scripts of one node of a quorum, on a real server.
+
+use crate::support::{Connection, Server};
+use leasehold_core::quorum::Vote;
+use leasehold_core::{ClaimId, LeaseTerms, ReleaseMode, ResourceName};
+use leasehold_wire::quorum::{
+    MemberState, Membership, QuorumKeys, VoteReply, VoteRequest, join, quorum_release,
+    quorum_renew, vote,
+};
+use leasehold_wire::{Reply, Space};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+const PLAIN: ReleaseMode = ReleaseMode::Own { keep: Duration::ZERO };
+const YES: VoteReply = VoteReply::Vote(Vote::Yes);
+
+/// A node that votes.
+struct Node {
+    _server: Server,
+    connection: Connection,
+    keys: QuorumKeys,
+    membership: Membership,
+}
+
+impl Node {
+    fn new() -> Node {
+        let server = Server::start();
+        let mut connection = server.connect();
+        let space = Space::new("p:").unwrap();
+        let state = MemberState::Votes(0);
+        let membership = Membership {
+            quorum: "q".into(),
+            nodes: 3,
+            max_ttl: Duration::from_secs(60),
+            run: "r".into(),
+            state,
+        };
+        connection.call(&join(&space, None, &membership));
+        Node {
+            connection,
+            keys: QuorumKeys::new(&space, &ResourceName::new("a").unwrap()),
+            membership,
+            _server: server,
+        }
+    }
+
+    fn vote(&mut self, claim: u64, ballot: u64) -> VoteReply {
+        let request =
+            VoteRequest { claim: ClaimId::new(claim, claim), terms: terms(), ballot, spare: 0 };
+        VoteReply::read(&self.connection.call(&vote(&self.keys, request, &self.membership)))
+            .unwrap()
+    }
+
+    fn release(&mut self, claim: u64, ballot: u64) -> Reply {
+        self.connection.call(&quorum_release(
+            &self.keys,
+            ClaimId::new(claim, claim),
+            Some(ballot),
+            PLAIN,
+        ))
+    }
+
+    fn renew(&mut self, claim: u64) -> Reply {
+        self.renew_under(claim, None)
+    }
+
+    fn renew_under(&mut self, claim: u64, ballot: Option<u64>) -> Reply {
+        self.connection.call(&quorum_renew(&self.keys, ClaimId::new(claim, claim), ballot, terms()))
+    }
+}
+
+fn terms() -> LeaseTerms {
+    let second = Duration::from_secs(1);
+    LeaseTerms {
+        ttl: second * 30,
+        lock_delay: Duration::ZERO,
+        place_life: second * 6,
+        place_margin: second * 2,
+    }
+}
+
+#[test]
+fn a_node_votes_for_one_claim_at_a_time_and_never_for_a_ballot_twice() {
+    let mut node = Node::new();
+    assert_eq!(node.vote(1, 10), YES);
+    assert!(
+        matches!(node.vote(2, 20), VoteReply::Vote(Vote::Held(by)) if by.by == Some(ClaimId::new(1, 1)))
+    );
+    assert_eq!(node.vote(1, 10), VoteReply::TooLow(10), "also not for the claim that it voted for");
+    assert_eq!(node.vote(1, 11), YES);
+    assert_eq!(node.release(1, 11), Reply::Int(1));
+    assert_eq!(node.vote(2, 11), VoteReply::TooLow(11));
+    assert_eq!(node.vote(2, 12), YES);
+    assert_eq!((node.renew(1), node.renew(2)), (Reply::Int(0), Reply::Int(1)));
+}
+
+#[test]
+fn a_release_of_an_earlier_round_leaves_the_vote_of_a_later_one() {
+    let mut node = Node::new();
+    node.vote(1, 10);
+    node.vote(1, 20);
+    assert!(matches!(node.release(1, 10), Reply::List(_)));
+    assert_eq!(node.renew(1), Reply::Int(1));
+}
+
+/// The node may have missed the vote request of the round that was granted. Its old vote counts
+/// once it is renewed.
+#[test]
+fn a_release_of_an_earlier_round_leaves_a_vote_that_was_renewed_since() {
+    let mut node = Node::new();
+    node.vote(1, 10);
+    assert_eq!(node.renew_under(1, Some(20)), Reply::Int(1));
+    assert!(matches!(node.release(1, 10), Reply::List(_)));
+    assert_eq!(node.renew_under(1, Some(20)), Reply::Int(1));
+    assert_eq!(node.release(1, 20), Reply::Int(1));
+}
+
+/// The two may travel on different connections.
+#[test]
+fn a_vote_request_that_its_release_has_overtaken_is_refused() {
+    let mut node = Node::new();
+    assert_eq!(node.release(1, 10), Reply::Int(2));
+    assert_eq!(node.vote(1, 10), VoteReply::TooLow(10));
+    node.vote(2, 15);
+    assert!(matches!(node.release(1, 20), Reply::List(_)));
+    assert_eq!(node.release(2, 15), Reply::Int(1));
+    assert_eq!(node.vote(1, 20), VoteReply::TooLow(20));
+}
+
+#[test]
+fn a_node_whose_membership_has_changed_does_not_vote() {
+    let mut node = Node::new();
+    node.connection.send(&["FLUSHALL"]);
+    assert_eq!(node.vote(1, 10), VoteReply::NoMember);
+    assert_eq!(node.renew(1), Reply::Int(0));
+}
+
+/// When memory is short, Redis refuses only a script's first write, and never one that frees
+/// memory.
+#[test]
+fn without_memory_a_vote_is_refused_and_a_release_and_a_renewal_are_not() {
+    let mut node = Node::new();
+    node.vote(1, 10);
+    node.connection.send(&["CONFIG", "SET", "maxmemory", "1"]);
+    assert!(catch_unwind(AssertUnwindSafe(|| node.vote(1, 20))).is_err(), "the server refuses it");
+    assert_eq!((node.renew(1), node.release(1, 20)), (Reply::Int(1), Reply::Int(1)));
+    assert_eq!(node.release(1, 30), Reply::Int(2));
+}

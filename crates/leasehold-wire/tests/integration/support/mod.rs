@@ -1,0 +1,137 @@
+//! A Redis server of the test's own, and a connection to it that speaks plain RESP.
+
+use leasehold_testkit::process::free_port;
+use leasehold_testkit::redis::RedisServer;
+use leasehold_wire::{Call, Reply};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// How long a test waits for an expected reply or message.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// A server that is killed when this is dropped.
+pub struct Server {
+    _process: RedisServer,
+    pub port: u16,
+    /// The port for other nodes of a Cluster.
+    bus: u16,
+}
+
+impl Server {
+    /// A server of the installed version.
+    pub fn start() -> Server {
+        Server::start_with(&[])
+    }
+
+    /// A node that has all slots of a Cluster.
+    pub fn start_cluster() -> Server {
+        let server = Server::start_node();
+        let mut connection = server.connect();
+        assert_eq!(connection.send(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]), Reply::Ok);
+        connection.wait_for(&["CLUSTER", "INFO"], "cluster_state:ok");
+        server
+    }
+
+    /// Another node of the same Cluster, without slots.
+    pub fn start_second_node(&self) -> Server {
+        let second = Server::start_node();
+        let [port, bus] = [self.port, self.bus].map(|port| port.to_string());
+        let mut connection = second.connect();
+        assert_eq!(connection.send(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus]), Reply::Ok);
+        connection.wait_for(&["CLUSTER", "INFO"], "cluster_state:ok");
+        self.connect().wait_for(&["CLUSTER", "INFO"], "cluster_known_nodes:2");
+        second
+    }
+
+    fn start_node() -> Server {
+        let bus = free_port();
+        let options = ["--cluster-enabled", "yes", "--cluster-port", &bus.to_string()];
+        Server { bus, ..Server::start_with(&options) }
+    }
+
+    fn start_with(options: &[&str]) -> Server {
+        let process = RedisServer::start_with(options);
+        Server { port: process.port(), _process: process, bus: 0 }
+    }
+
+    pub fn connect(&self) -> Connection {
+        let stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
+        stream.set_read_timeout(Some(PATIENCE / 4)).unwrap();
+        Connection { stream: BufReader::new(stream) }
+    }
+}
+
+/// One connection.
+pub struct Connection {
+    stream: BufReader<TcpStream>,
+}
+
+impl Connection {
+    /// Calls a script, which must succeed.
+    pub fn call(&mut self, call: &Call) -> Reply {
+        match self.try_call(call) {
+            Reply::Error(code, detail) => {
+                panic!("{code} {detail}: {} {:?} {:?}", call.script.name, call.keys(), call.args())
+            }
+            reply => reply,
+        }
+    }
+
+    /// Calls a script.
+    pub fn try_call(&mut self, call: &Call) -> Reply {
+        let count = call.keys().len().to_string();
+        let texts = call.keys().iter().chain(call.args()).map(String::as_str);
+        let words: Vec<&str> =
+            ["EVAL", call.script.source, &count].into_iter().chain(texts).collect();
+        self.send(&words)
+    }
+
+    /// Sends a command until its reply contains `text`.
+    fn wait_for(&mut self, words: &[&str], text: &str) {
+        let deadline = Instant::now() + PATIENCE;
+        while !matches!(self.send(words), Reply::Bytes(reply) if String::from_utf8_lossy(&reply).contains(text))
+        {
+            assert!(Instant::now() < deadline, "{words:?} does not say {text} within {PATIENCE:?}");
+            sleep(Duration::from_millis(10));
+        }
+    }
+
+    /// Sends a command and reads its reply.
+    pub fn send(&mut self, words: &[&str]) -> Reply {
+        let mut request = format!("*{}\r\n", words.len());
+        for word in words {
+            request += &format!("${}\r\n{word}\r\n", word.len());
+        }
+        self.stream.get_mut().write_all(request.as_bytes()).unwrap();
+        self.receive()
+    }
+
+    /// Reads the next reply or message.
+    pub fn receive(&mut self) -> Reply {
+        let mut line = String::new();
+        self.stream.read_line(&mut line).unwrap();
+        let (kind, rest) = line.trim_end().split_at(1);
+        match (kind, rest) {
+            ("+", "OK") => Reply::Ok,
+            ("+", text) => Reply::Bytes(text.into()),
+            ("-", error) => {
+                let (code, detail) = error.split_once(' ').unwrap_or((error, ""));
+                Reply::error(code, detail)
+            }
+            (":", number) => Reply::Int(number.parse().unwrap()),
+            ("$" | "*", "-1") => Reply::Nil,
+            ("$", length) => {
+                let mut bytes = vec![0; length.parse::<usize>().unwrap() + 2];
+                self.stream.read_exact(&mut bytes).unwrap();
+                bytes.truncate(bytes.len() - 2);
+                Reply::Bytes(bytes)
+            }
+            ("*", count) => {
+                Reply::List((0..count.parse().unwrap()).map(|_| self.receive()).collect())
+            }
+            _ => panic!("no RESP: {line:?}"),
+        }
+    }
+}

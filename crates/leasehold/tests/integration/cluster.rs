@@ -1,0 +1,436 @@
+//! Locks on a Redis Cluster.
+#![cfg(feature = "redis")]
+
+use crate::support::cluster::{RedisCluster, SHARDS};
+use crate::support::redis::RedisServer;
+use futures_util::future::join_all;
+use leasehold::engine::ClaimState;
+use leasehold::{Client, Durability, ErrorKind, Guard};
+use leasehold_wire::slot;
+use std::net::TcpListener;
+use std::time::{Duration, Instant};
+
+const TTL: Duration = Duration::from_secs(30);
+
+async fn acquire(client: &Client, name: &str) -> Guard {
+    client.mutex(name).unwrap().ttl(TTL).acquire().await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn locks_on_every_shard_are_handed_on_and_listed() {
+    let cluster = RedisCluster::start(0);
+    let (one, other) = (
+        Client::connect(&cluster.url()).await.unwrap(),
+        Client::connect(&cluster.url()).await.unwrap(),
+    );
+    for shard in 0..SHARDS {
+        let name = cluster.name_on(shard, 1);
+        let held = acquire(&one, &name).await;
+        let waits = other.mutex(&*name).unwrap().ttl(TTL);
+        let waiter = tokio::spawn(async move { waits.acquire().await.unwrap() });
+        while one.inspect(&*name).await.unwrap().waiters.is_empty() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        let token = held.token();
+        let released = Instant::now();
+        held.release().await.unwrap();
+        let guard = waiter.await.unwrap();
+        println!("handed on after {:?}", released.elapsed());
+        assert!(guard.token() > token);
+        // The registry is written in the background.
+        while !one.list().await.unwrap().iter().any(|seen| seen.resource.as_str() == name) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        guard.release().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slots_move_while_locks_are_held_and_waited_for() {
+    let cluster = RedisCluster::start(0);
+    let (one, other) = (
+        Client::connect(&cluster.url()).await.unwrap(),
+        Client::connect(&cluster.url()).await.unwrap(),
+    );
+    let names: Vec<String> = (0..60).map(|at| format!("r{at}")).collect();
+    // Renewed many times while the slots move.
+    let short = Duration::from_secs(2);
+    let held = join_all(
+        names
+            .iter()
+            .map(|name| async { one.mutex(&**name).unwrap().ttl(short).acquire().await.unwrap() }),
+    );
+    let held = held.await;
+    let waiters: Vec<_> = names[..20]
+        .iter()
+        .map(|name| {
+            let lock = other.mutex(&**name).unwrap().ttl(short);
+            tokio::spawn(async move { lock.acquire().await.unwrap() })
+        })
+        .collect();
+    let slots: Vec<u16> = names.iter().map(|name| slot(&format!("leasehold:{name}"))).collect();
+    let cluster = tokio::task::spawn_blocking(move || {
+        let until = Instant::now() + short * 3;
+        // All to the second shard, then all to the third, and so on.
+        let owner = |slot: u16| usize::from(slot) * SHARDS / leasehold_wire::SLOTS;
+        let mut at: std::collections::BTreeMap<u16, usize> =
+            slots.iter().map(|slot| (*slot, owner(*slot))).collect();
+        for target in (0..SHARDS).cycle() {
+            for (slot, shard) in &mut at {
+                if *shard != target {
+                    cluster.move_slot(*slot, *shard, target);
+                    *shard = target;
+                }
+            }
+            if Instant::now() > until {
+                return cluster;
+            }
+        }
+        unreachable!()
+    });
+    let _cluster = cluster.await.unwrap();
+    let tokens: Vec<_> = held.iter().map(Guard::token).collect();
+    for guard in held {
+        assert!(!guard.remaining().is_zero(), "{guard:?}");
+        guard.release().await.unwrap();
+    }
+    for (at, waiter) in waiters.into_iter().enumerate() {
+        let guard = waiter.await.unwrap();
+        assert!(guard.token() > tokens[at], "{} after {}", guard.token(), tokens[at]);
+        guard.release().await.unwrap();
+    }
+    for name in &names {
+        acquire(&one, name).await.release().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn while_a_slot_moves_its_holds_are_renewed_and_new_locks_wait() {
+    let cluster = RedisCluster::start(0);
+    let client = Client::connect(&cluster.url()).await.unwrap();
+    let ttl = Duration::from_secs(1);
+    // Both are in the slot of their tag.
+    let (moving, from) = (slot("x"), usize::from(slot("x")) * SHARDS / leasehold_wire::SLOTS);
+    let to = (from + 1) % SHARDS;
+    let held = client.mutex("{x}held").unwrap().ttl(ttl).acquire().await.unwrap();
+    cluster.begin_to_move(moving, from, to);
+    let lock = client.mutex("{x}free").unwrap().ttl(ttl);
+    let waits = tokio::spawn(async move { lock.acquire().await.unwrap() });
+    tokio::time::sleep(ttl * 2).await;
+    assert!(!held.remaining().is_zero() && !waits.is_finished());
+    // This fails if a key was made at the new node that still exists at the old one.
+    cluster.move_keys(moving, from, to);
+    assert!(waits.await.unwrap().token() > held.token());
+    held.release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dead_shard_delays_no_renewal_of_the_others_and_its_locks_are_shown_as_unreachable() {
+    let mut cluster = RedisCluster::start(0);
+    for node in &cluster.nodes {
+        node.query::<()>(&["CONFIG", "SET", "cluster-require-full-coverage", "no"]);
+    }
+    let client = Client::connect(&cluster.url()).await.unwrap();
+    let ttl = Duration::from_secs(8);
+    // The registries of all clients are on one shard, which stays.
+    let dead = (0..SHARDS)
+        .find(|shard| usize::from(slot("{r}")) * SHARDS / leasehold_wire::SLOTS != *shard)
+        .unwrap();
+    let held = join_all((0..300).map(|at| {
+        let lock = client.mutex(format!("r{at}")).unwrap().ttl(ttl);
+        async move { lock.acquire().await.unwrap() }
+    }));
+    let held = held.await;
+    let is_dead = |guard: &Guard| {
+        usize::from(slot(&format!("leasehold:{}", guard.resource()))) * SHARDS
+            / leasehold_wire::SLOTS
+            == dead
+    };
+    // The registry is written once a second.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    cluster.nodes[dead].kill();
+    let until = Instant::now() + ttl * 2;
+    let mut least = ttl;
+    while Instant::now() < until {
+        let live = held.iter().filter(|guard| !is_dead(guard));
+        least = least.min(live.map(Guard::remaining).min().unwrap());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    println!("the shortest lease had {least:?} left of {ttl:?}");
+    assert!(!least.is_zero());
+    let all = client.list().await.unwrap();
+    let unreachable = |seen: &&leasehold::engine::Inspection| {
+        seen.holders.iter().any(|holder| holder.state == ClaimState::Unreachable)
+    };
+    assert!(
+        all.iter().filter(|seen| !unreachable(seen)).count()
+            >= held.iter().filter(|guard| !is_dead(guard)).count()
+    );
+    let name = cluster.name_on(dead, 1);
+    let error =
+        client.mutex(name).unwrap().acquire_timeout(Duration::from_secs(1)).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiters_go_on_at_the_promoted_replica_after_a_primary_was_killed() {
+    let mut cluster = RedisCluster::start(1);
+    let (one, other) = (
+        Client::connect(&cluster.url()).await.unwrap(),
+        Client::connect(&cluster.url()).await.unwrap(),
+    );
+    let name = cluster.name_on(0, 1);
+    let held = acquire(&one, &name).await;
+    let waits = other.mutex(&*name).unwrap().ttl(TTL);
+    let waiter = tokio::spawn(async move { waits.acquire().await.unwrap() });
+    while one.inspect(&*name).await.unwrap().waiters.is_empty() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    assert_eq!(cluster.nodes[0].query::<u32>(&["WAIT", "1", "5000"]), 1);
+    cluster.nodes[0].kill();
+    let replica = &cluster.nodes[SHARDS];
+    while !replica.query::<String>(&["INFO", "replication"]).contains("role:master") {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    let promoted = Instant::now();
+    while one.inspect(&*name).await.is_err() {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    assert!(!waiter.is_finished(), "the lock stays held");
+    let token = held.token();
+    held.release().await.unwrap();
+    let guard = waiter.await.unwrap();
+    println!("granted {:?} after the promotion", promoted.elapsed());
+    assert!(guard.token() > token);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_slot_has_its_own_tokens() {
+    let cluster = RedisCluster::start(0);
+    let client = Client::connect(&cluster.url()).await.unwrap();
+    // The clock of this shard was a day ahead.
+    let ahead = cluster.name_on(0, 1);
+    let first = acquire(&client, &ahead).await;
+    let token = first.token().counter();
+    first.release().await.unwrap();
+    let counter: Vec<String> = cluster.nodes[0].query(&["KEYS", "leasehold:\u{1}token*"]);
+    cluster.nodes[0].query::<()>(&["SET", &counter[0], &(token + 86_400_000_000).to_string()]);
+    let client = Client::connect(&cluster.url()).await.unwrap();
+    assert!(acquire(&client, &ahead).await.token().counter() > token + 86_400_000_000);
+    assert!(
+        acquire(&client, &cluster.name_on(1, 1)).await.token().counter() < token + 86_400_000_000
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_is_wrong_with_a_cluster_or_its_url_is_said_with_the_remedy() {
+    let cluster = RedisCluster::start(0);
+    let refused = async |url: String| {
+        let error = Client::connect(&url).await.expect_err("it must be refused");
+        (error.kind(), error.to_string())
+    };
+    let (kind, text) = refused(format!("redis://127.0.0.1:{}", cluster.nodes[0].port())).await;
+    assert!(text.contains("write redis+cluster://"), "{kind:?} {text}");
+    let single = RedisServer::start();
+    let (kind, text) = refused(format!("redis+cluster://127.0.0.1:{}", single.port())).await;
+    assert!(kind == ErrorKind::Config && text.contains("write redis://"), "{text}");
+    let (kind, text) = refused(format!("{}/3", cluster.url())).await;
+    assert!(kind == ErrorKind::Config && text.contains("no databases"), "{text}");
+    let client = Client::connect(&cluster.url()).await.unwrap();
+    let name = cluster.name_on(1, 1);
+    let missing = slot(&format!("leasehold:{name}")).to_string();
+    for node in &cluster.nodes {
+        node.query::<()>(&["CLUSTER", "DELSLOTS", &missing]);
+    }
+    let error =
+        client.mutex(name).unwrap().acquire_timeout(Duration::from_secs(3)).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unavailable);
+    assert!(error.to_string().contains("redis-cli --cluster check"), "{error}");
+}
+
+/// One of several stores on the same Cluster.
+#[cfg(feature = "conformance")]
+struct Fixture<'a> {
+    cluster: &'a RedisCluster,
+    prefix: String,
+    world: leasehold::world::World,
+}
+
+#[cfg(feature = "conformance")]
+impl leasehold::conformance::Store for Fixture<'_> {
+    fn world(&self) -> &leasehold::world::World {
+        &self.world
+    }
+
+    fn connect(
+        &self,
+        context: leasehold::engine::Context,
+    ) -> leasehold::conformance::Pending<'_, std::sync::Arc<dyn leasehold::engine::Engine>> {
+        use leasehold::engines::redis::{RedisEngine, RedisOptions};
+        Box::pin(async move {
+            let options = RedisOptions::new().prefix(&*self.prefix);
+            let engine = RedisEngine::connect(&self.cluster.url(), options, context).await;
+            engine.unwrap() as std::sync::Arc<dyn leasehold::engine::Engine>
+        })
+    }
+
+    fn residue<'a>(
+        &'a self,
+        resource: &'a leasehold::ResourceName,
+    ) -> leasehold::conformance::Pending<'a, Vec<String>> {
+        let keys = leasehold_wire::Space::new(&self.prefix).unwrap().on_cluster().keys(resource);
+        let ours = [keys.lock, keys.queue, keys.places];
+        let all = self.cluster.nodes.iter().flat_map(|node| node.keys());
+        let left = all.filter(|key| ours.contains(key)).collect();
+        Box::pin(async { left })
+    }
+}
+
+#[cfg(feature = "conformance")]
+#[test]
+fn a_cluster_passes_every_suite() {
+    let cluster = RedisCluster::start(0);
+    std::thread::scope(|scope| {
+        for (name, suite) in leasehold::conformance::SUITES {
+            let store = Fixture {
+                cluster: &cluster,
+                prefix: format!("{name}:"),
+                world: leasehold::world::World::with_thread("cluster").unwrap(),
+            };
+            scope.spawn(move || {
+                let runtime =
+                    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+                println!("{name}");
+                runtime.block_on(suite(&store));
+            });
+        }
+    });
+}
+
+#[cfg(feature = "diagnose")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_diagnosis_checks_the_slots_and_each_node() {
+    use leasehold::diagnose::{Severity, diagnose};
+    let cluster = RedisCluster::start(0);
+    let findings = diagnose(&cluster.url(), None).await.unwrap();
+    // These servers keep nothing on disk.
+    let dangers = findings.iter().filter(|found| found.severity == Severity::Danger);
+    let dangers: Vec<_> = dangers.filter(|found| found.id != "redis.persistence").collect();
+    assert!(dangers.is_empty(), "{dangers:?}");
+    let titles = |id: &'static str| {
+        findings.iter().filter(move |found| found.id == id).map(|found| &*found.title)
+    };
+    assert_eq!(titles("cluster.slots").count(), 1);
+    for node in &cluster.nodes {
+        let place = format!("127.0.0.1:{}: ", node.port());
+        assert!(titles("redis.cluster").any(|title| title.starts_with(&place)), "{findings:?}");
+        assert!(node.keys().iter().all(|key| !key.contains("doctor")), "{:?}", node.keys());
+    }
+}
+
+/// Ends all connections of clients, as a fail-over does.
+fn disconnect_clients(node: &RedisServer) {
+    for kind in ["pubsub", "normal"] {
+        node.query::<u32>(&["CLIENT", "KILL", "TYPE", kind]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tokens_rise_though_a_promoted_replica_takes_no_writes_at_first() {
+    let cluster = RedisCluster::start(0);
+    let client = Client::connect(&cluster.url()).await.unwrap();
+    let (node, name) = (&cluster.nodes[0], cluster.name_on(0, 1));
+    let first = acquire(&client, &name).await;
+    let token = first.token().counter();
+    first.release().await.unwrap();
+    // It lacks the last grants, and has no replica of its own yet.
+    let counter: Vec<String> = node.query(&["KEYS", "leasehold:\u{1}token*"]);
+    node.query::<()>(&["SET", &counter[0], &(token - 5).to_string()]);
+    node.query::<()>(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    disconnect_clients(node);
+    let lock = client.mutex(&*name).unwrap();
+    while !lock.try_acquire().await.is_err_and(|error| error.to_string().contains("replicas")) {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    node.query::<()>(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
+    assert!(acquire(&client, &name).await.token().counter() > token);
+}
+
+/// They write `?` for the host then, and the address elsewhere or not at all.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_prefer_host_names_and_have_none_are_found() {
+    let cluster = RedisCluster::start(0);
+    for node in &cluster.nodes {
+        node.query::<()>(&["CONFIG", "SET", "cluster-preferred-endpoint-type", "hostname"]);
+    }
+    let client = Client::connect(&cluster.url()).await.unwrap();
+    for shard in 0..SHARDS {
+        acquire(&client, &cluster.name_on(shard, 1)).await.release().await.unwrap();
+    }
+
+    let name = cluster.name_on(0, 1);
+    cluster.move_slot(slot(&format!("leasehold:{name}")), 0, 1);
+
+    acquire(&client, &name).await.release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_that_gives_out_inner_addresses_is_told_from_one_that_is_down() {
+    let node = RedisCluster::start_node();
+    node.query::<()>(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+    let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
+    node.query::<()>(&["CONFIG", "SET", "cluster-announce-port", &nobody]);
+
+    let error = Client::connect(&format!("redis+cluster://127.0.0.1:{}", node.port())).await;
+
+    let error = error.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unavailable);
+    let text = error.to_string();
+    assert!(
+        text.contains(&format!("127.0.0.1:{nobody}")) && text.contains("set cluster-announce-ip"),
+        "{text}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_has_forgotten_the_cluster_is_not_believed() {
+    let (cluster, forgetful) = (RedisCluster::start(0), RedisCluster::start_node());
+    for node in &cluster.nodes {
+        node.query::<()>(&["CONFIG", "SET", "cluster-preferred-endpoint-type", "unknown-endpoint"]);
+    }
+    let url = format!("{},127.0.0.1:{}", cluster.url(), forgetful.port());
+    for _ in 0..10 {
+        let client = Client::connect(&url).await.unwrap();
+        let guard = client.mutex("a").unwrap().acquire().await.unwrap();
+        guard.release().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn durable_locks_do_not_suffer_from_one_whose_slot_moves() {
+    let cluster = RedisCluster::start(1);
+    let client = Client::connect(&cluster.url()).await.unwrap();
+    let (moving, from) = (slot("x"), usize::from(slot("x")) * SHARDS / leasehold_wire::SLOTS);
+    let durable = |name: String| {
+        let lock = client.mutex(name).unwrap().ttl(Duration::from_secs(1));
+        lock.durable(Durability::Replicas(1))
+    };
+    let _held = durable("{x}held".to_owned()).acquire().await.unwrap();
+    cluster.begin_to_move(moving, from, (from + 1) % SHARDS);
+    let port = cluster.nodes[(from + 1) % SHARDS].port().to_string();
+    let key = "leasehold:{x}held";
+    cluster.nodes[from].query::<String>(&["MIGRATE", "127.0.0.1", &port, key, "0", "5000"]);
+    let until = Instant::now() + Duration::from_secs(2);
+    for at in 0.. {
+        let name = cluster.name_on(from, at);
+        if slot(&format!("leasehold:{name}")) == moving {
+            continue;
+        }
+        let lock = durable(name);
+        let patience = Duration::from_secs(10);
+        lock.acquire_timeout(patience).await.unwrap().unwrap().release().await.unwrap();
+        if Instant::now() > until {
+            break;
+        }
+    }
+}

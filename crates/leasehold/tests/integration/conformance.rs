@@ -1,0 +1,132 @@
+//! Every engine in this build passes every suite, one test for each pair.
+#![cfg(feature = "conformance")]
+
+use leasehold::conformance::{SUITES, Store, Suite};
+use leasehold::{engines, for_each_suite};
+
+/// Makes a module for an engine, with one test per suite, each on a new store, and the list of
+/// these suites.
+macro_rules! put_to_every_suite {
+    ($engine:ident, $($topic:ident: [$($suite:ident),* $(,)?])*) => {
+        mod $engine {
+            $(mod $topic {
+                $(#[test]
+                fn $suite() {
+                    let suite: leasehold::conformance::Suite = |store| Box::pin(leasehold::conformance::$topic::$suite(store));
+                    crate::conformance::run(suite, &crate::support::$engine::open());
+                })*
+            })*
+
+            pub const SUITES_PUT_TO_IT: &[&str] = &[$($(concat!(stringify!($topic), "::", stringify!($suite))),*),*];
+        }
+    };
+}
+
+// One line per engine here, and one in ENGINES_UNDER_TEST below.
+for_each_suite!(put_to_every_suite! { memory, });
+#[cfg(feature = "sqlite")]
+for_each_suite!(put_to_every_suite! { sqlite, });
+
+#[cfg(feature = "redis")]
+for_each_suite!(put_to_every_suite! { redis, });
+#[cfg(feature = "postgres")]
+for_each_suite!(put_to_every_suite! { postgres, });
+#[cfg(feature = "mysql")]
+for_each_suite!(put_to_every_suite! { mysql, });
+#[cfg(feature = "etcd")]
+for_each_suite!(put_to_every_suite! { etcd, });
+#[cfg(feature = "zookeeper")]
+for_each_suite!(put_to_every_suite! { zookeeper, });
+#[cfg(feature = "objects")]
+for_each_suite!(put_to_every_suite! { objects, });
+#[cfg(feature = "kubernetes")]
+for_each_suite!(put_to_every_suite! { kubernetes, });
+
+#[cfg(feature = "redis")]
+for_each_suite!(put_to_every_suite! { redlock, });
+
+for_each_suite!(put_to_every_suite! { fallback, });
+
+const ENGINES_UNDER_TEST: &[(&str, &[&str])] = &[
+    ("memory", memory::SUITES_PUT_TO_IT),
+    #[cfg(feature = "sqlite")]
+    ("sqlite", sqlite::SUITES_PUT_TO_IT),
+    #[cfg(feature = "redis")]
+    ("redis", redis::SUITES_PUT_TO_IT),
+    #[cfg(feature = "postgres")]
+    ("postgres", postgres::SUITES_PUT_TO_IT),
+    #[cfg(feature = "mysql")]
+    ("mysql", mysql::SUITES_PUT_TO_IT),
+    #[cfg(feature = "etcd")]
+    ("etcd", etcd::SUITES_PUT_TO_IT),
+    #[cfg(feature = "zookeeper")]
+    ("zookeeper", zookeeper::SUITES_PUT_TO_IT),
+    #[cfg(feature = "objects")]
+    ("objects", objects::SUITES_PUT_TO_IT),
+    #[cfg(feature = "kubernetes")]
+    ("kubernetes", kubernetes::SUITES_PUT_TO_IT),
+    #[cfg(feature = "redis")]
+    ("redlock", redlock::SUITES_PUT_TO_IT),
+    ("fallback", fallback::SUITES_PUT_TO_IT),
+];
+
+#[test]
+fn every_engine_runs_every_suite() {
+    for engine in engines::COMPILED {
+        let (_, put) = ENGINES_UNDER_TEST
+            .iter()
+            .find(|(name, _)| name == engine)
+            .unwrap_or_else(|| panic!("{engine} is not put to any suite"));
+        for (suite, _) in SUITES {
+            assert!(put.contains(suite), "{engine} is not put to {suite}");
+        }
+    }
+    assert_eq!(ENGINES_UNDER_TEST.len(), engines::COMPILED.len());
+}
+
+fn run(suite: Suite, store: &dyn Store) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(suite(store));
+}
+
+/// The suite for `watch` accepts an engine without it. These must have it.
+mod follows_by_notification {
+    use leasehold::conformance::{Requester, Store};
+    use leasehold::engine::{ClaimInfo, ClientInfo, Inspection};
+
+    #[tokio::main(flavor = "current_thread")]
+    async fn has_watch(store: &dyn Store) {
+        let client = (store.world(), store.world().random(), ClientInfo::this_process(None));
+        let open = |context| async move { Ok(store.connect(context).await) };
+        let (engine, _) = Requester::open(client, open).await.unwrap();
+        let name = leasehold::ResourceName::new("followed").unwrap();
+        let mut held = Inspection::free(name.clone());
+        held.holders.push(ClaimInfo::default());
+        held.holders[0].foreign = Some("another program".to_owned());
+
+        assert_eq!(engine.watch(name.clone(), held).await.unwrap(), Inspection::free(name));
+    }
+
+    macro_rules! engines {
+        ($($(#[$only:meta])? $engine:ident),*) => {
+            $($(#[$only])? mod $engine {
+                #[test]
+                fn has_watch() {
+                    super::has_watch(&crate::support::$engine::open());
+                }
+            })*
+        };
+    }
+
+    engines!(
+        memory,
+        #[cfg(feature = "redis")]
+        redis,
+        #[cfg(feature = "etcd")]
+        etcd,
+        #[cfg(feature = "zookeeper")]
+        zookeeper,
+        #[cfg(feature = "kubernetes")]
+        kubernetes
+    );
+}

@@ -1,0 +1,301 @@
+//! etcd with wrong passwords, broken connections, lost leaders, and leases that end.
+#![cfg(feature = "etcd")]
+
+use crate::support::scenes::{self, TTL, acquire, refused};
+use leasehold::{Client, Detached, ErrorKind, GuardState};
+use leasehold_testkit::clock;
+use leasehold_testkit::etcd::EtcdServer;
+use leasehold_testkit::proxy::Proxy;
+use std::io::Write;
+use std::net::TcpListener;
+use std::time::{Duration, Instant};
+
+async fn connect(server: &EtcdServer) -> Client {
+    Client::connect(&server.url()).await.unwrap()
+}
+
+/// Leaves a lock without a holder that renews or releases it.
+async fn abandon(server: &EtcdServer, name: &str) -> Detached {
+    let client = connect(server).await;
+    // It has locks of any length.
+    client
+        .mutex("long")
+        .unwrap()
+        .ttl(Duration::from_secs(3600))
+        .acquire()
+        .await
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
+    acquire(&client, name).await.detach().await.unwrap()
+}
+
+fn as_user(server: &EtcdServer, user: &str) -> String {
+    server.url().replace("//", &format!("//{user}@"))
+}
+
+#[tokio::test]
+async fn a_refused_client_is_told_what_to_change() {
+    let server = EtcdServer::start();
+    server.protect("leasehold/");
+
+    let told =
+        |what: &str| (ErrorKind::Permission, format!("etcd: 127.0.0.1:{} {what}", server.port()));
+    let wrong = refused(&as_user(&server, "app:wrong")).await;
+    assert_eq!(wrong, told("refuses this user or password"));
+    let none = refused(&server.url()).await;
+    assert_eq!(none, told("asks for a user, and the URL has none"));
+    let client = Client::connect(&as_user(&server, "app:right")).await.unwrap();
+    acquire(&client, "a").await.release().await.unwrap();
+    let (kind, message) =
+        refused(&format!("{}?prefix=other/", as_user(&server, "app:right"))).await;
+    assert!(
+        kind == ErrorKind::Permission && message.contains("right to read and write the keys"),
+        "{message}"
+    );
+}
+
+#[tokio::test]
+async fn a_port_without_etcd_is_named_without_the_names_of_types() {
+    let nobody = refused("etcd://127.0.0.1:1").await;
+    let told = "etcd: no connection to 127.0.0.1:1: no server listens there";
+    assert_eq!(nobody, (ErrorKind::Unavailable, told.to_owned()));
+    // As Redis answers the first words of an etcd client.
+    let other = TcpListener::bind("127.0.0.1:0").unwrap();
+    let place = other.local_addr().unwrap().to_string();
+    std::thread::spawn(move || {
+        for client in other.incoming() {
+            let _ = client.unwrap().write_all(b"-ERR unknown command 'PRI'\r\n");
+        }
+    });
+    let (kind, message) = refused(&format!("etcd://{place}")).await;
+    assert_eq!(kind, ErrorKind::Unavailable);
+    assert!(message.contains(&place) && !message.contains(['{', '(']), "{message}");
+}
+
+/// An etcd lease lasts as long as the longest lock that its client ever had.
+#[tokio::test]
+async fn a_client_that_ends_leaves_no_etcd_lease_behind() {
+    let server = EtcdServer::start();
+    let client = connect(&server).await;
+    let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(24 * 3600));
+    lock.acquire().await.unwrap().release().await.unwrap();
+    assert_ne!(server.ctl(&["lease", "list"]), ["found 0 leases"]);
+
+    client.shutdown().await;
+
+    assert_eq!(server.ctl(&["lease", "list"]), ["found 0 leases"]);
+}
+
+#[tokio::test]
+async fn options_that_would_leave_a_password_unprotected_are_refused() {
+    for (options, reason) in
+        [("tls=preferred", "tls is on or off"), ("ca=/nowhere", "ca needs TLS: write etcd+tls://")]
+    {
+        let (kind, message) = refused(&format!("etcd://u:hunter2@127.0.0.1:1?{options}")).await;
+        assert!(
+            kind == ErrorKind::Config && message.contains(reason) && !message.contains("hunter2"),
+            "{message}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_expired_login_is_renewed_without_an_error() {
+    let server = EtcdServer::start_with(&["--auth-token-ttl", "1"]);
+    server.protect("leasehold/");
+    let client = Client::connect(&as_user(&server, "app:right")).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    acquire(&client, "a").await.release().await.unwrap();
+}
+
+/// A waiter writes to the record all the time: its own measure of the lease must follow each
+/// renewal.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiter_never_ends_the_lease_of_a_holder_that_renews() {
+    let server = EtcdServer::start();
+    let (holder, waiter) = (connect(&server).await, connect(&server).await);
+    let guard = acquire(&holder, "a").await;
+    let waiting = tokio::spawn(async move { acquire(&waiter, "a").await.token() });
+    let begun = Instant::now();
+    while begun.elapsed() < TTL * 3 {
+        assert_eq!(guard.state(), GuardState::Held);
+        assert!(!waiting.is_finished(), "two hold after {:?}", begun.elapsed());
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    let token = guard.token();
+    guard.release().await.unwrap();
+    assert!(waiting.await.unwrap() > token);
+}
+
+/// Each of these clients is new, so none can measure the lease.
+#[tokio::test]
+async fn a_dead_holder_keeps_out_clients_that_wait_a_moment_only_for_a_while() {
+    let server = EtcdServer::start();
+    let dead = abandon(&server, "a").await;
+    let begun = Instant::now();
+    let next = loop {
+        let lock = connect(&server).await.mutex("a").unwrap().ttl(TTL);
+        if let Some(next) = lock.acquire_timeout(Duration::from_millis(700)).await.unwrap() {
+            break next;
+        }
+        assert!(begun.elapsed() < Duration::from_secs(20), "the lock is still held");
+    };
+    assert!(clock::now() >= dead.deadline.as_nanos());
+    assert!(next.token() > dead.token);
+}
+
+#[tokio::test]
+async fn a_lock_that_min_hold_keeps_closed_opens_in_time_for_clients_that_look_once() {
+    let server = EtcdServer::start();
+    let min_hold = Duration::from_secs(9);
+    let lock = connect(&server).await.mutex("nightly").unwrap().ttl(TTL).min_hold(min_hold);
+    let begun = Instant::now();
+    lock.acquire().await.unwrap().release().await.unwrap();
+    // A client that sees the record for the first time is told how much is left.
+    scenes::until("the time left does not shrink", async || {
+        let seen = connect(&server).await.inspect("nightly").await.unwrap();
+        seen.holders[0].lease_left.unwrap() < min_hold / 2
+    })
+    .await;
+    assert!(begun.elapsed() >= min_hold / 2);
+
+    while connect(&server).await.mutex("nightly").unwrap().try_acquire().await.unwrap().is_none() {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        assert!(begun.elapsed() < min_hold + Duration::from_secs(5), "it is closed for too long");
+    }
+    assert!(begun.elapsed() >= min_hold, "it opened after {:?}", begun.elapsed());
+}
+
+#[tokio::test]
+async fn a_dead_reader_expires_while_short_lived_clients_write() {
+    let server = EtcdServer::start();
+    scenes::a_dead_reader_expires_while_short_lived_clients_write(&server.url()).await;
+}
+
+#[tokio::test]
+async fn a_record_without_clients_vanishes() {
+    let server = EtcdServer::start();
+    let client = connect(&server).await;
+    let guard = acquire(&client, "kept").await;
+    abandon(&server, "left").await;
+    // Longer than any etcd lease of a record with this ttl.
+    tokio::time::sleep(Duration::from_secs(8)).await;
+    assert_eq!(guard.state(), GuardState::Held);
+    assert_eq!(
+        server.ctl(&["get", "--prefix", "--keys-only", "leasehold/r/"]),
+        ["leasehold/r/kept"]
+    );
+}
+
+#[tokio::test]
+async fn a_revoked_etcd_lease_is_replaced() {
+    let server = EtcdServer::start();
+    let client = connect(&server).await;
+    acquire(&client, "a").await.release().await.unwrap();
+    for lease in &server.ctl(&["lease", "list"])[1..] {
+        server.ctl(&["lease", "revoke", lease]);
+    }
+    acquire(&client, "a").await.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_full_server_says_so_and_still_releases() {
+    let server = EtcdServer::start_with(&["--quota-backend-bytes", "2000000"]);
+    let client = connect(&server).await;
+    let guard = acquire(&client, "a").await;
+    let filling = "x".repeat(100_000);
+    while server.try_ctl(&["put", "filling", &filling]).is_ok() {}
+
+    let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
+    assert!(error.to_string().contains("no space left"), "{error}");
+    guard.release().await.unwrap();
+    assert!(client.inspect("a").await.unwrap().holders.is_empty());
+}
+
+#[tokio::test]
+async fn a_record_of_a_newer_version_is_left_alone() {
+    let (server, key) = (EtcdServer::start(), "leasehold/r/a\n");
+    let read = || server.ctl(&["get", "--print-value-only", key]).join("\n");
+    scenes::meet_a_newer_record(&server.url(), |text| drop(server.ctl(&["put", key, text])), read)
+        .await;
+}
+
+#[test]
+fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
+    let server = EtcdServer::start();
+    let proxy = Proxy::to(server.port());
+    scenes::take_turns(&format!("etcd://127.0.0.1:{}", proxy.port()), || proxy.cut());
+}
+
+#[test]
+fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
+    let server = EtcdServer::start();
+    let proxy = Proxy::to(server.port());
+    scenes::lose_a_holder(&server.url(), &format!("etcd://127.0.0.1:{}", proxy.port()), &proxy);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
+    let server = EtcdServer::start();
+    let proxy = Proxy::to(server.port());
+    scenes::lose_a_renewal(&server.url(), &format!("etcd://127.0.0.1:{}", proxy.port()), &proxy)
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hold_outlives_a_restart_of_the_server_and_its_waiter_is_served() {
+    let mut server = EtcdServer::start();
+    // A restart takes a second or two.
+    scenes::outlive_a_restart(&server.url(), async || server.restart()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw() {
+    let server = EtcdServer::start();
+    scenes::freeze(&server.url(), |signal| server.signal(signal)).await;
+}
+
+#[tokio::test]
+async fn a_server_that_never_answers_does_not_keep_a_client_from_the_others() {
+    let (server, silent) = (EtcdServer::start(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let silent = silent.local_addr().unwrap();
+    let client =
+        Client::connect(&server.url().replace("//", &format!("//{silent},"))).await.unwrap();
+    acquire(&client, "a").await.release().await.unwrap();
+}
+
+#[test]
+fn a_change_of_leader_leaves_no_lock_behind_and_no_two_holders() {
+    let servers =
+        EtcdServer::cluster(3, &["--heartbeat-interval", "50", "--election-timeout", "500"]);
+    let url =
+        servers.iter().map(EtcdServer::url).collect::<Vec<_>>().join(",").replace(",etcd://", ",");
+    // ENDPOINT, ID, VERSION, DB SIZE, IS LEADER, …
+    let leads = |server: &EtcdServer| {
+        server.ctl(&["endpoint", "status"])[0].split(", ").nth(4) == Some("true")
+    };
+    let leader = || servers.iter().position(leads).unwrap();
+    scenes::take_turns(
+        &url,
+        scenes::freeze_the_leader(leader, |server, signal| servers[server].signal(signal)),
+    );
+}
+
+#[tokio::test]
+async fn the_requests_of_a_waiter_do_not_pile_up_under_a_long_lease() {
+    let server = EtcdServer::start();
+    let (one, two) = (connect(&server).await, connect(&server).await);
+    let lock = |client: &Client| client.mutex("a").unwrap().ttl(Duration::from_secs(3600));
+    let held = lock(&one).acquire().await.unwrap();
+    let waiter = lock(&two);
+    let waiting = tokio::spawn(async move { waiter.acquire().await.unwrap() });
+    // It repeats its request every two seconds.
+    tokio::time::sleep(Duration::from_secs(7)).await;
+    let keys = server.ctl(&["get", "leasehold/r/", "--prefix", "--keys-only"]);
+    let requests = keys.iter().filter(|key| key.contains('.')).count();
+    assert!(requests <= 1, "{keys:?}");
+    held.release().await.unwrap();
+    waiting.await.unwrap().release().await.unwrap();
+}

@@ -1,0 +1,276 @@
+//! Runs the examples on every store, and checks their results.
+#![cfg(all(feature = "redis", feature = "sqlite"))]
+#![allow(dead_code, reason = "each test calls what an example's main calls")]
+
+#[path = "../../examples/blocking_job.rs"]
+mod blocking_job;
+#[path = "../../examples/cache_rebuild.rs"]
+mod cache_rebuild;
+#[path = "../../examples/ci_steps.rs"]
+mod ci_steps;
+#[path = "../../examples/counter.rs"]
+mod counter;
+#[path = "../../examples/cron_once.rs"]
+mod cron_once;
+#[path = "../../examples/downloads.rs"]
+mod downloads;
+#[path = "../../examples/fenced_write.rs"]
+mod fenced_write;
+#[path = "../../examples/leader.rs"]
+mod leader;
+#[path = "../../examples/price_list.rs"]
+mod price_list;
+#[path = "../../examples/reentrant.rs"]
+mod reentrant;
+#[path = "../../examples/stock.rs"]
+mod stock;
+#[path = "../../examples/striped_stock.rs"]
+mod striped_stock;
+#[path = "../../examples/transfers.rs"]
+mod transfers;
+#[path = "../../examples/web_orders.rs"]
+mod web_orders;
+
+use axum::body::{Body, to_bytes};
+use axum::http::{Request, StatusCode};
+use leasehold::{Client, Released};
+use leasehold_testkit::child;
+use rustix::process::{Pid, Signal, kill_process};
+use std::env;
+use std::future::Future;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Child, ChildStdout, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+use tower::ServiceExt;
+
+/// Runs an example on a store of each kind.
+fn on_each_store<F: Future<Output = ()>>(example: impl Fn(String) -> F) {
+    static STORES: AtomicU32 = AtomicU32::new(0);
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    runtime.block_on(example(format!("memory:example{}", STORES.fetch_add(1, Ordering::Relaxed))));
+    let file = crate::support::sqlite::open();
+    runtime.block_on(example(file.url()));
+    let server = crate::support::redis::RedisServer::start();
+    runtime.block_on(example(server.url()));
+}
+
+#[test]
+fn a_stock_is_sold_once() {
+    on_each_store(async |url| assert_eq!(stock::sell(&url).await.unwrap(), (25, 0), "{url}"));
+}
+
+#[test]
+fn a_stock_in_stripes_is_sold_exactly_and_sooner() {
+    on_each_store(async |url| {
+        // A busy machine may delay one of them.
+        for tries_left in (0..5).rev() {
+            let (sold, by_one) = striped_stock::sell(&url, 1).await.unwrap();
+            assert_eq!(sold, 160, "{url}");
+            let (sold, by_sixteen) = striped_stock::sell(&url, 16).await.unwrap();
+            assert_eq!(sold, 160, "{url}");
+            if by_sixteen < by_one {
+                return;
+            }
+            assert!(tries_left > 0, "{url}: {by_sixteen:?} by sixteen locks, {by_one:?} by one");
+        }
+    });
+}
+
+#[test]
+fn a_thousand_misses_are_one_rebuild() {
+    on_each_store(async |url| {
+        assert_eq!(cache_rebuild::miss(&url).await.unwrap(), (1000, 1), "{url}")
+    });
+}
+
+#[test]
+fn a_job_of_every_host_runs_on_one() {
+    on_each_store(async |url| assert_eq!(cron_once::midnight(&url).await.unwrap(), 1, "{url}"));
+}
+
+#[test]
+fn a_database_refuses_a_holder_whose_time_is_over() {
+    on_each_store(async |url| {
+        let (late, early, owner) = fenced_write::pause(&url).await.unwrap();
+        assert_eq!((late, early, owner.as_str()), (true, false, "late"), "{url}");
+    });
+}
+
+#[test]
+fn no_more_downloads_run_than_there_are_permits() {
+    on_each_store(async |url| {
+        let (sent, most) = downloads::download(&url).await.unwrap();
+        assert_eq!((sent, most <= 3), (12, true), "{url}: {most} at a time");
+    });
+}
+
+#[test]
+fn no_reader_sees_a_write_half_way() {
+    on_each_store(async |url| {
+        assert_eq!(price_list::read_and_write(&url).await.unwrap(), 0, "{url}");
+    });
+}
+
+#[test]
+fn transfers_in_all_directions_lose_no_money_and_end() {
+    on_each_store(async |url| {
+        assert_eq!(transfers::settle(&url).await.unwrap(), [0, 0, 0], "{url}");
+    });
+}
+
+#[test]
+fn clients_follow_the_leader_to_the_next() {
+    on_each_store(async |url| {
+        let mut leaders = leader::follow(&url).await.unwrap();
+        leaders.sort();
+        assert_eq!(leaders, [1, 2, 3].map(|n| format!("http://10.0.0.{n}")), "{url}");
+    });
+}
+
+#[test]
+fn an_owner_enters_again() {
+    on_each_store(async |url| assert!(reentrant::one_hold(&url).await.unwrap(), "{url}"));
+}
+
+#[test]
+fn a_job_that_blocks_its_thread_keeps_its_lock() {
+    on_each_store(async |url| {
+        assert_eq!(blocking_job::run(&url).await.unwrap(), (80, true), "{url}");
+        let fence = tokio::task::spawn_blocking(move || blocking_job::run_blocking(&url).unwrap())
+            .await
+            .unwrap();
+        assert!(fence > 0);
+    });
+}
+
+#[test]
+fn two_programs_count_exactly_in_one_file() {
+    on_each_store(async |url| {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("counter");
+        std::fs::write(&file, "0").unwrap();
+        let count = || {
+            let (url, file) = (url.clone(), file.clone());
+            let time = Duration::from_millis(200);
+            tokio::task::spawn_blocking(move || counter::count(&url, &file, time).unwrap())
+        };
+        let (first, second) = (count(), count());
+        let total = first.await.unwrap() + second.await.unwrap();
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), format!("{total}\n"), "{url}");
+    });
+}
+
+#[test]
+fn a_hold_goes_from_step_to_step() {
+    on_each_store(async |url| {
+        assert_eq!(
+            ci_steps::pipeline(&url).await.unwrap(),
+            (false, true, Released::Released),
+            "{url}"
+        );
+    });
+}
+
+#[test]
+fn an_order_is_paid_once_however_often_it_is_asked_for() {
+    on_each_store(async |url| {
+        let service = web_orders::service(Client::connect(&url).await.unwrap());
+        let ask = |order: u64| {
+            let request =
+                Request::post(format!("/orders/{order}/pay")).body(Body::empty()).unwrap();
+            let answer = service.clone().oneshot(request);
+            async move {
+                let answer = answer.await.unwrap();
+                assert_eq!(answer.status(), StatusCode::OK);
+                to_bytes(answer.into_body(), 100).await.unwrap()
+            }
+        };
+        let answers = futures_util::future::join_all((0..20).map(|n| ask(n % 2))).await;
+        assert_eq!(answers.iter().filter(|answer| ***answer == *b"paid\n").count(), 2, "{url}");
+        assert_eq!(
+            answers.iter().filter(|answer| ***answer == *b"paid before\n").count(),
+            18,
+            "{url}"
+        );
+    });
+}
+
+/// Names the store of a web service that runs as a process of its own.
+const SERVICE: &str = "LEASEHOLD_TEST_SERVICE";
+
+/// This is that process. Beside the orders, it does a job under a lock.
+#[test]
+#[ignore = "the entry point of a child process"]
+fn service_process() {
+    let Ok(url) = env::var(SERVICE) else { return };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let locks = Client::connect(&url).await.unwrap();
+        let job = locks.mutex("job").unwrap().ttl(Duration::from_secs(3600));
+        let guard = job.acquire().await.unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        println!("http://{}", listener.local_addr().unwrap());
+        web_orders::serve(listener, locks).await.unwrap();
+        // The job does not end, so the lock is not released by its guard.
+        std::mem::forget(guard);
+    });
+}
+
+/// Starts the service. Returns once it has paid an order, and keeps its output open.
+fn start_service(url: &str) -> (Child, BufReader<ChildStdout>) {
+    let mut service = Command::new(env::current_exe().unwrap());
+    service
+        .args(child::arguments(module_path!(), "service_process"))
+        .args(["--nocapture"])
+        .env(SERVICE, url);
+    let mut service = service.stdout(Stdio::piped()).spawn().unwrap();
+    let mut output = BufReader::new(service.stdout.take().unwrap());
+    let mut line = String::new();
+    while !line.contains("http://") {
+        line.clear();
+        assert!(output.read_line(&mut line).unwrap() > 0, "the service ended");
+    }
+    let mut socket = TcpStream::connect(line.trim().rsplit('/').next().unwrap()).unwrap();
+    let request = b"POST /orders/1/pay HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n";
+    socket.write_all(request).unwrap();
+    let mut answer = String::new();
+    socket.read_to_string(&mut answer).unwrap();
+    assert!(answer.ends_with("paid\n"), "{answer}");
+    (service, output)
+}
+
+#[test]
+fn a_service_that_ends_by_sigterm_releases_its_locks_at_once() {
+    on_each_store(async |url| {
+        if url.starts_with("memory:") {
+            return;
+        }
+        let client = Client::connect(&url).await.unwrap();
+        let job = client.mutex("job").unwrap();
+        let (mut service, _output) = start_service(&url);
+        assert!(job.try_acquire().await.unwrap().is_none(), "{url}");
+
+        kill_process(Pid::from_child(&service), Signal::TERM).unwrap();
+
+        // Its lease lasts for an hour.
+        let next = job.acquire_timeout(Duration::from_secs(60)).await.unwrap();
+        assert!(next.is_some(), "{url}");
+        assert!(service.wait().unwrap().success(), "{url}");
+    });
+}
+
+#[test]
+fn an_example_is_read_at_a_glance() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
+    let files: Vec<_> =
+        std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
+    assert_eq!(files.len(), 14, "each has its test above");
+    for file in files {
+        let lines = std::fs::read_to_string(&file).unwrap().lines().count();
+        assert!(lines < 60, "{} has {lines} lines", file.display());
+    }
+}

@@ -1,0 +1,128 @@
+//! What is protected by a lock refuses a late holder: databases, Redis, and services.
+#![cfg(all(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite"))]
+
+use crate::support::redis::RedisServer;
+use leasehold::fence::{Checker, Fence, SqlFence};
+use leasehold::{ClaimId, Client, ErrorKind, Token};
+use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::postgres::PostgresServer;
+use sqlx::{MySqlPool, PgPool};
+use std::time::Duration;
+
+fn fence(token: u64, claim: u64) -> Fence {
+    Fence { token: Token::new(0, token).unwrap(), claim: ClaimId::new(7, claim) }
+}
+
+/// Writers in the order in which they come, and whether each may write. The largest tokens differ by
+/// less than a double can show.
+fn writers() -> [(Fence, bool); 9] {
+    let large = Token::MAX_COUNTER;
+    [
+        (fence(5, 1), true),
+        (fence(5, 1), true),
+        (fence(5, 2), false),
+        (fence(4, 3), false),
+        (fence(10, 3), true),
+        (fence(9, 4), false),
+        (fence(large, 5), true),
+        (fence(large - 1, 6), false),
+        (fence(large, 5), true),
+    ]
+}
+
+/// Writes in a transaction by each writer, on a server of either kind.
+macro_rules! only_newer_holders_write {
+    ($pool:expr, $call:ident) => {
+        let pool = $pool;
+        sqlx::query(fence(1, 1).$call("stock").create_table).execute(&pool).await.unwrap();
+        for (fence, may_write) in writers() {
+            let SqlFence { sql, resource, token, claim, .. } = fence.$call("stock");
+            let mut transaction = pool.begin().await.unwrap();
+            let checked = sqlx::query(sql).bind(resource).bind(token).bind(claim);
+            let checked = checked.execute(&mut *transaction).await;
+            assert_eq!(checked.is_ok(), may_write, "{fence}: {checked:?}");
+            if let Err(error) = checked {
+                assert!(error.to_string().contains("a_newer_holder_has_written"), "{error}");
+                continue;
+            }
+            transaction.commit().await.unwrap();
+        }
+    };
+}
+
+#[tokio::test]
+async fn rows_of_postgres_refuse_a_late_holder() {
+    let server = PostgresServer::start();
+    only_newer_holders_write!(PgPool::connect(&server.url()).await.unwrap(), sql);
+}
+
+#[tokio::test]
+async fn rows_of_mysql_refuse_a_late_holder() {
+    // Without its strict mode, the server stores some wrong values instead of refusing them.
+    let server = MysqlServer::start_with(&["--sql-mode="]);
+    server.query("CREATE DATABASE app");
+    only_newer_holders_write!(MySqlPool::connect(&server.url("app")).await.unwrap(), mysql);
+}
+
+#[test]
+fn rows_of_sqlite_refuse_a_late_holder() {
+    let database = rusqlite::Connection::open_in_memory().unwrap();
+    database.execute(fence(1, 1).sql("stock").create_table, []).unwrap();
+    for (fence, may_write) in writers() {
+        let SqlFence { sql, resource, token, claim, .. } = fence.sql("stock");
+        let checked = database.execute(sql, (resource, token, claim));
+        assert_eq!(checked.is_ok(), may_write, "{fence}: {checked:?}");
+    }
+}
+
+#[test]
+fn a_value_in_redis_refuses_a_late_holder() {
+    let server = RedisServer::start();
+    let mut connection = server.connection();
+    for (fence, may_write) in writers() {
+        let script = fence.redis("stock");
+        let mut set = redis::cmd("EVAL");
+        set.arg(script.script).arg(2).arg(script.value_key).arg(script.fence_key);
+        let set = set.arg(script.token).arg(script.claim).arg(fence.to_string());
+        let answer = set.exec(&mut connection);
+        assert_eq!(answer.is_ok(), may_write, "{fence}: {answer:?}");
+        if let Err(error) = answer {
+            assert_eq!(error.code(), Some("STALE"));
+        }
+        let value: String = server.query(&["GET", "stock"]);
+        assert_eq!(value == fence.to_string(), may_write);
+    }
+}
+
+#[tokio::test]
+async fn a_service_refuses_a_late_holder() {
+    let checker = Checker::new();
+    for (fence, may_write) in writers() {
+        let checked = checker.enter("stock", fence).await;
+        assert_eq!(checked.is_ok(), may_write, "{fence}: {checked:?}");
+        if let Err(error) = checked {
+            assert_eq!(error.kind(), ErrorKind::Lost);
+        }
+    }
+    assert!(checker.enter("another", fence(1, 1)).await.is_ok());
+}
+
+#[tokio::test]
+async fn a_newer_holder_waits_for_the_write_that_is_under_way() {
+    let checker = Checker::new();
+    let writing = checker.enter("stock", fence(1, 1)).await.unwrap();
+
+    let newer = checker.enter("stock", fence(2, 2));
+    assert!(tokio::time::timeout(Duration::from_millis(10), newer).await.is_err());
+    drop(writing);
+
+    assert!(checker.enter("stock", fence(2, 2)).await.is_ok());
+}
+
+#[tokio::test]
+async fn a_guard_gives_its_fence() {
+    let client = Client::connect("memory:").await.unwrap();
+    let guard = client.mutex("a").unwrap().acquire().await.unwrap();
+    let fence: Fence = guard.fence().to_string().parse().unwrap();
+    assert_eq!((fence.token, fence.claim), (guard.token(), guard.claim()));
+}

@@ -1,0 +1,658 @@
+//! Every kind of lock on every store, and in many processes of which some are killed or paused.
+#![cfg(feature = "conformance")]
+
+use leasehold::conformance::Store;
+use leasehold::engine::Context;
+use leasehold::{ClaimId, Client, ErrorKind, Guard, Lock};
+use leasehold_testkit::child;
+use leasehold_testkit::clock;
+use std::collections::HashMap;
+use std::env;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::time::{Duration, Instant};
+use tokio::runtime::{Builder, Runtime};
+use tokio::time::{sleep, timeout};
+
+const TTL: Duration = Duration::from_secs(4);
+const SOON: Duration = Duration::from_secs(60);
+
+fn runtime() -> Runtime {
+    Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
+}
+
+/// One test for each store.
+macro_rules! every_kind {
+    ($($(#[$only:meta])? $store:ident),* $(,)?) => {
+        $($(#[$only])?
+        #[test]
+        fn $store() {
+            let store = crate::support::$store::open();
+            runtime().block_on(async {
+                let (one, two) = (connect(&store).await, connect(&store).await);
+                permits_are_shared(&one, &two).await;
+                readers_share_and_wait_behind_a_writer(&one, &two).await;
+                // In a bucket, a waiter asks every 2 s.
+                let most = if stringify!($store) == "objects" { SOON } else { MIN_HOLD * 20 };
+                the_rate_is_limited_and_reached(&one, &two, most).await;
+                only_one_holds_alone([&one, &two], &Alone::ALL).await;
+                each_claim_shows_its_label(&one, &two, one.mutex("labelled").unwrap()).await;
+                each_claim_shows_its_label(&one, &two, one.rw_lock("rw").unwrap().write()).await;
+                a_hold_changes_its_minimum(&one, &two).await;
+            });
+        })*
+    };
+}
+
+every_kind! {
+    fallback,
+    memory,
+    #[cfg(feature = "etcd")]
+    etcd,
+    #[cfg(feature = "kubernetes")]
+    kubernetes,
+    #[cfg(feature = "mysql")]
+    mysql,
+    #[cfg(feature = "objects")]
+    objects,
+    #[cfg(feature = "postgres")]
+    postgres,
+    #[cfg(feature = "redis")]
+    redis,
+    #[cfg(feature = "sqlite")]
+    sqlite,
+    #[cfg(feature = "zookeeper")]
+    zookeeper,
+}
+
+#[cfg(feature = "redis")]
+#[test]
+fn redlock_has_the_kinds_with_one_holder_and_refuses_the_others() {
+    let store = crate::support::redlock::open();
+    runtime().block_on(async {
+        let (one, two) = (connect(&store).await, connect(&store).await);
+        let refused = [one.semaphore("a", 2).unwrap_err(), one.rw_lock("a").unwrap_err()];
+        assert!(refused.iter().all(|error| error.kind() == ErrorKind::Unsupported), "{refused:?}");
+        let ways = [Alone::Mutex, Alone::SemaphoreOfOne, Alone::SetOfOne, Alone::Leader];
+        only_one_holds_alone([&one, &two], &ways).await;
+        each_claim_shows_its_label(&one, &two, one.mutex("labelled").unwrap()).await;
+        a_hold_changes_its_minimum(&one, &two).await;
+    });
+}
+
+async fn connect(store: &dyn Store) -> Client {
+    let engine = |context: Context| async { Ok(store.connect(context).await) };
+    Client::builder().connect_with(engine).await.unwrap()
+}
+
+/// `lock` is a lock of `own` that has one holder at a time.
+async fn each_claim_shows_its_label(own: &Client, other: &Client, lock: Lock) {
+    let holder_shows = async |label: Option<&str>| {
+        let shown = async |client: &Client| {
+            let seen = client.inspect(lock.resource()).await.ok()?;
+            Some(seen.holders.first()?.about.clone()?.label)
+        };
+        for client in [own, other] {
+            let settles = async {
+                while shown(client).await != Some(label.map(String::from)) {
+                    sleep(Duration::from_millis(50)).await;
+                }
+            };
+            timeout(SOON, settles).await.unwrap_or_else(|_| panic!("{label:?} is not shown"));
+        }
+    };
+    let first = lock.clone().label("order \"1\"\n").acquire().await.unwrap();
+    let second = lock.clone().label("订单 2");
+    let second = tokio::spawn(async move { second.acquire().await.unwrap() });
+
+    holder_shows(Some("order \"1\"\n")).await;
+    drop(first);
+    let second = second.await.unwrap();
+    holder_shows(Some("订单 2")).await;
+    drop(second);
+}
+
+async fn a_hold_changes_its_minimum(one: &Client, two: &Client) {
+    let hour = Duration::from_secs(3600);
+    let guard = one.mutex("minimum").unwrap().min_hold(hour).acquire().await.unwrap();
+    guard.set_min_hold(Duration::ZERO).unwrap();
+    drop(guard);
+
+    let guard = timeout(SOON, two.mutex("minimum").unwrap().acquire()).await.unwrap().unwrap();
+    assert_eq!(guard.set_min_hold(hour * 25).unwrap_err().kind(), ErrorKind::Config);
+    guard.set_min_hold(hour).unwrap();
+    guard.release().await.unwrap();
+    assert!(one.mutex("minimum").unwrap().try_acquire().await.unwrap().is_none());
+}
+
+async fn permits_are_shared(one: &Client, two: &Client) {
+    let of = |client: &Client| client.semaphore("s", 3).unwrap().ttl(TTL);
+    let (here, there) = (of(one), of(two));
+    let pair = here.acquire_many(2).await.unwrap();
+    let last = there.acquire().await.unwrap();
+    assert!(here.try_acquire().await.unwrap().is_none());
+
+    assert_eq!(one.resize("s", 4).await.unwrap(), Some(3));
+    let fourth = there.try_acquire().await.unwrap().expect("there is a permit more");
+    assert!(here.try_acquire().await.unwrap().is_none());
+    let held = one.inspect("s").await.unwrap().holders;
+    assert_eq!(held.iter().filter_map(|holder| holder.permits).sum::<u32>(), 4, "{held:?}");
+
+    // With a fall-back, no hold outlives its client, and this one is released.
+    if let Ok(detached) = last.detach().await {
+        let claimed = one.claimed("s", detached.claim).unwrap();
+        assert!(claimed.renew(TTL).await.unwrap().is_some());
+        for _ in 0..2 {
+            claimed.release().await.unwrap();
+        }
+    }
+    let again = timeout(SOON, here.acquire()).await.unwrap().unwrap();
+    assert!(there.try_acquire().await.unwrap().is_none(), "one permit was given back once");
+    drop((pair, fourth, again));
+    assert!(timeout(SOON, there.acquire_many(3)).await.unwrap().is_ok());
+}
+
+async fn readers_share_and_wait_behind_a_writer(one: &Client, two: &Client) {
+    let (here, there) = (one.rw_lock("l").unwrap(), two.rw_lock("l").unwrap());
+    let read = || here.read().ttl(TTL);
+    let readers = [read().acquire().await.unwrap(), there.read().ttl(TTL).acquire().await.unwrap()];
+    let write = there.write().ttl(TTL);
+    let writing = tokio::spawn(async move { write.acquire().await.unwrap() });
+    crate::support::scenes::until("no writer waits", async || {
+        !one.inspect("l").await.unwrap().waiters.is_empty()
+    })
+    .await;
+    assert!(read().try_acquire().await.unwrap().is_none(), "the writer came first");
+    drop(readers);
+
+    let writer = timeout(SOON, writing).await.unwrap().unwrap();
+    assert!(read().try_acquire().await.unwrap().is_none());
+    writer.downgrade().await.unwrap();
+    let reader = read().try_acquire().await.unwrap().expect("the writer reads now");
+    assert!(there.write().try_acquire().await.unwrap().is_none());
+    drop((writer, reader));
+    assert!(timeout(SOON, here.write().acquire()).await.unwrap().is_ok());
+}
+
+/// With two permits, two jobs may begin in each such span.
+const MIN_HOLD: Duration = Duration::from_millis(400);
+
+async fn the_rate_is_limited_and_reached(one: &Client, two: &Client, most: Duration) {
+    let begun = Instant::now();
+    let job = |client: &Client| {
+        let lock = client.semaphore("rate", 2).unwrap().min_hold(MIN_HOLD);
+        tokio::spawn(async move { lock.acquire().await.unwrap().release().await.unwrap() })
+    };
+    let jobs: Vec<_> = (0..6).flat_map(|_| [job(one), job(two)]).collect();
+    for job in jobs {
+        timeout(SOON, job).await.unwrap().unwrap();
+    }
+
+    let taken = begun.elapsed();
+    // A waiter that did not learn of a release would ask again after 2 s.
+    assert!((MIN_HOLD * 5..most).contains(&taken), "{taken:?} for six pairs");
+}
+
+/// The locks that exclude all others of their name.
+#[derive(Clone, Copy, Debug)]
+enum Alone {
+    Mutex,
+    Writer,
+    SemaphoreOfOne,
+    SetOfOne,
+    Leader,
+}
+
+impl Alone {
+    /// Each of them comes before and behind another kind.
+    const ALL: [Alone; 7] = [
+        Alone::Mutex,
+        Alone::Writer,
+        Alone::Leader,
+        Alone::SetOfOne,
+        Alone::Writer,
+        Alone::SemaphoreOfOne,
+        Alone::Mutex,
+    ];
+
+    async fn acquire(self, client: &Client) -> Guard {
+        let (name, terms) = ("alone", |lock: Lock| lock.ttl(TTL));
+        let lock = match self {
+            Alone::Mutex => client.mutex(name).unwrap(),
+            Alone::Writer => client.rw_lock(name).unwrap().write(),
+            Alone::SemaphoreOfOne => client.semaphore(name, 1).unwrap(),
+            Alone::SetOfOne => {
+                let set = client.lock_all([name]).unwrap().with(terms);
+                return set.acquire().await.unwrap().guards()[0].clone();
+            }
+            Alone::Leader => {
+                return client.election(name).unwrap().with(terms).campaign().await.unwrap();
+            }
+        };
+        terms(lock).acquire().await.unwrap()
+    }
+}
+
+/// Each way waits for the one before, on the other client.
+async fn only_one_holds_alone(clients: [&Client; 2], ways: &[Alone]) {
+    let is_held = Arc::new(AtomicBool::new(true));
+    let mut holder = ways[0].acquire(clients[0]).await;
+    for (turn, way) in ways.iter().copied().enumerate().skip(1) {
+        let (client, held) = (clients[turn % 2].clone(), Arc::clone(&is_held));
+        let waiting = tokio::spawn(async move {
+            let guard = way.acquire(&client).await;
+            assert!(!held.swap(true, Ordering::SeqCst), "{way:?} holds beside another");
+            guard
+        });
+        sleep(Duration::from_millis(50)).await;
+        assert!(!waiting.is_finished());
+        is_held.store(false, Ordering::SeqCst);
+        let token = holder.token();
+        holder.release().await.unwrap();
+
+        holder = timeout(SOON, waiting).await.unwrap().unwrap();
+        assert!(holder.token() > token);
+    }
+    holder.release().await.unwrap();
+}
+
+#[cfg(feature = "redis")]
+#[test]
+fn a_reader_has_its_turn_among_mutexes_that_never_cease_on_redis() {
+    let server = crate::support::redis::RedisServer::start();
+    runtime().block_on(async {
+        for writers in [1, 3] {
+            let (name, is_over) = (format!("l{writers}"), Arc::new(AtomicBool::new(false)));
+            let mut tasks = Vec::new();
+            for _ in 0..writers {
+                let client = Client::connect(&server.url()).await.unwrap();
+                let (lock, is_over) = (client.mutex(&name).unwrap().ttl(TTL), Arc::clone(&is_over));
+                tasks.push(tokio::spawn(async move {
+                    while !is_over.load(Ordering::SeqCst) {
+                        let guard = lock.acquire().await.unwrap();
+                        sleep(Duration::from_millis(5)).await;
+                        guard.release().await.unwrap();
+                    }
+                }));
+            }
+            let read = Client::connect(&server.url()).await.unwrap().rw_lock(&name).unwrap().read();
+
+            for _ in 0..5 {
+                let reader = timeout(SOON, read.acquire()).await.expect("it starves").unwrap();
+                reader.release().await.unwrap();
+            }
+
+            is_over.store(true, Ordering::SeqCst);
+            for task in tasks {
+                task.await.unwrap();
+            }
+        }
+    });
+}
+
+#[cfg(feature = "redis")]
+#[test]
+fn a_new_leader_is_seen_soon_on_redis() {
+    let server = crate::support::redis::RedisServer::start();
+    runtime().block_on(async {
+        let leader = Client::connect(&server.url()).await.unwrap().election("e").unwrap();
+        let follower = Client::connect(&server.url()).await.unwrap();
+        let mut leaders = follower.election("e").unwrap().changes();
+        let mut spans = Vec::new();
+        for _ in 0..20 {
+            while leaders.next().await.unwrap().is_some() {}
+            let term = leader.campaign().await.unwrap();
+            let begun = Instant::now();
+            while leaders.next().await.unwrap().is_none() {}
+            spans.push(begun.elapsed());
+            term.release().await.unwrap();
+        }
+        spans.sort_unstable();
+        println!("a new leader was seen after {:?}, at most {:?}", spans[10], spans[19]);
+        assert!(spans[10] < Duration::from_secs(1), "the median of {spans:?}");
+    });
+}
+
+#[cfg(feature = "redis")]
+#[test]
+fn followers_learn_the_token_of_a_leader_that_had_waited_on_redis() {
+    let server = crate::support::redis::RedisServer::start();
+    runtime().block_on(async {
+        let election =
+            async || Client::connect(&server.url()).await.unwrap().election("e").unwrap();
+        let (one, two, follower) = (election().await, election().await, election().await);
+        let first = one.campaign().await.unwrap();
+        let mut leaders = follower.changes();
+        assert!(leaders.next().await.unwrap().is_some());
+        let waiting = tokio::spawn(async move { two.campaign().await.unwrap() });
+        sleep(Duration::from_millis(100)).await;
+        first.release().await.unwrap();
+        let term = timeout(SOON, waiting).await.unwrap().unwrap();
+
+        let learned = async {
+            while leaders.next().await.unwrap().and_then(|leader| leader.token)
+                != Some(term.token())
+            {}
+        };
+        timeout(SOON, learned).await.expect("no change brings the token");
+    });
+}
+
+/// How often each of two locks is acquired by [`thousands_of_cycles`].
+const CYCLES: usize = 2_500;
+
+/// Two clients use one lock as readers and as a mutex, and another as a semaphore.
+fn thousands_of_cycles(url: &str) {
+    runtime().block_on(async {
+        let clients = [Client::connect(url).await.unwrap(), Client::connect(url).await.unwrap()];
+        let read_write = clients.iter().flat_map(|client| {
+            let read = client.rw_lock("l").unwrap().read();
+            [(read.clone(), 1), (read.clone(), 1), (read, 1), (client.mutex("l").unwrap(), WRITER)]
+        });
+        cycle(read_write.collect(), WRITER).await;
+        let permits = clients.iter().map(|client| (client.semaphore("s", 3).unwrap(), 1));
+        cycle(permits.flat_map(|lock| [lock.clone(), lock.clone(), lock]).collect(), 3).await;
+    });
+}
+
+/// Acquires the locks in turns, each with so many permits, and checks that never more than `most`
+/// are held.
+async fn cycle(locks: Vec<(Lock, i64)>, most: i64) {
+    let (held, turns) = (Arc::new(AtomicI64::new(0)), CYCLES.div_ceil(locks.len()));
+    let tasks = locks.into_iter().map(|(lock, permits)| {
+        let held = Arc::clone(&held);
+        tokio::spawn(async move {
+            for _ in 0..turns {
+                let guard = lock.acquire().await.unwrap();
+                let sum = held.fetch_add(permits, Ordering::SeqCst) + permits;
+                assert!(sum <= most, "{sum} permits are held, of {most}");
+                tokio::task::yield_now().await;
+                held.fetch_sub(permits, Ordering::SeqCst);
+                guard.release().await.unwrap();
+            }
+        })
+    });
+    for task in tasks.collect::<Vec<_>>() {
+        task.await.unwrap();
+    }
+}
+
+#[test]
+fn never_too_many_hold_in_thousands_of_cycles_in_memory() {
+    thousands_of_cycles("memory:thousands-of-cycles");
+}
+
+#[cfg(feature = "redis")]
+#[test]
+fn never_too_many_hold_in_thousands_of_cycles_on_redis() {
+    thousands_of_cycles(&crate::support::redis::RedisServer::start().url());
+}
+
+/// The job of a started process, and the URL.
+const JOB: &str = "LEASEHOLD_TEST_KINDS";
+
+/// How long processes contend; `cargo xtask test --long` lets them do so for longer.
+fn contention() -> Duration {
+    let seconds = env::var("LEASEHOLD_CONTENTION_SECONDS").ok().and_then(|text| text.parse().ok());
+    Duration::from_secs(seconds.unwrap_or(5))
+}
+
+/// Permits that were held: between the return of the acquire and a successful check.
+#[derive(Clone, Debug)]
+struct Held {
+    claim: ClaimId,
+    token: u64,
+    from: u64,
+    to: u64,
+    permits: i64,
+}
+
+impl Held {
+    /// Reads a line, unless its process was killed while it wrote.
+    fn read(line: &str) -> Option<Held> {
+        // The harness writes to the same stream, now and then on the same line.
+        let fields: Vec<&str> = line.split("held ").nth(1)?.split(' ').collect();
+        let [claim, token, from, to, permits, "."] = fields[..] else { return None };
+        Some(Held {
+            claim: claim.parse().ok()?,
+            token: token.parse().ok()?,
+            from: from.parse().ok()?,
+            to: to.parse().ok()?,
+            permits: permits.parse().ok()?,
+        })
+    }
+}
+
+/// This is the code of each process.
+#[test]
+#[ignore = "the entry point of a child process"]
+fn worker() {
+    let Ok(job) = env::var(JOB) else { return };
+    let (job, url) = job.split_once(' ').unwrap();
+    runtime().block_on(async {
+        let client = Client::connect(url).await.unwrap();
+        let locks: Vec<(Lock, i64)> = match job {
+            "read-write" => {
+                let lock = client.rw_lock("l").unwrap();
+                let readers = (0..16).map(|_| (lock.read(), 1));
+                readers.chain([(lock.write(), WRITER)]).collect()
+            }
+            "permits" => {
+                let lock = client.semaphore("s", 3).unwrap().ttl(Duration::from_secs(1));
+                vec![(lock, 1); 4]
+            }
+            _ => return hold_until_killed(&client).await,
+        };
+        let end = clock::now() + contention().as_nanos() as u64;
+        let tasks = locks.into_iter().map(|lock| tokio::spawn(contend(lock, end)));
+        for task in tasks.collect::<Vec<_>>() {
+            task.await.unwrap();
+        }
+        client.shutdown().await;
+    });
+}
+
+/// A writer counts as more than all readers.
+const WRITER: i64 = 1000;
+
+async fn contend((lock, permits): (Lock, i64), end: u64) {
+    while clock::now() < end {
+        let guard = lock.acquire().await.unwrap();
+        let from = clock::now();
+        sleep(Duration::from_millis(1)).await;
+        // In this order, the hold lasted until `to`, even if the process is paused in between.
+        let to = clock::now();
+        if guard.check(Duration::ZERO).is_ok() {
+            let (claim, token) = (guard.claim(), guard.token());
+            say(&format!("held {claim} {token} {from} {to} {permits} ."));
+        }
+        // After a loss there is nothing to release.
+        let _ = guard.release().await;
+    }
+}
+
+fn say(line: &str) {
+    let mut out = std::io::stdout().lock();
+    writeln!(out, "{line}").unwrap();
+    out.flush().unwrap();
+}
+
+async fn hold_until_killed(client: &Client) {
+    let lock = client.semaphore("s", 40).unwrap().ttl(Duration::from_secs(1));
+    let mut guards = Vec::new();
+    for _ in 0..10 {
+        guards.push(lock.acquire().await.unwrap());
+    }
+    say("\nholds");
+    std::future::pending::<()>().await;
+}
+
+fn spawn(job: &str, url: &str) -> Child {
+    Command::new(env::current_exe().unwrap())
+        .args(child::arguments(module_path!(), "worker"))
+        .args(["--nocapture", "--test-threads=1"])
+        .env(JOB, format!("{job} {url}"))
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap()
+}
+
+/// Reads the output of a process to its end, on a thread of its own.
+fn collect(worker: &mut Child) -> std::thread::JoinHandle<Vec<Held>> {
+    let mut output = worker.stdout.take().unwrap();
+    std::thread::spawn(move || {
+        let mut text = Vec::new();
+        output.read_to_end(&mut text).unwrap();
+        String::from_utf8_lossy(&text).lines().filter_map(Held::read).collect()
+    })
+}
+
+/// Checks that no more than `most` permits were held at any time.
+fn check_permits(holds: &[Held], most: i64) {
+    let ends = holds.iter().map(|held| (held.to, -held.permits));
+    let mut changes: Vec<_> =
+        holds.iter().map(|held| (held.from, held.permits)).chain(ends).collect();
+    changes.sort_unstable();
+    let mut sum = 0;
+    for (at, change) in changes {
+        sum += change;
+        assert!(sum <= most, "{sum} permits were held at {at}");
+    }
+}
+
+/// 64 readers and 4 writers in 4 processes: no writer holds beside others, and each claim gets the
+/// lock in the order of the queue, so neither side starves.
+fn read_and_write(url: &str) {
+    let mut workers: Vec<Child> = (0..4).map(|_| spawn("read-write", url)).collect();
+    let outputs: Vec<_> = workers.iter_mut().map(collect).collect();
+    let queues = runtime().block_on(async {
+        let client = Client::connect(url).await.unwrap();
+        let (begun, mut queues) = (Instant::now(), Vec::new());
+        while begun.elapsed() < contention() {
+            let seen = client.inspect("l").await.unwrap();
+            let claims = seen.holders.into_iter().chain(seen.waiters);
+            queues.push(claims.filter_map(|info| info.claim).collect::<Vec<_>>());
+            sleep(Duration::from_millis(20)).await;
+        }
+        queues
+    });
+    let holds: Vec<Held> = outputs.into_iter().flat_map(|output| output.join().unwrap()).collect();
+    assert!(workers.iter_mut().all(|worker| worker.wait().unwrap().success()));
+
+    let writes = holds.iter().filter(|held| held.permits == WRITER).count();
+    println!("{} reads, {writes} writes", holds.len() - writes);
+    assert!(writes >= 4 && holds.len() >= 68, "each task had its turn");
+    check_permits(&holds, WRITER);
+    let served: HashMap<ClaimId, &Held> = holds.iter().map(|held| (held.claim, held)).collect();
+    // A claim whose process was late, on a busy machine, is passed over until it asks again.
+    let (mut overtaken, mut pairs) = (0, 0);
+    for queue in queues {
+        let queue: Vec<&Held> =
+            queue.iter().filter_map(|claim| served.get(claim).copied()).collect();
+        for (at, writer) in queue.iter().enumerate().filter(|(_, held)| held.permits == WRITER) {
+            pairs += queue.len() - at - 1;
+            overtaken += queue[at..].iter().filter(|later| later.token < writer.token).count();
+        }
+    }
+    assert!(pairs > 0 && overtaken * 5 < pairs, "{overtaken} of {pairs} overtook a writer");
+}
+
+/// Eight processes share three permits while some of them are killed or paused for longer than a
+/// lease. Then all permits are there.
+fn share_permits_under_faults(url: &str) {
+    let (begun, mut outputs) = (Instant::now(), Vec::new());
+    let mut start = || {
+        let mut worker = spawn("permits", url);
+        outputs.push(collect(&mut worker));
+        worker
+    };
+    let mut workers: Vec<Child> = (0..8).map(|_| start()).collect();
+    for turn in 0.. {
+        std::thread::sleep(Duration::from_millis(300));
+        if begun.elapsed() >= contention() {
+            break;
+        }
+        let worker = &mut workers[turn % 8];
+        if turn % 3 == 0 {
+            signal(worker, rustix::process::Signal::STOP);
+            std::thread::sleep(Duration::from_millis(1_200));
+            signal(worker, rustix::process::Signal::CONT);
+        } else {
+            worker.kill().unwrap();
+            worker.wait().unwrap();
+            *worker = start();
+        }
+    }
+    for mut worker in workers {
+        worker.wait().unwrap();
+    }
+    let holds: Vec<Held> = outputs.into_iter().flat_map(|output| output.join().unwrap()).collect();
+    println!("{} grants under faults", holds.len());
+    assert!(holds.len() > 100);
+    check_permits(&holds, 3);
+    all_permits_are_there(url, 3);
+}
+
+fn signal(worker: &Child, signal: rustix::process::Signal) {
+    // It may have ended by itself.
+    let _ = rustix::process::kill_process(rustix::process::Pid::from_child(worker), signal);
+}
+
+fn all_permits_are_there(url: &str, count: u32) {
+    runtime().block_on(async {
+        let lock = Client::connect(url).await.unwrap().semaphore("s", count).unwrap();
+        let all = timeout(SOON, lock.acquire_many(count)).await;
+        all.expect("permits were lost").unwrap().release().await.unwrap();
+    });
+}
+
+/// Processes are killed while each has ten permits.
+fn kill_holders(url: &str) {
+    let runs = env::var("LEASEHOLD_FAULT_RUNS").ok().and_then(|text| text.parse().ok());
+    for _ in 0..runs.unwrap_or(20) {
+        let mut holder = spawn("hold", url);
+        let lines = BufReader::new(holder.stdout.take().unwrap()).lines();
+        assert!(lines.map_while(Result::ok).any(|line| line == "holds"), "it died by itself");
+        holder.kill().unwrap();
+        holder.wait().unwrap();
+    }
+    all_permits_are_there(url, 40);
+}
+
+#[cfg(feature = "redis")]
+#[test]
+fn readers_and_writers_take_turns_on_redis() {
+    read_and_write(&crate::support::redis::RedisServer::start().url());
+}
+
+#[cfg(feature = "postgres")]
+#[test]
+fn readers_and_writers_take_turns_on_postgres() {
+    read_and_write(&crate::support::postgres::PostgresServer::start().url());
+}
+
+#[cfg(feature = "sqlite")]
+#[test]
+fn readers_and_writers_take_turns_on_sqlite() {
+    read_and_write(&crate::support::sqlite::open().url());
+}
+
+#[cfg(feature = "redis")]
+#[test]
+fn never_more_hold_than_there_are_permits_while_processes_fail_on_redis() {
+    share_permits_under_faults(&crate::support::redis::RedisServer::start().url());
+}
+
+#[cfg(feature = "redis")]
+#[test]
+fn killed_holders_lose_no_permits_on_redis() {
+    kill_holders(&crate::support::redis::RedisServer::start().url());
+}
+
+#[cfg(feature = "sqlite")]
+#[test]
+fn killed_holders_lose_no_permits_on_sqlite() {
+    kill_holders(&crate::support::sqlite::open().url());
+}

@@ -1,0 +1,266 @@
+//! MySQL and MariaDB with missing rights, wrong passwords and broken connections.
+#![cfg(feature = "mysql")]
+
+use crate::support::scenes::{self, acquire, refused};
+use leasehold::{Client, ErrorKind, GuardState};
+use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::proxy::Proxy;
+
+fn start() -> MysqlServer {
+    let server = MysqlServer::start();
+    server.query("CREATE DATABASE app");
+    server
+}
+
+fn through(proxy: &Proxy) -> String {
+    format!("mysql://root@127.0.0.1:{}/app", proxy.port())
+}
+
+#[tokio::test]
+async fn a_refused_client_is_told_what_to_change() {
+    let server = start();
+    let as_user = |user: &str| server.url("app").replace("root@", user);
+    server.query("CREATE USER app IDENTIFIED BY 'right'; CREATE USER reader; GRANT SELECT ON app.* TO app, reader");
+
+    let told = async |url: &str| {
+        let (kind, message) = refused(url).await;
+        let place = format!("mysql: 127.0.0.1:{} ", server.port());
+        (kind, message.strip_prefix(&place).unwrap_or(&message).to_owned())
+    };
+    assert_eq!(
+        told(&as_user("app:wrong@")).await,
+        (
+            ErrorKind::Permission,
+            "refuses this user or password, or takes them over TLS only (mysql+tls://)".to_owned()
+        )
+    );
+    assert_eq!(
+        told(&server.url("nowhere")).await,
+        (ErrorKind::Config, "has no database \"nowhere\": create it, or name another".to_owned())
+    );
+    // It does not tell an ordinary user whether the database exists.
+    assert_eq!(
+        told(&server.url("nowhere").replace("root@", "app:right@")).await,
+        (
+            ErrorKind::Permission,
+            "has no database \"nowhere\" that this user may use: create it, or grant it".to_owned()
+        )
+    );
+    server.query("SET GLOBAL read_only = 1");
+    assert_eq!(
+        told(&server.url("app")).await,
+        (
+            ErrorKind::Unavailable,
+            "takes no writes, since its read_only is on: name the server that takes them"
+                .to_owned()
+        )
+    );
+    server.query("SET GLOBAL read_only = 0");
+}
+
+/// The table is missing, and an ordinary user may not create it.
+#[tokio::test]
+async fn an_administrator_pastes_the_statements_of_the_error() {
+    let server = start();
+    server.query("CREATE USER reader; GRANT SELECT ON app.* TO reader");
+    let url = server.url("app").replace("root@", "reader@");
+
+    let (kind, message) = refused(&url).await;
+
+    assert!(kind == ErrorKind::Permission && message.lines().count() == 2, "{message}");
+    server.query(message.split_once("runs:\n").unwrap().1);
+    let client = Client::connect(&url).await.unwrap();
+    acquire(&client, "a").await.release().await.unwrap();
+}
+
+/// A log of statements cannot hold those of locks, since they read what was committed.
+#[tokio::test]
+async fn a_log_that_refuses_locks_is_named_with_its_setting() {
+    let server = MysqlServer::start_with(&["--log-bin", "--binlog-format=STATEMENT"]);
+    server.query("CREATE DATABASE app");
+
+    let (kind, message) = refused(&server.url("app")).await;
+
+    assert_eq!(kind, ErrorKind::Config, "{message}");
+    server.query(message.split_once("runs:\n").unwrap().1);
+    Client::connect(&server.url("app")).await.unwrap();
+}
+
+#[tokio::test]
+async fn options_that_would_leave_a_password_unprotected_are_refused() {
+    for (options, reason) in
+        [("tls=preferred", "tls is on or off"), ("ca=/nowhere", "ca needs TLS")]
+    {
+        let (kind, message) =
+            refused(&format!("mysql://u:hunter2@127.0.0.1:1/app?{options}")).await;
+        assert!(
+            kind == ErrorKind::Config && message.contains(reason) && !message.contains("hunter2"),
+            "{message}"
+        );
+    }
+}
+
+#[test]
+fn killed_connections_leave_no_lock_behind_and_no_two_holders() {
+    let server = start();
+    let ids = "SELECT id FROM information_schema.processlist WHERE db = 'app'";
+    scenes::take_turns(&server.url("app"), || {
+        // One may have ended by itself.
+        server.query(ids).iter().for_each(|id| drop(server.try_query(&format!("KILL {id}"))));
+    });
+}
+
+#[test]
+fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
+    let server = start();
+    let proxy = Proxy::to(server.port());
+    scenes::lose_a_holder(&server.url("app"), &through(&proxy), &proxy);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
+    let server = start();
+    let proxy = Proxy::to(server.port());
+    scenes::lose_a_renewal(&server.url("app"), &through(&proxy), &proxy).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hold_outlives_a_restart_of_the_server_and_its_waiter_is_served() {
+    let mut server = MysqlServer::start_with(&["--innodb-flush-log-at-trx-commit=2"]);
+    server.query("CREATE DATABASE app");
+    scenes::outlive_a_restart(&server.url("app"), async || server.restart()).await;
+}
+
+#[tokio::test]
+async fn a_full_disk_is_told() {
+    let server = start();
+    let fill = "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1114, MESSAGE_TEXT = 'the table is full'";
+    let fill =
+        format!("USE app; CREATE TRIGGER fill BEFORE INSERT ON leasehold_lock FOR EACH ROW {fill}");
+    scenes::fill_the_disk(
+        &server.url("app"),
+        || drop(server.query(&fill)),
+        || drop(server.query("DROP TRIGGER app.fill")),
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_that_come_too_late_for_their_lock_cost_no_other_lock() {
+    let server = start();
+    let proxy = Proxy::to(server.port());
+    scenes::be_late(&through(&proxy), &proxy).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_claim_whose_commit_stalls_leaves_no_lock_behind() {
+    let server = start();
+    let proxy = Proxy::to(server.port());
+    Client::connect(&server.url("app")).await.unwrap();
+    let stall = "FOR EACH ROW SET @stalled = IF(NEW.body <> '', SLEEP(1), 0)";
+    server.query(&format!("USE app; CREATE TRIGGER stall AFTER INSERT ON leasehold_lock {stall}"));
+    let stalls = || {
+        server
+            .query("SELECT id FROM information_schema.processlist WHERE state = 'User sleep'")
+            .len()
+            == 1
+    };
+    scenes::stall_a_commit(&server.url("app"), &through(&proxy), &proxy, stalls).await;
+}
+
+#[tokio::test]
+async fn a_record_of_a_newer_version_is_left_alone() {
+    let server = start();
+    let write =
+        |text: &str| drop(server.query(&format!("UPDATE app.leasehold_lock SET body = '{text}'")));
+    let read =
+        || server.query("SELECT TRIM(TRAILING '\n' FROM body) FROM app.leasehold_lock").join("\n");
+    scenes::meet_a_newer_record(&server.url("app"), write, read).await;
+}
+
+/// The host's name may lead to another server by then.
+#[tokio::test]
+async fn a_client_leaves_a_server_that_became_a_replica() {
+    let server = start();
+    Client::connect(&server.url("app")).await.unwrap();
+    server.query(
+        "CREATE USER app; GRANT SELECT, INSERT, UPDATE, DELETE ON app.leasehold_lock TO app",
+    );
+    let client = Client::connect(&server.url("app").replace("root@", "app@")).await.unwrap();
+    let connections =
+        || server.query("SELECT id FROM information_schema.processlist WHERE user = 'app'").len();
+    assert_eq!(connections(), 1);
+    server.query("SET GLOBAL read_only = 1");
+    // This name uses the connection that is open.
+    let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
+    assert!(
+        error.kind() == ErrorKind::Unavailable && error.to_string().contains("takes no writes"),
+        "{error}"
+    );
+    scenes::until("the client stays", async || connections() == 0).await;
+    server.query("SET GLOBAL read_only = 0");
+    acquire(&client, "b").await.release().await.unwrap();
+}
+
+/// `read_only` does not bind an administrator, so each write checks it.
+#[tokio::test]
+async fn an_administrator_loses_its_lock_on_a_server_that_became_a_replica() {
+    let server = start();
+    let client = Client::connect(&server.url("app")).await.unwrap();
+    let guard = acquire(&client, "a").await;
+    server.query("SET GLOBAL read_only = 1");
+    let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
+    assert!(
+        error.kind() == ErrorKind::Unavailable && error.to_string().contains("takes no writes"),
+        "{error}"
+    );
+    scenes::until("the lock stays", async || guard.state() == GuardState::Lost).await;
+    let names = server.query("SELECT name FROM app.leasehold_lock");
+    assert!(!names.contains(&"b".to_owned()), "{names:?}");
+}
+
+/// 1047 comes from a Galera node that has lost its cluster; MariaDB 1969 and MySQL 3101 from limits
+/// of the server, and no version knows them all.
+#[tokio::test]
+async fn an_error_that_passes_does_not_end_a_wait() {
+    let server = start();
+    for (code, text) in [(1969, "1969"), (3101, "3101"), (1047, "Galera")] {
+        let odd = format!("SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = {code}, MESSAGE_TEXT = 'odd'");
+        let begin = format!(
+            "USE app; CREATE TRIGGER odd BEFORE INSERT ON leasehold_lock FOR EACH ROW {odd}"
+        );
+        let during = (|| drop(server.query(&begin)), || drop(server.query("DROP TRIGGER app.odd")));
+        scenes::meet_an_unknown_error(&server.url("app"), text, during).await;
+    }
+}
+
+#[tokio::test]
+async fn a_client_with_one_lock_at_a_time_uses_one_connection() {
+    let server = start();
+    let count = "SELECT id FROM information_schema.processlist WHERE db = 'app'";
+    scenes::use_one_connection(&server.url("app"), || server.query(count).len()).await;
+}
+
+#[tokio::test]
+async fn names_that_were_used_once_do_not_stay() {
+    let server = start();
+    let add = |count| {
+        let rows = |prefix: &str, age: &str| {
+            server.query(&format!(
+                "INSERT INTO app.leasehold_lock (name, time_base, body)
+                   SELECT CONCAT('{prefix}', LPAD(seq, 4, '0')), UNIX_TIMESTAMP() * 1000000 - {age}, '' FROM app.seq_1_to_{count}"
+            ))
+        };
+        rows("upload:", "3600000000");
+        rows("in-use:", "0");
+    };
+    let count =
+        || server.query("SELECT name FROM app.leasehold_lock WHERE name LIKE 'upload:%'").len();
+    scenes::sweep_old_names(&server.url("app"), add, count).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw() {
+    let server = start();
+    scenes::freeze(&server.url("app"), |signal| server.signal(signal)).await;
+}

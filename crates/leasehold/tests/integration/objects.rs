@@ -1,0 +1,393 @@
+//! Buckets that are missing, refuse a client or ask for a pause, and servers that fail.
+#![cfg(feature = "objects")]
+
+use crate::support::scenes::{self, TTL, acquire, refused};
+use leasehold::{Client, ErrorKind, GuardState};
+use leasehold_testkit::fake_bucket::{Contents, FakeBucket, status};
+use leasehold_testkit::minio::MinioServer;
+use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::web::{WebRequest, WebResponse, answer_all};
+use std::time::{Duration, Instant};
+
+async fn connect(server: &MinioServer) -> Client {
+    Client::connect(&server.url()).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_refused_client_is_told_what_to_change() {
+    let server = MinioServer::start();
+    let url = server.url();
+    let missing = refused(&url.replace("//locks", "//nowhere")).await;
+    let told = format!("objects: 127.0.0.1:{} has no bucket of this name", server.port());
+    assert_eq!(missing, (ErrorKind::Config, told));
+    let nobody = refused(&server.url_at(1, "")).await;
+    let told = "objects: no connection to 127.0.0.1:1: no server listens there";
+    assert_eq!(nobody, (ErrorKind::Unavailable, told.to_owned()));
+    let (kind, message) = refused(&url.replace("credentials=", "credentials=/nowhere")).await;
+    assert!(
+        kind == ErrorKind::Permission && message.contains("has no key in /nowhere"),
+        "{message}"
+    );
+    server.write_credentials("wrong");
+    let (kind, message) = refused(&url).await;
+    assert!(
+        kind == ErrorKind::Permission && message.contains("this key or its secret"),
+        "{message}"
+    );
+}
+
+/// Each program that logs in again writes new credentials into the same file.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn credentials_that_end_and_are_renewed_keep_the_lock() {
+    let server = MinioServer::start();
+    let client = connect(&server).await;
+    let guard = client.mutex("a").unwrap().ttl(TTL * 2).acquire().await.unwrap();
+
+    server.write_credentials("wrong");
+    scenes::until("no renewal failed", async || guard.state() == GuardState::InDoubt).await;
+    server.write_credentials("right");
+    scenes::until("no renewal succeeds", async || guard.state() == GuardState::Held).await;
+
+    tokio::time::sleep(TTL * 2).await;
+    assert_eq!(guard.state(), GuardState::Held);
+    server.write_credentials("wrong");
+    scenes::until("the loss is not told", async || guard.state() == GuardState::Lost).await;
+}
+
+/// Two clients could hold one lock there.
+#[tokio::test]
+async fn a_store_that_ignores_conditions_is_refused_by_the_first_client() {
+    let server = MinioServer::start();
+    let careless = answer_all("404 Not Found", "200 OK\r\nETag: \"1\"");
+    let (kind, message) = refused(&server.url_at(careless, "")).await;
+    assert!(
+        kind == ErrorKind::Unsupported && message.contains("two processes could hold one lock"),
+        "{message}"
+    );
+    let old = answer_all("404 Not Found", "501 Not Implemented");
+    assert_eq!(refused(&server.url_at(old, "")).await.0, ErrorKind::Unsupported);
+}
+
+/// Connects, then acquires, renews and releases a lock, and checks that it is free.
+async fn use_a_lock(url: &str, name: &str) {
+    let client = Client::connect(url).await.unwrap();
+    let guard = client.mutex(name).unwrap().acquire().await.unwrap();
+    let claim = guard.detach().await.unwrap().claim;
+    client.claimed(name, claim).unwrap().release().await.unwrap();
+    assert!(client.inspect(name).await.unwrap().holders.is_empty());
+}
+
+/// Google Cloud Storage and Cloudflare R2 have this limit.
+fn allow_one_write_per_second(contents: &mut Contents, request: &WebRequest) -> WebResponse {
+    match contents.objects.get(&request.path) {
+        Some(old) if request.method == "PUT" && old.written.elapsed().as_secs() < 1 => status(429),
+        _ => contents.execute(request),
+    }
+}
+
+#[tokio::test]
+async fn waiters_stay_outside_the_queue_once_the_store_has_limited_their_writes() {
+    let bucket = FakeBucket::start();
+    let holder = Client::connect(&bucket.url()).await.unwrap();
+    let _guard = holder.mutex("a").unwrap().ttl(Duration::from_secs(3600)).acquire().await.unwrap();
+    let mut waits = Vec::new();
+    for name in ["b", "c", "d"] {
+        let (client, mut refusal) =
+            (Client::connect(&bucket.url()).await.unwrap(), Some(status(429)));
+        bucket.set_quirk(move |contents, request| {
+            refusal
+                .take_if(|_| request.method == "PUT")
+                .unwrap_or_else(|| contents.execute(request))
+        });
+        client.mutex(name).unwrap().acquire().await.unwrap().release().await.unwrap();
+
+        waits.push(tokio::spawn(async move { client.mutex("a").unwrap().acquire().await }));
+    }
+
+    let waiters = async || holder.inspect("a").await.unwrap().waiters.len();
+    scenes::until("no waiter is queued", async || waiters().await > 0).await;
+    assert_eq!(waiters().await, 1);
+}
+
+#[tokio::test]
+async fn first_clients_connect_together_to_a_store_with_one_write_per_second_and_object() {
+    let bucket = FakeBucket::start();
+    bucket.set_quirk(allow_one_write_per_second);
+    let url = bucket.url();
+
+    let clients = ["a", "b", "c", "d", "e", "f"].map(|name| use_a_lock(&url, name));
+
+    futures_util::future::join_all(clients).await;
+}
+
+fn refuse_quoted_etags(contents: &mut Contents, request: &WebRequest) -> WebResponse {
+    let is_quoted = request.headers.get("if-match").is_some_and(|tag| tag.starts_with('"'));
+    if is_quoted { status(412) } else { contents.execute(request) }
+}
+
+/// Some versions of Ceph do.
+#[tokio::test]
+async fn locks_work_on_a_store_that_refuses_quoted_etags_also_after_an_earlier_version() {
+    let bucket = FakeBucket::start();
+    bucket.set_quirk(refuse_quoted_etags);
+    bucket.put_old_marker();
+
+    use_a_lock(&bucket.url(), "a").await;
+
+    bucket.set_quirk(|contents, request| match request.path.ends_with(".trial") {
+        true => status(400),
+        false => refuse_quoted_etags(contents, request),
+    });
+    use_a_lock(&bucket.url(), "a").await;
+}
+
+#[tokio::test]
+async fn unquoted_etags_are_not_used_on_a_store_that_ignores_them() {
+    let bucket = FakeBucket::start();
+    bucket.set_quirk(|contents, request| match request.headers.get("if-match") {
+        Some(tag) if !tag.starts_with('"') => ("200 OK\r\nETag: \"1\"".into(), String::new()),
+        _ => refuse_quoted_etags(contents, request),
+    });
+
+    let (kind, message) = refused(&bucket.url()).await;
+
+    assert!(kind == ErrorKind::Unsupported && message.contains("two processes"), "{message}");
+}
+
+#[tokio::test]
+async fn a_store_that_never_replaces_an_object_is_refused_by_the_first_client() {
+    let bucket = FakeBucket::start();
+    bucket.set_quirk(|contents, request| match contents.objects.get(&request.path) {
+        Some(_) if request.method == "PUT" => status(409),
+        _ => contents.execute(request),
+    });
+
+    let (kind, message) = refused(&bucket.url()).await;
+
+    assert!(kind == ErrorKind::Unsupported && message.contains("never be renewed"), "{message}");
+}
+
+#[tokio::test]
+async fn locks_work_under_a_policy_that_allows_only_conditional_writes() {
+    let bucket = FakeBucket::start();
+    bucket.set_quirk(|contents, request| {
+        let has_condition = request.headers.keys().any(|name| name.starts_with("if-"));
+        if request.method == "GET" || has_condition {
+            contents.execute(request)
+        } else {
+            status(403)
+        }
+    });
+
+    use_a_lock(&bucket.url(), "a").await;
+}
+
+#[tokio::test]
+async fn a_read_only_user_lists_a_prefix_that_an_earlier_version_has_probed() {
+    let bucket = FakeBucket::start();
+    bucket.put_old_marker();
+    bucket.set_quirk(|contents, request| match &*request.method {
+        "GET" => contents.execute(request),
+        _ => status(403),
+    });
+
+    let client = Client::connect(&bucket.url()).await.unwrap();
+
+    assert!(client.list().await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn an_error_after_a_completed_write_does_not_leave_the_lock_held() {
+    for code in [500, 502, 503, 504] {
+        let bucket = FakeBucket::start();
+        let client = Client::connect(&bucket.url()).await.unwrap();
+        let mut error = Some(status(code));
+        bucket.set_quirk(move |contents, request| {
+            let response = contents.execute(request);
+            error.take_if(|_| request.method == "PUT").unwrap_or(response)
+        });
+
+        let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(3600));
+        assert!(lock.try_acquire().await.unwrap_err().outcome_unknown(), "{code}");
+
+        scenes::until("the lock stays held", async || client.list().await.unwrap().is_empty())
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn list_fails_if_a_lock_cannot_be_read() {
+    let bucket = FakeBucket::start();
+    let client = Client::connect(&bucket.url()).await.unwrap();
+    let _guard = client.mutex("a").unwrap().acquire().await.unwrap();
+    assert_eq!(client.list().await.unwrap().len(), 1);
+
+    for code in [400, 403, 409, 429, 500, 503] {
+        bucket.set_quirk(move |contents, request| match request.path.ends_with("/a") {
+            true => status(code),
+            false => contents.execute(request),
+        });
+
+        assert!(client.list().await.is_err(), "{code}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_that_asks_for_a_pause_keeps_its_locks() {
+    let server = MinioServer::start();
+    let proxy = Proxy::to(server.port());
+    let client = Client::connect(&server.url_at(proxy.port(), "")).await.unwrap();
+    let guard = client.mutex("a").unwrap().ttl(TTL * 2).acquire().await.unwrap();
+
+    for refusal in ["503 Slow Down", "429 Too Many Requests\r\nRetry-After: 1"] {
+        proxy.lead_to(answer_all(refusal, refusal));
+        proxy.cut();
+        scenes::until("the reason is not told", async || {
+            let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+            error.to_string().contains("too many requests")
+        })
+        .await;
+        proxy.lead_to(server.port());
+        proxy.cut();
+        tokio::time::sleep(TTL * 2).await;
+        assert_eq!(guard.state(), GuardState::Held);
+    }
+    client.mutex("b").unwrap().acquire().await.unwrap().release().await.unwrap();
+}
+
+/// A client that looks once can take over, since the store's clock ends the lease.
+#[tokio::test]
+async fn a_dead_holders_lock_is_free_soon_for_a_client_that_looks_once() {
+    let server = MinioServer::start();
+    let dead = acquire(&connect(&server).await, "a").await.detach().await.unwrap();
+    let begun = Instant::now();
+    let next = loop {
+        let lock = connect(&server).await.mutex("a").unwrap();
+        if let Some(next) = lock.try_acquire().await.unwrap() {
+            break next;
+        }
+        assert!(begun.elapsed() < TTL * 5, "the lock is still held");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    };
+    assert!(leasehold_testkit::clock::now() >= dead.deadline.as_nanos());
+    assert!(next.token() > dead.token);
+}
+
+#[tokio::test]
+async fn a_dead_reader_expires_while_short_lived_clients_write() {
+    let server = MinioServer::start();
+    scenes::a_dead_reader_expires_while_short_lived_clients_write(&server.url()).await;
+}
+
+#[tokio::test]
+async fn a_proxy_that_changes_the_times_never_gives_two_holders_and_is_diagnosed() {
+    for (from, to) in [("Date: Thu, 01", "Date: Fri, 02"), ("Last-Modified", "Removed")] {
+        let bucket = FakeBucket::start();
+        bucket.set_quirk(move |contents, request| {
+            let (head, body) = contents.execute(request);
+            (head.replace(from, to), body)
+        });
+        let lock = async || Client::connect(&bucket.url()).await.unwrap().mutex("a").unwrap();
+        let _holder = lock().await.ttl(Duration::from_secs(600)).acquire().await.unwrap();
+
+        assert!(lock().await.try_acquire().await.unwrap().is_none(), "{to}");
+
+        let observer = Client::connect(&bucket.url()).await.unwrap();
+        assert_eq!(observer.list().await.unwrap().len(), 1, "{to}");
+        #[cfg(feature = "diagnose")]
+        {
+            let findings = leasehold::diagnose::diagnose(&bucket.url(), None).await.unwrap();
+            let clock = findings.iter().find(|it| it.id == "objects.proxy_clock").unwrap();
+            assert_eq!(clock.severity, leasehold::diagnose::Severity::Warning, "{clock:?}");
+        }
+    }
+}
+
+/// By hand, or by a rule of the bucket.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_holder_whose_object_is_deleted_is_told_and_tokens_rise() {
+    let server = MinioServer::start();
+    let (early, late) = (connect(&server).await, connect(&server).await);
+    let guard = acquire(&early, "a").await;
+    server.delete("leasehold/a");
+    let next = acquire(&late, "a").await;
+    assert!(next.token() > guard.token());
+    scenes::until("the loss is not told", async || guard.state() == GuardState::Lost).await;
+    assert_eq!(next.state(), GuardState::Held);
+}
+
+#[tokio::test]
+async fn an_object_of_another_program_is_left_alone() {
+    let server = MinioServer::start();
+    let client = connect(&server).await;
+    client.mutex("a").unwrap().acquire().await.unwrap().release().await.unwrap();
+    server.put("leasehold/b", "{\"version\": 4}");
+    let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
+    assert!(error.to_string().contains("leasehold/b is no lock"), "{error}");
+    assert_eq!(server.get("leasehold/b"), "{\"version\": 4}");
+    assert!(client.list().await.unwrap().is_empty());
+}
+
+/// They have the same names. A list that goes on behind the last name would never end.
+#[tokio::test]
+async fn locks_of_a_prefix_below_and_copied_objects_are_not_listed() {
+    let server = MinioServer::start();
+    let client = connect(&server).await;
+    let below = Client::connect(&server.url_at(server.port(), "/leasehold")).await.unwrap();
+    let _guards = (acquire(&client, "a").await, acquire(&below, "a").await);
+    server.put("leasehold/a.copy", &server.get("leasehold/a"));
+
+    let listed = client.list().await.unwrap();
+
+    assert_eq!(listed.len(), 1, "{listed:?}");
+    assert_eq!(below.list().await.unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn a_lock_and_its_release_take_two_requests() {
+    let server = MinioServer::start();
+    let proxy = Proxy::to(server.port());
+    let client = Client::connect(&server.url_at(proxy.port(), "")).await.unwrap();
+    let lock = client.mutex("a").unwrap();
+    let before = proxy.trips();
+    lock.acquire().await.unwrap().release().await.unwrap();
+    assert_eq!(proxy.trips() - before, 3, "the first one looks whether the lock is free");
+    for _ in 0..10 {
+        lock.acquire().await.unwrap().release().await.unwrap();
+    }
+    assert_eq!(proxy.trips() - before, 23);
+}
+
+#[test]
+fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
+    let server = MinioServer::start();
+    let proxy = Proxy::to(server.port());
+    scenes::take_turns(&server.url_at(proxy.port(), ""), || proxy.cut());
+}
+
+#[test]
+fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
+    let server = MinioServer::start();
+    let proxy = Proxy::to(server.port());
+    scenes::lose_a_holder(&server.url(), &server.url_at(proxy.port(), ""), &proxy);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
+    let server = MinioServer::start();
+    let proxy = Proxy::to(server.port());
+    scenes::lose_a_renewal(&server.url(), &server.url_at(proxy.port(), ""), &proxy).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hold_outlives_a_restart_of_the_server_and_its_waiter_is_served() {
+    let mut server = MinioServer::start();
+    scenes::outlive_a_restart(&server.url(), async || server.restart()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw() {
+    let server = MinioServer::start();
+    scenes::freeze(&server.url(), |signal| server.signal(signal)).await;
+}

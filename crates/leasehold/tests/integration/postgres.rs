@@ -1,0 +1,431 @@
+//! PostgreSQL with missing rights, wrong passwords and broken connections.
+#![cfg(feature = "postgres")]
+
+use crate::support::scenes::{self, TTL, acquire, refused};
+use leasehold::{Client, ErrorKind};
+use leasehold_testkit::clock;
+use leasehold_testkit::postgres::{Pooler, PostgresServer};
+use leasehold_testkit::proxy::Proxy;
+use std::io::{self, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::thread;
+use std::time::{Duration, Instant};
+
+fn through(proxy: &Proxy) -> String {
+    format!("postgres://postgres@127.0.0.1:{}/postgres", proxy.port())
+}
+
+#[tokio::test]
+async fn a_refused_client_is_told_what_to_change() {
+    let server = PostgresServer::start();
+    let as_user = |user: &str| server.url().replace("postgres@", user);
+    let in_database = |name: &str| format!("{}/{name}", server.url().rsplit_once('/').unwrap().0);
+    server.query("CREATE ROLE app LOGIN PASSWORD 'right'; CREATE ROLE reader LOGIN");
+    server.query("CREATE ROLE safe LOGIN");
+    server.query("CREATE DATABASE closed");
+    server.query("ALTER DATABASE closed SET default_transaction_read_only = on");
+    server.ask_for_password("app");
+    server.begin_rules_with("hostnossl all safe 127.0.0.1/32 reject");
+
+    for (url, expected, told) in [
+        (as_user("app:wrong@"), ErrorKind::Permission, "refuses this user or password"),
+        (
+            as_user("app@"),
+            ErrorKind::Permission,
+            "asks for a password: put it into the URL, or into PGPASSWORD",
+        ),
+        (
+            as_user("safe@"),
+            ErrorKind::Permission,
+            "refuses this user without TLS: add ?sslmode=require to the URL, or an entry to its pg_hba.conf",
+        ),
+        (
+            in_database("nowhere"),
+            ErrorKind::Config,
+            "has no database \"nowhere\": create it, or name another",
+        ),
+        (
+            in_database("closed"),
+            ErrorKind::Unavailable,
+            "takes no writes, since default_transaction_read_only is on for this server, database or user: ALTER ROLE can set it off for the user of the locks",
+        ),
+    ] {
+        let expected = (expected, format!("postgres: 127.0.0.1:{} {told}", server.port()));
+        assert_eq!(refused(&url).await, expected);
+    }
+}
+
+/// None of them has found the tables, and one creates them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_clients_of_a_database_may_come_at_once() {
+    let server = PostgresServer::start();
+    for number in 0..5 {
+        let url = format!("{}?lock_schema=s{number}", server.url());
+        let clients: Vec<_> = (0..12)
+            .map(|_| {
+                let url = url.clone();
+                tokio::spawn(async move { Client::connect(&url).await.unwrap() })
+            })
+            .collect();
+        for client in clients {
+            client.await.unwrap();
+        }
+    }
+}
+
+/// The tables are missing, and an ordinary user may not create them.
+#[tokio::test]
+async fn an_administrator_pastes_the_statements_of_the_error() {
+    let server = PostgresServer::start();
+    let as_user = |user: &str| server.url().replace("postgres@", user);
+    server.query("CREATE ROLE \"my-app\" LOGIN; CREATE ROLE reader LOGIN");
+
+    let (kind, message) = refused(&as_user("my-app@")).await;
+
+    assert!(kind == ErrorKind::Permission && message.lines().count() == 2, "{message}");
+    server.query(message.split_once("runs:\n").unwrap().1);
+    let client = Client::connect(&as_user("my-app@")).await.unwrap();
+    acquire(&client, "a").await.release().await.unwrap();
+    // Now only rights are missing.
+    let (_, message) = refused(&as_user("reader@")).await;
+    let rights = message.split_once("runs:\n").unwrap().1;
+    assert!(rights.starts_with("GRANT"), "{message}");
+    server.query(rights);
+    Client::connect(&as_user("reader@")).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_user_that_may_create_no_schema_has_locks_in_its_own() {
+    let server = PostgresServer::start();
+    server.query("CREATE ROLE app LOGIN");
+    server.query("CREATE SCHEMA app AUTHORIZATION app");
+    let url = format!("{}?lock_schema=app", server.url().replace("postgres@", "app@"));
+
+    let client = Client::connect(&url).await.unwrap();
+
+    acquire(&client, "a").await.release().await.unwrap();
+}
+
+/// A proxy that refuses start-up options, as that of Amazon RDS does.
+fn without_options(server: u16) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    thread::spawn(move || {
+        for client in listener.incoming() {
+            let mut client = client.unwrap();
+            let mut length = [0; 4];
+            if client.read_exact(&mut length).is_err() {
+                continue;
+            }
+            let mut words = vec![0; u32::from_be_bytes(length) as usize - 4];
+            client.read_exact(&mut words).unwrap();
+            if words.windows(8).any(|word| word == b"options\0") {
+                let refusal = b"SFATAL\0C0A000\0Mcommand-line options are not supported\0\0";
+                let length = (refusal.len() as u32 + 4).to_be_bytes();
+                client.write_all(&[&b"E"[..], &length, refusal].concat()).unwrap();
+                continue;
+            }
+            let mut server = TcpStream::connect(("127.0.0.1", server)).unwrap();
+            server.write_all(&[&length[..], &words].concat()).unwrap();
+            let (mut requests, mut replies) =
+                (client.try_clone().unwrap(), server.try_clone().unwrap());
+            thread::spawn(move || io::copy(&mut requests, &mut server));
+            thread::spawn(move || io::copy(&mut replies, &mut client));
+        }
+    });
+    port
+}
+
+#[tokio::test]
+async fn locks_work_through_a_proxy_that_refuses_options() {
+    let server = PostgresServer::start();
+    let port = without_options(server.port()).to_string();
+    let url = server.url().replace(&server.port().to_string(), &port);
+    let clients = [Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap()];
+    let guard = acquire(&clients[0], "a").await;
+    assert!(clients[1].mutex("a").unwrap().try_acquire().await.unwrap().is_none());
+    guard.release().await.unwrap();
+    acquire(&clients[1], "a").await.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_server_that_is_down_is_told_at_once() {
+    let begun = Instant::now();
+    let (kind, message) = refused("postgres://postgres@127.0.0.1:1/postgres").await;
+    assert_eq!(
+        (kind, &*message),
+        (ErrorKind::Unavailable, "postgres: no connection to 127.0.0.1:1: no server listens there")
+    );
+    assert!(begun.elapsed() < Duration::from_secs(1));
+}
+
+#[tokio::test]
+async fn a_host_that_never_answers_does_not_delay_the_others() {
+    let server = PostgresServer::start();
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let hosts =
+        format!("127.0.0.1:{},127.0.0.1:{}", silent.local_addr().unwrap().port(), server.port());
+    for _ in 0..5 {
+        let client =
+            Client::connect(&format!("postgres://postgres@{hosts}/postgres")).await.unwrap();
+        acquire(&client, "a").await.release().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_record_of_a_newer_version_is_left_alone() {
+    let server = PostgresServer::start();
+    let write =
+        |text: &str| drop(server.query(&format!("UPDATE leasehold.lock SET body = '{text}'")));
+    let read = || server.query("SELECT body FROM leasehold.lock").join("\n");
+    scenes::meet_a_newer_record(&server.url(), write, read).await;
+}
+
+#[test]
+fn killed_connections_leave_no_lock_behind_and_no_two_holders() {
+    let server = PostgresServer::start();
+    let kill = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE application_name = 'leasehold'";
+    scenes::take_turns(&server.url(), || drop(server.query(kill)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hold_outlives_a_restart_of_the_server_and_its_waiter_is_served() {
+    let mut server = PostgresServer::start_with(&["synchronous_commit=on"]);
+    scenes::outlive_a_restart(&server.url(), async || server.restart()).await;
+}
+
+/// As at an address that leads to a synchronous standby once that is promoted.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hold_outlives_a_fail_over_that_loses_nothing_and_its_waiter_is_served() {
+    let mut server = PostgresServer::start_with(&["synchronous_commit=on"]);
+    scenes::outlive_a_restart(&server.url(), async || server.fail_over()).await;
+}
+
+#[test]
+fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
+    let server = PostgresServer::start();
+    let proxy = Proxy::to(server.port());
+    scenes::lose_a_holder(&server.url(), &through(&proxy), &proxy);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
+    let server = PostgresServer::start();
+    let proxy = Proxy::to(server.port());
+    scenes::lose_a_renewal(&server.url(), &through(&proxy), &proxy).await;
+}
+
+#[tokio::test]
+async fn a_full_disk_is_told() {
+    let server = PostgresServer::start();
+    let fill = "CREATE FUNCTION fill() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
+                CREATE TRIGGER fill BEFORE INSERT ON leasehold.lock FOR EACH ROW EXECUTE FUNCTION fill()";
+    scenes::fill_the_disk(
+        &server.url(),
+        || drop(server.query(fill)),
+        || drop(server.query("DROP FUNCTION fill CASCADE")),
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_that_come_too_late_for_their_lock_cost_no_other_lock() {
+    let server = PostgresServer::start();
+    let proxy = Proxy::to(server.port());
+    scenes::be_late(&through(&proxy), &proxy).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_claim_whose_commit_stalls_leaves_no_lock_behind() {
+    let server = PostgresServer::start();
+    let proxy = Proxy::to(server.port());
+    Client::connect(&server.url()).await.unwrap();
+    server.query(
+        "CREATE FUNCTION stall() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(1); RETURN NULL; END';
+         CREATE CONSTRAINT TRIGGER stall AFTER INSERT ON leasehold.lock DEFERRABLE INITIALLY DEFERRED
+         FOR EACH ROW WHEN (NEW.body <> '') EXECUTE FUNCTION stall()",
+    );
+    let stalls =
+        || server.query("SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'").len() == 1;
+    scenes::stall_a_commit(&server.url(), &through(&proxy), &proxy, stalls).await;
+}
+
+/// The place was written before the statement that fails.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiter_that_gives_up_after_an_error_leaves_no_place_behind() {
+    let server = PostgresServer::start();
+    let client = Client::connect(&server.url()).await.unwrap();
+    let dead = client
+        .mutex("a")
+        .unwrap()
+        .ttl(Duration::from_millis(400))
+        .acquire()
+        .await
+        .unwrap()
+        .detach()
+        .await
+        .unwrap();
+    server.query(
+        "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE serialization_failure; END';
+         CREATE TRIGGER refuse BEFORE UPDATE ON leasehold.lock
+         FOR EACH ROW WHEN (NEW.token_base IS NULL AND NEW.body <> '') EXECUTE FUNCTION refuse()",
+    );
+    scenes::until("the lease does not end", async || {
+        clock::now() > dead.deadline.as_nanos() + 100_000_000
+    })
+    .await;
+    let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(60));
+    assert!(lock.acquire_timeout(Duration::from_millis(300)).await.is_err());
+    scenes::nothing_is_left(&server.url()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_queue_has_a_thousand_waiters_at_most() {
+    let server = PostgresServer::start();
+    let client = Client::connect(&server.url()).await.unwrap();
+    acquire(&client, "a").await.release().await.unwrap();
+    let others = "'w ' || lpad(to_hex(n), 32, '0') || E' 1 1 0 600000000 1000 0\\n'";
+    let record = format!(
+        "E'1 1\\nh {:032x} 1 1 0 600000000 0 l 0\\n' || string_agg({others}, '')",
+        0xfff_ffff
+    );
+    let version = server.query(&format!(
+        "UPDATE leasehold.lock SET time_base = extract(epoch FROM now()) * 1000000,
+         body = (SELECT {record} FROM generate_series(1, 1000) AS n) RETURNING version"
+    ));
+    let lock = client.mutex("a").unwrap();
+    let waiting = tokio::spawn(async move { lock.acquire().await });
+    let waiters = async || client.inspect("a").await.unwrap().waiters.len();
+    let was_there = || server.query("SELECT version FROM leasehold.lock") != version;
+    scenes::until("one more waits", async || was_there() && waiters().await == 1000).await;
+    assert!(!waiting.is_finished());
+    waiting.abort();
+}
+
+fn both(first: &PostgresServer, second: &PostgresServer) -> String {
+    format!("postgres://postgres@127.0.0.1:{},127.0.0.1:{}/postgres", first.port(), second.port())
+}
+
+/// True if a client has used this server.
+fn is_used(server: &PostgresServer) -> bool {
+    server.query("SELECT to_regclass('leasehold.lock')") != [""]
+}
+
+#[tokio::test]
+async fn of_two_servers_that_take_writes_all_clients_use_the_one_that_was_promoted_last() {
+    let (old, mut new) = (PostgresServer::start(), PostgresServer::start());
+    let url = both(&old, &new);
+    for _ in 0..5 {
+        Client::connect(&url).await.unwrap();
+    }
+    assert!(is_used(&old) && !is_used(&new), "the URL's order counts");
+    new.fail_over();
+    let clients = [Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap()];
+    let _guard = acquire(&clients[0], "a").await;
+    assert!(clients[1].mutex("a").unwrap().try_acquire().await.unwrap().is_none());
+    assert!(is_used(&new));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_leaves_a_server_that_became_a_replica() {
+    let (first, second) = (PostgresServer::start(), PostgresServer::start());
+    let client = Client::connect(&both(&first, &second)).await.unwrap();
+    acquire(&client, "a").await.release().await.unwrap();
+    first.query("ALTER SYSTEM SET default_transaction_read_only = on");
+    first.query("SELECT pg_reload_conf()");
+    scenes::until("no server grants the lock", async || {
+        let guard = client.mutex("a").unwrap().ttl(TTL).try_acquire().await;
+        is_used(&second) && guard.is_ok_and(|guard| guard.is_some())
+    })
+    .await;
+}
+
+/// Transaction pooling loses notifications, and prepared statements in this version.
+#[test]
+fn locks_work_through_a_pooler_that_gives_each_transaction_another_connection() {
+    let server = PostgresServer::start();
+    let pooler = Pooler::start(&server);
+    scenes::take_turns(&pooler.url(), || {});
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw() {
+    let server = PostgresServer::start();
+    scenes::freeze(&server.url(), |signal| server.signal_all(signal)).await;
+}
+
+#[tokio::test]
+async fn an_error_that_no_version_knows_means_try_again() {
+    let server = PostgresServer::start();
+    let begin = "CREATE FUNCTION odd() RETURNS trigger LANGUAGE plpgsql AS
+                   $$BEGIN RAISE EXCEPTION 'odd' USING ERRCODE = '25P04'; END$$;
+                 CREATE TRIGGER odd BEFORE INSERT OR UPDATE ON leasehold.lock FOR EACH ROW EXECUTE FUNCTION odd()";
+    let query = |sql: &str| drop(server.query(sql));
+    let during = (|| query(begin), || query("DROP FUNCTION odd CASCADE"));
+    scenes::meet_an_unknown_error(&server.url(), "25P04", during).await;
+}
+
+#[tokio::test]
+async fn a_client_with_one_lock_at_a_time_uses_one_connection() {
+    let server = PostgresServer::start();
+    let count = "SELECT pid FROM pg_stat_activity WHERE application_name = 'leasehold'";
+    scenes::use_one_connection(&server.url(), || server.query(count).len()).await;
+}
+
+#[tokio::test]
+async fn names_that_were_used_once_do_not_stay() {
+    let server = PostgresServer::start();
+    let add = |count| {
+        let rows = |prefix: &str, age: &str| {
+            server.query(&format!(
+                "INSERT INTO leasehold.lock SELECT '{prefix}' || lpad(n::text, 4, '0'), n,
+                   NULL, (extract(epoch FROM now()) * 1000000)::int8 - {age}, '' FROM generate_series(1, {count}) AS n"
+            ))
+        };
+        rows("upload:", "3600000000");
+        // In use, and before the others.
+        rows("in-use:", "0");
+    };
+    let count = || server.query("SELECT name FROM leasehold.lock WHERE name LIKE 'upload:%'").len();
+    scenes::sweep_old_names(&server.url(), add, count).await;
+}
+
+/// A statement with a name would stay on the server's connection, and break the next client's.
+#[cfg(feature = "diagnose")]
+#[tokio::test]
+async fn a_diagnosis_through_a_pooler_harms_nobody_and_sees_what_the_pooler_drops() {
+    use leasehold::diagnose::{Severity, diagnose};
+    let server = PostgresServer::start();
+    let pooler = Pooler::start(&server);
+    for _ in 0..4 {
+        let findings = diagnose(&pooler.url(), None).await.unwrap();
+        let commit = findings.iter().find(|finding| finding.id == "postgres.commit").unwrap();
+        assert_eq!(commit.severity, Severity::Danger);
+        let remedy = commit.remedy.as_deref().unwrap();
+        assert!(remedy.contains("ALTER ROLE postgres SET synchronous_commit = on"), "{remedy}");
+    }
+    let direct = diagnose(&server.url(), None).await.unwrap();
+    let commit = direct.iter().find(|finding| finding.id == "postgres.commit").unwrap();
+    assert_eq!(commit.severity, Severity::Ok, "a client without a pooler sets it itself");
+}
+
+#[cfg(feature = "diagnose")]
+#[tokio::test]
+async fn a_second_schema_with_locks_is_found() {
+    use leasehold::diagnose::{Finding, Severity, diagnose};
+    let server = PostgresServer::start();
+    let schemas = async |options: &str| -> Finding {
+        let findings = diagnose(&format!("{}{options}", server.url()), None).await.unwrap();
+        findings.into_iter().find(|finding| finding.id == "postgres.schema").unwrap()
+    };
+    assert_eq!(schemas("").await.severity, Severity::Ok);
+
+    Client::connect(&format!("{}?schema=public", server.url())).await.unwrap();
+
+    let found = schemas("?schema=public&lock_schema=leasehold").await;
+    assert_eq!(found.severity, Severity::Warning);
+    assert_eq!(
+        found.seen,
+        "this URL uses the schema leasehold; lock tables are in leasehold, public"
+    );
+}

@@ -1,0 +1,146 @@
+//! What a client costs a database: connections, and requests while its waiters are idle.
+
+use leasehold::{Client, Guard};
+use leasehold_testkit::clock;
+use leasehold_testkit::etcd::EtcdServer;
+use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::postgres::PostgresServer;
+use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::zookeeper::ZookeeperServer;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// Waits for a lock with so many claims.
+async fn wait_in_line(client: &Client, name: &str, count: usize) -> JoinSet<Guard> {
+    let mut waiting = JoinSet::new();
+    for _ in 0..count {
+        let lock = client.mutex(name).unwrap().local_queue(false);
+        waiting.spawn(async move { lock.acquire().await.unwrap() });
+    }
+    while !client.inspect(name).await.is_ok_and(|seen| seen.waiters.len() >= count) {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    waiting
+}
+
+async fn a_thousand_locks_and_128_waiters_share_three_connections(url: &str, proxy: &Proxy) {
+    let client = Client::connect(url).await.unwrap();
+    let mut guards = Vec::new();
+    for batch in 0..20 {
+        let mut holding = JoinSet::new();
+        for number in batch * 50..(batch + 1) * 50 {
+            let lock = client.mutex(format!("held:{number}")).unwrap();
+            let lock = lock.ttl(Duration::from_secs(600));
+            holding.spawn(async move { lock.acquire().await.unwrap() });
+        }
+        guards.extend(holding.join_all().await);
+    }
+    let waiting = wait_in_line(&client, "held:7", 128).await;
+
+    // On a slow machine, the client replaces connections whose requests time out.
+    assert!(proxy.open_connections() <= 3, "{} connections", proxy.open_connections());
+
+    drop((guards, waiting));
+    client.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_of_postgres_has_three_connections_at_most() {
+    let server = PostgresServer::start();
+    let proxy = Proxy::to(server.port());
+    let url = format!("postgres://postgres@127.0.0.1:{}/postgres", proxy.port());
+    a_thousand_locks_and_128_waiters_share_three_connections(&url, &proxy).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_of_mysql_has_three_connections_at_most() {
+    let server = MysqlServer::start();
+    server.query("CREATE DATABASE app");
+    let proxy = Proxy::to(server.port());
+    let url = format!("mysql://root@127.0.0.1:{}/app", proxy.port());
+    a_thousand_locks_and_128_waiters_share_three_connections(&url, &proxy).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_of_etcd_has_three_connections_at_most() {
+    let server = EtcdServer::start();
+    let proxy = Proxy::to(server.port());
+    a_thousand_locks_and_128_waiters_share_three_connections(
+        &format!("etcd://127.0.0.1:{}", proxy.port()),
+        &proxy,
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_of_zookeeper_has_three_connections_at_most() {
+    let server = ZookeeperServer::start();
+    let proxy = Proxy::to(server.port());
+    a_thousand_locks_and_128_waiters_share_three_connections(
+        &format!("zookeeper://127.0.0.1:{}", proxy.port()),
+        &proxy,
+    )
+    .await;
+}
+
+/// Locks and releases a free lock again and again: a round trip each.
+async fn a_free_lock_and_its_release_take_a_round_trip_each(url: &str, proxy: &Proxy) {
+    let lock = Client::connect(url).await.unwrap().mutex("a").unwrap();
+    lock.acquire().await.unwrap().release().await.unwrap();
+    let (before, cycles) = (proxy.trips(), 100);
+    for _ in 0..cycles {
+        lock.acquire().await.unwrap().release().await.unwrap();
+    }
+    let trips = proxy.trips() - before;
+    // Now and then the client also removes old records.
+    assert!(trips <= cycles * 5 / 2, "{trips} round trips");
+}
+
+/// How many round trips a second there are while 32 claims wait for a lock that is held.
+async fn trips_of_idle_waiters(url: &str, through_proxy: &str, proxy: &Proxy) -> f64 {
+    let (holder, client) =
+        (Client::connect(url).await.unwrap(), Client::connect(through_proxy).await.unwrap());
+    let _guard = holder.mutex("a").unwrap().ttl(Duration::from_secs(60)).acquire().await.unwrap();
+    let _waiting = wait_in_line(&client, "a", 32).await;
+    let (begun, before) = (clock::now(), proxy.trips());
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    (proxy.trips() - before) as f64 * 1e9 / (clock::now() - begun) as f64
+}
+
+async fn a_client_costs_little(url: &str, port: u16, most: f64) {
+    let proxy = Proxy::to(port);
+    let through_proxy = url.replace(&format!(":{port}"), &format!(":{}", proxy.port()));
+    a_free_lock_and_its_release_take_a_round_trip_each(&through_proxy, &proxy).await;
+    let trips = trips_of_idle_waiters(url, &through_proxy, &proxy).await;
+    assert!(trips <= most, "{trips} round trips per second");
+}
+
+/// One request in two seconds for each of 32 waiters, and half as many for all else, such as pings.
+const IDLE: f64 = 32.0 / 2.0 * 1.5;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_costs_postgres_little() {
+    let server = PostgresServer::start();
+    a_client_costs_little(&server.url(), server.port(), IDLE).await;
+}
+
+/// The first waiter looks for its turn 100 times a second.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_costs_mysql_little() {
+    let server = MysqlServer::start();
+    server.query("CREATE DATABASE app");
+    a_client_costs_little(&server.url("app"), server.port(), 100.0 + 2.0 * IDLE).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_costs_etcd_little() {
+    let server = EtcdServer::start();
+    a_client_costs_little(&server.url(), server.port(), IDLE).await;
+}
+
+/// It reads before it writes, since nothing can be appended there.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_costs_zookeeper_little() {
+    let server = ZookeeperServer::start();
+    a_client_costs_little(&server.url(), server.port(), 2.0 * IDLE).await;
+}

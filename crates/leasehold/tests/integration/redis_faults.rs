@@ -1,0 +1,477 @@
+//! The Redis engine under faults: lost replies, silent networks, flushes, full memory.
+#![cfg(feature = "redis")]
+
+use crate::support::redis::RedisServer;
+use crate::support::redis_client::{Client, PATIENCE, PLAIN, eventually, lasting, name};
+use leasehold::engine::{Event, Operation, Request};
+use leasehold::{ClaimId, ErrorKind, Instant, Released, Token};
+use leasehold_core::{ClaimReply, LeaseSpan, ReleaseReply, RenewReply};
+use leasehold_testkit::proxy::Proxy;
+use leasehold_wire::Space;
+use std::time::Duration;
+
+const COUNTER: &str = "leasehold:\u{1}token";
+
+fn exists(server: &RedisServer, resource: &str) -> bool {
+    let keys = Space::new(Space::DEFAULT_PREFIX).unwrap().keys(&name(resource));
+    server.query::<u32>(&["EXISTS", &keys.lock, &keys.queue, &keys.places]) > 0
+}
+
+fn token(reply: ClaimReply) -> Token {
+    match reply {
+        ClaimReply::Granted(grant) => grant.token,
+        other => panic!("must be granted, got {other:?}"),
+    }
+}
+
+/// Polls once.
+async fn is_pending<F: Future + Unpin>(future: &mut F) -> bool {
+    std::future::poll_fn(|context| {
+        std::task::Poll::Ready(std::pin::Pin::new(&mut *future).poll(context).is_pending())
+    })
+    .await
+}
+
+const RENEWED: fn() -> Option<LeaseSpan> = || Some(LeaseSpan::FromSend(lasting().ttl));
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_claim_whose_answer_was_lost_is_asked_again_and_released_once() {
+    let server = RedisServer::start();
+    let proxy = Proxy::to(server.port());
+    let client = Client::join(&proxy.url()).await;
+    let claim = client.fresh();
+    proxy.lose_answer_to(b"INCR");
+    let error = client.ask("r", claim, (1, true)).await.unwrap_err();
+    assert_eq!((error.kind(), error.outcome_unknown()), (ErrorKind::Unavailable, true), "{error}");
+    assert!(exists(&server, "r"), "the server has executed it");
+    let first = token(client.ask("r", claim, (2, true)).await.unwrap());
+    assert!(token(client.ask("r", claim, (3, true)).await.unwrap()) > first);
+    assert_eq!(client.release("r", claim).await.unwrap(), ReleaseReply::Released);
+    assert!(!exists(&server, "r"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_or_release_whose_answer_was_lost_may_be_repeated() {
+    let server = RedisServer::start();
+    let proxy = Proxy::to(server.port());
+    let mut client = Client::join(&proxy.url()).await;
+    let (claim, _) = client.hold("r").await;
+    // Let the registry be written, which names the claim too.
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    proxy.lose_answer_to(claim.to_string().as_bytes());
+    assert!(client.renew("r", claim).await.unwrap_err().outcome_unknown());
+    client.hear_reconnect().await;
+    assert_eq!(client.renew("r", claim).await.unwrap().bound(), RENEWED());
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    proxy.lose_answer_to(claim.to_string().as_bytes());
+    assert!(client.release("r", claim).await.unwrap_err().outcome_unknown());
+    assert!(!exists(&server, "r"));
+    client.hear_reconnect().await;
+    assert_eq!(client.release("r", claim).await.unwrap(), ReleaseReply::Absent);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_release_of_an_abandoned_hold_is_retried_while_the_caller_wants_it() {
+    let server = RedisServer::start();
+    let proxy = Proxy::to(server.port());
+    let owner = leasehold::Client::connect(&server.url()).await.unwrap();
+    let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
+    for retries in [true, false] {
+        let lock = owner.mutex(format!("r{retries}")).unwrap().ttl(Duration::from_secs(600));
+        let hold = lock.acquire().await.unwrap().detach().await.unwrap();
+        let claimed = client.claimed(&hold.resource, hold.claim).unwrap();
+        proxy.lose_answer_to(hold.claim.to_string().as_bytes());
+        let mut errors = 0;
+
+        let released = claimed.release_abandoned_retrying(Duration::ZERO, |_| {
+            errors += 1;
+            retries
+        });
+        let released = released.await.map_err(|error| error.kind());
+
+        let expected = if retries { Ok(Released::Released) } else { Err(ErrorKind::Unavailable) };
+        assert_eq!((released, errors > 0), (expected, true));
+    }
+    assert!(!exists(&server, "rtrue"));
+}
+
+/// Claims until the engine reports at once that it has no connection. That claim was not sent.
+async fn claim_until_disconnected(client: &Client, claim: ClaimId) {
+    for no in 2..50 {
+        let deadline = client.within(Duration::from_millis(200));
+        let request = Request { deadline, ..client.call("r", claim, (no, true)) };
+        let error = client.engine.claim(request).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+        if !error.outcome_unknown() {
+            return;
+        }
+    }
+    panic!("silence must be noticed");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_silent_network_is_noticed_by_the_first_call_that_is_overdue() {
+    let server = RedisServer::start();
+    let proxy = Proxy::to(server.port());
+    let mut client = Client::join(&proxy.url()).await;
+    let (claim, _) = client.hold("r").await;
+    proxy.black_hole(true);
+    claim_until_disconnected(&client, claim).await;
+    proxy.black_hole(false);
+    client.hear_reconnect().await;
+    assert_eq!(client.renew("r", claim).await.unwrap().bound(), RENEWED());
+    // The claim has no reply yet. Its release is sent on every connection that is left, and nothing
+    // after it.
+    assert_eq!(client.release("r", claim).await.unwrap(), ReleaseReply::Released);
+    eventually("nothing is left", || !exists(&server, "r")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_a_slow_network_a_short_ttl_breaks_no_connection() {
+    let server = RedisServer::start();
+    let proxy = Proxy::to(server.port());
+    proxy.delay(Duration::from_millis(70));
+    let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
+    let before = proxy.connections();
+    let held = client.mutex("long").unwrap().ttl(Duration::from_secs(30)).acquire().await.unwrap();
+    // A beat of this lock is shorter than a round trip to the server.
+    let short = client.mutex("short").unwrap().ttl(Duration::from_millis(400));
+    let _ = short.acquire_timeout(Duration::from_secs(3)).await;
+    assert_eq!(held.state(), leasehold::GuardState::Held);
+    assert_eq!(proxy.connections(), before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_frozen_server_delays_and_loses_nothing() {
+    let server = RedisServer::start();
+    let mut client = Client::join(&server.url()).await;
+    let (claim, _) = client.hold("r").await;
+    server.freeze();
+    claim_until_disconnected(&client, claim).await;
+    server.thaw();
+    client.hear_reconnect().await;
+    assert_eq!(client.renew("r", claim).await.unwrap().bound(), RENEWED());
+    assert_eq!(client.release("r", claim).await.unwrap(), ReleaseReply::Released);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn while_nobody_answers_calls_say_so_at_once_and_service_resumes_by_itself() {
+    let server = RedisServer::start();
+    let proxy = Proxy::to(server.port());
+    let mut client = Client::join(&proxy.url()).await;
+    client.hold("held").await;
+    proxy.refuse(true);
+    proxy.cut();
+    let (claim, patience) = (client.fresh(), client.within(PATIENCE));
+    let error = loop {
+        let error = client.renew("r", claim).await.unwrap_err();
+        if !error.outcome_unknown() {
+            break error;
+        }
+        assert!(client.within(Duration::ZERO) < patience, "the loss must be noticed: {error}");
+    };
+    assert_eq!(
+        (error.kind(), error.outcome_unknown()),
+        (ErrorKind::Unavailable, false),
+        "nothing was sent: {error}"
+    );
+    proxy.refuse(false);
+    client.hear_reconnect().await;
+    client.hold("r").await;
+}
+
+#[test]
+fn a_release_goes_out_by_the_driver_while_the_callers_runtime_is_blocked() {
+    let server = RedisServer::start();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let client = Client::join(&server.url()).await;
+        let (claim, _) = client.hold("r").await;
+        let deadline = client.within(Duration::from_millis(300));
+        let call = Request {
+            awaited: true,
+            deadline,
+            ..client.request("r", claim, Operation::Release(PLAIN))
+        };
+        let mut release = Box::pin(client.engine.release(call));
+        assert!(is_pending(&mut release).await);
+        // This thread is the runtime of the caller's connection, which stands still while the
+        // thread waits here.
+        let until = std::time::Instant::now() + Duration::from_secs(20);
+        while exists(&server, "r") {
+            assert!(std::time::Instant::now() < until, "the release must go out by the driver");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        assert_eq!(release.await.unwrap(), ReleaseReply::Released);
+    });
+}
+
+#[test]
+fn a_release_whose_caller_went_away_before_it_was_written_goes_out_all_the_same() {
+    let server = RedisServer::start();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let client = runtime.block_on(async {
+        let client = Client::join(&server.url()).await;
+        let (claim, _) = client.hold("r").await;
+        let deadline = client.within(Duration::from_secs(60));
+        let call = Request {
+            awaited: true,
+            deadline,
+            ..client.request("r", claim, Operation::Release(PLAIN))
+        };
+        assert!(is_pending(&mut Box::pin(client.engine.release(call))).await);
+        client
+    });
+    // The runtime has stopped, so it never writes the requests that are still in its buffer.
+    let until = std::time::Instant::now() + Duration::from_secs(20);
+    while exists(&server, "r") {
+        assert!(std::time::Instant::now() < until, "the release must go out");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    drop(client);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scripts_that_the_server_forgot_are_sent_again() {
+    let server = RedisServer::start();
+    let client = Client::join(&server.url()).await;
+    let (claim, _) = client.hold("r").await;
+    server.query::<()>(&["SCRIPT", "FLUSH"]);
+    assert_eq!(client.renew("r", claim).await.unwrap().bound(), RENEWED());
+    server.query::<()>(&["SCRIPT", "FLUSH"]);
+    assert_eq!(client.release("r", claim).await.unwrap(), ReleaseReply::Released);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flush_loses_holds_and_places_but_no_tokens_order() {
+    let server = RedisServer::start();
+    let (first, second) = (Client::join(&server.url()).await, Client::join(&server.url()).await);
+    let (holder, before) = first.hold("r").await;
+    let (waiter, ask) = second.wait_for("r").await;
+    server.query::<()>(&["FLUSHALL"]);
+    assert_eq!(first.renew("r", holder).await.unwrap(), RenewReply::Lost);
+    let after = token(second.ask("r", waiter, (ask.0 + 1, true)).await.unwrap());
+    assert!(after > before, "{after} after {before}");
+    server.query::<()>(&["FLUSHALL"]);
+    let (claim, native) = first.hold("s").await;
+    assert!(native > after, "{native} after {after}");
+    assert_eq!(first.release("s", claim).await.unwrap(), ReleaseReply::Released);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_push_with_a_token_below_the_floor_is_no_grant() {
+    let server = RedisServer::start();
+    let (first, mut second) =
+        (Client::join(&server.url()).await, Client::join(&server.url()).await);
+    let (holder, before) = first.hold("r").await;
+    let (waiter, ask) = second.wait_for("r").await;
+    server.query::<()>(&["SET", COUNTER, "5"]);
+    first.release("r", holder).await.unwrap();
+    let pick = |event| match event {
+        Event::AskAgain(claim) => Some(claim),
+        Event::Granted(grant) => panic!("{grant:?} is no grant"),
+        _ => None,
+    };
+    assert_eq!(second.hear("the hint to ask again", pick).await, waiter);
+    assert!(token(second.ask("r", waiter, (ask.0 + 1, true)).await.unwrap()) > before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn while_the_stores_clock_is_behind_its_tokens_nothing_is_granted_and_nothing_kept() {
+    let server = RedisServer::start();
+    let time: Vec<u64> = server.query(&["TIME"]);
+    let ahead = (time[0] + 3600) * 1_000_000;
+    server.query::<()>(&["SET", COUNTER, &ahead.to_string()]);
+    let client = Client::join(&server.url()).await;
+    let (claim, token) = client.hold("r").await;
+    assert!(token.counter() > ahead);
+    client.release("r", claim).await.unwrap();
+    server.query::<()>(&["DEL", COUNTER]);
+    let claim = client.fresh();
+    for no in 1..=2 {
+        let error = client.ask("r", claim, (no, true)).await.unwrap_err();
+        assert_eq!(
+            (error.kind(), error.outcome_unknown()),
+            (ErrorKind::Unavailable, false),
+            "{error}"
+        );
+        assert!(error.to_string().contains("the store's clock went back by 35"), "{error}");
+        assert!(!exists(&server, "r"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_full_memory_nothing_new_is_granted_and_holds_are_renewed_handed_over_and_released() {
+    let server = RedisServer::start_with(&["--maxmemory-policy", "noeviction"]);
+    let (first, mut second) =
+        (Client::join(&server.url()).await, Client::join(&server.url()).await);
+    let (holder, before) = first.hold("r").await;
+    let (waiter, _) = second.wait_for("r").await;
+    server.query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
+    for no in 1..=2 {
+        let error = first.ask("s", first.fresh(), (no, true)).await.unwrap_err();
+        assert_eq!(
+            (error.kind(), error.outcome_unknown()),
+            (ErrorKind::Unavailable, false),
+            "{error}"
+        );
+    }
+    assert!(!exists(&server, "s"));
+    assert_eq!(first.renew("r", holder).await.unwrap().bound(), RENEWED());
+    assert_eq!(first.release("r", holder).await.unwrap(), ReleaseReply::Released);
+    let grant = second.hear_grant(waiter).await;
+    assert!(grant.token > before);
+    assert_eq!(second.renew("r", waiter).await.unwrap().bound(), RENEWED());
+    assert_eq!(second.release("r", waiter).await.unwrap(), ReleaseReply::Released);
+    assert!(!exists(&server, "r"));
+    // A new connection comes up as well.
+    Client::join(&server.url()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_is_unavailable_and_says_why() {
+    let server = RedisServer::start();
+    let mut client = Client::join(&server.url()).await;
+    let (claim, _) = client.hold("r").await;
+    // This primary does not exist, so the server is a read-only replica from now on.
+    server.query::<()>(&["REPLICAOF", "127.0.0.1", "1"]);
+    for error in [
+        client.renew("r", claim).await.unwrap_err(),
+        client.ask("s", client.fresh(), (1, true)).await.unwrap_err(),
+    ] {
+        assert_eq!(
+            (error.kind(), error.outcome_unknown()),
+            (ErrorKind::Unavailable, false),
+            "{error}"
+        );
+        assert!(error.to_string().contains("replica"), "{error}");
+    }
+    let error = Client::try_join(&server.url()).await.err().unwrap();
+    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+    server.query::<()>(&["REPLICAOF", "NO", "ONE"]);
+    client.hear_reconnect().await;
+    assert_eq!(client.renew("r", claim).await.unwrap().bound(), RENEWED());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_takes_and_never_answers_is_given_up_in_time() {
+    let server = RedisServer::start();
+    server.freeze();
+    let before = std::time::Instant::now();
+    let error = Client::try_join(&server.url()).await.err().unwrap();
+    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+    assert!(before.elapsed() < Duration::from_secs(15));
+    server.thaw();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_release_goes_out_behind_an_unanswered_claim_on_its_own_connection() {
+    let server = RedisServer::start();
+    let client = Client::join(&server.url()).await;
+    let claim = client.fresh();
+    server.freeze();
+    // The server has not read the claim on the caller's connection yet. The release uses the
+    // driver's connection.
+    let mut ask = Box::pin(client.ask("r", claim, (1, true)));
+    assert!(is_pending(&mut ask).await);
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    drop(ask);
+    let request =
+        Request { deadline: Instant::FAR, ..client.request("r", claim, Operation::Release(PLAIN)) };
+    let mut release = Box::pin(client.engine.release(request));
+    assert!(is_pending(&mut release).await);
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    server.thaw();
+    release.await.unwrap();
+    let (claim, _) = client.hold("r").await;
+    assert_eq!(client.release("r", claim).await.unwrap(), ReleaseReply::Released);
+    assert!(!exists(&server, "r"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_host_name_that_leads_to_a_new_primary_is_looked_up_again() {
+    let (old, new) = (RedisServer::start(), RedisServer::start());
+    let proxy = Proxy::to(old.port());
+    let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
+    let lock = client.mutex("a").unwrap();
+    lock.acquire().await.unwrap().release().await.unwrap();
+    proxy.lead_to(new.port());
+    // The old server keeps the client's connections open.
+    old.query::<()>(&["REPLICAOF", "127.0.0.1", &new.port().to_string()]);
+    let _guard = lock.acquire().await.unwrap();
+    assert!(exists(&new, "a"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_without_its_replicas_is_unavailable_for_now() {
+    let server = RedisServer::start();
+    let client = Client::join(&server.url()).await;
+    let (claim, _) = client.hold("held").await;
+    server.query::<()>(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    for error in [
+        client.ask("r", client.fresh(), (1, true)).await.unwrap_err(),
+        client.ask("r", client.fresh(), (2, true)).await.unwrap_err(),
+        client.renew("held", claim).await.unwrap_err(),
+    ] {
+        assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+        assert!(error.to_string().contains("too few replicas"), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_answer_that_a_proxy_made_up_ends_no_wait_and_no_hold() {
+    let server = RedisServer::start();
+    let proxy = Proxy::to(server.port());
+    let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
+    let lock = client.mutex("r").unwrap().ttl(Duration::from_secs(3));
+    for reply in ["-upstream failure", "-ERR Connection timed out", "-UNBLOCKED force", "+hello"] {
+        proxy.answer_instead(b"SET", reply);
+        let guard = lock.acquire().await.unwrap();
+        assert!(proxy.has_answered());
+        // The next request that names the claim is a renewal.
+        proxy.answer_instead(guard.claim().to_string().as_bytes(), reply);
+        eventually("it is renewed", || proxy.has_answered()).await;
+        // The renewal is repeated at once, and the next one comes a second later.
+        let is_renewed = || guard.remaining() > Duration::from_millis(2_500);
+        eventually("the renewal is repeated", is_renewed).await;
+        proxy.answer_instead(guard.claim().to_string().as_bytes(), reply);
+        // The client's entry for `list` names the claim too, and may get the answer instead.
+        let released = guard.release().await.map_err(|error| error.kind());
+        assert!(matches!(released, Ok(_) | Err(ErrorKind::Unavailable)), "{released:?}");
+        eventually("the release is repeated", || !exists(&server, "r")).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proxy_that_talks_nonsense_for_a_while_ends_no_wait() {
+    let server = RedisServer::start();
+    let proxy = Proxy::to(server.port());
+    let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
+    let lock = client.mutex("r").unwrap();
+    for reply in ["-upstream failure", "HTTP/1.1 503 Service Unavailable"] {
+        proxy.answer_instead(b"HELLO", reply);
+        proxy.cut();
+        let waiting = lock.clone();
+        let waiting = tokio::spawn(async move { waiting.acquire().await });
+        eventually("it connects again", || proxy.has_answered()).await;
+        waiting.await.unwrap().unwrap().release().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn of_connections_that_died_without_a_word_only_the_first_costs_a_request() {
+    let server = RedisServer::start();
+    let proxy = Proxy::to(server.port());
+    let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
+    let lock = client.mutex("r").unwrap();
+    lock.acquire().await.unwrap().release().await.unwrap();
+    proxy.forget_connections();
+    assert_eq!(lock.try_acquire().await.unwrap_err().kind(), ErrorKind::Unavailable);
+    // Until the next connection is there, the client says at once that there is none.
+    let mut waited = std::time::Instant::now();
+    while let Err(error) = lock.try_acquire().await {
+        assert!(waited.elapsed() < Duration::from_millis(500), "{error}");
+        waited = std::time::Instant::now();
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}

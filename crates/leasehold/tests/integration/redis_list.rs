@@ -1,0 +1,160 @@
+//! What clients let each other see on a Redis server, also of many thousand locks.
+#![cfg(feature = "redis")]
+
+use crate::support::redis::{RedisServer, call_script, count, requests};
+use crate::support::redis_client::name;
+use leasehold::ClaimId;
+use leasehold_wire::{Change, ClientRegistry, Detach, HoldState, Space, detach, registry};
+use std::time::Duration;
+
+/// How many writes to hashes there were.
+fn hash_writes(server: &RedisServer) -> u64 {
+    let stats: String = server.query(&["INFO", "commandstats"]);
+    let calls = stats.lines().find_map(|line| line.strip_prefix("cmdstat_hset:calls="));
+    calls.map_or(0, |rest| rest.split(',').next().unwrap().parse().unwrap())
+}
+
+#[tokio::test]
+async fn a_list_of_many_locks_is_kept_alive_without_writing_it_again_and_mended_where_it_was_lost()
+{
+    let server = RedisServer::start();
+    let client = leasehold::Client::connect(&server.url()).await.unwrap();
+    let lock = |n: usize| client.mutex(format!("held:{n:04}")).unwrap().ttl(Duration::from_secs(6));
+    let mut held = Vec::new();
+    for n in 0..1_200 {
+        held.push(lock(n).acquire().await.unwrap());
+    }
+    let listed = async || {
+        client.list().await.unwrap().iter().filter(|seen| seen.holders[0].about.is_some()).count()
+    };
+    let all_listed = async || {
+        for _ in 0..1_000 {
+            if listed().await == 1_200 {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        panic!("{} of 1200 locks are listed", listed().await);
+    };
+    all_listed().await;
+    let before = hash_writes(&server);
+    // Meanwhile the registry's life is extended three times.
+    tokio::time::sleep(Duration::from_secs(7)).await;
+    let written = hash_writes(&server) - before;
+    assert!((1..=20).contains(&written), "{written} writes to keep the list alive");
+    let registry: Vec<String> = server.query(&["KEYS", "*client:*"]);
+    server.query::<()>(&["HDEL", &registry[0], &leasehold_wire::registry_field(held[7].claim())]);
+    assert_eq!(listed().await, 1_199);
+    all_listed().await;
+}
+
+/// Servers end the connection of a client that gets messages and reads too much at once.
+#[tokio::test]
+async fn a_list_may_be_larger_than_what_a_server_keeps_for_a_subscribed_client() {
+    const LOCKS: u64 = 20_000;
+    let limit = ["--client-output-buffer-limit", "pubsub", "1mb", "1mb", "1"];
+    let server = RedisServer::start_with(&limit);
+    let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
+    let life = Duration::from_secs(600);
+    let own = ClientRegistry { client: 7, life, about: "{}" };
+    let change = |serial| Change {
+        claim: ClaimId::new(7, serial),
+        age: Duration::ZERO,
+        state: HoldState::Held,
+        token: None,
+        resource: name(&format!("{serial:0200}")),
+    };
+    let changes: Vec<Change> = (0..LOCKS).map(change).collect();
+    let mut locks = redis::pipe();
+    for Change { claim, resource, .. } in &changes {
+        locks.set(space.keys(resource).lock, format!("{claim}+")).ignore();
+    }
+    locks.query::<()>(&mut server.connection()).unwrap();
+    for some in changes.chunks(1_000) {
+        call_script(&server, &registry(&space, own, &[], some));
+    }
+
+    let client = leasehold::Client::connect(&server.url()).await.unwrap();
+    let listed = client.list().await.unwrap();
+
+    assert_eq!(listed.len() as u64, LOCKS);
+    assert!(listed.iter().all(|lock| lock.holders.len() == 1));
+}
+
+#[test]
+fn what_is_known_of_clients_ends_with_the_longest_life_and_never_before() {
+    let server = RedisServer::start();
+    let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
+    let (brief, long) = (Duration::from_millis(400), Duration::from_secs(3600));
+    let hold = |client, life| Detach {
+        claim: ClaimId::new(client, 7),
+        life,
+        token: None,
+        resource: name("r"),
+    };
+    let write = |client| {
+        let client = ClientRegistry { client, life: brief, about: "{}" };
+        call_script(&server, &registry(&space, client, &[], &[]));
+    };
+    let left = |key: &str| server.query::<i64>(&["PTTL", key]);
+    for client in 1..=2 {
+        write(client);
+        call_script(&server, &detach(&space, &hold(client, brief)));
+    }
+    assert!((1..=400).contains(&left(&space.clients())), "{}", left(&space.clients()));
+    let patience = std::time::Instant::now() + Duration::from_secs(20);
+    while !server.keys().is_empty() {
+        assert!(std::time::Instant::now() < patience, "{:?}", server.keys());
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    // A set without an expiry, from an older version, gets one. A longer expiry is never shortened.
+    server.query::<()>(&["ZADD", &space.clients(), "1", "0000000000000009"]);
+    call_script(&server, &detach(&space, &hold(1, long)));
+    write(1);
+    write(2);
+    call_script(&server, &detach(&space, &hold(2, brief)));
+    for key in [space.clients(), space.client(1)] {
+        assert!((3_500_000..=3_600_000).contains(&left(&key)), "{key:?} {}", left(&key));
+    }
+    std::thread::sleep(brief * 2);
+    write(3);
+    let clients: Vec<String> = server.query(&["ZRANGE", &space.clients(), "0", "-1"]);
+    assert_eq!(
+        clients,
+        ["0000000000000003", "0000000000000001"],
+        "the living, though one of them wrote a shorter life since"
+    );
+}
+
+/// Follows a free lock for 3 s, and then sees its first holder. Returns how often the follower read
+/// the lock, and how often it asked for tracking.
+async fn follow(server: &RedisServer) -> (u64, u64) {
+    let follower = leasehold::Client::connect(&server.url()).await.unwrap();
+    let seen = follower.inspect("a").await.unwrap();
+    server.query::<()>(&["CONFIG", "RESETSTAT"]);
+    let mut changed = std::pin::pin!(follower.changed("a", &seen));
+    assert!(tokio::time::timeout(Duration::from_secs(3), &mut changed).await.is_err());
+    let requests = requests(server);
+
+    let _guard = follower.mutex("a").unwrap().acquire().await.unwrap();
+
+    assert_eq!(changed.await.unwrap().holders.len(), 1);
+    (count(&requests, "evalsha"), count(&requests, "exists"))
+}
+
+#[tokio::test]
+async fn a_follower_does_not_poll_while_the_server_tracks_the_lock() {
+    let (reads, _) = follow(&RedisServer::start()).await;
+
+    assert!(reads <= 4, "{reads}");
+}
+
+#[tokio::test]
+async fn a_follower_without_the_permission_to_track_polls_ever_more_rarely() {
+    let server = RedisServer::start();
+    server.query::<()>(&["ACL", "SETUSER", "default", "-client"]);
+
+    let (reads, subscriptions) = follow(&server).await;
+
+    assert!(reads <= 25 && subscriptions <= 1, "{reads} reads, {subscriptions} subscriptions");
+}

@@ -1,0 +1,584 @@
+//! Locks on several servers: wrong set-ups, and the promises while some of the servers fail.
+#![cfg(feature = "redis")]
+
+use crate::support::redis::{RedisServer, count, requests};
+use crate::support::redis_client::{eventually, lasting, name};
+use crate::support::redlock::Servers;
+use leasehold::engine::{ClientInfo, Context, Engine, EventSender, Operation, Reply, Request};
+use leasehold::engines::redis::quorum::RedlockEngine;
+use leasehold::world::World;
+use leasehold::{ClaimId, Client, Error, ErrorKind, GuardState, Mutex, Released};
+use leasehold_core::{ClaimOptions, ReqNo, Want};
+use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::rounds::{side_by_side, ttl};
+use std::time::{Duration, Instant};
+
+const TTL: Duration = Duration::from_secs(1);
+/// The longest lease that a server may have forgotten, so that its quarantine is short.
+const SHORT: &str = "?max_ttl=1500ms";
+
+async fn connect(servers: &Servers) -> Client {
+    connect_to(&servers.url(SHORT)).await
+}
+
+/// A server that restarts does not vote until the test is over.
+async fn connect_for_long(servers: &Servers) -> Client {
+    connect_to(&servers.url("")).await
+}
+
+/// On a busy machine a server may not answer in time, and a quorum is created once all have
+/// answered.
+async fn connect_to(url: &str) -> Client {
+    let begun = Instant::now();
+    loop {
+        match Client::connect(url).await {
+            Ok(client) => return client,
+            Err(error) => assert!(begun.elapsed() < Duration::from_secs(60), "{error}"),
+        }
+    }
+}
+
+fn lock(client: &Client) -> Mutex {
+    client.mutex("a").unwrap().ttl(TTL)
+}
+
+/// The error of a URL or a server that is wrong.
+async fn refused(url: &str) -> Error {
+    let begun = Instant::now();
+    let error = Client::connect(url).await.unwrap_err();
+    assert!(begun.elapsed() < Duration::from_secs(5), "{error} took {:?}", begun.elapsed());
+    error
+}
+
+#[tokio::test]
+async fn a_lock_is_granted_refused_to_a_rival_and_released() {
+    let servers = Servers::start(3);
+    let (one, two) = (connect_for_long(&servers).await, connect_for_long(&servers).await);
+    let (one, two) = (one.mutex("a").unwrap(), two.mutex("a").unwrap());
+
+    let guard = one.try_acquire().await.unwrap().expect("nobody holds");
+    assert!(two.try_acquire().await.unwrap().is_none());
+    let first = guard.token();
+    assert_eq!(guard.release().await.unwrap(), Released::Released);
+
+    let next = two.acquire().await.unwrap();
+    assert!(next.token() > first);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn of_several_clients_that_try_at_once_exactly_one_gets_the_lock() {
+    let servers = Servers::start(3);
+    let mut clients = Vec::new();
+    for _ in 0..6 {
+        clients.push(connect_for_long(&servers).await);
+    }
+    for round in 0..20 {
+        let name = format!("job:{round}");
+        let tries = clients.iter().map(|client| {
+            let lock = client.mutex(&name).unwrap();
+            tokio::spawn(async move { lock.try_acquire().await.unwrap() })
+        });
+        let guards = futures_util::future::join_all(tries.collect::<Vec<_>>()).await;
+        let held = guards.iter().filter(|guard| guard.as_ref().unwrap().is_some()).count();
+        assert_eq!(held, 1, "in round {round}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_that_wait_take_turns() {
+    let servers = Servers::start(3);
+    let inside = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
+    let begun = Instant::now();
+    let mut clients = Vec::new();
+    for _ in 0..4 {
+        let (client, inside) = (connect_for_long(&servers).await, inside.clone());
+        clients.push(tokio::spawn(async move {
+            let mut tokens = Vec::new();
+            for _ in 0..25 {
+                let guard = client.mutex("a").unwrap().acquire().await.unwrap();
+                assert!(
+                    !inside.swap(true, std::sync::atomic::Ordering::SeqCst),
+                    "two clients hold at once"
+                );
+                tokio::time::sleep(Duration::from_millis(2)).await;
+                inside.store(false, std::sync::atomic::Ordering::SeqCst);
+                tokens.push(guard.token());
+                guard.release().await.unwrap();
+            }
+            tokens
+        }));
+    }
+    let mut tokens = Vec::new();
+    for client in clients {
+        tokens.extend(client.await.unwrap());
+    }
+    tokens.sort_unstable();
+    tokens.dedup();
+    assert_eq!(tokens.len(), 100, "each grant has a token of its own");
+    // A hand-off that rests on a waiter's timer takes a beat, which is 2 s.
+    assert!(begun.elapsed() < Duration::from_secs(60), "100 turns took {:?}", begun.elapsed());
+}
+
+#[tokio::test]
+async fn a_minority_that_is_killed_or_frozen_changes_nothing() {
+    let cases =
+        [(3, 0), (3, 1), (5, 1), (5, 2)].map(|(count, frozen)| a_minority_fails(count, frozen));
+    futures_util::future::join_all(cases).await;
+}
+
+async fn a_minority_fails(count: usize, frozen: usize) {
+    // Long enough for a busy machine.
+    let ttl = Duration::from_secs(4);
+    let mut servers = Servers::start(count);
+    let client = connect_for_long(&servers).await;
+    let lock = client.mutex("a").unwrap().ttl(ttl);
+    let before = lock.acquire().await.unwrap();
+    let minority = (count - 1) / 2;
+    for (at, server) in servers.0.iter_mut().rev().take(minority).enumerate() {
+        if at < frozen { server.freeze() } else { server.kill() }
+    }
+    tokio::time::sleep(ttl * 5 / 4).await;
+    assert_eq!(
+        before.state(),
+        GuardState::Held,
+        "renewals go on with {minority} of {count} servers gone"
+    );
+    assert_eq!(before.release().await.unwrap(), Released::Released);
+
+    let late = connect_for_long(&servers).await;
+    let guard =
+        late.mutex("a").unwrap().try_acquire().await.unwrap().expect("the others are a majority");
+    assert!(lock.try_acquire().await.unwrap().is_none());
+    assert_eq!(guard.release().await.unwrap(), Released::Released);
+    servers.0.iter_mut().for_each(RedisServer::thaw_if_frozen);
+}
+
+/// One of the servers has the queue of the waiters.
+#[tokio::test]
+async fn waiters_are_served_though_any_of_the_servers_dies() {
+    for killed in 0..3 {
+        let mut servers = Servers::start(3);
+        let holder = lock(&connect(&servers).await).acquire().await.unwrap();
+        let mut waiters = Vec::new();
+        for _ in 0..4 {
+            let waiter = lock(&connect(&servers).await);
+            waiters.push(tokio::spawn(async move {
+                drop(waiter.acquire().await.unwrap().release().await)
+            }));
+        }
+        tokio::time::sleep(TTL / 4).await;
+        servers.0[killed].kill();
+        holder.release().await.unwrap();
+        let all = futures_util::future::join_all(waiters);
+        let served = tokio::time::timeout(TTL * 20, all).await.expect("all waiters are served");
+        assert!(served.iter().all(Result::is_ok), "{served:?}");
+    }
+}
+
+#[tokio::test]
+async fn waiters_are_served_though_any_of_the_servers_cannot_write() {
+    for full in 0..3 {
+        let servers = Servers::start(3);
+        let (one, two) = (connect_for_long(&servers).await, connect_for_long(&servers).await);
+        let holder = one.mutex("a").unwrap().acquire().await.unwrap();
+        servers.0[full].query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
+        let waiter = two.mutex("a").unwrap();
+        let waiting = tokio::spawn(async move { waiter.acquire().await.unwrap() });
+        tokio::time::sleep(TTL / 4).await;
+        holder.release().await.unwrap();
+        let next = tokio::time::timeout(TTL * 20, waiting).await.expect("the waiter is served");
+        next.unwrap().release().await.unwrap();
+    }
+}
+
+/// Where the waiters of a resource stand, if there are any.
+fn queue_of(servers: &Servers, name: &str) -> Option<usize> {
+    let gate = format!("leasehold:\u{1}gate:{name}");
+    servers.0.iter().position(|server| server.query::<u32>(&["EXISTS", &gate]) == 1)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_next_waiter_is_told_though_the_server_of_the_queue_does_not_vote() {
+    let mut servers = Servers::start(3);
+    let (one, two) = (connect_for_long(&servers).await, connect_for_long(&servers).await);
+    servers.0[0].kill();
+    servers.0[0].restart();
+    let mut hand_offs = Vec::new();
+    for number in 0.. {
+        let name = format!("job:{number}");
+        let holder = one.mutex(&name).unwrap().acquire().await.unwrap();
+        let waiter = two.mutex(&name).unwrap();
+        let waiting = tokio::spawn(async move { waiter.acquire().await.unwrap() });
+        eventually("it waits", || queue_of(&servers, &name).is_some()).await;
+        let counts = queue_of(&servers, &name) == Some(0);
+        let begun = Instant::now();
+        holder.release().await.unwrap();
+        waiting.await.unwrap().release().await.unwrap();
+        hand_offs.extend(counts.then(|| begun.elapsed()));
+        if hand_offs.len() == 5 {
+            break;
+        }
+    }
+    // One that rests on the waiter's timer takes 2 s.
+    assert!(hand_offs.iter().sum::<Duration>() < Duration::from_secs(5), "{hand_offs:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiter_whose_server_is_free_does_not_hurry_while_the_others_are_held() {
+    let servers = Servers::start(3);
+    let holder = connect_for_long(&servers).await.mutex("a").unwrap().acquire().await.unwrap();
+    let waiter = connect_for_long(&servers).await.mutex("a").unwrap();
+    let waiting = tokio::spawn(async move { waiter.acquire().await.unwrap() });
+    eventually("it waits", || queue_of(&servers, "a").is_some()).await;
+    let at = queue_of(&servers, "a").unwrap();
+    servers.0[at].query::<()>(&["DEL", "leasehold:a"]);
+    let other = &servers.0[(at + 1) % 3];
+    let before = count(&requests(other), "evalsha");
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let sent = count(&requests(other), "evalsha") - before;
+    assert!(sent < 50, "{sent} requests in 5 s, and it repeats its own every 2 s");
+    assert!(
+        !waiting.is_finished() && holder.state() == GuardState::Held,
+        "one server is no majority"
+    );
+    holder.release().await.unwrap();
+    waiting.await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+async fn without_a_majority_the_error_names_the_servers_and_nothing_stays_behind() {
+    let mut servers = Servers::start(3);
+    let client = connect(&servers).await;
+    servers.0[0].kill();
+    servers.0[1].kill();
+    let error = lock(&client).acquire_timeout(Duration::from_millis(300)).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unavailable);
+    for server in &servers.0[..2] {
+        assert!(error.to_string().contains(&format!("127.0.0.1:{}", server.port())), "{error}");
+    }
+    let error = refused(&servers.url(SHORT)).await;
+    assert!(error.to_string().contains(&format!("127.0.0.1:{}", servers.0[1].port())), "{error}");
+    let last = &servers.0[2];
+    eventually("the third server keeps no vote", || {
+        last.query::<u32>(&["EXISTS", "leasehold:a"]) == 0
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn before_the_first_use_all_servers_must_answer_once() {
+    let mut servers = Servers::start(3);
+    servers.0[1].kill();
+    let error = refused(&servers.url(SHORT)).await;
+    let place = format!("127.0.0.1:{}", servers.0[1].port());
+    assert!(
+        error.to_string().contains(&place) && error.to_string().contains("first used"),
+        "{error}"
+    );
+    servers.0[1].restart();
+    let guard = lock(&connect(&servers).await).try_acquire().await.unwrap();
+    assert!(guard.is_some(), "nobody holds");
+}
+
+/// A server that forgot its vote would make the rival's majority.
+#[tokio::test]
+async fn a_server_that_restarts_empty_does_not_vote_until_old_leases_have_ended() {
+    for flush in [false, true] {
+        let mut servers = Servers::start(3);
+        let (one, two) = (connect(&servers).await, connect(&servers).await);
+        servers.0[2].kill();
+        let guard = lock(&one).acquire().await.unwrap();
+        servers.0[2].restart();
+        if flush {
+            servers.0[1].query::<()>(&["FLUSHALL"]);
+        } else {
+            servers.0[1].kill();
+            servers.0[1].restart();
+        }
+
+        let until = Instant::now() + TTL;
+        while Instant::now() < until {
+            let rival = lock(&two).try_acquire().await;
+            assert!(
+                !matches!(rival, Ok(Some(_))) || guard.state() == GuardState::Lost,
+                "two clients hold at once"
+            );
+        }
+
+        // Both votes are back in the end.
+        let next = lock(&two)
+            .acquire_timeout(Duration::from_secs(10))
+            .await
+            .unwrap()
+            .expect("the servers vote again");
+        assert!(next.token() > guard.token());
+    }
+}
+
+#[tokio::test]
+async fn a_server_is_refused_that_cannot_be_part_of_the_quorum() {
+    let servers = Servers::start(3);
+    let hosts =
+        servers.0.iter().map(|server| format!("127.0.0.1:{}", server.port())).collect::<Vec<_>>();
+    let url = |third: &RedisServer| {
+        format!("redlock://{},{},127.0.0.1:{}{SHORT}", hosts[0], hosts[1], third.port())
+    };
+
+    let twice =
+        refused(&format!("redlock://{},{},localhost:{}", hosts[0], hosts[1], servers.0[0].port()))
+            .await;
+    assert_eq!(twice.kind(), ErrorKind::Config);
+    assert!(twice.to_string().contains("are the same server"), "{twice}");
+
+    let replica =
+        RedisServer::start_with(&["--replicaof", "127.0.0.1", &servers.0[0].port().to_string()]);
+    let error = refused(&url(&replica)).await;
+    assert!(
+        error.to_string().contains(&format!("127.0.0.1:{} is a replica", replica.port())),
+        "{error}"
+    );
+
+    let forgetful =
+        RedisServer::start_with(&["--maxmemory", "50mb", "--maxmemory-policy", "allkeys-lru"]);
+    let error = refused(&url(&forgetful)).await;
+    assert!(error.to_string().contains("noeviction"), "{error}");
+
+    let locked = RedisServer::start_with(&["--requirepass", "secret"]);
+    let error = refused(&url(&locked)).await;
+    assert_eq!(error.kind(), ErrorKind::Permission);
+    assert!(
+        error.to_string().contains(&locked.port().to_string())
+            && error.to_string().contains("password"),
+        "{error}"
+    );
+
+    let others = Servers::start(3);
+    drop((connect(&others).await, connect(&servers).await));
+    let error = refused(&url(&others.0[2])).await;
+    assert!(
+        error.to_string().contains(&format!("{} belongs to another quorum", others.0[2].port())),
+        "{error}"
+    );
+    let error = refused(&servers.url("?max_ttl=1m")).await;
+    assert!(error.to_string().contains("?max_ttl=1500ms"), "{error}");
+
+    // With the old list and with this one, two clients could have a majority each.
+    let in_its_place = RedisServer::start();
+    let error = refused(&url(&in_its_place)).await;
+    assert_eq!(error.kind(), ErrorKind::Config);
+    assert!(error.to_string().contains("all clients must name the same"), "{error}");
+}
+
+#[tokio::test]
+async fn a_name_belongs_to_one_server_or_to_the_quorum() {
+    let servers = Servers::start(3);
+    let single = Client::connect(&servers.0[1].url()).await.unwrap();
+    let _guard = single.mutex("a").unwrap().acquire().await.unwrap();
+    let client = connect(&servers).await;
+    // A majority may grant before the server in question has answered: then the next claim is told.
+    let error = loop {
+        if let Err(error) = lock(&client).acquire().await {
+            break error;
+        }
+    };
+    assert_eq!(error.kind(), ErrorKind::Config);
+    assert!(error.to_string().contains("in use by a client of redis://"), "{error}");
+}
+
+/// Takes one server away from a lock that is held, and later another one.
+async fn outlives_both(away: fn(&mut RedisServer), back: fn(&mut RedisServer)) {
+    let (mut servers, ttl) = (Servers::start(3), Duration::from_secs(3));
+    let client = connect_to(&servers.url("?max_ttl=3s")).await;
+    let guard = client.mutex("a").unwrap().ttl(ttl).acquire().await.unwrap();
+    away(&mut servers.0[2]);
+    tokio::time::sleep(ttl * 11 / 10).await;
+    back(&mut servers.0[2]);
+    eventually("the server votes for the lock again", || {
+        servers.0[2].query::<u32>(&["EXISTS", "leasehold:a"]) == 1
+    })
+    .await;
+
+    servers.0[0].kill();
+
+    let ends_at = || Instant::now() + guard.remaining();
+    let before = ends_at();
+    eventually("the lock is renewed", || ends_at() > before + ttl / 10).await;
+    let shown = client.inspect("a").await.unwrap().holders.remove(0);
+    assert_eq!(shown.claim, Some(guard.claim()));
+    assert!(shown.token.is_none_or(|token| token == guard.token()), "{shown:?}");
+    let token = guard.token();
+    guard.release().await.unwrap();
+    let next = client.mutex("a").unwrap().ttl(ttl).try_acquire().await.unwrap();
+    assert!(next.expect("the lock is free").token() > token);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_was_away_counts_again_for_a_lock_that_is_held() {
+    let frozen = outlives_both(|server| server.freeze(), |server| server.thaw());
+    let restarted = outlives_both(RedisServer::kill, RedisServer::restart);
+    tokio::join!(frozen, restarted);
+}
+
+#[tokio::test]
+async fn a_new_client_does_not_wait_for_a_frozen_server() {
+    let servers = Servers::start(3);
+    // The quickest of some, since other work on this machine delays the others.
+    let quickest = async || {
+        let mut times = Vec::new();
+        for _ in 0..10 {
+            let begun = Instant::now();
+            connect_for_long(&servers).await;
+            times.push(begun.elapsed());
+        }
+        times.into_iter().min().unwrap()
+    };
+    let whole = quickest().await;
+    servers.0[1].freeze();
+    let frozen = quickest().await;
+    assert!(frozen < whole + Duration::from_millis(50), "{frozen:?}, and {whole:?} before");
+}
+
+/// The client that creates a quorum may reach the servers in another way than those that use it.
+#[tokio::test]
+async fn a_server_that_has_several_names_comes_back_under_any() {
+    let mut servers = Servers::start(3);
+    let other_url = servers.url(SHORT).replace("127.0.0.1", "localhost");
+    drop((connect_to(&other_url).await, connect(&servers).await));
+    servers.0[1].kill();
+    servers.0[1].restart();
+    let client = connect(&servers).await;
+    eventually("the server votes again", || {
+        servers.0[1].query::<String>(&["GET", "leasehold:\u{1}member"]).contains(" votes ")
+    })
+    .await;
+    servers.0[0].kill();
+    assert!(lock(&client).acquire_timeout(Duration::from_secs(20)).await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn permits_are_refused_with_the_reason() {
+    let servers = Servers::start(3);
+    let world = World::with_thread("redlock").unwrap();
+    let about = ClientInfo { host: "here".into(), pid: 1, program: "test".into(), label: None };
+    let context =
+        Context { client: world.random(), world, about, events: EventSender::new(|_| {}) };
+    let engine = RedlockEngine::connect(&servers.url(SHORT), context).await.unwrap();
+    let ask = ClaimOptions { no: ReqNo(1), first: true, wait: false, spare: 0 };
+    let request = Request::new(name("a"), ClaimId::new(1, 1), lasting(), Operation::Claim(ask));
+    let reply = engine.send(Request { want: Want::new(1, 4).unwrap(), ..request });
+    let Some(Reply::Claim(Err(error))) = reply else { panic!("{reply:?}") };
+    assert_eq!(error.kind(), ErrorKind::Unsupported);
+    assert!(error.to_string().contains("one holder at a time"), "{error}");
+}
+
+#[tokio::test]
+async fn a_lease_is_refused_that_is_longer_than_a_quarantine() {
+    let servers = Servers::start(3);
+    let client = connect(&servers).await;
+    let error = lock(&client).ttl(Duration::from_secs(2)).acquire().await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Config);
+    assert!(error.to_string().contains("max_ttl"), "{error}");
+}
+
+/// The decisive test: at the first grant to a rival, the old guard has said that it is lost.
+/// `break_it` separates the holder from a majority, or the majority from all clients.
+fn the_old_guard_is_lost_first(break_it: fn(&[Proxy], &Servers), mend: fn(&[Proxy], &Servers)) {
+    // On a busy machine a holder may lose its lock too early.
+    side_by_side(move |run| {
+        assert!((0..8).any(|_| is_lost_first(run, break_it, mend)), "run {run} was void each time")
+    });
+}
+
+/// False if the lock was lost before anything was broken.
+fn is_lost_first(run: u64, break_it: fn(&[Proxy], &Servers), mend: fn(&[Proxy], &Servers)) -> bool {
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let servers = Servers::start(3);
+    let proxies: Vec<Proxy> = servers.0.iter().map(|server| Proxy::to(server.port())).collect();
+    let hosts =
+        proxies.iter().map(|proxy| format!("127.0.0.1:{}", proxy.port())).collect::<Vec<_>>();
+    let ttl = ttl(run);
+    let (guard, rival) = runtime.block_on(async {
+        let holder = connect_to(&format!("redlock://{}", hosts.join(","))).await;
+        let rival = connect_for_long(&servers).await;
+        let guard = holder.mutex("a").unwrap().ttl(ttl).acquire().await.unwrap();
+        (guard, rival.mutex("a").unwrap().ttl(ttl))
+    });
+    let old = guard.clone();
+    let waiting = runtime.spawn(async move {
+        let next = rival.acquire().await.unwrap();
+        (next, old.state())
+    });
+    std::thread::sleep(ttl * u32::try_from(run % 7).unwrap() / 10);
+    if guard.state() == GuardState::Lost {
+        return false;
+    }
+
+    break_it(&proxies, &servers);
+    runtime.block_on(guard.lost());
+    mend(&proxies, &servers);
+
+    let granted = runtime.block_on(async { tokio::time::timeout(ttl * 40, waiting).await });
+    let (next, old_state) = granted.expect("the rival is granted").unwrap();
+    assert_eq!(old_state, GuardState::Lost);
+    assert!(next.token() > guard.token());
+    true
+}
+
+#[test]
+fn a_holder_that_is_cut_off_from_a_majority_is_lost_before_a_rival_holds() {
+    the_old_guard_is_lost_first(
+        |proxies, _| proxies[1..].iter().for_each(|proxy| proxy.black_hole(true)),
+        |_, _| {},
+    );
+}
+
+#[test]
+fn a_holder_of_a_majority_that_is_frozen_is_lost_before_a_rival_holds() {
+    the_old_guard_is_lost_first(
+        |_, servers| servers.0[1..].iter().for_each(RedisServer::freeze),
+        |_, servers| servers.0[1..].iter().for_each(RedisServer::thaw),
+    );
+}
+
+#[tokio::test]
+async fn an_uncontended_cycle_is_two_requests_to_each_server() {
+    let servers = Servers::start(3);
+    let lock = connect_for_long(&servers).await.mutex("a").unwrap();
+    drop(lock.acquire().await.unwrap().release().await);
+    let scripts =
+        || servers.0.iter().map(|server| count(&requests(server), "evalsha")).collect::<Vec<u64>>();
+    // What the client lets others see of itself is written in the background, at most once a
+    // second.
+    tokio::time::sleep(Duration::from_millis(1_500)).await;
+    let (before, begun) = (scripts(), Instant::now());
+    for _ in 0..100 {
+        lock.acquire().await.unwrap().release().await.unwrap();
+    }
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    let others = 4 + 2 * begun.elapsed().as_secs();
+    for (after, before) in scripts().into_iter().zip(before) {
+        assert!(
+            (200..=200 + others).contains(&(after - before)),
+            "{} requests for 100 cycles",
+            after - before
+        );
+    }
+}
+
+#[cfg(feature = "metrics")]
+#[tokio::test]
+async fn metrics_name_the_server_that_fails() {
+    let mut servers = Servers::start(3);
+    let recorder =
+        std::sync::Arc::new(metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder());
+    let metrics = std::sync::Arc::new(leasehold::observers::Metrics::on(recorder.clone()));
+    let client = Client::builder().observer(metrics).connect(&servers.url(SHORT)).await.unwrap();
+    servers.0[1].kill();
+    let place = format!("127.0.0.1:{}", servers.0[1].port());
+    for _ in 0..5 {
+        lock(&client).acquire().await.unwrap().release().await.unwrap();
+    }
+    let line = format!("leasehold_server_failures_total{{server=\"{place}\"}}");
+    eventually("the failures are counted", || recorder.handle().render().contains(&line)).await;
+}

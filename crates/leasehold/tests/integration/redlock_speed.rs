@@ -1,0 +1,100 @@
+//! The speed of locks on several servers, also far away, and against the published algorithm.
+#![cfg(feature = "redis")]
+
+use crate::support::redis::RedisServer;
+use crate::support::redlock::Servers;
+use leasehold::Client;
+use leasehold_testkit::crowd::{self, Cycle, contend, textbook};
+use leasehold_testkit::proxy::Proxy;
+use std::time::{Duration, Instant};
+
+/// How long each direction takes: much longer than other work on this machine delays it.
+const AWAY: Duration = Duration::from_millis(25);
+
+/// Servers behind proxies.
+struct Distant {
+    servers: Servers,
+    client: Client,
+    _proxies: Vec<Proxy>,
+}
+
+impl Distant {
+    async fn start(count: usize) -> Distant {
+        let servers = Servers::start(count);
+        let proxies: Vec<Proxy> = servers.0.iter().map(|server| Proxy::to(server.port())).collect();
+        let hosts =
+            proxies.iter().map(|proxy| format!("127.0.0.1:{}", proxy.port())).collect::<Vec<_>>();
+        let scheme = if count == 1 { "redis" } else { "redlock" };
+        let client = Client::connect(&format!("{scheme}://{}", hosts.join(","))).await.unwrap();
+        proxies.iter().for_each(|proxy| proxy.delay(AWAY));
+        Distant { servers, client, _proxies: proxies }
+    }
+
+    /// The time of a cycle that nothing else on this machine disturbed: one in ten at least.
+    async fn cycle(&self) -> Duration {
+        let mut times = Vec::new();
+        for _ in 0..11 {
+            let begun = Instant::now();
+            self.client.mutex("a").unwrap().acquire().await.unwrap().release().await.unwrap();
+            times.push(begun.elapsed());
+        }
+        times.sort();
+        times[1]
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn five_distant_servers_take_hardly_longer_than_one() {
+    let (one, five) =
+        (Distant::start(1).await.cycle().await, Distant::start(5).await.cycle().await);
+    println!("one server: {one:?}, five: {five:?}");
+    assert!(five < one * 12 / 10, "one server: {one:?}, five: {five:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_is_frozen_or_killed_slows_nothing_down() {
+    let mut distant = Distant::start(3).await;
+    let whole = distant.cycle().await;
+    distant.servers.0[0].freeze();
+    let frozen = distant.cycle().await;
+    distant.servers.0[0].thaw();
+    distant.servers.0[0].kill();
+    let killed = distant.cycle().await;
+    println!("whole: {whole:?}, one frozen: {frozen:?}, killed: {killed:?}");
+    assert!(
+        frozen.max(killed) < whole * 12 / 10,
+        "whole: {whole:?}, one frozen: {frozen:?}, killed: {killed:?}"
+    );
+}
+
+const MEASURED: Duration = Duration::from_secs(4);
+
+/// What it takes in seconds is measured by `cargo xtask bench`.
+#[test]
+fn a_client_that_waits_is_overtaken_less_often_than_with_textbook_rounds() {
+    let clients =
+        std::env::var("LEASEHOLD_CLIENTS").ok().and_then(|text| text.parse().ok()).unwrap_or(8);
+    let servers = Servers::start(3);
+    let ports: Vec<u16> = servers.0.iter().map(RedisServer::port).collect();
+    let url = servers.url("");
+    // On a busy machine, a round may have too few grants to compare.
+    let holds = (0..4).any(|_| {
+        let theirs = contend((clients, MEASURED), |number| textbook(&ports, number));
+        let ours = contend((clients, MEASURED), |_| ours(&url));
+        println!("{clients} clients: ours {ours:?}, textbook {theirs:?}");
+        ours.p99_overtaken <= theirs.p99_overtaken / 2
+    });
+    assert!(holds, "see the figures above");
+}
+
+/// A client of this library.
+fn ours(url: &str) -> Cycle {
+    let client = leasehold::blocking::Client::connect(url).unwrap();
+    let lock = client.mutex("ours").unwrap();
+    crowd::client(
+        move || lock.acquire().unwrap(),
+        |guard| {
+            guard.release().unwrap();
+        },
+    )
+}

@@ -1,0 +1,113 @@
+//! `Observer`, and those that are ready to use.
+
+use crate::released_f572e2c::LONG;
+use leasehold::observers::{Metrics, Tracing};
+use leasehold::{Client, Failure, Observed, Observer, ResourceName, What};
+use metrics_exporter_prometheus::PrometheusBuilder;
+use std::sync::mpsc::{Sender, channel};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// Sends one word for each event.
+struct Words(Mutex<Sender<&'static str>>);
+
+impl Observer for Words {
+    fn saw(&self, event: &Observed) {
+        let Observed { resource, claim, after, took, what, .. } = event;
+        let is_release = matches!(what, What::Released(_));
+        assert_eq!((resource.as_str(), claim.to_string().len()), ("a", 32));
+        assert!(*after < LONG && took.is_some() == is_release);
+        self.0.lock().unwrap().send(word(what)).unwrap();
+    }
+
+    fn is_prompt(&self) -> bool {
+        true
+    }
+}
+
+fn word(what: &What) -> &'static str {
+    match what {
+        What::Attempt => "attempt",
+        What::Detached => "detached",
+        What::Failed(Failure::Cancelled) => "cancelled",
+        What::Failed(Failure::Error(_)) => "error",
+        What::Failed(Failure::Held) => "held",
+        What::Failed(Failure::GrantTooLate) => "too late",
+        What::Failed(Failure::TimedOut) => "timed out",
+        What::Granted(_) => "granted",
+        What::InDoubt => "in doubt",
+        What::LetGo(_) => "let go",
+        What::Lost(_) => "lost",
+        What::NearMaxHold => "near max_hold",
+        What::Recovered => "recovered",
+        What::Released(_) => "released",
+        What::Renewed => "renewed",
+        What::RenewalFailed(_) => "renewal failed",
+        What::ServerFailed(_) => "server failed",
+        What::Unprotected => "unprotected",
+        What::Waiting { by: _ } => "waiting",
+        _ => "of a later release",
+    }
+}
+
+#[tokio::test]
+async fn an_observer_of_ones_own() {
+    let (told, words) = channel();
+    let builder = Client::builder().observer(Arc::new(Words(Mutex::new(told))));
+    let client = builder.connect("memory:").await.unwrap();
+    let lock = client.mutex("a").unwrap();
+
+    let guard = lock.acquire().await.unwrap();
+    assert!(lock.try_acquire().await.unwrap().is_none());
+    guard.release().await.unwrap();
+
+    let seen = [(); 5].map(|()| words.recv_timeout(LONG).unwrap());
+    assert_eq!(seen, ["attempt", "granted", "attempt", "held", "released"]);
+}
+
+/// The metrics that dashboards and alerts read.
+const METRICS: [&str; 19] = [
+    "leasehold_acquire_seconds",
+    "leasehold_attempts_total",
+    "leasehold_detached_total",
+    "leasehold_failures_total",
+    "leasehold_grants_total",
+    "leasehold_hand_offs_total",
+    "leasehold_held",
+    "leasehold_hold_seconds",
+    "leasehold_in_doubt_total",
+    "leasehold_losses_total",
+    "leasehold_mean_hold_seconds",
+    "leasehold_near_max_hold_total",
+    "leasehold_recovered_total",
+    "leasehold_release_seconds",
+    "leasehold_releases_total",
+    "leasehold_renewal_failures_total",
+    "leasehold_renewals_total",
+    "leasehold_success_ratio",
+    "leasehold_waiting",
+];
+
+#[tokio::test]
+async fn metrics_and_log_events() {
+    let recorder = PrometheusBuilder::new().set_buckets(&Metrics::BUCKETS).unwrap();
+    let recorder = recorder.build_recorder();
+    let (page, recorder) = (recorder.handle(), Arc::new(recorder));
+    let group =
+        |name: &ResourceName| name.as_str().split(':').next().unwrap_or_default().to_owned();
+    let grouped = Metrics::on(recorder.clone()).by(group);
+    let all = Metrics::on(recorder);
+    all.register();
+    Metrics::new().register();
+    let builder = Client::builder().observer(Arc::new(grouped)).observer(Arc::new(Tracing));
+    let client = builder.observer(Arc::new(all)).connect("memory:").await.unwrap();
+
+    client.mutex("order:1").unwrap().acquire().await.unwrap().release().await.unwrap();
+
+    let begun = Instant::now();
+    while METRICS.iter().any(|name| !page.render().contains(&format!("\n{name}"))) {
+        assert!(begun.elapsed() < LONG, "one of {METRICS:?} is missing:\n{}", page.render());
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    assert!(page.render().contains("leasehold_grants_total{group=\"order\"} 1"));
+}

@@ -1,0 +1,191 @@
+//! The stores: all URLs with all their options, and the engines behind them.
+
+use crate::released_f572e2c::{HOUR, LONG};
+use crate::support::redis::RedisServer;
+use leasehold::engine::{Context, Engine};
+use leasehold::engines::memory::MemoryStore;
+use leasehold::engines::redis::diagnose::commands;
+use leasehold::engines::redis::quorum::{RedlockEngine, servers};
+use leasehold::engines::redis::{RedisEngine, RedisOptions, Stream};
+use leasehold::engines::sqlite::{SqliteEngine, default_path};
+use leasehold::engines::{COMPILED, etcd, mysql, open_with_fallback, postgres, zookeeper};
+use leasehold::{
+    Client, Durability, Error, ErrorKind, Fallback, Released, Timing, TransactionCheck,
+};
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// URLs that are understood. No server listens there.
+const URLS: [&str; 14] = [
+    "redis://me:p%40ss@127.0.0.1:1/3?prefix=app%3A",
+    "redis+unix:///no/such.sock?db=3&user=me&password=p&prefix=app%3A",
+    "redis+sentinel://me:p@127.0.0.1:1/mymaster/3?prefix=app%3A&sentinel_user=me&sentinel_password=p",
+    "redis+cluster://me:p@127.0.0.1:1?prefix=app%3A",
+    "redlock://me:p@127.0.0.1:1,127.0.0.1:2,127.0.0.1:3/3?prefix=app%3A&max_ttl=5m",
+    "postgres://me:p%40ss@127.0.0.1:1,127.0.0.1:2/app?schema=locks&connect_timeout=3",
+    "postgresql://127.0.0.1:1/app?tls=off",
+    "postgres://127.0.0.1:1/app?sslmode=disable",
+    "mysql://me:p%40ss@127.0.0.1:1/app?tls=off",
+    "mariadb://127.0.0.1:1/app",
+    "mysql+tls://127.0.0.1:1/app?ca=/no/ca.pem",
+    "mysql://127.0.0.1:1/app?tls=on&ca=/no/ca.pem",
+    "etcd://me:p%40ss@127.0.0.1:1,127.0.0.1:2?prefix=locks/&tls=off",
+    "zookeeper://me:p%40ss@127.0.0.1:1,127.0.0.1:2/app?tls=off",
+];
+
+/// The same with TLS. They name a file that does not exist.
+const TLS_URLS: [&str; 12] = [
+    "rediss://127.0.0.1:1?ca=/no/ca.pem",
+    "rediss+sentinel://127.0.0.1:1/mymaster?ca=/no/ca.pem",
+    "rediss+cluster://127.0.0.1:1?ca=/no/ca.pem",
+    "redlocks://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3?ca=/no/ca.pem",
+    "postgres+tls://127.0.0.1:1/app?ca=/no/ca.pem&cert=/no/cert.pem&key=/no/key.pem",
+    "postgres://127.0.0.1:1/app?tls=on&ca=/no/ca.pem",
+    "postgres://127.0.0.1:1/app?sslmode=require&ca=/no/ca.pem",
+    "postgres://127.0.0.1:1/app?sslmode=verify-full&ca=/no/ca.pem",
+    "etcd+tls://127.0.0.1:1?ca=/no/ca.pem&cert=/no/cert.pem&key=/no/key.pem",
+    "etcd://127.0.0.1:1?tls=on&ca=/no/ca.pem",
+    "zookeeper+tls://127.0.0.1:1?ca=/no/ca.pem&cert=/no/cert.pem&key=/no/key.pem",
+    "zookeeper://127.0.0.1:1?tls=on&ca=/no/ca.pem",
+];
+
+#[tokio::test]
+async fn urls() {
+    for url in URLS {
+        let error = Client::connect(url).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Unavailable, "{url}: {error:?}");
+    }
+    for url in TLS_URLS {
+        let error = Client::connect(url).await.unwrap_err();
+        assert!(error.to_string().contains("/no/ca.pem"), "{url}: {error:?}");
+    }
+}
+
+#[tokio::test]
+async fn engines() {
+    const REDLOCK: &str = "redlock://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3";
+    refuses(|context| postgres::connect("postgres://127.0.0.1:1/app", context)).await;
+    refuses(|context| mysql::connect("mysql://127.0.0.1:1/app", context)).await;
+    refuses(|context| etcd::connect("etcd://127.0.0.1:1", context)).await;
+    refuses(|context| zookeeper::connect("zookeeper://127.0.0.1:1", context)).await;
+    refuses(|context| async {
+        Ok(RedlockEngine::connect(REDLOCK, context).await? as Arc<dyn Engine>)
+    })
+    .await;
+
+    let known = ["memory", "sqlite", "redis", "postgres", "mysql", "etcd", "zookeeper", "redlock"];
+    assert!(known.iter().all(|engine| COMPILED.contains(engine)));
+    assert_eq!(servers("redlock://a,b:2,c/3").unwrap()[1], "redis://b:2/3");
+}
+
+/// Connects by `engine`, where no server listens.
+async fn refuses<F>(engine: impl FnOnce(Context) -> F)
+where
+    F: Future<Output = Result<Arc<dyn Engine>, Error>>,
+{
+    let error = Client::builder().connect_with(engine).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
+}
+
+#[tokio::test]
+async fn a_store_in_memory() {
+    let store = MemoryStore::named("released store");
+    let client = Client::connect("memory:released store").await.unwrap();
+    let lock = client.mutex("a").unwrap().ttl(HOUR);
+
+    let guard = lock.acquire().await.unwrap();
+    store.expire(guard.resource());
+    assert_eq!(guard.release().await.unwrap(), Released::Gone);
+    store.fail(Some(Error::permission("not now")));
+    assert_eq!(lock.try_acquire().await.unwrap_err().kind(), ErrorKind::Permission);
+    store.fail(None);
+    store.freeze();
+    let late = lock.acquire_timeout(Duration::from_millis(10)).await.unwrap_err();
+    assert_eq!(late.kind(), ErrorKind::Unavailable);
+    store.thaw();
+
+    let durable = lock.durable(Durability::Replicas(1)).try_acquire().await.unwrap_err();
+    assert_eq!(durable.kind(), ErrorKind::Unsupported);
+    let open = |context: Context| async { Ok(MemoryStore::new().engine(context)) };
+    assert!(Client::builder().connect_with(open).await.unwrap().list().await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn a_store_with_a_fall_back() {
+    let (first, second) = ("memory:released first", "memory:released second");
+    let builders = [
+        Client::builder().fallback(second),
+        Client::builder().fallback(second.to_owned()),
+        Client::builder().fallback(Fallback::Store(second.to_owned())),
+    ];
+    for builder in builders {
+        let client = builder.connect(first).await.unwrap();
+        let guard = timeout(LONG, client.mutex("a").unwrap().acquire()).await.unwrap().unwrap();
+        assert_eq!(guard.release().await.unwrap(), Released::Released);
+    }
+    let open =
+        |context: Context| open_with_fallback(first, (second.into(), Timing::default()), context);
+    assert!(Client::builder().connect_with(open).await.unwrap().list().await.unwrap().is_empty());
+
+    let alone = Client::builder().fallback(Fallback::LocalUnsafe);
+    let alone = alone.connect("redis://127.0.0.1:1").await.unwrap();
+    assert!(timeout(LONG, alone.mutex("a").unwrap().acquire()).await.unwrap().is_ok());
+}
+
+#[tokio::test]
+async fn a_store_in_a_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("locks.db");
+    let url = format!("sqlite:{}?fs=any", path.display());
+    let open = |context: Context| async { SqliteEngine::open(&url, context) };
+    let client = Client::builder().connect_with(open).await.unwrap();
+    let guard = client.mutex("a").unwrap().acquire().await.unwrap();
+
+    let TransactionCheck { sql, resource, claim, .. } = guard.transaction_check().unwrap();
+    let app = rusqlite::Connection::open_in_memory().unwrap();
+    app.execute("ATTACH DATABASE ?1 AS leasehold", [path.to_str()]).unwrap();
+    assert_eq!(app.execute(&sql, [resource, claim]).unwrap(), 1);
+
+    let other = Client::connect(&format!("sqlite://{}", path.display())).await.unwrap();
+    assert!(other.mutex("a").unwrap().try_acquire().await.unwrap().is_none());
+    assert!(default_path().unwrap().ends_with("leasehold/locks.db"));
+}
+
+#[tokio::test]
+async fn redis_with_options_that_no_url_has() {
+    let server = RedisServer::start();
+    let port = server.port();
+    let connect = move || async move {
+        let stream = TcpStream::connect(("127.0.0.1", port)).await?;
+        Ok(Box::new(stream) as Box<dyn Stream>)
+    };
+    let options = RedisOptions::new().prefix("app:").existing_connections(connect);
+    let open = |context: Context| async {
+        let engine = RedisEngine::connect("redis://a-name", options, context).await?;
+        assert!(engine.warnings().is_empty());
+        Ok(engine as Arc<dyn Engine>)
+    };
+    let client = Client::builder().connect_with(open).await.unwrap();
+
+    let _guard = client.mutex("a").unwrap().acquire().await.unwrap();
+
+    assert_eq!(server.query::<u32>(&["EXISTS", "app:a"]), 1);
+    assert!(commands().any(|command| command == "EVALSHA"));
+    refuses(|context| async {
+        let options = RedisOptions::new().existing_tls_config(tls_config());
+        let engine = RedisEngine::connect("rediss://127.0.0.1:1", options, context).await?;
+        Ok(engine as Arc<dyn Engine>)
+    })
+    .await;
+}
+
+fn tls_config() -> Arc<rustls::ClientConfig> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder = rustls::ClientConfig::builder_with_provider(provider);
+    let builder = builder.with_safe_default_protocol_versions().unwrap();
+    let roots = rustls::RootCertStore::empty();
+    Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
+}

@@ -1,0 +1,29 @@
+//! The stores that the tests run against, one fixture per engine.
+#![cfg_attr(not(feature = "_simulation"), allow(dead_code, reason = "not all engines are built"))]
+
+pub mod broken;
+#[cfg(feature = "redis")]
+pub mod cluster;
+#[cfg(feature = "etcd")]
+pub mod etcd;
+pub mod fallback;
+#[cfg(feature = "kubernetes")]
+pub mod kubernetes;
+pub mod memory;
+#[cfg(feature = "mysql")]
+pub mod mysql;
+#[cfg(feature = "objects")]
+pub mod objects;
+#[cfg(feature = "postgres")]
+pub mod postgres;
+#[cfg(feature = "redis")]
+pub mod redis;
+#[cfg(feature = "redis")]
+pub mod redis_client;
+#[cfg(feature = "redis")]
+pub mod redlock;
+pub mod scenes;
+#[cfg(feature = "sqlite")]
+pub mod sqlite;
+#[cfg(feature = "zookeeper")]
+pub mod zookeeper;

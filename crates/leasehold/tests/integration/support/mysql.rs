@@ -1,0 +1,65 @@
+//! A private MariaDB server, and the engine on it.
+
+use leasehold::ResourceName;
+use leasehold::conformance::{Pending, Store};
+use leasehold::engine::{Context, Engine};
+use leasehold::engines::mysql;
+use leasehold::world::World;
+pub use leasehold_testkit::mysql::MysqlServer;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+
+/// The statements by which an administrator creates a user, with the rights from the documentation.
+fn statements(database: &str) -> String {
+    let rights = include_str!("../../../../../docs/mysql.md")
+        .split("```sql\n")
+        .nth(1)
+        .unwrap()
+        .split("```")
+        .next()
+        .unwrap();
+    let table = include_str!("../../../src/engines/mysql/sql/schema.sql");
+    format!(
+        "CREATE USER IF NOT EXISTS app; CREATE DATABASE {database}; USE {database}; {table}{rights}"
+    )
+}
+
+/// A store of its own: a fresh database of a server that this test process shares.
+pub fn open() -> impl Store {
+    static SERVER: OnceLock<MysqlServer> = OnceLock::new();
+    static DATABASES: AtomicU32 = AtomicU32::new(0);
+    let server = SERVER.get_or_init(MysqlServer::start);
+    let database = format!("d{}", DATABASES.fetch_add(1, Ordering::Relaxed));
+    server.query(&statements(&database));
+    Fixture { server, database, world: World::with_thread("mysql").unwrap() }
+}
+
+struct Fixture {
+    server: &'static MysqlServer,
+    database: String,
+    world: World,
+}
+
+impl Store for Fixture {
+    fn world(&self) -> &World {
+        &self.world
+    }
+
+    fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
+        Box::pin(async move {
+            let connected =
+                mysql::connect(&self.server.url(&self.database).replace("root@", "app@"), context)
+                    .await;
+            connected.unwrap_or_else(|error| panic!("the server must be reachable: {error:?}"))
+        })
+    }
+
+    fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
+        let name: String = resource.as_str().bytes().map(|byte| format!("{byte:02x}")).collect();
+        let table = format!("{}.leasehold_lock", self.database);
+        let left = self
+            .server
+            .query(&format!("SELECT body FROM {table} WHERE name = x'{name}' AND body <> ''"));
+        Box::pin(async { left })
+    }
+}

@@ -1,0 +1,78 @@
+//! A private PostgreSQL server, and the engine on it.
+
+use leasehold::ResourceName;
+use leasehold::conformance::{Pending, Store};
+use leasehold::engine::{Context, Engine};
+use leasehold::engines::postgres;
+use leasehold::world::World;
+pub use leasehold_testkit::postgres::PostgresServer;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+
+/// The statements by which an administrator creates a user, with the rights from the documentation.
+fn statements(schema: &str) -> String {
+    let rights = include_str!("../../../../../docs/postgres.md")
+        .split("```sql\n")
+        .nth(1)
+        .unwrap()
+        .split("```")
+        .next()
+        .unwrap();
+    let tables = concat!(
+        include_str!("../../../src/engines/postgres/sql/schema.sql"),
+        include_str!("../../../src/engines/postgres/sql/tables.sql")
+    )
+    .replace("{schema}", schema);
+    tables
+        + &rights
+            .replace("SCHEMA leasehold", &format!("SCHEMA {schema}"))
+            .replace("leasehold.", &format!("{schema}."))
+}
+
+/// A store of its own: a fresh schema of a server that this test process shares.
+pub fn open() -> impl Store {
+    static SERVER: OnceLock<PostgresServer> = OnceLock::new();
+    static SCHEMAS: AtomicU32 = AtomicU32::new(0);
+    let schema = format!("s{}", SCHEMAS.fetch_add(1, Ordering::Relaxed));
+    let server = SERVER.get_or_init(|| {
+        let server = PostgresServer::start();
+        server.query("CREATE USER app");
+        server
+    });
+    server.query(&statements(&schema));
+    Fixture { server, schema, world: World::with_thread("postgres").unwrap() }
+}
+
+struct Fixture {
+    server: &'static PostgresServer,
+    schema: String,
+    world: World,
+}
+
+impl Store for Fixture {
+    fn world(&self) -> &World {
+        &self.world
+    }
+
+    fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
+        Box::pin(async move {
+            let url = format!(
+                "{}?schema={}",
+                self.server.url().replace("postgres@", "app@"),
+                self.schema
+            );
+            postgres::connect(&url, context)
+                .await
+                .unwrap_or_else(|error| panic!("the server must be reachable: {error:?}"))
+        })
+    }
+
+    fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
+        let name = resource.as_str().replace('\'', "''");
+        let left = self.server.query(&format!(
+            "SELECT body FROM {}.lock WHERE name = '{name}' AND body <> ''",
+            self.schema
+        ));
+        Box::pin(async { left })
+    }
+}

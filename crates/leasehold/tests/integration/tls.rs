@@ -1,0 +1,305 @@
+//! Every network store over TLS: a client accepts only a server that it can verify.
+#![cfg(feature = "tls")]
+
+use crate::support::redis::RedisServer;
+use crate::support::scenes::{acquire, refused};
+use leasehold::{Client, ErrorKind};
+use leasehold_testkit::etcd::EtcdServer;
+use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::postgres::PostgresServer;
+use leasehold_testkit::process::Folder;
+use leasehold_testkit::zookeeper::ZookeeperServer;
+use std::net::TcpListener;
+use std::process::Command;
+
+/// A certificate authority of the test's own, and a key pair for `localhost`.
+struct Certificates(Folder);
+
+impl Certificates {
+    fn new() -> Certificates {
+        Certificates::made_by(
+            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=ca -keyout ca.key -out ca.crt \
+            && openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost -keyout server.key -out server.csr \
+            && printf 'subjectAltName=DNS:localhost' > ext \
+            && openssl x509 -req -days 2 -in server.csr -CA ca.crt -CAkey ca.key -CAcreateserial -extfile ext -out server.crt",
+        )
+    }
+
+    fn made_by(script: &str) -> Certificates {
+        let folder = Folder::new();
+        let output = Command::new("sh")
+            .args(["-c", script])
+            .current_dir(&*folder)
+            .output()
+            .expect("there is a shell");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Certificates(folder)
+    }
+
+    fn path(&self, file: &str) -> String {
+        self.0.join(file).display().to_string()
+    }
+}
+
+/// Checks that a lock works at `url`, which names `localhost` and ends with the option `ca`, and
+/// that the client refuses a server that it cannot verify.
+async fn serves_those_who_can_verify_it(url: &str) {
+    let client = Client::connect(url).await.unwrap_or_else(|error| panic!("{url}: {error:?}"));
+    acquire(&client, "a").await.release().await.unwrap();
+
+    let without_authority = url.split_once(['?', '&']).unwrap().0;
+    let under_another_name = url.replace("localhost", "127.0.0.1");
+    for url in [without_authority, &under_another_name] {
+        let (kind, message) = refused(url).await;
+        assert!(
+            kind == ErrorKind::Config && message.contains("certificate"),
+            "{url}: {kind:?}: {message}"
+        );
+    }
+}
+
+/// A server, and the port where it takes TLS. It asks clients for a certificate unless told
+/// otherwise.
+fn redis_with(certificates: &Certificates, more: &[&str]) -> (RedisServer, u16) {
+    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let [key, certificate, ca] =
+        ["server.key", "server.crt", "ca.crt"].map(|file| certificates.path(file));
+    let options =
+        ["--tls-port", &port.to_string(), "--tls-key-file", &key, "--tls-cert-file", &certificate];
+    let server =
+        RedisServer::start_with(&[&options[..], &["--tls-ca-cert-file", &ca], more].concat());
+    (server, port)
+}
+
+fn redis(certificates: &Certificates) -> (RedisServer, u16) {
+    redis_with(certificates, &["--tls-auth-clients", "no"])
+}
+
+#[tokio::test]
+async fn redis_over_tls() {
+    let certificates = Certificates::new();
+    let (_server, port) = redis(&certificates);
+    serves_those_who_can_verify_it(&format!(
+        "rediss://localhost:{port}?ca={}",
+        certificates.path("ca.crt")
+    ))
+    .await;
+}
+
+#[tokio::test]
+async fn redis_that_asks_for_a_certificate() {
+    let certificates = Certificates::new();
+    let (server, port) = redis_with(&certificates, &[]);
+    let [ca, certificate, key] =
+        ["ca.crt", "server.crt", "server.key"].map(|file| certificates.path(file));
+    let url = format!("rediss://localhost:{port}?ca={ca}");
+
+    let (_, message) = refused(&url).await;
+
+    assert!(message.contains("add ?cert=FILE&key=FILE"), "{message}");
+    let client = Client::connect(&format!("{url}&cert={certificate}&key={key}")).await.unwrap();
+    acquire(&client, "a").await.release().await.unwrap();
+    let (_, message) = refused(&format!("redis://localhost:{port}")).await;
+    assert!(message.contains("write rediss://"), "{message}");
+    drop(server);
+}
+
+#[tokio::test]
+async fn a_certificate_that_may_sign_no_others_vouches_for_itself_only() {
+    let certificates = Certificates::made_by(
+        "printf 'basicConstraints=CA:FALSE\nsubjectAltName=DNS:localhost' > ext \
+        && openssl req -new -nodes -subj /CN=localhost -keyout pin.key -out pin.csr \
+        && openssl x509 -req -days 2 -in pin.csr -signkey pin.key -extfile ext -out pin.crt \
+        && openssl req -new -nodes -subj /CN=localhost -keyout forged.key -out forged.csr \
+        && openssl x509 -req -days 2 -in forged.csr -CA pin.crt -CAkey pin.key -CAcreateserial -extfile ext -out forged.crt \
+        && cp pin.crt ca.crt",
+    );
+    let serve = |certificate: &str| {
+        for end in ["key", "crt"] {
+            let [from, to] = [certificate, "server"].map(|name| format!("{name}.{end}"));
+            std::fs::copy(certificates.path(&from), certificates.path(&to)).unwrap();
+        }
+        let (server, port) = redis(&certificates);
+        (server, format!("rediss://localhost:{port}?ca={}", certificates.path("pin.crt")))
+    };
+
+    let (_forged, url) = serve("forged");
+    let (kind, message) = refused(&url).await;
+    assert!(kind == ErrorKind::Config && message.contains("is not trusted"), "{message}");
+    let (_pinned, url) = serve("pin");
+    let client = Client::connect(&url).await.unwrap();
+    acquire(&client, "a").await.release().await.unwrap();
+}
+
+/// As PostgreSQL's manual makes them. Server and client show the same ones.
+#[tokio::test]
+async fn certificates_of_version_1_are_followed_to_their_root_and_shown_to_a_server() {
+    let certificates = Certificates::made_by(
+        "printf 'basicConstraints=critical,CA:TRUE' > ext \
+        && openssl req -new -nodes -subj /CN=root -keyout ca.key -out ca.csr \
+        && openssl x509 -req -days 2 -in ca.csr -signkey ca.key -extfile ext -out ca.crt \
+        && openssl req -new -nodes -subj /CN=between -keyout between.key -out between.csr \
+        && openssl x509 -req -days 2 -in between.csr -CA ca.crt -CAkey ca.key -CAcreateserial -extfile ext -out between.crt \
+        && openssl req -new -nodes -subj /CN=localhost -keyout server.key -out server.csr \
+        && openssl x509 -req -days 2 -in server.csr -CA between.crt -CAkey between.key -CAcreateserial -out alone.crt \
+        && cat alone.crt between.crt > server.crt",
+    );
+    let (_server, port) = redis_with(&certificates, &[]);
+    let [ca, certificate, key] =
+        ["ca.crt", "server.crt", "server.key"].map(|file| certificates.path(file));
+    let url = format!("rediss://localhost:{port}?ca={ca}&cert={certificate}&key={key}");
+
+    let client = Client::connect(&url).await.unwrap();
+
+    acquire(&client, "a").await.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn redlock_over_tls() {
+    let certificates = Certificates::new();
+    let servers = [redis(&certificates), redis(&certificates), redis(&certificates)];
+    let hosts = servers.each_ref().map(|(_, port)| format!("localhost:{port}")).join(",");
+    serves_those_who_can_verify_it(&format!(
+        "redlocks://{hosts}?ca={}",
+        certificates.path("ca.crt")
+    ))
+    .await;
+}
+
+/// A server with this certificate and its key.
+fn postgres(certificates: &Certificates) -> PostgresServer {
+    let [key, certificate] = ["server.key", "server.crt"].map(|file| certificates.path(file));
+    // The server takes no key that another user owns.
+    let owned = Command::new("chown").args(["postgres", &key]).status().unwrap().success();
+    assert!(owned || !rustix::process::geteuid().is_root());
+    PostgresServer::start_with(&[
+        "ssl=on",
+        &format!("ssl_key_file={key}"),
+        &format!("ssl_cert_file={certificate}"),
+    ])
+}
+
+#[tokio::test]
+async fn postgres_over_tls() {
+    let certificates = Certificates::new();
+    let (server, ca) = (postgres(&certificates), certificates.path("ca.crt"));
+    let url = format!("postgres+tls://postgres@localhost:{}/postgres?ca={ca}", server.port());
+    serves_those_who_can_verify_it(&url).await;
+}
+
+/// As `psql` has them: one checks no name, the other binds the login to the certificate.
+#[tokio::test]
+async fn postgres_with_the_modes_of_its_own_client() {
+    let certificates = Certificates::new();
+    let (server, ca) = (postgres(&certificates), certificates.path("ca.crt"));
+    server.query("CREATE ROLE app LOGIN SUPERUSER PASSWORD 'right'");
+    server.ask_for_password("app");
+    let url = |host: &str, options: &str| {
+        let place = format!("{host}:{}/postgres", server.port());
+        format!("postgres://app:right@{place}?sslrootcert={ca}&{options}")
+    };
+    let (kind, message) = refused(&url("127.0.0.1", "sslmode=verify-full")).await;
+    assert!(
+        kind == ErrorKind::Config
+            && message.contains("is for another host")
+            && message.contains("sslmode=verify-ca"),
+        "{message}"
+    );
+    for url in [
+        url("127.0.0.1", "sslmode=verify-ca"),
+        url("localhost", "sslmode=require&channel_binding=require"),
+    ] {
+        let client = Client::connect(&url).await.unwrap_or_else(|error| panic!("{url}: {error:?}"));
+        acquire(&client, "a").await.release().await.unwrap();
+    }
+
+    server.query(&format!("ALTER SYSTEM SET ssl_ca_file = '{ca}'"));
+    server.begin_rules_with("hostssl all app 127.0.0.1/32 cert");
+    let (_, message) = refused(&url("localhost", "sslmode=verify-full")).await;
+    assert!(message.contains("add sslcert=FILE&sslkey=FILE"), "{message}");
+}
+
+/// The commands of PostgreSQL's manual. The certificates have their host in the subject alone, and
+/// some versions of OpenSSL make the second one in the oldest format.
+#[tokio::test]
+async fn postgres_with_the_certificates_of_its_manual() {
+    let alone = "openssl req -new -x509 -days 2 -nodes -out server.crt -keyout server.key -subj /CN=localhost";
+    let signed = "openssl req -new -x509 -days 2 -nodes -out root.crt -keyout root.key -subj /CN=root \
+        && openssl req -new -nodes -out server.csr -keyout server.key -subj /CN=localhost \
+        && openssl x509 -req -in server.csr -days 2 -CA root.crt -CAkey root.key -CAcreateserial -out server.crt";
+    for (script, root) in [(alone, "server.crt"), (signed, "root.crt")] {
+        let certificates = Certificates::made_by(script);
+        let (server, ca) = (postgres(&certificates), certificates.path(root));
+        let place = format!("localhost:{}/postgres", server.port());
+        let url = format!("postgres+tls://postgres@{place}?sslrootcert={ca}");
+        serves_those_who_can_verify_it(&url).await;
+    }
+}
+
+#[tokio::test]
+async fn mysql_over_tls() {
+    let certificates = Certificates::new();
+    let [key, certificate, ca] =
+        ["server.key", "server.crt", "ca.crt"].map(|file| certificates.path(file));
+    let server = MysqlServer::start_with(&[
+        &format!("--ssl-key={key}"),
+        &format!("--ssl-cert={certificate}"),
+        &format!("--ssl-ca={ca}"),
+    ]);
+    server.query("CREATE DATABASE app");
+    serves_those_who_can_verify_it(&format!(
+        "mysql+tls://root@localhost:{}/app?ca={ca}",
+        server.port()
+    ))
+    .await;
+
+    // MySQL makes a certificate for itself that is for no host.
+    let place = format!("127.0.0.1:{}/app", server.port());
+    let (_, message) = refused(&format!("mysql://root@{place}?ssl-mode=REQUIRED&ca={ca}")).await;
+    assert!(message.contains("ssl-mode=VERIFY_CA"), "{message}");
+    let url = format!("mysql://safe@{place}?ssl-mode=VERIFY_CA&ssl-ca={ca}");
+    server.query("CREATE USER safe REQUIRE X509; GRANT ALL ON app.* TO safe");
+    let (kind, message) = refused(&url).await;
+    assert!(kind == ErrorKind::Permission && message.contains("refuses this user"), "{message}");
+    let client = Client::connect(&format!("{url}&ssl-cert={certificate}&ssl-key={key}")).await;
+    acquire(&client.unwrap(), "a").await.release().await.unwrap();
+
+    server.query("SET GLOBAL require_secure_transport = ON");
+    let (_, message) = refused(&format!("mysql://root@{place}")).await;
+    assert!(message.contains("over TLS only") && message.contains("mysql+tls://"), "{message}");
+}
+
+#[tokio::test]
+async fn etcd_over_tls() {
+    let certificates = Certificates::new();
+    let mut server = EtcdServer::start();
+    let port = server.serve_tls(&certificates.path("server.key"), &certificates.path("server.crt"));
+    let ca = certificates.path("ca.crt");
+    serves_those_who_can_verify_it(&format!("etcd+tls://localhost:{port}?ca={ca}")).await;
+
+    let (_, message) = refused(&format!("etcd+tls://127.0.0.1:{}?ca={ca}", server.port())).await;
+    assert!(message.contains("takes no TLS there, write etcd://"), "{message}");
+}
+
+#[tokio::test]
+async fn zookeeper_over_tls() {
+    let certificates = Certificates::new();
+    let [key, certificate, ca, both] =
+        ["server.key", "server.crt", "ca.crt", "both.pem"].map(|file| certificates.path(file));
+    std::fs::write(
+        &both,
+        [std::fs::read(key).unwrap(), std::fs::read(certificate).unwrap()].concat(),
+    )
+    .unwrap();
+    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let factory = "serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory";
+    let tls = format!(
+        "secureClientPort={port}\nssl.keyStore.location={both}\nssl.trustStore.location={both}\nssl.clientAuth=none"
+    );
+    let server = ZookeeperServer::start_with(&format!("{factory}\n{tls}"));
+    serves_those_who_can_verify_it(&format!("zookeeper+tls://localhost:{port}?ca={ca}")).await;
+
+    let plain = server.url().replace("zookeeper://", "zookeeper+tls://");
+    let (_, message) = refused(&format!("{plain}?ca={ca}")).await;
+    assert!(message.contains("takes no TLS there, write zookeeper://"), "{message}");
+}

@@ -1,0 +1,166 @@
+//! A transaction fails if the lock was lost, and delays the lock's next holder until it ends.
+
+use crate::support::scenes::acquire;
+use leasehold::{Client, ErrorKind, Guard, TransactionCheck};
+use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::postgres::PostgresServer;
+use leasehold_testkit::process::wait_until;
+use rusqlite::Connection;
+use sqlx::{AssertSqlSafe, MySqlPool, PgPool};
+use std::time::Duration;
+
+/// Sells one piece under a lock, by a client for either database.
+macro_rules! sell {
+    ($pool:expr, $check:expr, $before_commit:expr) => {
+        async {
+            let mut transaction = $pool.begin().await?;
+            sqlx::query("UPDATE stock SET pieces = pieces - 1").execute(&mut *transaction).await?;
+            let TransactionCheck { sql, resource, claim, .. } = $check;
+            sqlx::query(AssertSqlSafe(sql))
+                .bind(resource)
+                .bind(claim)
+                .execute(&mut *transaction)
+                .await?;
+            $before_commit.await;
+            transaction.commit().await
+        }
+    };
+}
+
+/// Tests the same on each server: a sale under the lock is committed, and a sale after its loss is
+/// not.
+macro_rules! only_holders_sell {
+    ($url:expr, $pool:expr) => {
+        let (url, pool) = ($url, $pool);
+        sqlx::query("CREATE TABLE stock (pieces int)").execute(&pool).await.unwrap();
+        sqlx::query("INSERT INTO stock VALUES (10)").execute(&pool).await.unwrap();
+        let (client, other) =
+            (Client::connect(url).await.unwrap(), Client::connect(url).await.unwrap());
+        let guard = acquire(&client, "it's one").await;
+
+        sell!(pool, guard.transaction_check().unwrap(), async {}).await.unwrap();
+
+        let rival =
+            sell!(pool, guard.transaction_check().unwrap(), nobody_else_gets(&other, &guard));
+        rival.await.unwrap();
+
+        other.revoke("it's one", true).await.unwrap();
+        let next = acquire(&other, "it's one").await;
+        sell!(pool, guard.transaction_check().unwrap(), async {})
+            .await
+            .expect_err("the lock was lost");
+        sell!(pool, next.transaction_check().unwrap(), async {}).await.unwrap();
+        let left: (i32,) =
+            sqlx::query_as("SELECT pieces FROM stock").fetch_one(&pool).await.unwrap();
+        assert_eq!(left, (7,));
+    };
+}
+
+/// While a transaction is open, even an operator cannot pass the lock on.
+async fn nobody_else_gets(other: &Client, guard: &Guard) {
+    let forced = other.revoke(guard.resource(), true);
+    let taken = tokio::time::timeout(Duration::from_millis(500), forced).await;
+    assert!(!matches!(taken, Ok(Ok(_))), "the lock was taken away during the transaction");
+}
+
+#[tokio::test]
+async fn a_transaction_on_postgres_fails_if_the_lock_was_lost() {
+    let server = PostgresServer::start();
+    only_holders_sell!(&server.url(), PgPool::connect(&server.url()).await.unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_that_is_open_for_long_is_safe_and_blocks_no_other_lock() {
+    let server = PostgresServer::start();
+    let connections = |which: &str| {
+        let ours = "SELECT pid FROM pg_stat_activity WHERE application_name = 'leasehold'";
+        server.query(&format!("{ours} {which} ORDER BY pid"))
+    };
+    let client = Client::connect(&server.url()).await.unwrap();
+    let lock = |name: &str| client.mutex(name).unwrap().ttl(Duration::from_secs(8));
+    let guard = lock("a").acquire().await.unwrap();
+    let pool = PgPool::connect(&server.url()).await.unwrap();
+    let mut transaction = pool.begin().await.unwrap();
+    let TransactionCheck { sql, resource, claim, .. } = guard.transaction_check().unwrap();
+    sqlx::query(AssertSqlSafe(sql))
+        .bind(resource)
+        .bind(claim)
+        .execute(&mut *transaction)
+        .await
+        .unwrap();
+
+    // Beside the lock that is held, another one uses a connection of its own.
+    lock("b").acquire().await.unwrap().release().await.unwrap();
+    let before = connections("");
+    wait_until("no renewal waits for the transaction", || {
+        connections("AND wait_event_type = 'Lock'").len() == 1
+    });
+    lock("c").acquire().await.unwrap().release().await.unwrap();
+
+    assert_eq!(connections(""), before, "a connection was given up");
+    transaction.commit().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_transaction_on_mysql_fails_if_the_lock_was_lost() {
+    let server = MysqlServer::start();
+    server.query("CREATE DATABASE app");
+    only_holders_sell!(&server.url("app"), MySqlPool::connect(&server.url("app")).await.unwrap());
+}
+
+/// The names that a client binds have the collation of its connection, and the record has none.
+#[tokio::test]
+async fn the_check_on_mysql_works_with_the_collation_of_any_client() {
+    let server = MysqlServer::start();
+    server.query("CREATE DATABASE app");
+    let client = Client::connect(&server.url("app")).await.unwrap();
+    let guard = acquire(&client, "a").await;
+    for collation in ["utf8mb4_bin", "utf8mb4_general_ci", "utf8mb4_unicode_ci"] {
+        let pool = MySqlPool::connect(&server.url("app")).await.unwrap();
+        let mut connection = pool.acquire().await.unwrap();
+        let names = format!("SET NAMES utf8mb4 COLLATE {collation}");
+        sqlx::query(AssertSqlSafe(names)).execute(&mut *connection).await.unwrap();
+        let TransactionCheck { sql, resource, claim, .. } = guard.transaction_check().unwrap();
+        let check = sqlx::query(AssertSqlSafe(sql)).bind(resource).bind(claim);
+        check
+            .execute(&mut *connection)
+            .await
+            .unwrap_or_else(|error| panic!("{collation}: {error}"));
+    }
+}
+
+#[tokio::test]
+async fn a_transaction_on_sqlite_fails_if_the_lock_was_lost() {
+    let directory = tempfile::tempdir().unwrap();
+    let (locks, app) = (directory.path().join("locks.db"), directory.path().join("app.db"));
+    let url = format!("sqlite:{}", locks.display());
+    let (client, other) =
+        (Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap());
+    let mut app = Connection::open(app).unwrap();
+    app.execute("ATTACH DATABASE ?1 AS leasehold", [locks.to_str()]).unwrap();
+    app.execute_batch("CREATE TABLE stock (pieces int); INSERT INTO stock VALUES (10)").unwrap();
+    let mut sell = |guard: &Guard| -> rusqlite::Result<()> {
+        let transaction = app.transaction()?;
+        transaction.execute("UPDATE stock SET pieces = pieces - 1", [])?;
+        let check = guard.transaction_check().unwrap();
+        transaction.execute(&check.sql, [check.resource, check.claim])?;
+        transaction.commit()
+    };
+    let guard = acquire(&client, "it's one").await;
+
+    sell(&guard).unwrap();
+    other.revoke("it's one", true).await.unwrap();
+    let next = acquire(&other, "it's one").await;
+    sell(&guard).expect_err("the lock was lost");
+    sell(&next).unwrap();
+
+    assert_eq!(app.query_row("SELECT pieces FROM stock", [], |row| row.get(0)), Ok(8));
+}
+
+#[tokio::test]
+async fn a_store_without_sql_says_what_to_use_instead() {
+    let client = Client::connect("memory:").await.unwrap();
+    let error = acquire(&client, "a").await.transaction_check().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unsupported);
+    assert!(error.to_string().contains("fencing token"), "{error}");
+}

@@ -1,0 +1,88 @@
+//! URLs as the clients and frameworks of each store write them: all lead to the same locks.
+
+use crate::support::scenes::acquire;
+use leasehold::Client;
+
+/// Connects by each of these URLs, in which `PORT` stands for the server's.
+async fn all_lead_to_the_same_lock(port: u16, urls: &[&str]) {
+    let connect = async |url: &str| {
+        let url = url.replace("PORT", &port.to_string());
+        Client::connect(&url).await.unwrap_or_else(|error| panic!("{url}: {error:?}"))
+    };
+    let holder = connect(urls[0]).await;
+    let _guard = acquire(&holder, "a").await;
+    for url in &urls[1..] {
+        let other = connect(url).await.mutex("a").unwrap().try_acquire().await.unwrap();
+        assert!(other.is_none(), "{url} leads to another lock");
+    }
+}
+
+#[cfg(feature = "redis")]
+#[tokio::test]
+async fn of_redis() {
+    let server = crate::support::redis::RedisServer::start();
+    let urls = [
+        "redis://127.0.0.1:PORT/2",
+        "valkey://127.0.0.1:PORT/2",
+        "redis://127.0.0.1:PORT?db=2&protocol=3&decode_responses=True",
+        "redis://localhost:PORT/2?family=4&connectTimeout=500",
+        "REDIS://localhost:PORT?DB=2&max_idle_conns=5",
+    ];
+    all_lead_to_the_same_lock(server.port(), &urls).await;
+}
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn of_postgres() {
+    let server = leasehold_testkit::postgres::PostgresServer::start();
+    server.query("CREATE ROLE app LOGIN SUPERUSER PASSWORD 'p/w?rd'");
+    server.ask_for_password("app");
+    let urls = [
+        "postgres://postgres@127.0.0.1:PORT/postgres",
+        "postgresql://127.0.0.1/postgres?port=PORT&connect_timeout=3",
+        "postgresql:///postgres?host=127.0.0.1,localhost&port=PORT,PORT&user=postgres",
+        "postgres://app:p/w?rd@127.0.0.1:PORT/postgres",
+        "postgresql+asyncpg://postgres@127.0.0.1:PORT/postgres?application_name=web",
+        "postgres://postgres@127.0.0.1:PORT/postgres?pgbouncer=true&connection_limit=1",
+        "postgresql+psycopg://postgres@/postgres?host=127.0.0.1:PORT&host=localhost:PORT",
+        "postgis://postgres@127.0.0.1:PORT/postgres/?ssl=false&SSLMode=Disable",
+    ];
+    all_lead_to_the_same_lock(server.port(), &urls).await;
+}
+
+#[cfg(feature = "mysql")]
+#[tokio::test]
+async fn of_mysql() {
+    let server = leasehold_testkit::mysql::MysqlServer::start();
+    server.query("CREATE DATABASE app; CREATE USER app IDENTIFIED BY 'p/w?rd'");
+    server.query("GRANT ALL ON app.* TO app");
+    let urls = [
+        "mysql://root@127.0.0.1:PORT/app",
+        "mysql2://root@127.0.0.1:PORT/app?encoding=utf8mb4&reconnect=true",
+        "mysql+pymysql://app:p/w?rd@127.0.0.1:PORT/app",
+        "mariadb://root@localhost:PORT/app?ssl-mode=DISABLED",
+        "mysql://root@localhost:PORT/app?client_found_rows=true&tls=false&loc=Local",
+    ];
+    all_lead_to_the_same_lock(server.port(), &urls).await;
+}
+
+#[cfg(feature = "etcd")]
+#[tokio::test]
+async fn of_etcd() {
+    let server = leasehold_testkit::etcd::EtcdServer::start();
+    let urls = [
+        "etcd://127.0.0.1:PORT",
+        "etcd://127.0.0.1:PORT,localhost:PORT/",
+        "ETCD://localhost:PORT?dial_timeout=5",
+    ];
+    all_lead_to_the_same_lock(server.port(), &urls).await;
+}
+
+#[cfg(feature = "zookeeper")]
+#[tokio::test]
+async fn of_zookeeper() {
+    let server = leasehold_testkit::zookeeper::ZookeeperServer::start();
+    let urls =
+        ["zookeeper://127.0.0.1:PORT/apps/web", "zk://127.0.0.1:PORT,localhost:PORT/apps/web/"];
+    all_lead_to_the_same_lock(server.port(), &urls).await;
+}
