@@ -51,7 +51,7 @@ const RULES: [Rule; 7] = [
     Rule { manifest: "crates/leasehold-cli/Cargo.toml", ours: &["leasehold"], others: Others::Any },
     Rule {
         manifest: "crates/leasehold-bench/Cargo.toml",
-        ours: &["leasehold"],
+        ours: &["leasehold", "leasehold-testkit"],
         others: Others::Only(&BENCH),
     },
     Rule {
@@ -61,7 +61,7 @@ const RULES: [Rule; 7] = [
     },
     Rule {
         manifest: "xtask/Cargo.toml",
-        ours: &[],
+        ours: &["leasehold-testkit"],
         others: Others::Only(&["clap", "proc-macro2", "rustix", "syn", "tempfile"]),
     },
 ];
