@@ -7,7 +7,7 @@
 //! | `leasehold/i/CLIENT` | the notifications of one client |
 //! | `leasehold/t/ID` | empty; exists while a [timer](timers) runs |
 //!
-//! etcd has no clock to read, so clients measure the leases: see [`Leases`]. For clients that look
+//! etcd has no clock to read, so clients measure the leases: see `Leases`. For clients that look
 //! only once, an etcd lease removes the record some time after its last holder's lease has ended.
 
 mod messages;

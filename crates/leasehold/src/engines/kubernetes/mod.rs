@@ -4,8 +4,8 @@
 //! holds it and for how long, and the record counts only while they say the same. A lease that
 //! another client holds is a lock that another client holds.
 //!
-//! The server tells when a lease was written; then clients measure the leases: see [`Leases`]
-//! and [`StoreClock`].
+//! The server tells when a lease was written; then clients measure the leases: see `Leases`
+//! and `StoreClock`.
 
 mod api;
 mod cluster;

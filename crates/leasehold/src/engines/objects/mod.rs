@@ -6,7 +6,7 @@
 //!
 //! An object is never deleted, since not every store can do that only if nobody has changed it. A
 //! free one has 34 bytes. `Last-Modified` tells how old a record is; then clients measure the
-//! leases: see [`Leases`] and [`StoreClock`].
+//! leases: see `Leases` and `StoreClock`.
 
 mod clock;
 mod config;

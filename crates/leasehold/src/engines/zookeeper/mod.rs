@@ -6,7 +6,7 @@
 //! | `leasehold/.CLIENT` | the last notifications of one client; ends with its session |
 //!
 //! No lock depends on a session. Each write returns the leader's clock, which tells how old a
-//! record is; then clients measure the leases: see [`Leases`].
+//! record is; then clients measure the leases: see `Leases`.
 
 mod messages;
 mod opener;
