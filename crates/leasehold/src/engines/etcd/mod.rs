@@ -5,7 +5,7 @@
 //! | `leasehold/r/NAME\n` | the record |
 //! | `leasehold/r/NAME\n`, a claim and a number | a waiter's request that was appended later |
 //! | `leasehold/i/CLIENT` | the notifications of one client |
-//! | `leasehold/t/ID` | empty; exists while a [timer](timers) runs |
+//! | `leasehold/t/ID` | empty; exists while a timer runs |
 //!
 //! etcd has no clock to read, so clients measure the leases: see `Leases`. For clients that look
 //! only once, an etcd lease removes the record some time after its last holder's lease has ended.
