@@ -11,14 +11,21 @@ use tokio::time::timeout;
 /// How long the release of one lock may take. If it fails, the lease ends by itself.
 const LIMIT: Duration = Duration::from_secs(2);
 
+/// After so many timeouts in a row, the store counts as down and the other locks are left to expire.
+const MOST_TIMEOUTS: u32 = 3;
+
 /// Releases the locks by their claims, with one client, as `leasehold` would have done. Unless the
 /// job `is_done`, `--min-hold` does not keep others out: another host shall run it.
 pub fn release(holds: &[HeldLock], is_done: bool) {
     let Ok(runtime) = runtime() else { return };
     runtime.block_on(async {
-        let mut client = None;
+        let (mut client, mut timeouts) = (None, 0);
         for hold in holds {
-            let _ = timeout(LIMIT, release_claim(&mut client, hold, is_done)).await;
+            let released = timeout(LIMIT, release_claim(&mut client, hold, is_done)).await;
+            timeouts = if released.is_err() { timeouts + 1 } else { 0 };
+            if timeouts == MOST_TIMEOUTS {
+                break;
+            }
         }
         if let Some(client) = client {
             disconnect(client).await;

@@ -3,7 +3,7 @@
 use crate::support::server::Server;
 use crate::support::{Place, Running, code, err, out, until, until_exists};
 use serde_json::Value;
-use std::process::Output;
+use std::process::{Output, Stdio};
 
 /// Touches the file in its first argument, and ends once there is a file `go`.
 const HOLD: &str = "touch $0; until test -e go; do sleep 0.05; done";
@@ -392,4 +392,30 @@ fn candidates_lead_one_after_the_other_and_again_after_a_loss() {
         assert_eq!(two.end().code(), Some(143), "{}", site.place.read("elect-two.err"));
         drop(watch);
     });
+}
+
+/// A wait for each lock in turn would take minutes.
+#[test]
+fn a_frozen_store_does_not_keep_a_run_of_many_locks_alive() {
+    for is_killed in [false, true] {
+        let place = Place::new();
+        let server = leasehold_testkit::redis::RedisServer::start();
+        let (url, job) = (server.url(), "touch up; until test -e end; do sleep 0.05; done");
+        let mut run = place.leasehold(&["run", "--url", &url]);
+        run.args((0..200).map(|number| format!("lock{number}"))).args(["--", "sh", "-c", job]);
+        let mut run = Running(run.stderr(Stdio::piped()).spawn().unwrap());
+        // The keeper shares this pipe, so it ends with the last process of the run.
+        let mut messages = run.0.stderr.take().unwrap();
+        let reader = std::thread::spawn(move || std::io::copy(&mut messages, &mut std::io::sink()));
+        until_exists(&place.path("up"));
+        server.freeze();
+
+        if is_killed {
+            run.signal("KILL");
+        } else {
+            std::fs::write(place.path("end"), "").unwrap();
+        }
+
+        until("the end of the run and its keeper", || reader.is_finished().then_some(()));
+    }
 }

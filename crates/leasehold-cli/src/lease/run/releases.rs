@@ -10,6 +10,8 @@ use crate::output::stderr::print_message;
 use crate::store::outages::Outages;
 use futures_util::{StreamExt, stream};
 use leasehold::{ClaimInfo, ClaimState, Client, Error, ErrorKind, Guard, Released};
+use std::cell::Cell;
+use std::future::ready;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -19,8 +21,8 @@ const FAREWELL: Duration = Duration::from_secs(5);
 /// The pause before a silent store is asked again.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// How many locks are released at a time.
-const CONCURRENT: usize = 32;
+/// How many locks are released at a time. More would time out in the queue of a slow connection.
+const CONCURRENT: usize = 8;
 
 /// Releases all locks. Returns false if the store did not answer. The command's exit code stands.
 pub async fn release_leases(
@@ -29,15 +31,18 @@ pub async fn release_leases(
     report: &mut RunReport,
 ) -> bool {
     report.not_held(now());
-    let (before, mut is_answered) = (&*report, true);
+    let before = &*report;
     let releases =
         stream::iter(set.into_leases()).map(|lease| release(lease.source, client, before));
-    for answer in releases.buffered(CONCURRENT).collect::<Vec<_>>().await {
-        is_answered &= answer.is_some();
-        let earlier = report.release.replace(answer.unwrap_or("failed").into());
+    // After the first release without an answer, the other locks are left to expire.
+    let is_silent = Cell::new(false);
+    let answers = releases.buffered(CONCURRENT).inspect(|answer| is_silent.set(answer.is_none()));
+    let words: Vec<_> = answers.take_while(|_| ready(!is_silent.get())).collect().await;
+    for word in words.into_iter().flatten().chain(is_silent.get().then_some("failed")) {
+        let earlier = report.release.replace(word.into());
         report.keep_worse_release(earlier);
     }
-    is_answered
+    !is_silent.get()
 }
 
 /// Releases one lease. Returns the word for the report; `None` if the store did not answer.
