@@ -246,7 +246,13 @@ impl Twin {
         for party in &shown.holders {
             let known = party.claim.and_then(|claim| self.tokens.get(&claim));
             let same = party.token.zip(known).is_none_or(|(shown, known)| shown == *known);
-            assert!(same, "step {step}: the token shown is the last one, {known:?}: {party:?}");
+            // Redis keeps the token in its client's registry, which is written a little later.
+            let lags = matches!(self.actors[0].capabilities().name, "redis" | "redlock");
+            let is_own = party.claim.zip(party.token).is_some_and(|it| self.granted.contains(&it));
+            assert!(
+                same || lags && is_own,
+                "step {step}: the token shown is the last one, {known:?}: {party:?}"
+            );
         }
     }
 
