@@ -25,6 +25,9 @@ const LONG_RUNS: &str = "100";
 /// For how many seconds `--long` lets many processes contend for one lock.
 const LONG_CONTENTION: &str = "60";
 
+/// The seeds of randomized tests. Only `--long` leaves them to chance.
+const SEEDS: [&str; 2] = ["LEASEHOLD_SEED", "PROPTEST_RNG_SEED"];
+
 /// How many tests run at once. Most tests wait more than they compute.
 const AT_ONCE: &str = "4";
 
@@ -251,6 +254,9 @@ impl Runner<'_> {
             command
                 .env("LEASEHOLD_FAULT_RUNS", LONG_RUNS)
                 .env("LEASEHOLD_CONTENTION_SECONDS", LONG_CONTENTION);
+        } else {
+            let unset = SEEDS.iter().filter(|seed| env::var_os(seed).is_none());
+            command.envs(unset.map(|seed| (seed, "1")));
         }
         Ok(command)
     }
