@@ -18,6 +18,9 @@ const AFTERMATH: Duration = Duration::from_secs(25);
 /// A store is healthy only if this many round trips fit into a heartbeat interval.
 const ROUND_TRIPS_PER_HEARTBEAT: u32 = 12;
 
+/// On object storage and Kubernetes, further waiters poll outside the queue.
+const LONGEST_HTTP_QUEUE: usize = 32;
+
 /// The promises that the run has broken.
 pub(crate) fn check(scene: &Scene, history: &History) -> Vec<Violation> {
     if !is_fast_enough(scene) {
@@ -241,7 +244,9 @@ impl Checker<'_> {
 
     /// Waiters outside of a full queue look once per heartbeat; those in it every 2 s at least.
     fn longest_hand_off(&self) -> Duration {
-        let is_crowded = self.scene.round_trip * self.scene.jobs.len() as u32 * 16 > self.heartbeat;
+        let is_slow = self.scene.round_trip * self.scene.jobs.len() as u32 * 16 > self.heartbeat;
+        let is_crowded =
+            is_slow || self.scene.store.is_http() && self.scene.hosts.len() > LONGEST_HTTP_QUEUE;
         let outside = heartbeats(self.scene).max().filter(|_| is_crowded).unwrap_or_default() * 4;
         let poll = if self.scene.store.is_http() { SECOND * 2 } else { Duration::ZERO };
         outside + poll + self.slack()
