@@ -123,6 +123,17 @@ impl EtcdServer {
         format!("etcd://127.0.0.1:{}", self.port)
     }
 
+    /// How many gRPC requests the server has received.
+    pub fn requests(&self) -> u64 {
+        let url = format!("http://127.0.0.1:{}/metrics", self.port());
+        let output = Command::new("curl").args(["-sf", "--noproxy", "*", &url]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let metrics = String::from_utf8(output.stdout).unwrap();
+        let counters =
+            metrics.lines().filter(|line| line.starts_with("grpc_server_started_total{"));
+        counters.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+    }
+
     /// The port for clients.
     pub fn port(&self) -> u16 {
         self.port

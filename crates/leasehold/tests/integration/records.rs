@@ -84,34 +84,34 @@ async fn a_client_of_zookeeper_has_three_connections_at_most() {
 }
 
 /// Locks and releases a free lock again and again: a round trip each.
-async fn a_free_lock_and_its_release_take_a_round_trip_each(url: &str, proxy: &Proxy) {
+async fn a_free_lock_and_its_release_take_a_round_trip_each(url: &str, count: impl Fn() -> u64) {
     let lock = Client::connect(url).await.unwrap().mutex("a").unwrap();
     lock.acquire().await.unwrap().release().await.unwrap();
-    let (before, cycles) = (proxy.trips(), 100);
+    let (before, cycles) = (count(), 100);
     for _ in 0..cycles {
         lock.acquire().await.unwrap().release().await.unwrap();
     }
-    let trips = proxy.trips() - before;
+    let trips = count() - before;
     // Now and then the client also removes old records.
     assert!(trips <= cycles * 5 / 2, "{trips} round trips");
 }
 
 /// How many round trips a second there are while 32 claims wait for a lock that is held.
-async fn trips_of_idle_waiters(url: &str, through_proxy: &str, proxy: &Proxy) -> f64 {
+async fn trips_of_idle_waiters(url: &str, through_proxy: &str, count: impl Fn() -> u64) -> f64 {
     let (holder, client) =
         (Client::connect(url).await.unwrap(), Client::connect(through_proxy).await.unwrap());
     let _guard = holder.mutex("a").unwrap().ttl(Duration::from_secs(60)).acquire().await.unwrap();
     let _waiting = wait_in_line(&client, "a", 32).await;
-    let (begun, before) = (clock::now(), proxy.trips());
+    let (begun, before) = (clock::now(), count());
     tokio::time::sleep(Duration::from_secs(6)).await;
-    (proxy.trips() - before) as f64 * 1e9 / (clock::now() - begun) as f64
+    (count() - before) as f64 * 1e9 / (clock::now() - begun) as f64
 }
 
 async fn a_client_costs_little(url: &str, port: u16, most: f64) {
     let proxy = Proxy::to(port);
     let through_proxy = url.replace(&format!(":{port}"), &format!(":{}", proxy.port()));
-    a_free_lock_and_its_release_take_a_round_trip_each(&through_proxy, &proxy).await;
-    let trips = trips_of_idle_waiters(url, &through_proxy, &proxy).await;
+    a_free_lock_and_its_release_take_a_round_trip_each(&through_proxy, || proxy.trips()).await;
+    let trips = trips_of_idle_waiters(url, &through_proxy, || proxy.trips()).await;
     assert!(trips <= most, "{trips} round trips per second");
 }
 
@@ -132,10 +132,16 @@ async fn a_client_costs_mysql_little() {
     a_client_costs_little(&server.url("app"), server.port(), 100.0 + 2.0 * IDLE).await;
 }
 
+/// The server counts, since a proxy cannot tell requests from the pings of HTTP/2.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_costs_etcd_little() {
     let server = EtcdServer::start();
-    a_client_costs_little(&server.url(), server.port(), IDLE).await;
+    let (url, count) = (server.url(), || server.requests());
+
+    a_free_lock_and_its_release_take_a_round_trip_each(&url, count).await;
+    let requests = trips_of_idle_waiters(&url, &url, count).await;
+
+    assert!(requests > 0.0 && requests <= IDLE, "{requests} requests per second");
 }
 
 /// It reads before it writes, since nothing can be appended there.
