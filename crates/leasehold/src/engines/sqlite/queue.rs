@@ -1,7 +1,7 @@
 //! The jobs that wait for the database's thread, and the order in which it takes them.
 //!
 //! Jobs run in the order in which they were handed over, with two exceptions that never reorder the
-//! requests of one claim. Requests for one lock move up to share a transaction. And the heartbeats of
+//! requests of one claim. Queued requests share a transaction, grouped by lock. And the heartbeats of
 //! waiters are admitted a few at a time, so that no number of them delays a renewal or a release.
 
 use super::worker::{Job, too_late};
@@ -57,17 +57,24 @@ impl Queue {
         }
     }
 
-    /// Returns `first`, and takes the next requests for the same lock out of the queue. None of them
+    /// Returns `first` and the requests that share its transaction, grouped by lock. None of them
     /// passes a read or a close.
-    pub(super) fn batch(&mut self, first: Request) -> Vec<Request> {
-        let (now, mut requests, mut others) = (self.world.now(), vec![first], Vec::new());
-        while requests.len() + others.len() < BATCH {
+    pub(super) fn batch(&mut self, first: Request) -> Vec<Vec<Request>> {
+        let (now, mut locks, mut others) = (self.world.now(), vec![vec![first]], Vec::new());
+        for _ in 0..BATCH {
             match self.admitted.pop_front() {
                 Some(job) if job.deadline() <= now => job.refuse(too_late(), &self.events),
-                Some(Job::Request(request)) if request.resource == requests[0].resource => {
-                    requests.push(request)
+                Some(Job::Request(request)) => {
+                    match locks.iter_mut().find(|lock| lock[0].resource == request.resource) {
+                        Some(lock) if delays_hand_off(lock, &request) => {
+                            others.push(Job::Request(request));
+                            break;
+                        }
+                        Some(lock) => lock.push(request),
+                        None => locks.push(vec![request]),
+                    }
                 }
-                Some(job @ (Job::Request(_) | Job::Forget(_))) => others.push(job),
+                Some(job @ Job::Forget(_)) => others.push(job),
                 barrier => {
                     others.extend(barrier);
                     break;
@@ -75,7 +82,7 @@ impl Queue {
             }
         }
         self.put_back(others);
-        requests
+        locks
     }
 
     /// Makes these the next jobs.
@@ -155,6 +162,13 @@ impl Queue {
     fn admit_heartbeat(&mut self, claim: ClaimId) {
         self.admitted.extend(self.heartbeats.remove(&claim).map(Job::Request));
     }
+}
+
+/// True if `next` is a new claim that follows a release. The next holder is only notified after the
+/// commit, and should not wait for the insertion of a waiter.
+fn delays_hand_off(batched: &[Request], next: &Request) -> bool {
+    matches!(next.operation, Operation::Claim(ask) if ask.first)
+        && batched.iter().any(|request| matches!(request.operation, Operation::Release(_)))
 }
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
 //! The thread of an engine that uses the database. It executes the requests of each lock in order.
 
 use super::queue::Queue;
-use super::record::{Executed, Push};
+use super::record::{Executed, Push, Transaction};
 use super::store::Store;
 use super::view;
 use super::wake::{Mailbox, Post};
 use crate::engine::{Context, Event, EventSender, Inspection, Operation, Reply, Request};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::world::World;
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use std::collections::{BTreeSet, VecDeque};
@@ -135,7 +135,10 @@ impl Worker {
         let mut tries = 0;
         let mut pause = || queue.pause(deadline, &mut tries);
         match job {
-            Job::Request(request) => self.execute_requests(request),
+            Job::Request(request) => {
+                let locks = queue.batch(request);
+                self.execute_requests(locks);
+            }
             Job::Resize((resource, permits), _, reply) => {
                 let done = store
                     .write(&mut pause, |transaction| transaction.resize(&resource, permits))
@@ -158,18 +161,19 @@ impl Worker {
         }
     }
 
-    /// Executes a request in one transaction with those that wait for the same lock.
-    fn execute_requests(&mut self, first: Request) {
+    /// Executes the requests for several locks in one transaction: a commit costs more than a request.
+    fn execute_requests(&mut self, locks: Vec<Vec<Request>>) {
         let Worker { queue, store, links } = self;
-        let requests = queue.batch(first);
-        let deadline = requests.iter().fold(Instant::FAR, |end, request| end.min(request.deadline));
-        let mut tries = 0;
+        let deadlines = locks.iter().flatten().map(|request| request.deadline);
+        let (deadline, mut tries) = (deadlines.fold(Instant::FAR, Instant::min), 0);
         let mut pause = || queue.pause(deadline, &mut tries);
-        match store.write(&mut pause, |transaction| transaction.execute(&requests)) {
+        let execute = |transaction: &Transaction<'_>| {
+            locks.iter().map(|lock| transaction.execute(lock)).collect::<Result<Vec<_>, _>>()
+        };
+        match store.write(&mut pause, execute) {
             Ok(executed) => {
-                for (request, Executed { reply, in_use, pushes }) in
-                    requests.into_iter().zip(executed)
-                {
+                let results = locks.into_iter().flatten().zip(executed.into_iter().flatten());
+                for (request, Executed { reply, in_use, pushes }) in results {
                     if let Some(in_use) = in_use {
                         links.events.capacity(request.claim, in_use);
                     }
@@ -177,11 +181,16 @@ impl Worker {
                     links.push(pushes);
                 }
             }
+            // The damaged rows of one lock must not fail the requests for others.
+            Err(error) if locks.len() > 1 && is_damage(&error) => {
+                locks.into_iter().for_each(|lock| self.execute_requests(vec![lock]));
+            }
             Err(error) => {
                 // A request that was not executed and has time left gets another transaction.
                 let has_time =
                     |request: &Request| !error.outcome_unknown() && request.deadline > deadline;
-                let (again, failed): (Vec<_>, Vec<_>) = requests.into_iter().partition(has_time);
+                let (again, failed): (Vec<_>, Vec<_>) =
+                    locks.into_iter().flatten().partition(has_time);
                 queue.put_back(again.into_iter().map(Job::Request).collect());
                 for request in failed {
                     let reply = request.refuse(error.clone().on(NAME));
@@ -190,6 +199,10 @@ impl Worker {
             }
         }
     }
+}
+
+fn is_damage(error: &Error) -> bool {
+    error.kind() == ErrorKind::Config && !error.outcome_unknown()
 }
 
 impl Links {

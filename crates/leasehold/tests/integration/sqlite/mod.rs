@@ -259,6 +259,15 @@ async fn a_damaged_row_is_refused_with_advice_and_harms_no_other_resource() {
     assert_eq!(error.kind(), ErrorKind::Config);
     assert!(error.to_string().contains("damaged"), "{error}");
     client.granted("b", lasting()).await;
+
+    // While the file is busy, these requests queue up for one transaction.
+    let other = site.raw();
+    other.execute_batch("BEGIN IMMEDIATE").unwrap();
+    let claims = ["c", "d", "a", "e"].map(|name| client.engine.claim(client.call(name, lasting())));
+    let commit = async { other.execute_batch("COMMIT").unwrap() };
+    let (replies, ()) = tokio::join!(biased; futures_util::future::join_all(claims), commit);
+    let succeeded: Vec<bool> = replies.iter().map(Result::is_ok).collect();
+    assert_eq!(succeeded, [true, true, false, true]);
 }
 
 #[test]
