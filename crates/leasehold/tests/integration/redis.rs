@@ -139,6 +139,42 @@ async fn a_foreign_clients_lock_excludes_and_may_have_no_end() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiter_polls_a_foreign_holder_between_its_heartbeats() {
+    let server = RedisServer::start();
+    let client = leasehold::Client::connect(&server.url()).await.unwrap();
+    server.query::<()>(&["SET", "leasehold:r", "another library", "PX", "600000"]);
+    let scripts = || {
+        let stats: String = server.query(&["INFO", "commandstats"]);
+        let calls = stats.split("cmdstat_evalsha:calls=").nth(1);
+        calls.map_or(0, |rest| rest.split(',').next().unwrap().parse::<u128>().unwrap())
+    };
+
+    let (started, lock) = (std::time::Instant::now(), client.mutex("r").unwrap());
+    let waiter = tokio::spawn(async move { lock.acquire().await });
+    while scripts() < 20 {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    let (calls, waited) = (scripts(), started.elapsed());
+    server.query::<()>(&["DEL", "leasehold:r"]);
+
+    // Heartbeats alone would need more than 30 s for these calls.
+    assert!(waited < Duration::from_secs(20), "{waited:?}");
+    assert!(calls <= waited.as_millis() / 100 + 6, "{calls} calls in {waited:?}");
+    assert!(waiter.await.unwrap().unwrap().check(Duration::ZERO).is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_redisson_lock_under_the_same_key_is_named_with_the_way_to_migrate() {
+    let server = RedisServer::start();
+    let client = leasehold::Client::connect(&server.url()).await.unwrap();
+    server.query::<()>(&["HSET", "leasehold:r", "owner:1", "1"]);
+
+    let error = client.mutex("r").unwrap().acquire().await.unwrap_err().to_string();
+
+    assert!(error.contains("Redisson") && error.contains("take both locks"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_foreign_clients_lock_is_left_as_it_is_also_if_its_value_has_as_many_digits_as_a_claim() {
     let server = RedisServer::start();
     let client = Client::join(&server.url()).await;

@@ -169,7 +169,10 @@ fn refusal(code: &str, detail: &str, (what, space): (&'static str, &Space)) -> E
         "MOVED" | "ASK" | "CROSSSLOT" | "TRYAGAIN" => {
             Error::unsupported("the server is a node of a cluster: write redis+cluster://")
         }
-        "WRONGTYPE" => Error::config("this name is in use by a key of another kind"),
+        "WRONGTYPE" => Error::config(
+            "this name is in use by a key of another kind, such as a Redisson lock: use another \
+             ?prefix=, and take both locks while you migrate (in Java: leasehold-migration)",
+        ),
         "NOSCRIPT" => Error::unsupported("the server forgets scripts and refuses EVAL"),
         "ERR"
             if detail.starts_with("The user executing the script")
