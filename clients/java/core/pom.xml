@@ -1,0 +1,14 @@
+<?xml version="1.0" encoding="UTF-8"?>
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <modelVersion>4.0.0</modelVersion>
+
+  <parent>
+    <groupId>dev.leasehold</groupId>
+    <artifactId>leasehold-parent</artifactId>
+    <version>0.1.0</version>
+  </parent>
+
+  <artifactId>leasehold-core</artifactId>
+  <name>Leasehold client</name>
+  <description>The Java client of Leasehold, without dependencies and without the binary</description>
+</project>

@@ -1,0 +1,91 @@
+package dev.leasehold;
+
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.Condition;
+
+/** Reduces the seven ways to lock to one. */
+abstract class AbstractLeaseLock implements LeaseLock {
+  /**
+   * How to lock. The spans are in nanoseconds, or {@link Clock#NEVER}.
+   *
+   * @param lease 0 stands for the lease in the lock's options
+   */
+  record Terms(long timeout, long lease, boolean isInterruptible) {}
+
+  abstract boolean enter(Terms terms) throws InterruptedException;
+
+  @Override
+  public final void lock() {
+    lock(0, TimeUnit.SECONDS);
+  }
+
+  @Override
+  public final void lock(long leaseTime, TimeUnit unit) {
+    enterUninterruptibly(Clock.NEVER, nanos(leaseTime, unit));
+  }
+
+  @Override
+  public final void lockInterruptibly() throws InterruptedException {
+    lockInterruptibly(0, TimeUnit.SECONDS);
+  }
+
+  @Override
+  public final void lockInterruptibly(long leaseTime, TimeUnit unit) throws InterruptedException {
+    enterInterruptibly(Clock.NEVER, nanos(leaseTime, unit));
+  }
+
+  @Override
+  public final boolean tryLock() {
+    return enterUninterruptibly(0, 0);
+  }
+
+  @Override
+  public final boolean tryLock(long waitTime, TimeUnit unit) throws InterruptedException {
+    return tryLock(waitTime, 0, unit);
+  }
+
+  @Override
+  public final boolean tryLock(long waitTime, long leaseTime, TimeUnit unit)
+      throws InterruptedException {
+    return enterInterruptibly(nanos(waitTime, unit), nanos(leaseTime, unit));
+  }
+
+  @Override
+  public final Condition newCondition() {
+    throw new UnsupportedOperationException("a distributed lock has no conditions");
+  }
+
+  @Override
+  public final long getToken() {
+    return currentHold()
+        .orElseThrow(
+            () ->
+                new IllegalMonitorStateException(
+                    "this thread has not locked \"" + getName() + "\""))
+        .token();
+  }
+
+  private boolean enterInterruptibly(long timeout, long lease) throws InterruptedException {
+    if (Thread.interrupted()) {
+      throw new InterruptedException();
+    }
+    return enter(new Terms(timeout, lease, true));
+  }
+
+  private boolean enterUninterruptibly(long timeout, long lease) {
+    try {
+      return enter(new Terms(timeout, lease, false));
+    } catch (InterruptedException e) {
+      throw new AssertionError(e);
+    }
+  }
+
+  private static long nanos(long span, TimeUnit unit) {
+    return Math.max(unit.toNanos(span), 0);
+  }
+
+  @Override
+  public String toString() {
+    return "LeaseLock[" + getName() + "]";
+  }
+}

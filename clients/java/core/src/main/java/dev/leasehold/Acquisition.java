@@ -1,0 +1,327 @@
+package dev.leasehold;
+
+import dev.leasehold.LockListener.Failure;
+import java.time.Duration;
+import java.time.Instant;
+import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.Consumer;
+import java.util.function.Function;
+import java.util.stream.Collectors;
+import org.jspecify.annotations.Nullable;
+
+/** One wait for a lock. It survives stale grants and restarts of the agent (rules 3 and 10). */
+@SuppressWarnings("FutureReturnValueIgnored") // each dependent stage reports through `result`
+final class Acquisition {
+  /** How long a wait without a timeout tolerates a store that has never answered. */
+  private static final long FIRST_CONTACT = 10 * Clock.SECOND;
+
+  /** A grant with less time left is checked before user code starts. */
+  private static final long LEAST_LEFT = 50 * Clock.MILLISECOND;
+
+  /** How many grants may expire unused, as with a lease of a millisecond. */
+  private static final int MOST_STALE = 10;
+
+  /** How many agents in a row may fail, even if there is time left. */
+  private static final int MOST_RESTARTS = 3;
+
+  private final Client client;
+  private final String name;
+  private final String fields;
+  private final LockOptions options;
+  private final long began = Clock.now();
+  private final long until;
+
+  /**
+   * Empty if the lock was busy. Only this class waits for it, so no user code runs on the reader.
+   */
+  private final CompletableFuture<Optional<AgentHold>> result = new CompletableFuture<>();
+
+  private final ReentrantLock lock = new ReentrantLock();
+  private @Nullable AgentHold current;
+
+  // One attempt follows the other, so these have one user at a time.
+  private int staleGrants;
+  private int restarts;
+  private long pause = 25 * Clock.MILLISECOND;
+
+  Acquisition(Client client, String name, LockOptions options) {
+    this(client, name, "\"name\":" + Json.quote(name), options);
+  }
+
+  private Acquisition(Client client, String name, String target, LockOptions options) {
+    this.client = client;
+    this.name = name;
+    this.fields = "\"do\":\"acquire\"," + target + options.fields();
+    this.options = options;
+    this.until = Clock.after(began, options.timeoutNanos());
+  }
+
+  static Acquisition ofAll(Client client, List<String> names, LockOptions options) {
+    if (names.isEmpty()) {
+      throw new IllegalArgumentException("at least one name is required");
+    }
+    String list = names.stream().map(Json::quote).collect(Collectors.joining(","));
+    return new Acquisition(client, names.get(0), "\"names\":[" + list + "]", options);
+  }
+
+  /** Waits for the hold. An interrupt cancels the wait, and leaves nothing held. */
+  Optional<AgentHold> await() throws InterruptedException {
+    if (Thread.interrupted()) {
+      throw new InterruptedException();
+    }
+    start();
+    try {
+      return deliver(result.get(), Thread.currentThread());
+    } catch (InterruptedException e) {
+      cancel();
+      throw e;
+    } catch (ExecutionException e) {
+      throw report(Threads.unwrap(e));
+    }
+  }
+
+  Optional<AgentHold> awaitUninterruptibly() {
+    start();
+    try {
+      return deliver(result.join(), Thread.currentThread());
+    } catch (CompletionException e) {
+      throw report(Threads.unwrap(e));
+    }
+  }
+
+  /** Returns a future for the user. If they complete or cancel it first, nothing stays held. */
+  <T> CompletableFuture<T> async(Function<Optional<AgentHold>, T> convert) {
+    if (options.interrupts()) {
+      throw new IllegalArgumentException("interruptOnLoss() needs a blocking method; use onLost()");
+    }
+    CompletableFuture<T> future = new CompletableFuture<>();
+    start();
+    result.whenCompleteAsync((hold, error) -> handOver(future, convert), Threads::execute);
+    future.whenComplete(
+        (value, error) -> {
+          if (result.cancel(false)) {
+            cancel();
+          }
+        });
+    return future;
+  }
+
+  private <T> void handOver(CompletableFuture<T> future, Function<Optional<AgentHold>, T> convert) {
+    if (result.isCancelled()) {
+      return;
+    }
+    try {
+      Optional<AgentHold> hold = deliver(result.join(), null);
+      if (!future.complete(convert.apply(hold))) {
+        hold.ifPresent(AgentHold::releaseAsync);
+      }
+    } catch (CompletionException e) {
+      future.completeExceptionally(report(Threads.unwrap(e)));
+    } catch (LockBusyException e) {
+      future.completeExceptionally(e);
+    }
+  }
+
+  LockBusyException busy() {
+    long waited = Clock.millis(options.timeoutNanos());
+    return new LockBusyException(
+        "the lock \""
+            + name
+            + "\" is held by another owner"
+            + (waited > 0 ? ", and was not free within " + waited + " ms" : ""));
+  }
+
+  private void start() {
+    client.emit(listener -> listener.onAttempt(name));
+    attempt();
+    if (until == Clock.NEVER && !client.hasSeenStore()) {
+      Threads.schedule(FIRST_CONTACT, this::probeStore);
+    }
+  }
+
+  /** The URL of a store that has never answered is probably wrong: an error beats a hang. */
+  private void probeStore() {
+    if (result.isDone() || client.hasSeenStore() || client.isClosed()) {
+      return;
+    }
+    client
+        .probe()
+        .thenAccept(
+            answer -> {
+              if (answer.toException() instanceof UnavailableException error
+                  && result.completeExceptionally(error)) {
+                abandonCurrent();
+              }
+            });
+  }
+
+  private void attempt() {
+    lock.lock();
+    try {
+      if (result.isDone()) {
+        return;
+      }
+      Connection connection = client.connection();
+      AgentHold hold = new AgentHold(connection, name, options);
+      current = hold;
+      long sent = Clock.now();
+      String wait =
+          until == Clock.NEVER ? "" : ",\"wait_ms\":" + Clock.millis(Math.max(until - sent, 0));
+      hold.request(fields + wait, until, answer -> onAnswer(connection, hold, sent, answer));
+    } catch (IllegalStateException closed) {
+      result.completeExceptionally(closed);
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  private void onAnswer(Connection connection, AgentHold hold, long sent, Message answer) {
+    if (client.isClosed()) {
+      hold.abandon();
+      result.completeExceptionally(Client.closedException());
+    } else if (answer.isError()) {
+      hold.abandon(); // a silent agent may still grant it
+      onError(connection, answer.toException());
+    } else if (answer.has("token")) {
+      onStoreAnswer(answer);
+      hold.onGrant(answer, sent);
+      if (hold.left() > LEAST_LEFT) {
+        succeed(hold);
+      } else {
+        hold.sendCheck("", checked -> onChecked(hold));
+      }
+    } else {
+      onStoreAnswer(answer);
+      hold.forget();
+      result.complete(Optional.empty());
+    }
+  }
+
+  private void onStoreAnswer(Message answer) {
+    client.onStoreAnswered();
+    answer.list("warnings", String.class).forEach(Threads::warn);
+    for (Message other : answer.list("capacities", Message.class)) {
+      Threads.warn(
+          "the lock \"%s\" is in use with %d permits, not %d; the number in use counts"
+              .formatted(other.text("name"), other.number("in_use"), other.number("wanted")));
+    }
+  }
+
+  private void onChecked(AgentHold hold) {
+    if (hold.isHeld()) {
+      succeed(hold);
+      return;
+    }
+    hold.abandon();
+    if (++staleGrants < MOST_STALE) {
+      attempt();
+    } else {
+      String why = "each of its grants expired before it could be used; is the lease too short?";
+      result.completeExceptionally(
+          new LockLostException(name, LossReason.LEASE_ENDED, why, Instant.now()));
+    }
+  }
+
+  private void succeed(AgentHold hold) {
+    hold.startSupervision();
+    if (!result.complete(Optional.of(hold))) {
+      hold.abandon();
+    }
+  }
+
+  private void onError(Connection connection, LeaseholdException error) {
+    if (!(error instanceof UnavailableException && connection.hasEnded())) {
+      result.completeExceptionally(error);
+      return;
+    }
+    long limit = until == Clock.NEVER && !client.hasSeenStore() ? began + FIRST_CONTACT : until;
+    long left = limit - Clock.now();
+    boolean wasServing = connection.version() > 0;
+    // A shared agent may be restarting, but a binary that does not start will not start later.
+    boolean mayRecover = wasServing || client.settings.agent() != null;
+    restarts = wasServing && left > 0 ? 0 : restarts + 1;
+    if (left > 0
+        ? mayRecover || restarts < MOST_RESTARTS
+        : wasServing && restarts < MOST_RESTARTS) {
+      pause = Math.min(2 * pause, Clock.SECOND);
+      Threads.schedule(Math.min(pause, left), this::attempt);
+    } else {
+      result.completeExceptionally(error);
+    }
+  }
+
+  private void cancel() {
+    result.cancel(false);
+    abandonCurrent();
+    emitFailure(Failure.CANCELLED);
+  }
+
+  private void abandonCurrent() {
+    lock.lock();
+    try {
+      if (current != null) {
+        current.abandon();
+      }
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  /** Connects a hold with the user's callbacks, just before user code gets it. */
+  private Optional<AgentHold> deliver(Optional<AgentHold> outcome, @Nullable Thread thread) {
+    if (outcome.isEmpty()) {
+      emitFailure(options.timeoutNanos() == 0 ? Failure.HELD : Failure.TIMEOUT);
+      return outcome;
+    }
+    AgentHold hold = outcome.get();
+    if (!client.listeners.isEmpty()) {
+      long granted = Clock.now();
+      client.emit(listener -> listener.onAcquired(name, Duration.ofNanos(granted - began)));
+      hold.onReleased(() -> client.emit(it -> it.onReleased(name, since(granted))));
+      hold.onLost(loss -> client.emit(it -> it.onLost(name, loss.reason(), since(granted))));
+    }
+    Consumer<? super LockLostException> callback = options.lossCallback();
+    if (callback != null) {
+      hold.onLost(callback);
+    }
+    if (thread != null && options.interrupts()) {
+      hold.setThread(thread, false);
+      hold.onLost(loss -> hold.interruptHolder());
+    }
+    return outcome;
+  }
+
+  private RuntimeException report(RuntimeException error) {
+    emitFailure(failureOf(error));
+    return error;
+  }
+
+  private static Failure failureOf(RuntimeException error) {
+    if (error instanceof UnavailableException) {
+      return Failure.UNAVAILABLE;
+    }
+    if (error instanceof InvalidRequestException) {
+      return Failure.CONFIG;
+    }
+    if (error instanceof PermissionDeniedException) {
+      return Failure.PERMISSION;
+    }
+    if (error instanceof UnsupportedRequestException) {
+      return Failure.UNSUPPORTED;
+    }
+    return error instanceof IllegalStateException ? Failure.CANCELLED : Failure.OTHER;
+  }
+
+  private void emitFailure(Failure failure) {
+    client.emit(listener -> listener.onFailed(name, failure, since(began)));
+  }
+
+  private static Duration since(long instant) {
+    return Duration.ofNanos(Clock.now() - instant);
+  }
+}

@@ -1,0 +1,500 @@
+package dev.leasehold;
+
+import java.time.Duration;
+import java.time.Instant;
+import java.time.temporal.ChronoUnit;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.Consumer;
+import org.jspecify.annotations.Nullable;
+
+/** The state of one {@code acquire} request, which keeps the rules in docs/agent.md. */
+final class AgentHold implements Hold {
+  /** How long the one check after a pause may take (rule 4). */
+  private static final long GRACE = 200 * Clock.MILLISECOND;
+
+  /** The shortest time between two checks, as a deadline that does not move comes closer. */
+  private static final long SHORTEST_INTERVAL = 10 * Clock.MILLISECOND;
+
+  /** A deadline this close to the end of the lease is that end. */
+  private static final long LEASE_TOLERANCE = 250 * Clock.MILLISECOND;
+
+  private enum State {
+    WAITING,
+    HELD,
+    /** Released or lost. */
+    OVER
+  }
+
+  private record Loss(LossReason reason, String why, Instant time) {}
+
+  private final Connection connection;
+  private final long id;
+  private final String name;
+  private final LockOptions options;
+  private final ReentrantLock lock = new ReentrantLock();
+  private final List<Consumer<? super LockLostException>> callbacks = new ArrayList<>();
+
+  // These are written under the lock.
+  private volatile State state = State.WAITING;
+  private volatile Message grant = Message.unavailable("");
+  private volatile long deadline;
+  private volatile long leaseEnd = Clock.NEVER;
+  private volatile @Nullable Loss loss;
+  private volatile @Nullable Thread thread;
+  private volatile boolean isThreadBound;
+  private volatile @Nullable Runnable onReleased;
+
+  // These are used only under the lock.
+  private long checkAt;
+  private int openChecks;
+  private long graceEnd = Clock.NEVER;
+  private @Nullable CompletableFuture<Boolean> afterGrace;
+  private boolean isReleased;
+  private boolean isSupervised;
+
+  AgentHold(Connection connection, String name, LockOptions options) {
+    this.connection = connection;
+    this.id = connection.nextId();
+    this.name = name;
+    this.options = options;
+  }
+
+  /**
+   * Sends the request. The hold is registered first, since its loss may follow the grant at once.
+   */
+  void request(String fields, long limit, Consumer<Message> onAnswer) {
+    connection.holds().put(id, this);
+    connection.send(id, fields, new Connection.Call(limit, onAnswer));
+  }
+
+  /** Takes the grant for a request that was sent at {@code sent}. */
+  void onGrant(Message answer, long sent) {
+    locked(
+        () -> {
+          if (state == State.WAITING) {
+            grant = answer;
+            leaseEnd = Clock.after(Clock.now(), options.leaseNanos());
+            setDeadline(sent, answer);
+            state = State.HELD;
+          }
+        });
+  }
+
+  /** Begins to watch the deadline. Until then, a stale grant may wait for its check. */
+  void startSupervision() {
+    locked(
+        () -> {
+          isSupervised = true;
+          connection.watchdog().wakeBy(Math.min(checkAt, deadline));
+        });
+  }
+
+  /** Drops a request that the agent has refused. */
+  void forget() {
+    connection.holds().remove(id);
+  }
+
+  /** Cancels the wait, or releases a grant that has not reached the user. */
+  void abandon() {
+    locked(
+        () -> {
+          state = State.OVER;
+          isReleased = true;
+          forget();
+          connection.release(id, answer -> {});
+        });
+  }
+
+  void abandonIfWaiting() {
+    locked(
+        () -> {
+          if (state == State.WAITING) {
+            abandon();
+          }
+        });
+  }
+
+  /** Names the thread that acquired the hold, and whether only that thread can release it. */
+  void setThread(Thread acquirer, boolean isBound) {
+    thread = acquirer;
+    isThreadBound = isBound;
+  }
+
+  void onReleased(Runnable callback) {
+    Runnable earlier = onReleased;
+    onReleased =
+        earlier == null
+            ? callback
+            : () -> {
+              earlier.run();
+              callback.run();
+            };
+  }
+
+  /** Interrupts the acquiring thread, unless it has left the critical section. */
+  void interruptHolder() {
+    locked(
+        () -> {
+          Thread holder = thread;
+          if (holder != null && !isReleased) {
+            holder.interrupt();
+          }
+        });
+  }
+
+  /** Does what is due, and returns when to come back. */
+  long supervise(long now) {
+    lock.lock();
+    try {
+      if (state != State.HELD || !isSupervised) {
+        return Clock.NEVER;
+      }
+      warnOfDeadThread();
+      if (now >= deadline) {
+        return expire(now);
+      }
+      // A little early, so that the checks of many holds share a sweep.
+      if (openChecks == 0 && now >= checkAt - (deadline - checkAt) / 8) {
+        sendCheck("", answer -> {});
+      }
+      return openChecks == 0 ? Math.min(checkAt, deadline) : deadline;
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  private void warnOfDeadThread() {
+    Thread holder = thread;
+    if (isThreadBound && holder != null && leaseEnd == Clock.NEVER && !holder.isAlive()) {
+      isThreadBound = false;
+      Threads.warn(
+          ("the thread \"%s\" has terminated without unlocking \"%s\";"
+                  + " the lock is renewed until forceUnlock() or the exit of this JVM")
+              .formatted(holder.getName(), name));
+    }
+  }
+
+  /** Handles a deadline that has passed. Returns when to come back. */
+  private long expire(long now) {
+    if (Math.max(now, deadline + LEASE_TOLERANCE) >= leaseEnd) {
+      loseToClock();
+    } else if (graceEnd == Clock.NEVER && openChecks == 0) {
+      // A pause kept this process from asking, and the agent has probably renewed the lock.
+      sendCheck("", answer -> {});
+      graceEnd = Clock.now() + GRACE;
+      afterGrace = new CompletableFuture<>();
+      connection.watchdog().wakeBy(graceEnd);
+    } else if (graceEnd == Clock.NEVER || now >= graceEnd) {
+      loseToClock();
+    }
+    return state == State.HELD ? graceEnd : Clock.NEVER;
+  }
+
+  private void loseToClock() {
+    if (Math.max(deadline, Clock.now()) >= leaseEnd - LEASE_TOLERANCE) {
+      lose(LossReason.LEASE_ENDED, "its lease is over");
+    } else {
+      lose(LossReason.EXPIRED, "no renewal was confirmed before its deadline");
+    }
+  }
+
+  /** Makes a loss final, and notifies the user. */
+  void lose(LossReason reason, String why) {
+    locked(
+        () -> {
+          if (loss != null) {
+            return;
+          }
+          loss = new Loss(reason, why, Instant.now().truncatedTo(ChronoUnit.MILLIS));
+          if (isReleased) {
+            return; // the answer to the release decides
+          }
+          state = State.OVER;
+          endGrace();
+          notifyCallbacks();
+          forget();
+          // The user may never release it. With a lock delay, the agent must treat it as lost.
+          if (options.hasLockDelay()) {
+            connection.send("\"do\":\"check\",\"max_hold_ms\":0,\"hold\":" + id, answer -> {});
+          } else {
+            connection.release(id, answer -> {});
+          }
+        });
+  }
+
+  private void notifyCallbacks() {
+    callbacks.forEach(callback -> Threads.execute(() -> callback.accept(lossException())));
+    callbacks.clear();
+  }
+
+  private void endGrace() {
+    if (afterGrace != null) {
+      afterGrace.complete(true);
+    }
+    afterGrace = null;
+    graceEnd = Clock.NEVER;
+  }
+
+  /** Asks for the current deadline. {@code then} runs after the answer has taken effect. */
+  void sendCheck(String fields, Consumer<Message> then) {
+    refresh("\"do\":\"check\"" + fields, then);
+  }
+
+  private void refresh(String request, Consumer<Message> then) {
+    locked(
+        () -> {
+          openChecks++;
+          long sent = Clock.now();
+          connection.send(
+              request + ",\"hold\":" + id,
+              answer -> {
+                locked(() -> onRefreshed(sent, answer));
+                then.accept(answer);
+              });
+        });
+  }
+
+  private void onRefreshed(long sent, Message answer) {
+    openChecks--;
+    if (state != State.HELD) {
+      return;
+    }
+    if (answer.isError()) {
+      checkAt = Clock.now() + Clock.SECOND;
+    } else if (answer.number("for_ms") > 0) {
+      setDeadline(sent, answer);
+      if (deadline > Clock.now()) {
+        endGrace();
+      }
+    } else {
+      loseToClock();
+    }
+    connection.watchdog().wakeBy(Math.min(checkAt, deadline));
+  }
+
+  private void setDeadline(long sent, Message answer) {
+    long now = Clock.now();
+    deadline = sent + answer.number("for_ms") * Clock.MILLISECOND;
+    checkAt = now + Math.max((deadline - now) / 3, SHORTEST_INTERVAL);
+  }
+
+  /** Returns the nanoseconds until the deadline, or 0. */
+  long left() {
+    long left = deadline - Clock.now();
+    return state == State.HELD ? Math.max(left, 0) : 0;
+  }
+
+  /** Returns the nanoseconds until the lease is over, or {@link Clock#NEVER} without a lease. */
+  long leaseLeft() {
+    long end = leaseEnd;
+    return end == Clock.NEVER ? end : Math.max(end - Clock.now(), 0);
+  }
+
+  /** Like {@link #isHeld}, but after a pause it waits for the agent, so that false is final. */
+  boolean confirm() {
+    while (left() == 0 && state == State.HELD) {
+      CompletableFuture<Boolean> outcome;
+      lock.lock();
+      try {
+        supervise(Clock.now());
+        outcome = afterGrace;
+      } finally {
+        lock.unlock();
+      }
+      if (outcome != null) {
+        outcome.join();
+      }
+    }
+    return state == State.HELD;
+  }
+
+  LockLostException lossException() {
+    Loss known = loss;
+    return known == null
+        ? new LockLostException(name, LossReason.RELEASED, "it was released", Instant.now())
+        : new LockLostException(name, known.reason, known.why, known.time);
+  }
+
+  /** Turns a writer into a reader, or keeps one permit of a semaphore. */
+  void downgrade() {
+    change("\"do\":\"downgrade\"");
+  }
+
+  /** Replaces the lease by so many nanoseconds from now, or by none. */
+  void extend(long lease) {
+    check();
+    // Before the request, so that the old end does not expire the hold while it is in flight.
+    locked(() -> leaseEnd = Clock.after(Clock.now(), lease));
+    change("\"do\":\"check\",\"max_hold_ms\":" + Clock.millis(lease));
+  }
+
+  private void change(String request) {
+    check();
+    CompletableFuture<Message> done = new CompletableFuture<>();
+    refresh(request, done::complete);
+    Message answer = done.join();
+    check();
+    if (answer.isError()) {
+      throw answer.toException();
+    }
+  }
+
+  @Override
+  public String name() {
+    return name;
+  }
+
+  @Override
+  public long token() {
+    return Long.parseUnsignedLong(grant.text("token", ""));
+  }
+
+  @Override
+  public Map<String, Long> tokens() {
+    Map<String, Long> tokens = new HashMap<>(Map.of(name, token()));
+    grant
+        .object("tokens")
+        .fields()
+        .forEach((each, token) -> tokens.put(each, Long.parseUnsignedLong(token.toString())));
+    return Map.copyOf(tokens);
+  }
+
+  @Override
+  public boolean isHeld() {
+    return left() > 0;
+  }
+
+  @Override
+  public Duration remaining() {
+    return Duration.ofNanos(left());
+  }
+
+  @Override
+  public void check() {
+    if (!confirm()) {
+      throw lossException();
+    }
+  }
+
+  @Override
+  public void onLost(Consumer<? super LockLostException> callback) {
+    locked(
+        () -> {
+          callbacks.add(callback);
+          if (loss != null && !connection.holds().containsKey(id)) {
+            notifyCallbacks();
+          }
+        });
+  }
+
+  @Override
+  public void extend(Duration lease) {
+    extend(LockOptions.positive("lease", lease));
+  }
+
+  @Override
+  public void setMinHold(Duration minHold) {
+    if (connection.version() < 2) {
+      throw new UnsupportedRequestException("this agent is too old to change a minimum hold");
+    }
+    long millis = Clock.millis(LockOptions.nonNegative("minHold", minHold));
+    change("\"do\":\"check\",\"min_hold_ms\":" + millis);
+  }
+
+  @Override
+  public void letExpire() {
+    long left = leaseLeft();
+    if (left == Clock.NEVER) {
+      throw new IllegalStateException("the hold of \"" + name + "\" has no lease");
+    }
+    setMinHold(Duration.ofNanos(left));
+    release();
+  }
+
+  @Override
+  public void release() {
+    finish(sendRelease().join());
+  }
+
+  @Override
+  public CompletableFuture<Void> releaseAsync() {
+    return sendRelease().thenAcceptAsync(this::finish, Threads::execute).copy();
+  }
+
+  private enum Outcome {
+    RELEASED,
+    LOST,
+    REPEATED
+  }
+
+  private CompletableFuture<Outcome> sendRelease() {
+    lock.lock();
+    try {
+      if (isReleased) {
+        return CompletableFuture.completedFuture(Outcome.REPEATED);
+      }
+      isReleased = true;
+      if (state == State.OVER) {
+        return CompletableFuture.completedFuture(Outcome.LOST);
+      }
+      boolean wasHeld = isHeld();
+      state = State.OVER;
+      endGrace();
+      CompletableFuture<Outcome> outcome = new CompletableFuture<>();
+      connection.release(id, answer -> outcome.complete(onReleaseAnswer(answer, wasHeld)));
+      return outcome;
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  private Outcome onReleaseAnswer(Message answer, boolean wasHeld) {
+    lock.lock();
+    try {
+      forget();
+      // Without an answer, the clock says whether the work was covered.
+      if (answer.isError() ? wasHeld : answer.number("for_ms") > 0) {
+        loss = null;
+        return Outcome.RELEASED;
+      }
+      if (wasHeld && leaseLeft() > LEASE_TOLERANCE) {
+        lose(LossReason.STORE, "the store no longer had it at its release");
+      } else {
+        loseToClock();
+      }
+      notifyCallbacks();
+      return Outcome.LOST;
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  private void finish(Outcome outcome) {
+    if (outcome == Outcome.LOST) {
+      throw lossException();
+    }
+    Runnable callback = onReleased;
+    if (outcome == Outcome.RELEASED && callback != null) {
+      callback.run();
+    }
+  }
+
+  private void locked(Runnable section) {
+    lock.lock();
+    try {
+      section.run();
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  @Override
+  public String toString() {
+    return "Hold[" + name + ", token " + grant.text("token") + (isHeld() ? "]" : ", not held]");
+  }
+}

@@ -1,0 +1,79 @@
+package dev.leasehold;
+
+import java.util.concurrent.CompletableFuture;
+
+/** A thread that repeats a step until it or its client is closed, and pauses after errors. */
+abstract class BackgroundLoop implements Election.Registration {
+  private static final long PAUSE_MILLIS = 1000;
+
+  final Client client;
+  final String name;
+
+  private final Thread thread = Threads.daemon("election", this::run);
+  private final CompletableFuture<Boolean> finished = new CompletableFuture<>();
+  private volatile boolean isClosed;
+
+  BackgroundLoop(Client client, String name) {
+    this.client = client;
+    this.name = name;
+  }
+
+  /** Must wait only in ways that an interrupt ends. */
+  abstract void step() throws InterruptedException;
+
+  final BackgroundLoop start() {
+    thread.start();
+    return this;
+  }
+
+  /** Runs a listener, which may swallow the interrupt of {@link #close}. */
+  final void call(Runnable listener) {
+    Threads.guarded(listener);
+    if (isClosed) {
+      thread.interrupt();
+    }
+  }
+
+  @Override
+  public final void close() {
+    if (!isClosed) {
+      isClosed = true;
+      thread.interrupt();
+    }
+    if (Thread.currentThread() != thread) {
+      finished.join();
+    }
+  }
+
+  private void run() {
+    String lastError = "";
+    try {
+      while (!isClosed && !client.isClosed()) {
+        try {
+          lastError = stepOrPause(lastError);
+        } catch (InterruptedException e) {
+          // The loop's condition decides.
+        }
+      }
+    } finally {
+      finished.complete(true);
+    }
+  }
+
+  /** Returns the message of the step's error, so that an outage is logged once. */
+  private String stepOrPause(String lastError) throws InterruptedException {
+    try {
+      step();
+      return "";
+    } catch (LeaseholdException | IllegalStateException e) {
+      String error = String.valueOf(e.getMessage());
+      if (!client.isClosed()) {
+        if (!error.equals(lastError)) {
+          Threads.warn("the election \"" + name + "\" will try again: " + error);
+        }
+        Thread.sleep(PAUSE_MILLIS);
+      }
+      return error;
+    }
+  }
+}

@@ -1,0 +1,134 @@
+package dev.leasehold;
+
+import java.io.IOException;
+import java.io.InputStream;
+import java.lang.module.ModuleFinder;
+import java.lang.module.ModuleReader;
+import java.lang.module.ModuleReference;
+import java.net.URI;
+import java.net.URL;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.nio.file.attribute.PosixFilePermissions;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.List;
+import java.util.Locale;
+import java.util.concurrent.locks.LockSupport;
+import org.jspecify.annotations.Nullable;
+
+/** Starts an agent from a named binary, from the one in a jar, or from the one in the PATH. */
+final class Binary {
+  private static final String WAYS_OUT =
+      "Do one of these: set -Dleasehold.tmpdir to a writable directory that allows execution;"
+          + " install the binary and set LEASEHOLD_PROGRAM to its path;"
+          + " or run `leasehold agent --socket PATH` and set LEASEHOLD_AGENT to that path";
+
+  private Binary() {}
+
+  static Process start(@Nullable Path program) throws IOException {
+    if (program != null) {
+      return run(program.toString());
+    }
+    URL packed = find();
+    if (packed != null) {
+      return unpackAndRun(packed);
+    }
+    try {
+      return run("leasehold");
+    } catch (IOException e) {
+      throw new IOException(
+          "there is no leasehold binary for "
+              + platform()
+              + " in the class path or the PATH. Add the dependency dev.leasehold:leasehold"
+              + " (Linux and macOS), or set LEASEHOLD_PROGRAM or LEASEHOLD_AGENT",
+          e);
+    }
+  }
+
+  static String platform() {
+    String system = System.getProperty("os.name").toLowerCase(Locale.ROOT);
+    String processor = System.getProperty("os.arch");
+    return (system.startsWith("mac") ? "macos" : system)
+        + "-"
+        + (processor.equals("amd64") ? "x86_64" : processor);
+  }
+
+  private static @Nullable URL find() throws IOException {
+    String resource = "META-INF/leasehold/" + platform() + "/leasehold";
+    ClassLoader loader = Binary.class.getClassLoader();
+    URL found =
+        loader == null ? ClassLoader.getSystemResource(resource) : loader.getResource(resource);
+    String modulePath = System.getProperty("jdk.module.path");
+    if (found != null || modulePath == null) {
+      return found;
+    }
+    // No module requires the jar with the binary, so the class loader does not know it.
+    Path[] entries = Arrays.stream(modulePath.split(":")).map(Path::of).toArray(Path[]::new);
+    String name = "dev.leasehold.binary." + platform().replace('-', '.');
+    ModuleReference module = ModuleFinder.of(entries).find(name).orElse(null);
+    if (module == null) {
+      return null;
+    }
+    try (ModuleReader reader = module.open()) {
+      URI uri = reader.find(resource).orElse(null);
+      return uri == null ? null : uri.toURL();
+    }
+  }
+
+  private static Process unpackAndRun(URL packed) throws IOException {
+    String chosen = System.getProperty("leasehold.tmpdir");
+    List<String> places =
+        chosen != null
+            ? List.of(chosen)
+            : List.of(System.getProperty("java.io.tmpdir"), "/dev/shm");
+    List<String> failures = new ArrayList<>();
+    for (String place : places) {
+      try {
+        return unpackAndRun(packed, Path.of(place));
+      } catch (IOException e) {
+        failures.add(place + " (" + e + ")");
+      }
+    }
+    throw new IOException(
+        "its binary cannot be unpacked and run in "
+            + String.join(" or ", failures)
+            + ". "
+            + WAYS_OUT);
+  }
+
+  private static Process unpackAndRun(URL packed, Path place) throws IOException {
+    // A new name with mode 700, so that no other user can plant or replace the file.
+    Path directory = Files.createTempDirectory(place, "leasehold-");
+    Path file = directory.resolve("leasehold");
+    try (InputStream bytes = packed.openStream()) {
+      Files.copy(bytes, file);
+      Files.setPosixFilePermissions(file, PosixFilePermissions.fromString("r-x------"));
+      return runNewFile(file);
+    } finally {
+      // The agent runs on without its file, so even kill -9 leaves nothing behind.
+      file.toFile().delete();
+      directory.toFile().delete();
+    }
+  }
+
+  /** A child that another thread has just forked may still have the file open for writing. */
+  private static Process runNewFile(Path file) throws IOException {
+    for (int attempt = 0; ; attempt++) {
+      try {
+        return run(file.toString());
+      } catch (IOException e) {
+        if (attempt == 50 || !String.valueOf(e.getMessage()).contains("Text file busy")) {
+          throw e;
+        }
+        LockSupport.parkNanos(20 * Clock.MILLISECOND);
+      }
+    }
+  }
+
+  private static Process run(String program) throws IOException {
+    return new ProcessBuilder(program, "agent", "--quiet")
+        .redirectError(ProcessBuilder.Redirect.INHERIT)
+        .start();
+  }
+}

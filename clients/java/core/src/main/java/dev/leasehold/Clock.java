@@ -1,0 +1,90 @@
+package dev.leasehold;
+
+import static java.nio.charset.StandardCharsets.US_ASCII;
+
+import java.io.FileInputStream;
+import java.io.IOException;
+import java.io.InputStream;
+import java.time.Duration;
+import java.util.concurrent.atomic.AtomicLong;
+
+/**
+ * A monotonic clock in nanoseconds that includes suspend, which {@link System#nanoTime} does not.
+ *
+ * <p>Reading {@code /proc/uptime} is slow, so it is read only after the wall clock has jumped
+ * against {@code nanoTime}. Without that file, every forward jump counts as suspend.
+ */
+final class Clock {
+  static final long MILLISECOND = 1_000_000;
+  static final long SECOND = 1000 * MILLISECOND;
+
+  /** An instant that never comes, and a span without a limit. */
+  static final long NEVER = Long.MAX_VALUE;
+
+  /** Longer spans are cut to this, so that no sum overflows. */
+  static final Duration LONGEST = Duration.ofDays(36_500);
+
+  /** Twice the resolution of {@code /proc/uptime}. */
+  private static final long TOLERANCE = 20 * MILLISECOND;
+
+  private static final long UPTIME_ORIGIN = uptime();
+  private static final long ORIGIN = System.nanoTime();
+  private static final AtomicLong SUSPENDED = new AtomicLong();
+  private static final AtomicLong WALL_OFFSET = new AtomicLong(wallOffset());
+
+  private Clock() {}
+
+  static long now() {
+    long awake = awake();
+    if (Math.abs(System.currentTimeMillis() * MILLISECOND - awake - WALL_OFFSET.get())
+        > TOLERANCE) {
+      measureSuspend();
+      awake = awake();
+    }
+    return awake + SUSPENDED.get();
+  }
+
+  static long after(long instant, long span) {
+    return span >= LONGEST.toNanos() ? NEVER : instant + span;
+  }
+
+  static long nanos(Duration span) {
+    return (span.compareTo(LONGEST) > 0 ? LONGEST : span).toNanos();
+  }
+
+  /** Rounds up, so that a positive span stays positive. */
+  static long millis(long nanos) {
+    return (Math.min(nanos, LONGEST.toNanos()) + MILLISECOND - 1) / MILLISECOND;
+  }
+
+  private static void measureSuspend() {
+    long before = WALL_OFFSET.get();
+    long suspended = SUSPENDED.get();
+    long offset = wallOffset();
+    long total =
+        UPTIME_ORIGIN < 0 ? suspended + offset - before : uptime() - UPTIME_ORIGIN - awake();
+    if (total > suspended + TOLERANCE) {
+      SUSPENDED.accumulateAndGet(total + TOLERANCE / 2, Math::max);
+    }
+    // Last, so that no other thread skips the measurement before its result is visible.
+    WALL_OFFSET.set(offset);
+  }
+
+  private static long awake() {
+    return System.nanoTime() - ORIGIN;
+  }
+
+  private static long wallOffset() {
+    return System.currentTimeMillis() * MILLISECOND - awake();
+  }
+
+  private static long uptime() {
+    // Not a channel, which an interrupt would close.
+    try (InputStream file = new FileInputStream("/proc/uptime")) {
+      String text = new String(file.readAllBytes(), US_ASCII);
+      return (long) (Double.parseDouble(text.substring(0, text.indexOf(' '))) * SECOND);
+    } catch (IOException | RuntimeException e) {
+      return -1;
+    }
+  }
+}

@@ -1,0 +1,85 @@
+package dev.leasehold;
+
+import java.time.Duration;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.function.Consumer;
+
+/**
+ * One grant of a lock. It belongs to no thread, and all its methods are thread-safe.
+ *
+ * <p>A hold lasts until it is released, it is lost, or the process exits. Garbage collection never
+ * releases it. Released and lost are final.
+ */
+public interface Hold extends AutoCloseable {
+  /** Returns the name of the lock; of several locks, the first. */
+  String name();
+
+  /** Returns the fencing token, which is larger than that of every earlier grant of this lock. */
+  long token();
+
+  /** Returns the fencing token of each lock of this hold, by name. */
+  Map<String, Long> tokens();
+
+  /** Returns whether the lock is certainly held now. This reads only the clock. */
+  boolean isHeld();
+
+  /** Returns how long the lock is certainly held even if no renewal succeeds, or zero. */
+  Duration remaining();
+
+  /**
+   * Returns normally if the lock is certainly held now. Call it before each step that needs the
+   * lock. It reads only the clock, except after a pause of the JVM past the deadline, when it asks
+   * the agent and waits at most 200 ms.
+   *
+   * @throws LockLostException if the hold was lost or released
+   */
+  void check();
+
+  /**
+   * Adds a callback that runs once, on a background thread, if the hold is lost or was lost
+   * already.
+   */
+  void onLost(Consumer<? super LockLostException> callback);
+
+  /**
+   * Replaces the lease: the hold now expires this long from now.
+   *
+   * @throws LockLostException if the hold was lost or released
+   */
+  void extend(Duration lease);
+
+  /**
+   * Replaces the minimum hold: after a release, the lock stays in cooldown until this long from
+   * now.
+   *
+   * @throws LockLostException if the hold was lost or released
+   */
+  void setMinHold(Duration minHold);
+
+  /**
+   * Ends this hold without a loss, but keeps the lock in cooldown until its lease is over, even if
+   * this process exits.
+   *
+   * @throws IllegalStateException if the hold has no lease
+   * @throws LockLostException if the hold was lost or released
+   */
+  void letExpire();
+
+  /**
+   * Releases the lock, whether or not the thread is interrupted. Later calls do nothing.
+   *
+   * @throws LockLostException if the hold was lost, so that the work may have overlapped with
+   *     another holder's
+   */
+  void release();
+
+  /** Does what {@link #release} does, without blocking. Cancelling the future has no effect. */
+  CompletableFuture<Void> releaseAsync();
+
+  /** Does what {@link #release} does. */
+  @Override
+  default void close() {
+    release();
+  }
+}

@@ -1,0 +1,82 @@
+package dev.leasehold;
+
+import java.util.Optional;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.Lock;
+
+/**
+ * A re-entrant, fair, distributed lock that belongs to the thread that locked it. Its methods have
+ * the names of Redisson's {@code RLock}.
+ *
+ * <p>Without a lease, the lock is renewed until it is unlocked. With a lease, it expires. A lease
+ * of zero or less means none. Re-entering never shortens a hold, and may extend it.
+ *
+ * <p>Each method that locks throws {@link UnavailableException} if the store is down until its
+ * timeout; {@code false} always means that another owner has the lock. Conditions are not
+ * supported.
+ */
+public interface LeaseLock extends Lock {
+  /** Returns the name of the lock. */
+  String getName();
+
+  /** Waits for the lock regardless of interrupts, and holds it for at most {@code leaseTime}. */
+  void lock(long leaseTime, TimeUnit unit);
+
+  /** Waits for the lock, and holds it for at most {@code leaseTime}. */
+  void lockInterruptibly(long leaseTime, TimeUnit unit) throws InterruptedException;
+
+  /**
+   * Waits at most {@code waitTime} for the lock, and holds it for at most {@code leaseTime}.
+   *
+   * @return whether the lock was acquired
+   */
+  boolean tryLock(long waitTime, long leaseTime, TimeUnit unit) throws InterruptedException;
+
+  /**
+   * Leaves the lock once, and releases it if the thread has now left it as often as it entered.
+   *
+   * @throws IllegalMonitorStateException if this thread does not hold the lock. If the lock was
+   *     lost, the cause is a {@link LockLostException}
+   */
+  @Override
+  void unlock();
+
+  /** Asks the store whether any client holds the lock, or it is in cooldown. */
+  boolean isLocked();
+
+  /** Returns whether this thread certainly holds the lock now, without asking the store. */
+  boolean isHeldByCurrentThread();
+
+  /** Returns whether the thread of this JVM with this id certainly holds the lock now. */
+  boolean isHeldByThread(long threadId);
+
+  /** Returns how often this thread has entered the lock, or 0 if it does not hold it. */
+  int getHoldCount();
+
+  /**
+   * Returns the milliseconds until the lock expires unless it is renewed, -2 if it is free, or -1
+   * if the store does not say.
+   */
+  long remainTimeToLive();
+
+  /**
+   * Takes the lock from its holders, which are notified of the loss. The next grant waits until
+   * they have acknowledged it or their TTL is over.
+   *
+   * @return whether the lock had a holder
+   */
+  boolean forceUnlock();
+
+  /**
+   * Returns this thread's hold, which has the fencing token and reports a loss. It is present from
+   * {@code lock()} to the last {@code unlock()}, also after a loss. Do not release it directly.
+   */
+  Optional<Hold> currentHold();
+
+  /**
+   * Returns the fencing token of this thread's hold.
+   *
+   * @throws IllegalMonitorStateException if this thread has not locked the lock
+   */
+  long getToken();
+}

@@ -1,0 +1,18 @@
+package dev.leasehold;
+
+import java.util.concurrent.locks.ReadWriteLock;
+
+/**
+ * A distributed lock for many readers or one writer, served in arrival order.
+ *
+ * <p>A writer may also take the read lock, and keeps it when it unlocks the write lock. A reader
+ * cannot take the write lock: {@code tryLock} returns false, and {@code lock} throws {@link
+ * IllegalMonitorStateException}.
+ */
+public interface LeaseReadWriteLock extends ReadWriteLock {
+  @Override
+  LeaseLock readLock();
+
+  @Override
+  LeaseLock writeLock();
+}

@@ -1,0 +1,344 @@
+package dev.leasehold;
+
+import dev.leasehold.SingleLock.Side;
+import java.net.URLEncoder;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.Collection;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * A client for the locks in one store. It is thread-safe; create one per application.
+ *
+ * <pre>{@code
+ * Leasehold locks = Leasehold.connect("redis://localhost");
+ * try (Hold hold = locks.acquire("order:42")) {
+ *   charge(order, hold.token());
+ * }
+ * }</pre>
+ *
+ * <p>The client talks to an <em>agent</em>, a small process that renews its locks. It starts the
+ * agent at its first request, so creating a client succeeds while the store is down.
+ */
+public final class Leasehold implements AutoCloseable {
+  private final Client client;
+  private final Map<String, LeaseSemaphore.Shared> semaphores = new ConcurrentHashMap<>();
+
+  private Leasehold(Settings settings) {
+    client = new Client(settings);
+  }
+
+  /** Creates a client for the store in {@code LEASEHOLD_URL}, or that of a shared agent. */
+  public static Leasehold connect() {
+    return builder().build();
+  }
+
+  /** Creates a client for a store, such as {@code redis://localhost}. */
+  public static Leasehold connect(String url) {
+    return builder().url(url).build();
+  }
+
+  /** Returns a builder for a client with more settings. */
+  public static Builder builder() {
+    return new Builder();
+  }
+
+  /** Returns a re-entrant lock. All objects with this name stand for the same lock. */
+  public LeaseLock getLock(String name) {
+    return getLock(name, LockOptions.defaults());
+  }
+
+  /** Returns a re-entrant lock. The options apply to holds that begin through this object. */
+  public LeaseLock getLock(String name, LockOptions options) {
+    return new SingleLock(client, Objects.requireNonNull(name), Side.MUTEX, options);
+  }
+
+  /** Does what {@link #getLock(String)} does: every lock is fair. */
+  public LeaseLock getFairLock(String name) {
+    return getLock(name);
+  }
+
+  /** Returns a re-entrant read-write lock. */
+  public LeaseReadWriteLock getReadWriteLock(String name) {
+    return getReadWriteLock(name, LockOptions.defaults());
+  }
+
+  /** Returns a re-entrant read-write lock with options. */
+  public LeaseReadWriteLock getReadWriteLock(String name, LockOptions options) {
+    record Sides(LeaseLock readLock, LeaseLock writeLock) implements LeaseReadWriteLock {}
+    return new Sides(
+        new SingleLock(client, Objects.requireNonNull(name), Side.READ, options),
+        new SingleLock(client, name, Side.WRITE, options));
+  }
+
+  /**
+   * Returns a lock that acquires all of {@code locks} or none, and cannot deadlock with another
+   * multi-lock. They may belong to different clients.
+   */
+  public LeaseLock getMultiLock(LeaseLock... locks) {
+    return new MultiLock(List.of(locks));
+  }
+
+  /** Returns a semaphore whose number of permits this client has set, or will set. */
+  public LeaseSemaphore getSemaphore(String name) {
+    return new LeaseSemaphore(client, name, LockOptions.defaults(), semaphore(name));
+  }
+
+  /** Returns a semaphore with so many permits. */
+  public LeaseSemaphore getSemaphore(String name, int permits) {
+    return getSemaphore(name, permits, LockOptions.defaults());
+  }
+
+  /** Returns a semaphore with so many permits, and with options. */
+  public LeaseSemaphore getSemaphore(String name, int permits, LockOptions options) {
+    if (permits < 1) {
+      throw new IllegalArgumentException("a semaphore needs at least one permit, not " + permits);
+    }
+    semaphore(name).capacity.set(permits);
+    return new LeaseSemaphore(client, name, options, semaphore(name));
+  }
+
+  private LeaseSemaphore.Shared semaphore(String name) {
+    return semaphores.computeIfAbsent(name, key -> new LeaseSemaphore.Shared());
+  }
+
+  /** Returns an election. */
+  public Election getElection(String name) {
+    return getElection(name, LockOptions.defaults());
+  }
+
+  /** Returns an election whose terms have these options. */
+  public Election getElection(String name, LockOptions options) {
+    return new Election(client, Objects.requireNonNull(name), options);
+  }
+
+  /** Waits for a lock. See {@link #acquire(String, LockOptions)}. */
+  public Hold acquire(String name) throws InterruptedException {
+    return acquire(name, LockOptions.defaults());
+  }
+
+  /**
+   * Waits for a lock. Each call is a separate owner, so this is not re-entrant.
+   *
+   * @throws LockBusyException if other owners held the lock until the timeout
+   * @throws UnavailableException if the store was down at the timeout
+   * @throws InterruptedException if the thread was interrupted; the lock is then not held
+   */
+  public Hold acquire(String name, LockOptions options) throws InterruptedException {
+    Acquisition wait = new Acquisition(client, name, options);
+    return wait.await().orElseThrow(wait::busy);
+  }
+
+  /** Like {@link #acquire(String, LockOptions)}, for up to 10,000 locks: all or none. */
+  public Hold acquireAll(Collection<String> names, LockOptions options)
+      throws InterruptedException {
+    Acquisition wait = Acquisition.ofAll(client, List.copyOf(names), options);
+    return wait.await().orElseThrow(wait::busy);
+  }
+
+  /** Acquires a lock if it is free, regardless of interrupts. */
+  public Optional<Hold> tryAcquire(String name) {
+    return new Acquisition(client, name, LockOptions.defaults().timeoutNanos(0))
+        .awaitUninterruptibly()
+        .map(hold -> hold);
+  }
+
+  /**
+   * Acquires a lock, or returns nothing if other owners hold it. This waits only if the options
+   * have a timeout.
+   *
+   * @throws UnavailableException if the store was down at the timeout
+   */
+  public Optional<Hold> tryAcquire(String name, LockOptions options) throws InterruptedException {
+    return new Acquisition(client, name, bounded(options)).await().map(hold -> hold);
+  }
+
+  /** Waits for a lock without blocking. See {@link #acquireAsync(String, LockOptions)}. */
+  public CompletableFuture<Hold> acquireAsync(String name) {
+    return acquireAsync(name, LockOptions.defaults());
+  }
+
+  /**
+   * Does what {@link #acquire(String, LockOptions)} does, without blocking. The future completes on
+   * a background thread. Cancelling it, or {@code orTimeout}, leaves the queue.
+   */
+  public CompletableFuture<Hold> acquireAsync(String name, LockOptions options) {
+    Acquisition wait = new Acquisition(client, name, options);
+    return wait.async(hold -> hold.orElseThrow(wait::busy));
+  }
+
+  /** Does what {@link #tryAcquire(String, LockOptions)} does, without blocking. */
+  public CompletableFuture<Optional<Hold>> tryAcquireAsync(String name, LockOptions options) {
+    return new Acquisition(client, name, bounded(options)).async(hold -> hold.map(it -> it));
+  }
+
+  private static LockOptions bounded(LockOptions options) {
+    return options.timeoutNanos() == Clock.NEVER ? options.timeoutNanos(0) : options;
+  }
+
+  /** Returns the holders and waiters of a lock. */
+  public LockInfo inspect(String name) {
+    return client.inspect(name);
+  }
+
+  /** Returns every lock that has a holder or a waiter, sorted by name. */
+  public List<LockInfo> list() {
+    return client.ask("\"do\":\"list\"").list("locks", Message.class).stream()
+        .map(LockInfo::of)
+        .toList();
+  }
+
+  /**
+   * Returns normally if the store answers a read within {@code timeout}, as for a health check.
+   *
+   * @throws LeaseholdException with the cause, if it does not
+   */
+  public void ping(Duration timeout) {
+    Client.await(client.probe(), LockOptions.positive("timeout", timeout));
+  }
+
+  /** Adds a listener for all attempts and holds that begin from now on. */
+  public void addListener(LockListener listener) {
+    client.listeners.add(Objects.requireNonNull(listener));
+  }
+
+  /** Removes a listener. */
+  public void removeListener(LockListener listener) {
+    client.listeners.remove(listener);
+  }
+
+  /**
+   * Ends all waits, marks all holds as lost, and then frees their locks. If other threads may still
+   * be working under a lock, as in a shutdown hook, use {@link #closeWhenIdle} instead.
+   */
+  @Override
+  public void close() {
+    client.close();
+  }
+
+  /** Does what {@link #close} does, under Redisson's name. */
+  public void shutdown() {
+    close();
+  }
+
+  /**
+   * Ends all waits and refuses new ones, but keeps each hold until it is released or the JVM exits.
+   * This returns at once.
+   */
+  public void closeWhenIdle() {
+    client.closeWhenIdle();
+  }
+
+  /** The settings of a client. */
+  public static final class Builder {
+    private static final Pattern RELATIVE_SQLITE = Pattern.compile("(?i)sqlite:([^/?:].*)");
+
+    private @Nullable String url;
+    private @Nullable String fallback;
+    private @Nullable String label;
+    private @Nullable Path agent;
+    private @Nullable Path program;
+    private boolean hasNoFallback;
+
+    private Builder() {}
+
+    /** Sets the store. Default: {@code LEASEHOLD_URL}, or the store of a shared agent. */
+    public Builder url(String url) {
+      this.url = absolute(url.strip());
+      return this;
+    }
+
+    /** Sets a database that serves while Redis is down. Default: {@code LEASEHOLD_FALLBACK}. */
+    public Builder fallback(String url) {
+      fallback = absolute(url.strip());
+      return this;
+    }
+
+    /** Uses no fallback, even if the agent has one. */
+    public Builder noFallback() {
+      hasNoFallback = true;
+      return this;
+    }
+
+    /** Sets free-form text by which {@code leasehold list} names this client. */
+    public Builder label(String label) {
+      this.label = label;
+      return this;
+    }
+
+    /** Uses the running agent at this Unix socket. Default: {@code LEASEHOLD_AGENT}. */
+    public Builder agent(Path socket) {
+      agent = socket;
+      return this;
+    }
+
+    /**
+     * Starts the agent from this binary. Default: {@code LEASEHOLD_PROGRAM}, else the binary in the
+     * class path, else {@code leasehold} in the {@code PATH}.
+     */
+    public Builder program(Path binary) {
+      program = binary;
+      return this;
+    }
+
+    /** Creates the client. This starts no process and opens no connection. */
+    public Leasehold build() {
+      boolean isChosen = agent != null || program != null;
+      Path socket = isChosen ? agent : path("LEASEHOLD_AGENT");
+      String hello =
+          "\"do\":\"hello\",\"version\":2,\"pid\":"
+              + ProcessHandle.current().pid()
+              + field("program", programName())
+              + field("url", url != null ? url : variable("LEASEHOLD_URL"))
+              + field("label", label)
+              + (hasNoFallback
+                  ? ",\"no_fallback\":true"
+                  : field(
+                      "fallback", fallback != null ? fallback : variable("LEASEHOLD_FALLBACK")));
+      return new Leasehold(
+          new Settings(hello, socket, isChosen ? program : path("LEASEHOLD_PROGRAM")));
+    }
+
+    private static String field(String name, @Nullable String value) {
+      return value == null ? "" : ",\"" + name + "\":" + Json.quote(value);
+    }
+
+    /** Returns the main class or jar, without its arguments, which may be secret. */
+    private static String programName() {
+      String main = System.getProperty("sun.java.command", "").split(" ", 2)[0];
+      return main.isEmpty() ? "java" : main.substring(main.lastIndexOf('/') + 1);
+    }
+
+    private static @Nullable Path path(String variable) {
+      String value = System.getenv(variable);
+      return value == null || value.isBlank() ? null : Path.of(value);
+    }
+
+    private static @Nullable String variable(String name) {
+      String value = System.getenv(name);
+      return value == null || value.isBlank() ? null : absolute(value.strip());
+    }
+
+    /** A shared agent has another working directory. */
+    private static String absolute(String url) {
+      Matcher relative = RELATIVE_SQLITE.matcher(url);
+      if (!relative.matches()) {
+        return url;
+      }
+      String directory = URLEncoder.encode(System.getProperty("user.dir"), StandardCharsets.UTF_8);
+      return "sqlite:"
+          + directory.replace("+", "%20").replace("%2F", "/")
+          + "/"
+          + relative.group(1);
+    }
+  }
+}

@@ -1,0 +1,36 @@
+package dev.leasehold;
+
+import org.jspecify.annotations.Nullable;
+
+/** Why a hold is no longer held. Later releases may add values. */
+public enum LossReason {
+  /** The lease that the caller asked for is over. */
+  LEASE_ENDED,
+  /** No renewal was confirmed before the deadline: the store or the agent did not answer. */
+  EXPIRED,
+  /** The lock was force-released. */
+  REVOKED,
+  /** The store no longer has the lock, as after a flush or a failover. */
+  STORE,
+  /** This process was stopped for longer than the TTL. */
+  STOPPED,
+  /** The agent has exited. */
+  AGENT,
+  /** The client was closed. */
+  CLOSED,
+  /** The hold was used after its release. */
+  RELEASED,
+  /** The agent gave a reason that this client does not know. */
+  OTHER;
+
+  static LossReason of(@Nullable String word) {
+    return switch (word == null ? "" : word) {
+      case "max_hold" -> LEASE_ENDED;
+      case "expired" -> EXPIRED;
+      case "revoked" -> REVOKED;
+      case "store" -> STORE;
+      case "stopped" -> STOPPED;
+      default -> OTHER;
+    };
+  }
+}

@@ -1,0 +1,55 @@
+package dev.leasehold;
+
+import java.util.List;
+import java.util.Map;
+import org.jspecify.annotations.Nullable;
+
+/** A JSON object from the agent. A field that is {@code null} counts as absent. */
+record Message(Map<String, Object> fields) {
+  /** Returns an error that stands in for an answer that will not come. */
+  static Message unavailable(String why) {
+    return new Message(Map.of("error", "unavailable", "message", why));
+  }
+
+  boolean has(String key) {
+    return fields.containsKey(key);
+  }
+
+  /** Returns 0 if the field is absent. */
+  long number(String key) {
+    return fields.get(key) instanceof Long number ? number : 0;
+  }
+
+  @Nullable String text(String key) {
+    return fields.get(key) instanceof String text ? text : null;
+  }
+
+  String text(String key, String otherwise) {
+    return fields.get(key) instanceof String text ? text : otherwise;
+  }
+
+  Message object(String key) {
+    return fields.get(key) instanceof Message object ? object : new Message(Map.of());
+  }
+
+  <T> List<T> list(String key, Class<T> type) {
+    return fields.get(key) instanceof List<?> items
+        ? items.stream().map(type::cast).toList()
+        : List.of();
+  }
+
+  boolean isError() {
+    return has("error");
+  }
+
+  LeaseholdException toException() {
+    String message = text("message", "the agent gave no reason");
+    return switch (text("error", "")) {
+      case "config" -> new InvalidRequestException(message);
+      case "permission" -> new PermissionDeniedException(message);
+      case "unavailable" -> new UnavailableException(message);
+      case "unsupported" -> new UnsupportedRequestException(message);
+      default -> new LeaseholdException(message);
+    };
+  }
+}

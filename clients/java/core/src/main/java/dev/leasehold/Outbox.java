@@ -1,0 +1,109 @@
+package dev.leasehold;
+
+import java.io.IOException;
+import java.util.Arrays;
+import java.util.concurrent.locks.Condition;
+import java.util.concurrent.locks.ReentrantLock;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The requests on their way to the agent. Adding one never blocks, even if the agent is frozen.
+ *
+ * <p>The caller writes its request itself if the pipe certainly has room, which saves a thread
+ * switch. Otherwise the writer thread does, together with all others that have queued up.
+ */
+final class Outbox {
+  /** The smallest capacity of a pipe, in bytes. */
+  private static final int ROOM = 4096;
+
+  private final ReentrantLock lock = new ReentrantLock();
+  private final Condition hasWork = lock.newCondition();
+  private @Nullable Transport transport;
+  private byte[] queued = new byte[ROOM];
+  private byte[] spare = new byte[ROOM];
+  private int length;
+  private long added;
+  private boolean isWriting;
+  private boolean isClosed;
+
+  /** How many bytes the agent has certainly read. Only the reader thread changes it. */
+  private volatile long acknowledged;
+
+  /** Queues a request, and stores its position in the stream in {@code call}. */
+  void add(byte[] line, Connection.Call call) {
+    lock.lock();
+    try {
+      if (length + line.length > queued.length) {
+        queued = Arrays.copyOf(queued, 2 * (length + line.length));
+      }
+      System.arraycopy(line, 0, queued, length, line.length);
+      length += line.length;
+      added += line.length;
+      call.position = added;
+      if (!isWriting && added - acknowledged <= ROOM) {
+        flush();
+      }
+      if (!isWriting && length > 0) {
+        hasWork.signal();
+      }
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  /** Notes an answer. The agent reads in order, so it has read all earlier requests too. */
+  void acknowledge(Connection.Call call) {
+    acknowledged = Math.max(acknowledged, call.position);
+  }
+
+  /** The body of the writer thread. */
+  void run(Transport opened) {
+    lock.lock();
+    try {
+      transport = opened;
+      while (!isClosed) {
+        if (isWriting || length == 0) {
+          hasWork.awaitUninterruptibly();
+        } else {
+          flush();
+        }
+      }
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  void close() {
+    lock.lock();
+    try {
+      isClosed = true;
+      hasWork.signal();
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  /** Writes what is queued. The lock is released meanwhile, so that others can queue. */
+  private void flush() {
+    Transport target = transport;
+    if (target == null) {
+      return;
+    }
+    byte[] bytes = queued;
+    int count = length;
+    queued = spare;
+    spare = bytes;
+    length = 0;
+    isWriting = true;
+    lock.unlock();
+    try {
+      target.write(bytes, count);
+    } catch (IOException e) {
+      // The reader thread ends the connection, after it has read the agent's last words.
+      target.close();
+    } finally {
+      lock.lock();
+      isWriting = false;
+    }
+  }
+}

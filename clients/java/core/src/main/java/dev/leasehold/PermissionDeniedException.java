@@ -1,0 +1,11 @@
+package dev.leasehold;
+
+/** The store or the agent refuses this user. */
+public final class PermissionDeniedException extends LeaseholdException {
+  private static final long serialVersionUID = 1;
+
+  /** Creates an exception with a message for people. */
+  public PermissionDeniedException(String message) {
+    super(message);
+  }
+}

@@ -1,0 +1,240 @@
+package dev.leasehold;
+
+import dev.leasehold.ThreadHolds.Owner;
+import dev.leasehold.ThreadHolds.ThreadHold;
+import java.time.Duration;
+import java.util.List;
+import java.util.Optional;
+import java.util.stream.Stream;
+import org.jspecify.annotations.Nullable;
+
+/** A mutex, or one side of a read-write lock. Re-entering costs no request. */
+final class SingleLock extends AbstractLeaseLock {
+  /** The permits of a writer in the store. */
+  private static final int ALL_PERMITS = 65_536;
+
+  private static final long DEFAULT_TTL = 30 * Clock.SECOND;
+  private static final long SHORTEST_TTL = 3 * Clock.SECOND;
+
+  enum Side {
+    MUTEX,
+    READ,
+    WRITE
+  }
+
+  private final Client client;
+  private final String name;
+  private final Side side;
+  private final LockOptions options;
+
+  SingleLock(Client client, String name, Side side, LockOptions options) {
+    this.client = client;
+    this.name = name;
+    this.side = side;
+    this.options =
+        switch (side) {
+          case MUTEX -> options.withoutKind();
+          case READ -> options.withoutKind().read();
+          case WRITE -> options.withoutKind().write();
+        };
+  }
+
+  @Override
+  boolean enter(Terms terms) throws InterruptedException {
+    return enter(terms, lease(terms));
+  }
+
+  /** Enters for a multi-lock, which sets the lease once it has all its locks. */
+  boolean enterWithoutLease(Terms terms) throws InterruptedException {
+    return enter(terms, 0);
+  }
+
+  /** Gives a hold of {@link #enterWithoutLease} its lease. Returns false if it was lost. */
+  boolean startLease(Terms terms) {
+    ThreadHold entry = entry();
+    if (entry == null) {
+      return false;
+    }
+    boolean isNew = entry.exclusive + entry.shared == 1;
+    return (isNew && lease(terms) != Clock.NEVER)
+        ? setLease(entry.hold, lease(terms))
+        : lengthen(entry.hold, lease(terms));
+  }
+
+  private long lease(Terms terms) {
+    return terms.lease() > 0 ? terms.lease() : options.leaseNanos();
+  }
+
+  private boolean enter(Terms terms, long lease) throws InterruptedException {
+    ThreadHold entry = entry();
+    if (entry != null && side == Side.WRITE && entry.exclusive == 0 && entry.hold.confirm()) {
+      return refuseUpgrade(terms);
+    }
+    if (entry == null || !lengthen(entry.hold, lease)) {
+      Acquisition wait = new Acquisition(client, name, optionsFor(terms.timeout(), lease));
+      Optional<AgentHold> hold =
+          terms.isInterruptible() ? wait.await() : wait.awaitUninterruptibly();
+      if (hold.isEmpty()) {
+        return false;
+      }
+      hold.get().setThread(Thread.currentThread(), true);
+      entry = client.threadHolds.add(owner(), hold.get());
+    }
+    add(entry, 1);
+    return true;
+  }
+
+  private LockOptions optionsFor(long timeout, long lease) {
+    LockOptions chosen = options.timeoutNanos(timeout).leaseNanos(lease > 0 ? lease : Clock.NEVER);
+    // If the host crashes, a short lease should not block others for the whole default TTL.
+    return (lease > 0 && lease < DEFAULT_TTL && !options.hasTtl())
+        ? chosen.ttl(Duration.ofNanos(Math.max(lease, SHORTEST_TTL)))
+        : chosen;
+  }
+
+  private boolean refuseUpgrade(Terms terms) {
+    if (terms.timeout() == Clock.NEVER) {
+      throw new IllegalMonitorStateException(
+          "this thread holds the read lock of \"" + name + "\", so it would wait for itself");
+    }
+    return false;
+  }
+
+  /** Makes a hold last at least {@code lease}. Returns false if it was lost. */
+  private static boolean lengthen(AgentHold hold, long lease) {
+    return lease > hold.leaseLeft() ? setLease(hold, lease) : hold.confirm();
+  }
+
+  private static boolean setLease(AgentHold hold, long lease) {
+    try {
+      hold.extend(lease);
+      return true;
+    } catch (LockLostException e) {
+      return false;
+    }
+  }
+
+  @Override
+  public void unlock() {
+    ThreadHold entry = entry();
+    if (entry == null || count(entry) == 0) {
+      throw notHeld();
+    }
+    add(entry, -1);
+    try {
+      if (entry.exclusive + entry.shared == 0) {
+        client.threadHolds.remove(entry);
+        entry.hold.release();
+      } else if (side == Side.WRITE && entry.exclusive == 0) {
+        entry.hold.downgrade();
+      } else {
+        entry.hold.check();
+      }
+    } catch (LockLostException loss) {
+      IllegalMonitorStateException error = new IllegalMonitorStateException(loss.getMessage());
+      error.initCause(loss);
+      throw error;
+    }
+  }
+
+  private IllegalMonitorStateException notHeld() {
+    String subject =
+        "the thread \"" + Thread.currentThread().getName() + "\" cannot unlock \"" + name + "\": ";
+    return new IllegalMonitorStateException(
+        holders()
+            .findAny()
+            .map(
+                other ->
+                    subject + "it is held by the thread \"" + other.owner.thread().getName() + "\"")
+            .orElse(subject + "it has unlocked it already, or has never locked it"));
+  }
+
+  @Override
+  public String getName() {
+    return name;
+  }
+
+  @Override
+  public boolean isLocked() {
+    // A read lock inside a write lock is known only here.
+    return (side == Side.READ && holders().findAny().isPresent()) || !claims().isEmpty();
+  }
+
+  @Override
+  public boolean isHeldByCurrentThread() {
+    return getHoldCount() > 0;
+  }
+
+  @Override
+  @SuppressWarnings("deprecation") // threadId() needs Java 19
+  public boolean isHeldByThread(long threadId) {
+    return holders().anyMatch(entry -> entry.owner.thread().getId() == threadId);
+  }
+
+  @Override
+  public int getHoldCount() {
+    ThreadHold entry = entry();
+    // Not isHeld(): after a pause, `if (isHeldByCurrentThread()) unlock()` would leak a live lock.
+    return entry != null && entry.hold.confirm() ? count(entry) : 0;
+  }
+
+  @Override
+  public long remainTimeToLive() {
+    long lease = holders().mapToLong(entry -> entry.hold.leaseLeft()).max().orElse(Clock.NEVER);
+    if (lease != Clock.NEVER) {
+      return lease / Clock.MILLISECOND;
+    }
+    return client.inspect(name).activeHolders().stream()
+        .map(ClaimInfo::leaseLeft)
+        .mapToLong(left -> left == null ? -1 : left.toMillis())
+        .max()
+        .orElse(-2);
+  }
+
+  @Override
+  public boolean forceUnlock() {
+    return (side == Side.MUTEX || !claims().isEmpty()) && client.revoke(name) > 0;
+  }
+
+  @Override
+  public Optional<Hold> currentHold() {
+    ThreadHold entry = entry();
+    return entry == null || count(entry) == 0 ? Optional.empty() : Optional.of(entry.hold);
+  }
+
+  /** Returns the holders of this side in the store. */
+  private List<ClaimInfo> claims() {
+    return client.inspect(name).activeHolders().stream()
+        .filter(it -> side == Side.MUTEX || (it.permits() == ALL_PERMITS) == (side == Side.WRITE))
+        .toList();
+  }
+
+  /** Returns the threads of this client that hold this side. */
+  private Stream<ThreadHold> holders() {
+    return client.threadHolds.all().stream()
+        .filter(
+            it -> it.owner.name().equals(name) && it.owner.isReadWrite() == (side != Side.MUTEX))
+        .filter(it -> count(it) > 0 && it.hold.isHeld());
+  }
+
+  private @Nullable ThreadHold entry() {
+    return client.threadHolds.get(owner());
+  }
+
+  private Owner owner() {
+    return new Owner(name, side != Side.MUTEX, Thread.currentThread());
+  }
+
+  private int count(ThreadHold entry) {
+    return side == Side.READ ? entry.shared : entry.exclusive;
+  }
+
+  private void add(ThreadHold entry, int change) {
+    int count = count(entry) + change;
+    if (side == Side.READ) {
+      entry.shared = count;
+    } else {
+      entry.exclusive = count;
+    }
+  }
+}

@@ -1,0 +1,97 @@
+package dev.leasehold;
+
+import java.util.concurrent.locks.LockSupport;
+
+/**
+ * The thread that refreshes the holds of a connection, reports them lost at their deadline, and
+ * notices a frozen agent.
+ *
+ * <p>It sweeps over all holds, so that a short hold costs neither a timer nor a wake-up.
+ */
+final class Watchdog {
+  /** The longest sleep. A sleep does not count suspend, so the clock must be read now and then. */
+  private static final long TICK = 250 * Clock.MILLISECOND;
+
+  /** After this much silence with open requests, the agent is asked for a sign of life. */
+  private static final long PING_AFTER = Clock.SECOND;
+
+  /** After this much silence, requests fail once their own timeout is over. */
+  private static final long FAIL_AFTER = 5 * Clock.SECOND;
+
+  /** After this much silence, the agent is replaced as soon as it has no hold left. */
+  private static final long REPLACE_AFTER = 15 * Clock.SECOND;
+
+  private static final Message SILENT = Message.unavailable("the agent does not answer");
+
+  private final Connection connection;
+  private final Thread thread = Threads.daemon("watchdog", this::run);
+  private volatile long wakesAt;
+  private volatile boolean hasHeard;
+  private volatile boolean endsWhenIdle;
+  private long silence;
+
+  Watchdog(Connection connection) {
+    this.connection = connection;
+  }
+
+  void start() {
+    thread.start();
+  }
+
+  /** Makes sure that there is a sweep at {@code instant} or earlier. */
+  void wakeBy(long instant) {
+    if (instant < wakesAt) {
+      LockSupport.unpark(thread);
+    }
+  }
+
+  void onMessage() {
+    if (!hasHeard) {
+      hasHeard = true;
+    }
+  }
+
+  void endWhenIdle() {
+    endsWhenIdle = true;
+  }
+
+  private void run() {
+    for (long before = Clock.now(); !connection.hasEnded(); ) {
+      long now = Clock.now();
+      // Before the sweep, so that a hold that the sweep misses compares with this value.
+      wakesAt = now + TICK;
+      long next = now + TICK;
+      for (AgentHold hold : connection.holds().values()) {
+        next = Math.min(next, hold.supervise(now));
+      }
+      // A pause of this process is not the agent's silence.
+      superviseAgent(now, Math.min(now - before, 2 * TICK));
+      before = now;
+      wakesAt = next;
+      Thread.interrupted(); // a stray interrupt would end every sleep at once
+      LockSupport.parkNanos(next - Clock.now());
+    }
+  }
+
+  private void superviseAgent(long now, long elapsed) {
+    if (endsWhenIdle && connection.holds().isEmpty() && connection.calls().isEmpty()) {
+      connection.end(LossReason.CLOSED, Message.unavailable("the client was closed"));
+    }
+    if (hasHeard || (silence == 0 && connection.calls().isEmpty())) {
+      hasHeard = false;
+      silence = 0;
+      return;
+    }
+    if (silence < PING_AFTER && silence + elapsed >= PING_AFTER) {
+      connection.release(0, answer -> {}); // no hold has this id
+    }
+    silence += elapsed;
+    if (silence >= REPLACE_AFTER
+        && connection.holds().values().stream().noneMatch(AgentHold::isHeld)) {
+      connection.end(LossReason.AGENT, SILENT);
+      connection.kill();
+    } else if (silence >= FAIL_AFTER && connection.version() > 0) {
+      connection.failOverdue(now, SILENT);
+    }
+  }
+}

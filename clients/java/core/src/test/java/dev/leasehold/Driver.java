@@ -1,0 +1,135 @@
+package dev.leasehold;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.BufferedReader;
+import java.io.FileDescriptor;
+import java.io.FileOutputStream;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.io.PrintStream;
+import java.time.Duration;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
+
+/** The driver for the client conformance suite, which clients/conformance/README.md describes. */
+public final class Driver {
+  private final PrintStream out =
+      new PrintStream(new FileOutputStream(FileDescriptor.out), true, UTF_8);
+  private final Map<Long, Hold> holds = new ConcurrentHashMap<>();
+  private final Map<Long, Thread> threads = new ConcurrentHashMap<>();
+  private volatile String url;
+  private volatile Leasehold locks;
+
+  public static void main(String[] arguments) throws IOException {
+    Driver driver = new Driver();
+    BufferedReader input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
+    for (String line; (line = input.readLine()) != null; ) {
+      Message command = Json.parse(line);
+      Thread thread = Threads.daemon("command", () -> driver.answer(command));
+      driver.threads.put(command.number("id"), thread);
+      thread.start();
+    }
+  }
+
+  private void answer(Message command) {
+    String answer;
+    try {
+      answer = perform(command);
+    } catch (LockBusyException e) {
+      answer = result("busy");
+    } catch (UnavailableException e) {
+      answer = result("unavailable") + ",\"message\":" + Json.quote(e.getMessage());
+    } catch (InvalidRequestException e) {
+      answer = result("invalid");
+    } catch (LockLostException e) {
+      answer = result("lost") + ",\"reason\":" + Json.quote(e.getMessage());
+    } catch (InterruptedException e) {
+      answer = result("cancelled");
+    } catch (UserException e) {
+      answer = result("thrown");
+    } catch (RuntimeException e) {
+      answer = result("error") + ",\"message\":" + Json.quote(e.toString());
+    }
+    out.println("{\"id\":" + command.number("id") + "," + answer + "}");
+  }
+
+  private String perform(Message command) throws InterruptedException, UserException {
+    Hold hold = holds.get(command.number("hold"));
+    switch (command.text("do")) {
+      case "connect":
+        url = command.text("url");
+        locks = Leasehold.connect(url);
+        return result("ok") + ",\"cannot\":[\"fork\",\"silence\"]";
+      case "acquire":
+        String answer = acquire(command);
+        if (command.has("forget")) {
+          holds.remove(command.number("id"));
+          System.gc();
+        }
+        return answer;
+      case "status":
+        Thread.sleep(command.number("block_ms"));
+        return result("ok") + timeLeft(hold);
+      case "check":
+        hold.check();
+        return result("held") + timeLeft(hold);
+      case "release":
+        try (hold) {
+          if (Boolean.TRUE.equals(command.fields().get("throw"))) {
+            throw new UserException();
+          }
+        }
+        return result("released");
+      case "cancel":
+        threads.get(command.number("hold")).interrupt();
+        return result("ok");
+      case "close":
+        locks.close();
+        return result("ok");
+      default:
+        throw new IllegalArgumentException("unknown command " + command);
+    }
+  }
+
+  private String acquire(Message command) throws InterruptedException {
+    Leasehold client = command.has("forget") ? Leasehold.connect(url) : locks;
+    String name = command.text("name");
+    LockOptions options = options(command);
+    Hold hold =
+        switch (command.text("kind")) {
+          case "election" -> client.getElection(name, options).lead();
+          case "semaphore" ->
+              client.acquire(name, options.permits(1, (int) command.number("capacity")));
+          default -> client.acquire(name, options);
+        };
+    holds.put(command.number("id"), hold);
+    return result("held") + ",\"token\":\"" + hold.token() + "\"" + timeLeft(hold);
+  }
+
+  private LockOptions options(Message command) {
+    long id = command.number("id");
+    LockOptions options = LockOptions.defaults().onLost(e -> out.println("{\"lost\":" + id + "}"));
+    if (command.has("ttl_ms")) {
+      options = options.ttl(Duration.ofMillis(command.number("ttl_ms")));
+    }
+    if (command.has("wait_ms")) {
+      options = options.timeout(Duration.ofMillis(command.number("wait_ms")));
+    }
+    if (command.has("max_hold_ms")) {
+      options = options.lease(Duration.ofMillis(command.number("max_hold_ms")));
+    }
+    return options;
+  }
+
+  private static String timeLeft(Hold hold) {
+    long at = System.currentTimeMillis();
+    return ",\"at\":" + at + "e-3,\"left_ms\":" + hold.remaining().toNanos() + "e-6";
+  }
+
+  private static String result(String word) {
+    return "\"result\":\"" + word + "\"";
+  }
+
+  private static final class UserException extends Exception {}
+}
