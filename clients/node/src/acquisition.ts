@@ -1,0 +1,165 @@
+// One wait for a lock. It survives stale grants and restarts of the agent.
+
+import { clearTimeout, setTimeout } from "node:timers";
+import { now } from "./clock.js";
+import type { Connection } from "./connection.js";
+import { LostError } from "./errors.js";
+import { Hold, LEAST_LEFT } from "./hold.js";
+import { fieldsOf, type LockOptions } from "./options.js";
+import { encode, errorOf, warnOf, type Message } from "./protocol.js";
+import type { Session } from "./session.js";
+
+/** The locks that an `acquire` asks for. */
+export interface Target {
+  /** The name for messages. */
+  name: string;
+  /** The name of the first lock. */
+  first: string;
+  fields: object;
+}
+
+/** How long a wait without a timeout tolerates a store that has never answered. */
+const FIRST_CONTACT = 10_000;
+
+/** How many grants may expire unused, as with a `maxHold` of 1 ms. */
+const MOST_STALE = 10;
+
+/** How many agents in a row may fail before they have answered `hello`. */
+const MOST_FAILED_STARTS = 3;
+
+export class Acquisition {
+  readonly #session: Session;
+  readonly #target: Target;
+  readonly #options: LockOptions;
+  readonly #fields: string;
+  readonly #began = now();
+  readonly #until: number;
+  #attempts = 0;
+  #stale = 0;
+  #failures = 0;
+  #failedStarts = 0;
+  #timer: NodeJS.Timeout | undefined;
+  #wake: ((answer: Message) => void) | undefined;
+  #cancelled: { reason: unknown } | undefined;
+
+  constructor(session: Session, target: Target, options: LockOptions) {
+    this.#session = session;
+    this.#target = target;
+    this.#options = options;
+    this.#fields = encode({ do: "acquire", ...target.fields, ...fieldsOf(options) });
+    this.#until = this.#began + (options.timeout ?? Infinity);
+  }
+
+  /**
+   * Resolves with the result of `onGrant`, or with that of `onBusy` after the timeout.
+   *
+   * `onGrant` is called in the same turn as the last look at the deadline, so that no other task
+   * can block the event loop in between.
+   */
+  async run<T>(
+    onGrant: (hold: Hold, connection: Connection) => T | Promise<T>,
+    onBusy: () => T,
+  ): Promise<T> {
+    const stopListening = this.#session.onCancel(this.#options.signal, this.#cancel);
+    try {
+      for (;;) {
+        const connection = this.#session.connection();
+        const hold = new Hold(this.#target.name, connection);
+        let answer: Message;
+        let isUsable = false;
+        connection.ref();
+        try {
+          answer = await this.#request(hold);
+          const isGrant = answer.token !== undefined;
+          if (isGrant && !hold.loss && hold.left < LEAST_LEFT && !this.#cancelled) {
+            await this.#next((wake) => hold.confirm(wake));
+          }
+          this.#throwIfCancelled();
+          isUsable = isGrant && hold.left > 0;
+        } finally {
+          clearTimeout(this.#timer);
+          connection.unref();
+          if (!isUsable) hold.abandon();
+        }
+        if (isUsable) {
+          hold.supervise();
+          return onGrant(hold, connection); // eslint-disable-line @typescript-eslint/return-await
+        }
+        if (answer.error) await this.#recover(answer, connection);
+        else if (answer.token) this.#countStale(hold);
+        else return onBusy();
+      }
+    } finally {
+      stopListening();
+    }
+  }
+
+  readonly #cancel = (reason: unknown): void => {
+    this.#cancelled ??= { reason };
+    this.#wake?.({});
+  };
+
+  #throwIfCancelled(): void {
+    if (this.#cancelled) throw this.#cancelled.reason;
+  }
+
+  /** Resolves when `begin` calls back, or when the wait is cancelled. */
+  #next(begin: (wake: (answer: Message) => void) => void): Promise<Message> {
+    return new Promise((resolve) => begin((this.#wake = resolve)));
+  }
+
+  #request(hold: Hold): Promise<Message> {
+    const { link } = this.#session;
+    const { timeout = Infinity, maxHold = Infinity } = this.#options;
+    const left = this.#attempts++ ? Math.max(this.#until - now(), 0) : timeout;
+    const wait = left < Infinity ? `,"wait_ms":${Math.ceil(left)}` : "";
+    if (!wait && !link.hasSeenStore) {
+      this.#timer = setTimeout(() => void this.#probeStore(), FIRST_CONTACT).unref();
+    }
+    return this.#next((wake) => {
+      hold.request(this.#fields + wait, maxHold, (answer) => {
+        link.hasSeenStore ||= !answer.error;
+        warnOf(answer);
+        wake(answer);
+      });
+    });
+  }
+
+  /** The URL of a store that has never answered is probably wrong: an error beats a hang. */
+  async #probeStore(): Promise<void> {
+    const { link } = this.#session;
+    if (link.hasSeenStore) return;
+    link.probe ??= this.#session.call({ do: "inspect", name: this.#target.first });
+    const answer = await link.probe;
+    link.probe = undefined;
+    if (answer.error === "unavailable") this.#cancel(errorOf(answer));
+  }
+
+  #countStale(hold: Hold): void {
+    if (++this.#stale < MOST_STALE) return;
+    const why = "each of its grants expired before it could be used";
+    throw new LostError(hold.name, hold.loss?.reason ?? "expired", why);
+  }
+
+  /** Throws the error of a failed attempt, or pauses before the next one. */
+  async #recover(answer: Message, connection: Connection): Promise<void> {
+    const { link, settings } = this.#session;
+    const isAgentGone = answer.error === "exited" || answer.error === "frozen";
+    // An agent of protocol version 1 refuses `hello` while the store is down.
+    const isRefused = answer.error === "unavailable" && connection.version === 0;
+    const isFirstContact = this.#until === Infinity && !link.hasSeenStore;
+    const left = (isFirstContact ? this.#began + FIRST_CONTACT : this.#until) - now();
+    // A shared agent may be restarting, but a binary that does not start will not start later.
+    const mayReturn = isRefused || connection.version > 0 || (settings.socket && link.hasSeenStore);
+    this.#failedStarts = mayReturn ? 0 : this.#failedStarts + 1;
+    // The agent may have exited before this call, which even a non-blocking acquire survives.
+    const hasTime = ++this.#failures === 1 && answer.error === "exited" ? true : left > 0;
+    if (!(isAgentGone || isRefused) || !hasTime || this.#failedStarts >= MOST_FAILED_STARTS) {
+      throw errorOf(answer);
+    }
+    const pause = Math.max(Math.min(10 * 2 ** this.#failures, 1000, left), 1);
+    await this.#next((wake) => (this.#timer = setTimeout(wake, pause, {})));
+    clearTimeout(this.#timer);
+    this.#throwIfCancelled();
+  }
+}

@@ -1,0 +1,68 @@
+/** The base class of all errors of this package. */
+export class LockError extends Error {
+  override name = "LockError";
+}
+
+/** Other clients held the lock until the timeout. */
+export class BusyError extends LockError {
+  override name = "BusyError";
+
+  constructor(
+    /** The name of the lock. */
+    readonly lock: string,
+  ) {
+    super(`the lock ${JSON.stringify(lock)} was held by others until the timeout`);
+  }
+}
+
+/** Why a lock is no longer held. Later releases may add values. */
+export type LossReason =
+  | "expired"
+  | "revoked"
+  | "store"
+  | "max_hold"
+  | "silence"
+  | "stopped"
+  | "agent"
+  | "released"
+  | "min_left"
+  | (string & {});
+
+/** The lock is no longer certain to be held: stop the work that it protects. */
+export class LostError extends LockError {
+  override name = "LostError";
+
+  constructor(
+    /** The name of the lock. */
+    readonly lock: string,
+    readonly reason: LossReason,
+    why: string,
+  ) {
+    super(`the lock ${JSON.stringify(lock)} is not held for sure: ${why}`);
+  }
+}
+
+/** The store or the agent does not answer: try again later. */
+export class UnavailableError extends LockError {
+  override name = "UnavailableError";
+}
+
+/** The agent cannot be started or reached, has exited, or is frozen. */
+export class NoAgentError extends UnavailableError {
+  override name = "NoAgentError";
+}
+
+/** A name, an option or the URL is invalid. */
+export class InvalidRequestError extends LockError {
+  override name = "InvalidRequestError";
+}
+
+/** The store or the agent refuses this user. */
+export class PermissionDeniedError extends LockError {
+  override name = "PermissionDeniedError";
+}
+
+/** The store cannot do this, or the agent is too old for it. */
+export class UnsupportedError extends LockError {
+  override name = "UnsupportedError";
+}

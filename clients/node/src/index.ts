@@ -1,0 +1,18 @@
+/// <reference lib="esnext.disposable" preserve="true" />
+
+export type { ClaimInfo, LockInfo } from "./claims.js";
+export {
+  BusyError,
+  InvalidRequestError,
+  LockError,
+  LostError,
+  NoAgentError,
+  PermissionDeniedError,
+  UnavailableError,
+  UnsupportedError,
+  type LossReason,
+} from "./errors.js";
+export type { Held } from "./hold.js";
+export type { Election, Lock, Work } from "./lock.js";
+export { connect, type Locks } from "./locks.js";
+export type { ConnectOptions, LockOptions } from "./options.js";

@@ -1,0 +1,119 @@
+// The handle of a lock of any kind, and of an election.
+
+import { Acquisition, type Target } from "./acquisition.js";
+import { readLock, type ClaimInfo, type LockInfo, type WireLock } from "./claims.js";
+import type { Connection } from "./connection.js";
+import { BusyError } from "./errors.js";
+import type { Held, Hold } from "./hold.js";
+import { invalid, object, type LockOptions } from "./options.js";
+import type { Session } from "./session.js";
+import { watch } from "./watch.js";
+
+/** Code that runs under a lock. */
+export type Work<T> = (lock: Held) => T | PromiseLike<T>;
+
+/** A lock that any number of tasks may share. The options of a call override those of the lock. */
+export class Lock {
+  readonly name: string;
+  readonly #session: Session;
+  readonly #target: Target;
+  readonly #options: LockOptions;
+
+  /** @internal */
+  constructor(session: Session, target: Target, options: LockOptions) {
+    this.name = target.name;
+    this.#session = session;
+    this.#target = target;
+    this.#options = object(options);
+  }
+
+  /**
+   * Waits for the lock, runs `work`, releases the lock, and resolves with the result of `work`.
+   *
+   * Rejects with a `BusyError` after the timeout, with the error of `work` if it throws, and
+   * otherwise with a `LostError` if the lock was lost before `work` had finished.
+   */
+  using<T>(work: Work<T>): Promise<T>;
+  using<T>(options: LockOptions, work: Work<T>): Promise<T>;
+  async using<T>(first: LockOptions | Work<T>, second?: Work<T>): Promise<T> {
+    const isLast = typeof first === "function";
+    if (isLast && second !== undefined) throw invalid("the last argument", "the callback", second);
+    const work = isLast ? first : second;
+    const acquisition = this.#acquisition(isLast ? {} : first);
+    if (typeof work !== "function") throw invalid("the last argument", "the callback", work);
+    return await acquisition.run((hold, connection) => perform(work, hold, connection), this.#busy);
+  }
+
+  /** Waits for the lock. Rejects with a `BusyError` after the timeout. */
+  async acquire(options: LockOptions = {}): Promise<Held> {
+    return await this.#acquisition(options).run<Held>((hold) => hold, this.#busy);
+  }
+
+  /** Resolves with `null` if the lock is busy. Waits only if this call has a `timeout`. */
+  async tryAcquire(options: LockOptions = {}): Promise<Held | null> {
+    const acquisition = this.#acquisition({ ...object(options), timeout: options.timeout ?? 0 });
+    return await acquisition.run<Held | null>(
+      (hold) => hold,
+      () => null,
+    );
+  }
+
+  #acquisition(options: LockOptions): Acquisition {
+    const given = Object.entries(object(options)).filter(([, value]) => value !== undefined);
+    const all = given.length ? { ...this.#options, ...Object.fromEntries(given) } : this.#options;
+    return new Acquisition(this.#session, this.#target, all);
+  }
+
+  readonly #busy = (): never => {
+    throw new BusyError(this.name);
+  };
+}
+
+async function perform<T>(work: Work<T>, hold: Hold, connection: Connection): Promise<T> {
+  let result: T;
+  connection.ref(); // `work` may wait for nothing but the loss
+  try {
+    result = await work(hold);
+  } catch (error) {
+    // Node's own functions wrap the reason of a signal in an `AbortError`.
+    const { name, cause } = Object(error) as Partial<Error>;
+    throw hold.loss && name === "AbortError" && cause === hold.loss ? hold.loss : error;
+  } finally {
+    await hold.finish();
+    connection.unref();
+  }
+  if (hold.loss) throw hold.loss;
+  return result;
+}
+
+/** A lock whose holder is the leader, and is known to all other processes. */
+export class Election extends Lock {
+  readonly #session: Session;
+
+  /** @internal */
+  constructor(session: Session, target: Target, options: LockOptions) {
+    super(session, target, options);
+    this.#session = session;
+  }
+
+  /** Waits until this process leads, and leads until `work` has finished. See {@link using}. */
+  lead<T>(work: Work<T>): Promise<T> {
+    return this.using(work);
+  }
+
+  /** Resolves with the current leader, or `null`. */
+  async leader(): Promise<ClaimInfo | null> {
+    const { lock } = await this.#session.ask({ do: "inspect", name: this.name });
+    return leaderOf(readLock(lock as WireLock));
+  }
+
+  /** Yields the current leader and each later one, or `null` while there is none. */
+  async *watch(options: Pick<LockOptions, "signal"> = {}): AsyncGenerator<ClaimInfo | null, void> {
+    const { signal } = object(options);
+    for await (const lock of watch(this.#session, this.name, signal)) yield leaderOf(lock);
+  }
+}
+
+function leaderOf(lock: LockInfo): ClaimInfo | null {
+  return lock.holders.find((holder) => holder.state === "live") ?? null;
+}

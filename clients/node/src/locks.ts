@@ -1,0 +1,150 @@
+// The client: the locks of one store.
+
+import type { Target } from "./acquisition.js";
+import { readLock, type LockInfo, type WireLock } from "./claims.js";
+import { InvalidRequestError } from "./errors.js";
+import type { Held } from "./hold.js";
+import { Election, Lock, type Work } from "./lock.js";
+import { count, flag, invalid, object, settingsOf, text } from "./options.js";
+import type { ConnectOptions, LockOptions } from "./options.js";
+import { Session } from "./session.js";
+
+/**
+ * Returns the locks in the store that `url` names, such as `redis://localhost`.
+ *
+ * The default is `LEASEHOLD_URL`, or else a file of this user on this host. The client connects
+ * with its first request, and never keeps the process alive while it is idle.
+ */
+export function connect(url?: string | URL, options: ConnectOptions = {}): Locks {
+  return new Locks(new Session(settingsOf(url, options)));
+}
+
+/** The locks of one store. Where a method takes `names`, an array stands for `lockAll`. */
+export class Locks implements AsyncDisposable {
+  readonly #session: Session;
+
+  /** @internal */
+  constructor(session: Session) {
+    this.#session = session;
+  }
+
+  /** Runs `work` under a mutex. See {@link Lock.using}. */
+  using<T>(names: string | readonly string[], work: Work<T>): Promise<T>;
+  using<T>(names: string | readonly string[], options: LockOptions, work: Work<T>): Promise<T>;
+  async using<T>(names: string | readonly string[], ...rest: unknown[]): Promise<T> {
+    return await this.#mutex(names).using(...(rest as [LockOptions, Work<T>]));
+  }
+
+  /** Waits for a mutex. See {@link Lock.acquire}. */
+  async acquire(names: string | readonly string[], options?: LockOptions): Promise<Held> {
+    return await this.#mutex(names).acquire(options);
+  }
+
+  /** Acquires a mutex if it is free. See {@link Lock.tryAcquire}. */
+  async tryAcquire(names: string | readonly string[], options?: LockOptions): Promise<Held | null> {
+    return await this.#mutex(names).tryAcquire(options);
+  }
+
+  /** Returns a mutex: a lock with one holder at a time. */
+  lock(name: string, options: LockOptions = {}): Lock {
+    return new Lock(this.#session, target(name), options);
+  }
+
+  /** Returns a semaphore with `capacity` permits, of which each holder takes `permits`, or one. */
+  semaphore(
+    name: string,
+    capacity: number,
+    options: LockOptions & { permits?: number } = {},
+  ): Lock {
+    const { permits = 1, ...rest } = object(options);
+    const share = [count("permits", permits), count("the capacity", capacity)];
+    return new Lock(this.#session, target(name, { permits: share }), rest);
+  }
+
+  /** Returns a lock that readers share, while the `writeLock` of the same name waits. */
+  readLock(name: string, options: LockOptions = {}): Lock {
+    return new Lock(this.#session, target(name, { shared: true }), options);
+  }
+
+  /** Returns a lock that excludes the readers and the other writers of the same name. */
+  writeLock(name: string, options: LockOptions = {}): Lock {
+    return new Lock(this.#session, target(name, { shared: false }), options);
+  }
+
+  /**
+   * Returns a lock that takes all of `names` or none, in an order that cannot deadlock.
+   *
+   * They are mutexes, or with `shared` read locks (`true`) or write locks (`false`).
+   */
+  lockAll(names: Iterable<string>, options: LockOptions & { shared?: boolean } = {}): Lock {
+    const { shared, ...rest } = object(options);
+    if (typeof names === "string" || !(Symbol.iterator in Object(names))) {
+      throw invalid("the names", "an array of strings", names);
+    }
+    const unique = [...new Set(names)].map(lockName);
+    const [first] = unique;
+    if (first === undefined) throw new InvalidRequestError("at least one name is required");
+    const fields = {
+      names: unique,
+      shared: shared === undefined ? shared : flag("shared", shared),
+    };
+    const name = unique.slice(0, 10).join(", ") + (unique.length > 10 ? ", …" : "");
+    return new Lock(this.#session, { name, first, fields }, rest);
+  }
+
+  /** Returns a lock whose holder is the leader. */
+  election(name: string, options: LockOptions = {}): Election {
+    return new Election(this.#session, target(name), options);
+  }
+
+  /** Resolves with every lock that has a holder or a waiter, sorted by name. */
+  async list(): Promise<LockInfo[]> {
+    const { locks = [] } = await this.#session.ask({ do: "list" });
+    return locks.map(readLock);
+  }
+
+  /** Resolves with the holders and waiters of a lock. */
+  async inspect(name: string): Promise<LockInfo> {
+    const { lock } = await this.#session.ask({ do: "inspect", name: lockName(name) });
+    return readLock(lock as WireLock);
+  }
+
+  /** Force-releases a lock, and resolves with the number of holders that lost it. */
+  async revoke(name: string): Promise<number> {
+    const { revoked = 0 } = await this.#session.ask({ do: "revoke", name: lockName(name) });
+    return revoked;
+  }
+
+  /** Changes the capacity of a semaphore. Resolves with the old one, or `null` if it is unused. */
+  async resize(name: string, capacity: number): Promise<number | null> {
+    const request = {
+      do: "resize",
+      name: lockName(name),
+      permits: count("the capacity", capacity),
+    };
+    const { before = null } = await this.#session.ask(request);
+    return before;
+  }
+
+  /** Cancels all waits and watches, and refuses new ones. Locks stay held until their release. */
+  close(): Promise<void> {
+    this.#session.close();
+    return Promise.resolve();
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  #mutex(names: string | readonly string[]): Lock {
+    return Array.isArray(names) ? this.lockAll(names) : this.lock(names as string);
+  }
+}
+
+function target(name: string, kind?: object): Target {
+  return { name, first: name, fields: { name: lockName(name), ...kind } };
+}
+
+function lockName(name: unknown): string {
+  return text("the name of a lock", name);
+}

@@ -1,0 +1,149 @@
+// The options of a client and of a lock, and their validation.
+
+import { resolve } from "node:path";
+import { inspect } from "node:util";
+import { InvalidRequestError } from "./errors.js";
+
+export interface ConnectOptions {
+  /** A database that serves while Redis is down, or `"none"`. Default: `LEASEHOLD_FALLBACK`. */
+  fallback?: string | undefined;
+  /** Free-form label of at most 256 bytes, shown by `list` and `inspect`. */
+  label?: string | undefined;
+  /** The socket of a shared agent. Default: `LEASEHOLD_AGENT`, or else the client starts one. */
+  agent?: string | undefined;
+  /** The `leasehold` binary. Default: `LEASEHOLD_PROGRAM`, this package's, or that in `PATH`. */
+  program?: string | undefined;
+}
+
+/** All durations are in milliseconds. */
+export interface LockOptions {
+  /** How long to wait for the lock, and for a store that is down. Default: no limit. */
+  timeout?: number | undefined;
+  /** Cancels the wait. It has no effect once the lock is held. */
+  signal?: AbortSignal | undefined;
+  /** How long the lock outlives a crashed host: 400 to 86,400,000. Default: 30,000. */
+  ttl?: number | undefined;
+  /** The lock is lost this long after the grant, even if the work goes on. Default: no limit. */
+  maxHold?: number | undefined;
+  /** After a release, others wait until this long after the grant. Default: 0. */
+  minHold?: number | undefined;
+  /** After a loss, or the exit of this process, others wait this much longer. Default: 0. */
+  lockDelay?: number | undefined;
+  /** The lock is lost if the event loop is blocked this long and `left` is 0. Default: no limit. */
+  silence?: number | undefined;
+  /** How many replicas of a Redis server must have the lock. Default: 0. */
+  replicas?: number | undefined;
+  /** Whether the lock must be on the disk of the Redis server. Default: `false`. */
+  fsync?: boolean | undefined;
+  /** Free-form label of at most 256 bytes. Default: that of `connect()`. */
+  label?: string | undefined;
+}
+
+/** @internal Returns the fields of `acquire` for all options but `timeout` and `signal`. */
+export function fieldsOf(options: LockOptions): Record<string, unknown> {
+  const fields: Record<string, unknown> = {};
+  for (const [key, value] of Object.entries<unknown>({ ...options })) {
+    if (value === undefined) continue;
+    if (key === "timeout") limit(key, value);
+    else if (key === "signal") abortSignal(value);
+    else if (key === "ttl") fields.ttl_ms = duration(key, value);
+    else if (key === "maxHold") fields.max_hold_ms = limit(key, value);
+    else if (key === "minHold") fields.min_hold_ms = duration(key, value);
+    else if (key === "lockDelay") fields.lock_delay_ms = duration(key, value);
+    else if (key === "silence") fields.silence_ms = limit(key, value);
+    else if (key === "replicas") fields.replicas = count(key, value);
+    else if (key === "fsync") fields.fsync = flag(key, value);
+    else if (key === "label") fields.label = text(key, value);
+    else throw new InvalidRequestError(`a lock has no option ${inspect(key)}`);
+  }
+  return fields;
+}
+
+/** @internal Where the agent is, and the fields of its `hello`. */
+export interface Settings {
+  socket: string | undefined;
+  program: string | undefined;
+  hello: object;
+}
+
+/** @internal */
+export function settingsOf(url: unknown, options: ConnectOptions): Settings {
+  const { fallback, label, agent, program, ...rest } = object(options);
+  for (const key of Object.keys(rest)) {
+    throw new InvalidRequestError(`connect() has no option ${inspect(key)}`);
+  }
+  const store = setting("the URL", url instanceof URL ? url.href : url, "LEASEHOLD_URL");
+  const second = setting("fallback", fallback, "LEASEHOLD_FALLBACK");
+  const socket = setting("agent", agent, "LEASEHOLD_AGENT");
+  return {
+    socket: socket && resolve(socket),
+    program: setting("program", program, "LEASEHOLD_PROGRAM"),
+    hello: {
+      url: store && absolute(store),
+      label: label === undefined ? undefined : text("label", label),
+      ...(second === "none" ? { no_fallback: true } : { fallback: second }),
+    },
+  };
+}
+
+function setting(what: string, value: unknown, variable: string): string | undefined {
+  return text(what, value ?? "") || process.env[variable] || undefined;
+}
+
+/** Resolves the path of a SQLite URL, since the agent may run in another directory. */
+function absolute(url: string): string {
+  const folder = () => process.cwd().split("/").map(encodeURIComponent).join("/");
+  return url.replace(/^\s*sqlite:(?=[^/?:])/i, () => `sqlite:${folder()}/`);
+}
+
+/** @internal */
+export function object<T extends object>(options: T): T {
+  const value: unknown = options;
+  if (typeof value === "object" && value && !(value instanceof AbortSignal)) return options;
+  throw invalid("the options", "an object such as { timeout, signal }", value);
+}
+
+/** @internal */
+export function text(what: string, value: unknown): string {
+  if (typeof value !== "string") throw invalid(what, "a string", value);
+  if (/\p{Surrogate}/u.test(value)) {
+    throw new InvalidRequestError(`${what} contains half of a surrogate pair`);
+  }
+  return value;
+}
+
+/** @internal */
+export function duration(what: string, value: unknown): number {
+  if (typeof value === "number" && value >= 0 && value <= Number.MAX_SAFE_INTEGER) {
+    return Math.ceil(value);
+  }
+  throw invalid(what, "a number of milliseconds", value);
+}
+
+function limit(what: string, value: unknown): number | undefined {
+  return value === Infinity ? undefined : duration(what, value);
+}
+
+/** @internal */
+export function count(what: string, value: unknown): number {
+  if (typeof value === "number" && Number.isSafeInteger(value) && value >= 0) return value;
+  throw invalid(what, "a whole number", value);
+}
+
+/** @internal */
+export function flag(what: string, value: unknown): boolean {
+  if (typeof value === "boolean") return value;
+  throw invalid(what, "true or false", value);
+}
+
+function abortSignal(value: unknown): void {
+  if (typeof value === "object" && value && "throwIfAborted" in value) return;
+  throw invalid("signal", "an AbortSignal", value);
+}
+
+/** @internal */
+export function invalid(what: string, expected: string, value: unknown): InvalidRequestError {
+  // An object is named by its class only: a Redis client contains its password.
+  const got = inspect(value, { depth: -1, maxStringLength: 40 });
+  return new InvalidRequestError(`${what} must be ${expected}, got ${got}`);
+}

@@ -1,0 +1,83 @@
+// The agent's messages, which docs/agent.md describes.
+
+import type { WireLock } from "./claims.js";
+import * as errors from "./errors.js";
+
+/** An answer or a notification. */
+export interface Message {
+  id?: number;
+  /** Besides the agent's own errors, `exited` and `frozen` stand for an answer that never came. */
+  error?: string;
+  message?: string;
+  version?: number;
+  default_store?: boolean;
+  token?: string;
+  tokens?: Record<string, string>;
+  claim?: string;
+  for_ms?: number;
+  warnings?: string[];
+  capacities?: { name: string; in_use: number; wanted: number }[];
+  lost?: number;
+  why?: string;
+  reason?: string;
+  watch?: number;
+  lock?: WireLock;
+  locks?: WireLock[];
+  revoked?: number;
+  before?: number | null;
+}
+
+/** The agent reads lines of up to 1 MiB, of which the id and the timeout take a few bytes. */
+const LONGEST_REQUEST = 2 ** 20 - 100;
+
+/** Returns the fields of a request as JSON, without the braces. */
+export function encode(request: object): string {
+  const fields = JSON.stringify(request).slice(1, -1);
+  if (fields.length > LONGEST_REQUEST / 3 && Buffer.byteLength(fields) > LONGEST_REQUEST) {
+    throw new errors.InvalidRequestError("a request exceeds 1 MiB: use shorter or fewer names");
+  }
+  return fields;
+}
+
+export function decode(line: string): Message {
+  // In a list of claims, a token is a JSON number, which `JSON.parse` would round above 2^53.
+  const exact = line.includes('"holders"') ? line.replace(/"token":(\d+)/g, '"token":"$1"') : line;
+  return JSON.parse(exact) as Message;
+}
+
+const ERRORS: Partial<Record<string, typeof errors.LockError>> = {
+  config: errors.InvalidRequestError,
+  permission: errors.PermissionDeniedError,
+  unavailable: errors.UnavailableError,
+  unsupported: errors.UnsupportedError,
+  exited: errors.NoAgentError,
+  frozen: errors.NoAgentError,
+};
+
+export function errorOf({ error = "", message = error }: Message): errors.LockError {
+  if (error === "config" && /unknown (field|variant)|at once are mutexes/.test(message)) {
+    return tooOld(message);
+  }
+  return new (ERRORS[error] ?? errors.LockError)(message);
+}
+
+export function tooOld(why: string): errors.UnsupportedError {
+  return new errors.UnsupportedError(`the agent is older than this package: upgrade it (${why})`);
+}
+
+/** Emits the warnings that come with an answer. */
+export function warnOf(answer: Message): void {
+  answer.warnings?.forEach(warn);
+  answer.capacities?.forEach(({ name, in_use, wanted }) => {
+    const isReadWrite = in_use === 65536 || wanted === 65536;
+    const use = isReadWrite ? "as another kind of lock" : `with ${in_use} permits, not ${wanted}`;
+    warn(`the lock ${JSON.stringify(name)} is in use ${use}; this process follows the others`);
+  });
+  if (answer.default_store) {
+    warn("no store URL is set, so locks exclude only this user's processes on this host");
+  }
+}
+
+function warn(text: string): void {
+  process.emitWarning(text, "LeaseholdWarning");
+}

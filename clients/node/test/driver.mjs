@@ -1,0 +1,111 @@
+// The driver for the client conformance suite, which clients/conformance/README.md describes.
+
+import { createInterface } from "node:readline";
+import { setFlagsFromString } from "node:v8";
+import { runInNewContext } from "node:vm";
+import * as leasehold from "leasehold-lock";
+
+class Thrown extends Error {}
+
+const RESULTS = [
+  [leasehold.BusyError, "busy"],
+  [leasehold.LostError, "lost"],
+  [leasehold.UnavailableError, "unavailable"],
+  [leasehold.InvalidRequestError, "invalid"],
+  [Thrown, "thrown"],
+];
+
+let url, locks;
+const lockObjects = new Map();
+const holds = new Map();
+const waits = new Map();
+
+const print = (message) => process.stdout.write(`${JSON.stringify(message)}\n`);
+const timeLeft = (held) => ({ at: Date.now() / 1000, left_ms: held.left });
+
+function lockOf(client, { kind, name, capacity, ttl_ms, wait_ms, max_hold_ms, silence_ms }) {
+  const options = { ttl: ttl_ms, timeout: wait_ms, maxHold: max_hold_ms, silence: silence_ms };
+  const key = JSON.stringify([kind, name, capacity, options]);
+  const known = client === locks ? lockObjects : new Map();
+  if (known.has(key)) return known.get(key);
+  if (kind === "semaphore") known.set(key, client.semaphore(name, capacity, options));
+  else if (kind === "election") known.set(key, client.election(name, options));
+  else known.set(key, client.lock(name, options));
+  return known.get(key);
+}
+
+async function acquireAndForget(command) {
+  const granted = (held) => ({ result: "held", token: String(held.token), ...timeLeft(held) });
+  const answer = await lockOf(leasehold.connect(url), command).acquire().then(granted);
+  await new Promise(setImmediate);
+  setFlagsFromString("--expose-gc");
+  runInNewContext("gc")();
+  return answer;
+}
+
+const commands = {
+  connect(command) {
+    locks = leasehold.connect((url = command.url));
+    return { result: "ok", cannot: ["fork", "silence"] };
+  },
+
+  acquire(command) {
+    if (command.forget) return acquireAndForget(command);
+    const { id } = command;
+    if (command.cancellable) waits.set(id, new AbortController());
+    return new Promise((answer, fail) => {
+      const done = lockOf(locks, command).using({ signal: waits.get(id)?.signal }, (held) => {
+        answer({ result: "held", token: String(held.token), ...timeLeft(held) });
+        if (command.signal) held.signal.addEventListener("abort", () => print({ lost: id }));
+        return new Promise((leave, raise) => holds.set(id, { held, leave, raise, done }));
+      });
+      done.catch(fail);
+    });
+  },
+
+  status({ hold, block_ms }) {
+    if (block_ms) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, block_ms);
+    return { result: "ok", ...timeLeft(holds.get(hold).held) };
+  },
+
+  async check({ hold }) {
+    const { held } = holds.get(hold);
+    await held.refresh();
+    return { result: "held", ...timeLeft(held) };
+  },
+
+  async release(command) {
+    const { leave, raise, done } = holds.get(command.hold);
+    if (command.throw) raise(new Thrown());
+    else leave();
+    await done;
+    return { result: "released" };
+  },
+
+  cancel({ hold }) {
+    waits.get(hold).abort();
+    return { result: "ok" };
+  },
+
+  async close() {
+    await locks.close();
+    return { result: "ok" };
+  },
+};
+
+async function perform(command) {
+  try {
+    return await commands[command.do](command);
+  } catch (error) {
+    if (error.name === "AbortError") return { result: "cancelled" };
+    const [, result = "error"] = RESULTS.find(([kind]) => error instanceof kind) ?? [];
+    return { result, reason: error.reason, message: error.message };
+  }
+}
+
+createInterface({ input: process.stdin })
+  .on("line", async (line) => {
+    const command = JSON.parse(line);
+    print({ id: command.id, ...(await perform(command)) });
+  })
+  .on("close", () => process.exit());
