@@ -14,6 +14,8 @@ import org.jspecify.annotations.Nullable;
 
 /** The state of one {@code acquire} request, which keeps the rules in docs/agent.md. */
 final class AgentHold implements Hold {
+  static final String LEASE_IS_OVER = "its lease is over";
+
   /** How long the one check after a pause may take (rule 4). */
   private static final long GRACE = 200 * Clock.MILLISECOND;
 
@@ -56,6 +58,7 @@ final class AgentHold implements Hold {
   private @Nullable CompletableFuture<Boolean> afterGrace;
   private boolean isReleased;
   private boolean isSupervised;
+  private boolean isLossFinal;
 
   AgentHold(Connection connection, String name, LockOptions options) {
     this.connection = connection;
@@ -151,6 +154,13 @@ final class AgentHold implements Hold {
   long supervise(long now) {
     lock.lock();
     try {
+      if (state == State.OVER && !isReleased) {
+        // It is lost, and the user may never release it.
+        if (now < deadline) {
+          return deadline;
+        }
+        giveUp();
+      }
       if (state != State.HELD || !isSupervised) {
         return Clock.NEVER;
       }
@@ -197,7 +207,7 @@ final class AgentHold implements Hold {
 
   private void loseToClock() {
     if (Math.max(deadline, Clock.now()) >= leaseEnd - LEASE_TOLERANCE) {
-      lose(LossReason.LEASE_ENDED, "its lease is over");
+      lose(LossReason.LEASE_ENDED, LEASE_IS_OVER);
     } else {
       lose(LossReason.EXPIRED, "no renewal was confirmed before its deadline");
     }
@@ -217,17 +227,26 @@ final class AgentHold implements Hold {
           state = State.OVER;
           endGrace();
           notifyCallbacks();
-          forget();
-          // The user may never release it. With a lock delay, the agent must treat it as lost.
-          if (options.hasLockDelay()) {
-            connection.send("\"do\":\"check\",\"max_hold_ms\":0,\"hold\":" + id, answer -> {});
-          } else {
-            connection.release(id, answer -> {});
-          }
+          // The work may go on until the deadline that it was promised, so others wait that long.
+          connection.watchdog().wakeBy(deadline);
         });
   }
 
+  /** Lets the agent free the lock of a lost hold. Later calls do nothing. */
+  void giveUp() {
+    if (connection.holds().remove(id) == null) {
+      return;
+    }
+    if (options.hasLockDelay()) {
+      // A release would skip the delay.
+      connection.send("\"do\":\"check\",\"max_hold_ms\":0,\"hold\":" + id, answer -> {});
+    } else {
+      connection.release(id, answer -> {});
+    }
+  }
+
   private void notifyCallbacks() {
+    isLossFinal = true;
     callbacks.forEach(callback -> Threads.execute(() -> callback.accept(lossException())));
     callbacks.clear();
   }
@@ -386,7 +405,7 @@ final class AgentHold implements Hold {
     locked(
         () -> {
           callbacks.add(callback);
-          if (loss != null && !connection.holds().containsKey(id)) {
+          if (isLossFinal) {
             notifyCallbacks();
           }
         });
@@ -440,6 +459,7 @@ final class AgentHold implements Hold {
       }
       isReleased = true;
       if (state == State.OVER) {
+        giveUp();
         return CompletableFuture.completedFuture(Outcome.LOST);
       }
       boolean wasHeld = isHeld();

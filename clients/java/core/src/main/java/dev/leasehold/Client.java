@@ -124,7 +124,10 @@ final class Client {
         holds().stream().filter(it -> it.name().equals(name) && it.isHeld()).toList();
     long revoked = ask("\"do\":\"revoke\",\"name\":" + Json.quote(name)).number("revoked");
     // The agent may learn of it only at its next renewal.
-    own.forEach(hold -> hold.lose(LossReason.REVOKED, "it was force-released"));
+    for (AgentHold hold : own) {
+      hold.lose(LossReason.REVOKED, "it was force-released");
+      hold.giveUp();
+    }
     return (int) revoked;
   }
 

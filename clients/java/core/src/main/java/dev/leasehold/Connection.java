@@ -217,7 +217,10 @@ final class Connection {
     } else if (message.has("lost")) {
       AgentHold hold = holds.get(message.number("lost"));
       if (hold != null) {
-        hold.lose(LossReason.of(message.text("reason")), message.text("why", ""));
+        LossReason reason = LossReason.of(message.text("reason"));
+        hold.lose(
+            reason,
+            reason == LossReason.LEASE_ENDED ? AgentHold.LEASE_IS_OVER : message.text("why", ""));
       }
     } else {
       watches.getOrDefault(message.number("watch"), ignored -> {}).accept(message);

@@ -60,8 +60,8 @@ public interface LeaseLock extends Lock {
   long remainTimeToLive();
 
   /**
-   * Takes the lock from its holders, which are notified of the loss. The next grant waits until
-   * they have acknowledged it or their TTL is over.
+   * Takes the lock from its holders, which are notified of the loss. A lock of this client is free
+   * at once. A holder in another client keeps others out until it unlocks or its TTL is over.
    *
    * @return whether the lock had a holder
    */

@@ -64,31 +64,40 @@ public final class LeaseSemaphore {
    */
   public boolean trySetPermits(int permits) {
     requireNonNegative(permits);
-    int inUse = client.inspect(name).permits();
+    int inUse = capacityInUse(client.inspect(name));
     return shared.capacity.compareAndSet(-1, inUse > 0 ? inUse : permits) && inUse == 0;
   }
 
   /**
    * Changes the number of permits, for this client and for as long as the semaphore is in use. No
-   * holder loses a permit.
+   * holder loses a permit, and one that acquired all permits at once gets the new ones too. A
+   * semaphore of one permit is a mutex in the store, so a change from one permit takes effect once
+   * it is free, and a change to one is refused while it is in use.
    */
   public void addPermits(int permits) {
-    int capacity = Math.addExact(Math.max(capacity(client.inspect(name)), 0), permits);
+    LockInfo info = client.inspect(name);
+    int before =
+        info.permits() > 0 ? info.permits() : Math.max(shared.capacity.get(), capacityInUse(info));
+    int capacity = Math.addExact(before, permits);
     if (capacity < 1) {
       throw new IllegalArgumentException("a semaphore needs at least one permit, not " + capacity);
     }
-    client.ask("\"do\":\"resize\",\"name\":" + Json.quote(name) + ",\"permits\":" + capacity);
+    if (info.permits() > 0) {
+      client.ask("\"do\":\"resize\",\"name\":" + Json.quote(name) + ",\"permits\":" + capacity);
+    }
     shared.capacity.set(capacity);
   }
 
   /** Asks the store how many permits are free. This is negative after a reduction. */
   public int availablePermits() {
     LockInfo info = client.inspect(name);
-    return Math.max(capacity(info), 0) - info.holders().stream().mapToInt(ClaimInfo::permits).sum();
+    int inUse = capacityInUse(info);
+    int capacity = inUse > 0 ? inUse : Math.max(shared.capacity.get(), 0);
+    return capacity - info.holders().stream().mapToInt(ClaimInfo::permits).sum();
   }
 
-  private int capacity(LockInfo info) {
-    return info.permits() > 0 ? info.permits() : shared.capacity.get();
+  private static int capacityInUse(LockInfo info) {
+    return Math.max(info.permits(), info.holders().isEmpty() ? 0 : 1);
   }
 
   /** Acquires all free permits without waiting, and returns their number. */

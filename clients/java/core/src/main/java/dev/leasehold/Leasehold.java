@@ -247,7 +247,6 @@ public final class Leasehold implements AutoCloseable {
     private @Nullable String label;
     private @Nullable Path agent;
     private @Nullable Path program;
-    private boolean hasNoFallback;
 
     private Builder() {}
 
@@ -265,7 +264,7 @@ public final class Leasehold implements AutoCloseable {
 
     /** Uses no fallback, even if the agent has one. */
     public Builder noFallback() {
-      hasNoFallback = true;
+      fallback = "none";
       return this;
     }
 
@@ -300,12 +299,14 @@ public final class Leasehold implements AutoCloseable {
               + field("program", programName())
               + field("url", url != null ? url : variable("LEASEHOLD_URL"))
               + field("label", label)
-              + (hasNoFallback
-                  ? ",\"no_fallback\":true"
-                  : field(
-                      "fallback", fallback != null ? fallback : variable("LEASEHOLD_FALLBACK")));
+              + fallbackField();
       return new Leasehold(
           new Settings(hello, socket, isChosen ? program : path("LEASEHOLD_PROGRAM")));
+    }
+
+    private String fallbackField() {
+      String chosen = fallback != null ? fallback : variable("LEASEHOLD_FALLBACK");
+      return "none".equals(chosen) ? ",\"no_fallback\":true" : field("fallback", chosen);
     }
 
     private static String field(String name, @Nullable String value) {

@@ -56,6 +56,15 @@ final class Watchdog {
   }
 
   private void run() {
+    try {
+      sweepUntilEnd();
+    } finally {
+      // After an OutOfMemoryError, no hold may stay without supervision.
+      connection.end(LossReason.OTHER, Message.unavailable("the client's watchdog thread failed"));
+    }
+  }
+
+  private void sweepUntilEnd() {
     for (long before = Clock.now(); !connection.hasEnded(); ) {
       long now = Clock.now();
       // Before the sweep, so that a hold that the sweep misses compares with this value.
