@@ -26,6 +26,15 @@ jobs:
             grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" "$file"
             grep -F "github.com/$GITHUB_REPOSITORY\"" "$file"
           done
+          grep -Fx "  <version>${GITHUB_REF_NAME#v}</version>" clients/java/pom.xml
+          grep -F "github.com/$GITHUB_REPOSITORY<" clients/java/pom.xml
+      - name: Install Java. The last version is the default, and the other has virtual threads
+        uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: |
+            25
+            17
       - name: Allow user namespaces, in which some tests hide a part of the system
         run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
       - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt
@@ -145,6 +154,44 @@ jobs:
         with:
           packages-dir: wheels
           skip-existing: true
+
+  jars:
+    needs: [test, linux, macos]
+    runs-on: ubuntu-24.04
+    environment: release
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 17
+          server-id: central
+          server-username: CENTRAL_USERNAME
+          server-password: CENTRAL_PASSWORD
+      - uses: actions/download-artifact@v5
+        with:
+          path: files
+          merge-multiple: true
+      - name: Collect the binaries of all four platforms, and their licences
+        run: |
+          for platform in linux-x86_64 linux-aarch64 macos-x86_64 macos-aarch64; do
+            mkdir -p "binaries/$platform"
+            tar -xzf files/leasehold-*-"${platform#*-}-${platform%-*}".tar.gz --strip-components 1 -C "binaries/$platform"
+            test -x "binaries/$platform/leasehold"
+          done
+          cp binaries/linux-x86_64/LICENSE* binaries
+      - name: Build the jars
+        run: mvn -B -f clients/java deploy -Dquick -Ddist="$PWD/maven" -Dleasehold.binaries="$PWD/binaries"
+      - name: Sign and publish them
+        if: github.event_name == 'push'
+        run: mvn -B -f clients/java deploy -Ppublish -Dquick -Ddist="$PWD/maven" -Dleasehold.binaries="$PWD/binaries"
+        env:
+          CENTRAL_USERNAME: ${{ secrets.CENTRAL_USERNAME }}
+          CENTRAL_PASSWORD: ${{ secrets.CENTRAL_PASSWORD }}
+          MAVEN_GPG_KEY: ${{ secrets.MAVEN_GPG_KEY }}
+          MAVEN_GPG_PASSPHRASE: ${{ secrets.MAVEN_GPG_PASSPHRASE }}
 
   files:
     needs: [test, linux, macos]
