@@ -1,0 +1,99 @@
+package dev.leasehold;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.List;
+import java.util.jar.Attributes;
+import java.util.jar.JarEntry;
+import java.util.jar.JarOutputStream;
+import java.util.jar.Manifest;
+import java.util.zip.Deflater;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+
+/** Unpacks the binary from a jar, in a JVM that has no other. */
+class BinaryTest extends Fixture {
+  @TempDir Path directory;
+
+  private Path jar() throws IOException {
+    Path jar = directory.resolve("binary.jar");
+    Manifest manifest = new Manifest();
+    manifest.getMainAttributes().put(Attributes.Name.MANIFEST_VERSION, "1.0");
+    manifest
+        .getMainAttributes()
+        .putValue(
+            "Automatic-Module-Name", "dev.leasehold.binary." + Binary.platform().replace('-', '.'));
+    try (JarOutputStream out =
+        new JarOutputStream(
+            new java.io.BufferedOutputStream(Files.newOutputStream(jar)), manifest)) {
+      out.setLevel(Deflater.NO_COMPRESSION);
+      out.putNextEntry(new JarEntry("META-INF/leasehold/" + Binary.platform() + "/leasehold"));
+      Files.copy(PROGRAM, out);
+    }
+    return jar;
+  }
+
+  private ProcessBuilder holder(String... options) throws IOException {
+    ProcessBuilder command = Child.java(options);
+    command
+        .command()
+        .addAll(
+            List.of(
+                "-Dleasehold.tmpdir=" + Files.createDirectory(directory.resolve("tmp")),
+                Programs.class.getName(),
+                "hold",
+                "memory:",
+                name));
+    command.environment().remove("LEASEHOLD_PROGRAM");
+    return command;
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void theAgentRunsFromAJarAndLeavesNoFile(boolean isModule) throws Exception {
+    ProcessBuilder command = isModule ? holder("--module-path", jar().toString()) : holder();
+    if (!isModule) {
+      command.environment().merge("CLASSPATH", ":" + jar(), String::concat);
+    }
+    command.environment().put("PATH", directory.toString());
+
+    start(command).expect("held");
+
+    assertThat(directory.resolve("tmp")).isEmptyDirectory();
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"noexec", "ro"})
+  void aFileSystemThatRefusesTheBinaryIsReportedWithTheWaysOut(String option) throws Exception {
+    ProcessBuilder command = holder("--module-path", jar().toString());
+    String mount = "mount -t tmpfs -o " + option + " none \"$0\" && exec \"$@\"";
+    command
+        .command()
+        .addAll(
+            0,
+            List.of(
+                "unshare",
+                "--map-root-user",
+                "--mount",
+                "sh",
+                "-c",
+                mount,
+                directory.resolve("tmp").toString()));
+
+    assertThat(start(command).expect("UnavailableException"))
+        .contains("leasehold.tmpdir", "LEASEHOLD_PROGRAM", "LEASEHOLD_AGENT");
+  }
+
+  @Test
+  void withoutABinaryTheErrorNamesTheDependency() throws Exception {
+    ProcessBuilder command = holder();
+    command.environment().put("PATH", directory.toString());
+
+    assertThat(start(command).expect("UnavailableException")).contains("dev.leasehold:leasehold");
+  }
+}

@@ -1,0 +1,58 @@
+package dev.leasehold;
+
+import static java.util.concurrent.TimeUnit.SECONDS;
+import static org.assertj.core.api.Assertions.assertThat;
+
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.LinkedBlockingQueue;
+import org.junit.jupiter.api.Test;
+
+class ElectionTest extends Fixture {
+  private final BlockingQueue<String> events = new LinkedBlockingQueue<>();
+
+  private Election.Registration campaign(String label) throws Exception {
+    Election.Listener listener =
+        new Election.Listener() {
+          @Override
+          public void onElected(Hold term) {
+            events.add(label + " elected");
+          }
+
+          @Override
+          public void onDeposed() {
+            events.add(label + " deposed");
+          }
+        };
+    return closing(client().getElection(name, DEFAULTS.label(label)).campaign(listener));
+  }
+
+  @Test
+  void aLeaderIsDeposedBeforeItsSuccessorIsElected() throws Exception {
+    Leasehold observer = client();
+    BlockingQueue<String> leaders = new LinkedBlockingQueue<>();
+    closing(
+        observer.getElection(name).watch(it -> leaders.add(it.map(ClaimInfo::label).orElse(""))));
+    Election.Registration first = campaign("a");
+    assertThat(events.poll(LIMIT, SECONDS)).isEqualTo("a elected");
+    campaign("b");
+    untilWaiters(observer, 1);
+
+    first.close();
+
+    assertThat(events.poll(LIMIT, SECONDS)).isEqualTo("a deposed");
+    assertThat(events.poll(LIMIT, SECONDS)).isEqualTo("b elected");
+    until(() -> leaders.contains("b"));
+    assertThat(observer.getElection(name).leader().map(ClaimInfo::label)).contains("b");
+  }
+
+  @Test
+  void aCandidateStandsAgainAfterALoss() throws Exception {
+    campaign("a");
+    assertThat(events.poll(LIMIT, SECONDS)).isEqualTo("a elected");
+
+    client().getLock(name).forceUnlock();
+
+    assertThat(events.poll(LIMIT, SECONDS)).isEqualTo("a deposed");
+    assertThat(events.poll(LIMIT, SECONDS)).isEqualTo("a elected");
+  }
+}

@@ -1,0 +1,93 @@
+package dev.leasehold;
+
+import static java.util.concurrent.TimeUnit.SECONDS;
+import static org.assertj.core.api.Assertions.assertThat;
+
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.regex.Pattern;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+
+/** Runs the example program, and the Java code of the documents. */
+class ExamplesTest extends Fixture {
+  private static final String SNIPPET =
+      """
+      import static java.util.concurrent.TimeUnit.*;
+      import dev.leasehold.*;
+      import java.time.*;
+      import java.util.*;
+      import java.util.concurrent.*;
+
+      public class Snippet {
+        static Leasehold locks = Leasehold.connect("redis://localhost");
+
+        static void pay(long token) {}
+        static void work() {}
+        static void stopWork() {}
+
+        public static void main(String[] args) throws Exception {
+          %s
+          System.out.println("finished");
+        }
+      }
+      """;
+
+  @TempDir Path directory;
+
+  private Child myLock(Redis redis, int lease, int work) throws IOException {
+    String source = REPOSITORY.resolve("clients/java/examples/MyLock.java").toString();
+    return start(Child.java(source, redis.url(), "" + lease, "" + work));
+  }
+
+  @Test
+  void withALeaseTheLockExpiresAndItsHolderIsNotified() throws Exception {
+    Redis redis = closing(Redis.start());
+    Child example = myLock(redis, 2, 3600);
+    example.expect("locked");
+
+    assertThat(client(redis.url()).getLock("myLock").tryLock(LIMIT, SECONDS)).isTrue();
+
+    example.expect("interrupted");
+    example.expect("its lease is over");
+  }
+
+  @Test
+  void withoutALeaseTheLockOutlastsItsTtl() throws Exception {
+    Redis redis = closing(Redis.start());
+    Child example = myLock(redis, -1, 32);
+    example.expect("locked");
+
+    example.expect("done");
+
+    assertThat(example.find("lost")).isEmpty();
+    assertThat(example.process.waitFor()).isZero();
+  }
+
+  @Test
+  void theCodeOfTheDocumentsRuns() throws Exception {
+    List<String> blocks = new ArrayList<>(blocks("docs/java.md"));
+    blocks.add(blocks("README.md").get(0));
+    String body = String.join("", blocks.stream().map(block -> "{\n" + block + "}\n").toList());
+    Path source = directory.resolve("Snippet.java");
+    Files.writeString(
+        source, SNIPPET.formatted(body).replace("redis://localhost", closing(Redis.start()).url()));
+
+    start(Child.java(source.toString())).expect("finished");
+  }
+
+  static List<String> blocks(String document) throws IOException {
+    String text = Files.readString(REPOSITORY.resolve(document));
+    List<String> blocks =
+        Pattern.compile("(?s)```java\n(.*?)```")
+            .matcher(text)
+            .results()
+            .map(it -> it.group(1).replaceAll("(?m)^import .*", ""))
+            .toList();
+    assertThat(blocks).isNotEmpty();
+    return blocks;
+  }
+}

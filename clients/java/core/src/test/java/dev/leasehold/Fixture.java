@@ -1,0 +1,93 @@
+package dev.leasehold;
+
+import static java.util.concurrent.TimeUnit.SECONDS;
+import static org.assertj.core.api.Assertions.assertThat;
+
+import java.io.IOException;
+import java.nio.file.Path;
+import java.util.List;
+import java.util.UUID;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
+import org.junit.jupiter.api.AfterEach;
+
+/** What most tests need: a unique lock name, clients, and ways to wait. */
+abstract class Fixture {
+  /** The seconds after which a wait fails. It is generous, since the machine may be slow. */
+  static final long LIMIT = 60;
+
+  static final Path PROGRAM = program();
+  static final Path REPOSITORY = Path.of("../../..").toAbsolutePath().normalize();
+  static final LockOptions DEFAULTS = LockOptions.defaults();
+
+  final String name = UUID.randomUUID().toString();
+
+  private final List<AutoCloseable> resources = new CopyOnWriteArrayList<>();
+
+  private static Path program() {
+    String path = System.getenv("LEASEHOLD_PROGRAM");
+    assertThat(path).as("LEASEHOLD_PROGRAM, the absolute path of the binary").isNotBlank();
+    return Path.of(path);
+  }
+
+  @AfterEach
+  void closeResources() throws Exception {
+    for (int i = resources.size() - 1; i >= 0; i--) {
+      resources.get(i).close();
+    }
+  }
+
+  <T extends AutoCloseable> T closing(T resource) {
+    resources.add(resource);
+    return resource;
+  }
+
+  /** Returns a new client of the shared server, with an agent of its own. */
+  Leasehold client() throws Exception {
+    return client(Redis.shared().url());
+  }
+
+  Leasehold client(String url) {
+    return closing(Leasehold.builder().url(url).noFallback().program(PROGRAM).build());
+  }
+
+  Child start(ProcessBuilder command) throws IOException {
+    return closing(new Child(command));
+  }
+
+  /** Runs code on a new thread. */
+  static <T> Future<T> spawn(Callable<T> work) {
+    FutureTask<T> task = new FutureTask<>(work);
+    Threads.daemon("test", task).start();
+    return task;
+  }
+
+  static <T> T result(Future<T> future) throws Exception {
+    return future.get(LIMIT, SECONDS);
+  }
+
+  static <T> T onOtherThread(Callable<T> work) throws Exception {
+    return result(spawn(work));
+  }
+
+  static void until(Callable<Boolean> condition) throws Exception {
+    long end = System.nanoTime() + SECONDS.toNanos(LIMIT);
+    while (!condition.call()) {
+      assertThat(end - System.nanoTime()).as("the time left to wait").isPositive();
+      Thread.sleep(20);
+    }
+  }
+
+  static CompletableFuture<LockLostException> lossOf(Hold hold) {
+    CompletableFuture<LockLostException> loss = new CompletableFuture<>();
+    hold.onLost(loss::complete);
+    return loss;
+  }
+
+  void untilWaiters(Leasehold client, int count) throws Exception {
+    until(() -> client.inspect(name).waiters().size() == count);
+  }
+}

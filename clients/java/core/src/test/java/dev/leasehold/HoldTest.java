@@ -1,0 +1,192 @@
+package dev.leasehold;
+
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static java.util.concurrent.TimeUnit.SECONDS;
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowable;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
+import org.junit.jupiter.api.Test;
+
+class HoldTest extends Fixture {
+  private static final Duration HOUR = Duration.ofHours(1);
+
+  @Test
+  void aHoldBelongsToNoThreadAndItsReleaseIsFinal() throws Exception {
+    Leasehold locks = client();
+    Hold hold = result(locks.acquireAsync(name));
+
+    assertThatThrownBy(() -> locks.acquire(name, DEFAULTS.timeout(Duration.ofMillis(50))))
+        .isInstanceOf(LockBusyException.class);
+    result(hold.releaseAsync());
+    Hold next = locks.tryAcquire(name).orElseThrow();
+    hold.release();
+
+    assertThat(hold.remaining()).isZero();
+    assertThatThrownBy(hold::check).isInstanceOf(LockLostException.class);
+    assertThat(locks.tryAcquire(name)).isEmpty();
+    assertThat(next.token()).isGreaterThan(hold.token());
+  }
+
+  @Test
+  void aCancelledFutureLeavesTheQueue() throws Exception {
+    Leasehold locks = client();
+    Hold hold = client().acquire(name);
+    CompletableFuture<Hold> waiter = locks.acquireAsync(name);
+    untilWaiters(locks, 1);
+
+    waiter.cancel(false);
+
+    untilWaiters(locks, 0);
+    hold.release();
+    // Some of these race with their grant.
+    for (int i = 0; i < 200; i++) {
+      locks.acquireAsync(name).orTimeout(i % 3, MILLISECONDS).thenAccept(Hold::release);
+    }
+    locks.acquire(name, DEFAULTS.timeout(Duration.ofSeconds(LIMIT))).release();
+  }
+
+  @Test
+  void aBlockedCallbackDelaysNoOtherLock() throws Exception {
+    Leasehold locks = client();
+    CompletableFuture<Boolean> never = new CompletableFuture<>();
+    locks.acquireAsync(name + "a").thenRun(never::join);
+    locks.acquire(name + "b", DEFAULTS.lease(Duration.ofSeconds(1)).onLost(loss -> never.join()));
+
+    Hold hold = locks.acquire(name, DEFAULTS.lease(Duration.ofSeconds(2)));
+
+    assertThat(result(lossOf(hold)).reason()).isEqualTo(LossReason.LEASE_ENDED);
+    never.complete(true);
+  }
+
+  @Test
+  void aLeaseCanBeExtendedAndShortened() throws Exception {
+    Hold hold = client().acquire(name, DEFAULTS.lease(Duration.ofSeconds(3)));
+
+    hold.extend(HOUR);
+    Thread.sleep(3500);
+    hold.extend(Duration.ofSeconds(2));
+
+    assertThat(result(lossOf(hold)).reason()).isEqualTo(LossReason.LEASE_ENDED);
+    assertThatThrownBy(() -> hold.extend(HOUR)).isInstanceOf(LockLostException.class);
+    client().acquire(name, DEFAULTS.timeout(Duration.ofSeconds(LIMIT)));
+  }
+
+  @Test
+  void aHoldThatIsLeftToExpireOutlivesItsClient() throws Exception {
+    Leasehold locks = client();
+
+    locks.acquire(name, DEFAULTS.lease(HOUR)).letExpire();
+    locks.close();
+
+    assertThat(client().inspect(name).holders())
+        .singleElement()
+        .satisfies(it -> assertThat(it.leaseLeft()).isGreaterThan(Duration.ofMinutes(50)));
+  }
+
+  @Test
+  void aLockDelayFollowsALoss() throws Exception {
+    Leasehold locks = client();
+    Hold hold =
+        locks.acquire(name, DEFAULTS.lease(Duration.ofSeconds(1)).lockDelay(Duration.ofMinutes(5)));
+
+    result(lossOf(hold));
+    assertThatThrownBy(hold::release).isInstanceOf(LockLostException.class);
+
+    until(() -> locks.inspect(name).holders().get(0).state().equals("cooldown"));
+  }
+
+  @Test
+  void severalLocksHaveATokenEach() throws Exception {
+    Leasehold locks = client();
+
+    Hold hold = locks.acquireAll(List.of(name + "b", name), DEFAULTS);
+
+    assertThat(hold.tokens())
+        .containsOnlyKeys(name, name + "b")
+        .containsEntry(name + "b", hold.token());
+    assertThat(locks.tryAcquire(name)).isEmpty();
+  }
+
+  @Test
+  void eachAttemptAndEachHoldEndsInOneEvent() throws Exception {
+    Leasehold locks = client();
+    List<String> events = new CopyOnWriteArrayList<>();
+    locks.addListener(
+        new LockListener() {
+          @Override
+          public void onAcquired(String name, Duration waited) {
+            events.add("acquired");
+          }
+
+          @Override
+          public void onFailed(String name, Failure failure, Duration waited) {
+            events.add(failure.name());
+          }
+
+          @Override
+          public void onReleased(String name, Duration held) {
+            events.add("released");
+          }
+
+          @Override
+          public void onLost(String name, LossReason reason, Duration held) {
+            events.add(reason.name());
+          }
+        });
+
+    try (Hold hold = locks.acquire(name)) {
+      locks.tryAcquire(name);
+      locks.tryAcquire(name, DEFAULTS.timeout(Duration.ofMillis(10)));
+      locks.acquireAsync(name).cancel(false);
+      catchThrowable(() -> locks.acquire(""));
+      hold.release();
+    }
+    Hold revoked = locks.acquire(name);
+    locks.getLock(name).forceUnlock();
+    catchThrowable(revoked::release);
+
+    until(() -> events.contains("REVOKED"));
+    assertThat(events)
+        .containsExactly(
+            "acquired",
+            "HELD",
+            "TIMEOUT",
+            "CANCELLED",
+            "CONFIG",
+            "released",
+            "acquired",
+            "REVOKED");
+  }
+
+  @Test
+  void closeEndsHoldsAndWaits() throws Exception {
+    Leasehold locks = client();
+    Hold hold = locks.acquire(name);
+    CompletableFuture<Hold> waiter = locks.acquireAsync(name);
+
+    locks.close();
+
+    assertThat(result(lossOf(hold)).reason()).isEqualTo(LossReason.CLOSED);
+    assertThatThrownBy(() -> result(waiter)).hasCauseInstanceOf(IllegalStateException.class);
+    assertThatThrownBy(locks.getLock(name)::lock).hasMessageContaining("closed");
+    client().acquire(name, DEFAULTS.timeout(Duration.ofSeconds(LIMIT)));
+  }
+
+  @Test
+  void closeWhenIdleEndsWaitsAndKeepsHolds() throws Exception {
+    Leasehold locks = client();
+    Hold hold = locks.acquire(name);
+    CompletableFuture<Hold> waiter = locks.acquireAsync(name);
+
+    locks.closeWhenIdle();
+
+    assertThatThrownBy(() -> result(waiter)).hasCauseInstanceOf(IllegalStateException.class);
+    assertThat(client().getLock(name).tryLock(1, SECONDS)).isFalse();
+    hold.release();
+  }
+}

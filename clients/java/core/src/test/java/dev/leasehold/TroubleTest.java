@@ -1,0 +1,229 @@
+package dev.leasehold;
+
+import static java.util.concurrent.TimeUnit.SECONDS;
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Random;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.FutureTask;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+import java.util.stream.IntStream;
+import java.util.stream.Stream;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+
+/** Faults of the agent, of threads and of the JVM. */
+class TroubleTest extends Fixture {
+  @TempDir Path directory;
+
+  /** Returns a client whose agent writes its process id to a file. */
+  private Leasehold tracedClient() throws Exception {
+    Path script = directory.resolve("agent");
+    Files.writeString(script, "#!/bin/sh\necho $$ > \"$0.pid\"\nexec '" + PROGRAM + "' \"$@\"\n");
+    script.toFile().setExecutable(true);
+    return closing(Leasehold.builder().url(Redis.shared().url()).program(script).build());
+  }
+
+  private long agent() throws IOException {
+    return Long.parseLong(Files.readString(directory.resolve("agent.pid")).strip());
+  }
+
+  @Test
+  void aKilledAgentLosesItsHoldsAndItsWaitersMoveToANewOne() throws Exception {
+    Leasehold locks = tracedClient();
+    Hold hold = locks.acquire(name + "held");
+    Hold rival = client().acquire(name);
+    CompletableFuture<Hold> waiter = locks.acquireAsync(name);
+    untilWaiters(locks, 1);
+
+    Child.signal("KILL", agent());
+
+    assertThat(result(lossOf(hold)).reason()).isEqualTo(LossReason.AGENT);
+    rival.release();
+    result(waiter).release();
+  }
+
+  @Test
+  void aFrozenAgentBlocksNoCallerAndIsReplaced() throws Exception {
+    Leasehold locks = tracedClient();
+    Hold hold = locks.acquire(name, DEFAULTS.ttl(Duration.ofSeconds(5)));
+    long frozen = agent();
+
+    Child.signal("STOP", frozen);
+    // These requests are more than a pipe holds.
+    List<CompletableFuture<Hold>> waiters =
+        IntStream.range(0, 300)
+            .mapToObj(i -> locks.acquireAsync(name + "x".repeat(400) + i))
+            .toList();
+
+    assertThat(result(lossOf(hold)).reason()).isEqualTo(LossReason.EXPIRED);
+    for (CompletableFuture<Hold> waiter : waiters) {
+      result(waiter).release();
+    }
+    until(() -> ProcessHandle.of(frozen).isEmpty());
+  }
+
+  @Test
+  void aMissingBinaryOrSocketIsNamed() {
+    Path missing = directory.resolve("missing");
+
+    for (Leasehold.Builder builder :
+        List.of(Leasehold.builder().program(missing), Leasehold.builder().agent(missing))) {
+      assertThatThrownBy(closing(builder.url("memory:").build()).getLock(name)::tryLock)
+          .isInstanceOf(UnavailableException.class)
+          .hasMessageContaining(missing.toString());
+    }
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void aStormOfInterruptsLeavesNothingHeldAndHarmsNoOtherHold(boolean bySocket) throws Exception {
+    Leasehold locks = bySocket ? socketClient() : client();
+    Hold bystander = locks.acquire(name + "other");
+    LeaseLock lock = locks.getLock(name);
+    AtomicInteger inside = new AtomicInteger();
+    AtomicInteger grants = new AtomicInteger();
+    AtomicInteger interrupts = new AtomicInteger();
+    Callable<Object> work =
+        () -> {
+          while (grants.get() < 500 || interrupts.get() < 500) {
+            try {
+              lock.lockInterruptibly();
+              assertThat(inside.incrementAndGet()).isOne();
+              grants.incrementAndGet();
+              inside.decrementAndGet();
+              lock.unlock();
+            } catch (InterruptedException e) {
+              interrupts.incrementAndGet();
+            }
+          }
+          return null;
+        };
+    List<FutureTask<Object>> tasks =
+        Stream.generate(() -> new FutureTask<>(work)).limit(8).toList();
+    List<Thread> threads = tasks.stream().map(task -> Threads.daemon("test", task)).toList();
+
+    threads.forEach(Thread::start);
+    for (Random random = new Random(1); threads.stream().anyMatch(Thread::isAlive); ) {
+      threads.get(random.nextInt(threads.size())).interrupt();
+      Thread.sleep(random.nextInt(2));
+    }
+
+    for (FutureTask<Object> task : tasks) {
+      result(task);
+    }
+    until(() -> !lock.isLocked());
+    bystander.release();
+  }
+
+  private Leasehold socketClient() throws Exception {
+    Path socket = directory.resolve("socket");
+    start(new ProcessBuilder(PROGRAM.toString(), "agent", "--socket", socket.toString()));
+    until(() -> Files.exists(socket));
+    return closing(Leasehold.builder().url(Redis.shared().url()).agent(socket).build());
+  }
+
+  private ProcessBuilder program(String scene) throws Exception {
+    return Child.java(Programs.class.getName(), scene, Redis.shared().url(), name);
+  }
+
+  @Test
+  void aPauseLongerThanTheFirstDeadlineKeepsTheLock() throws Exception {
+    Leasehold locks = client();
+    Hold first = locks.acquire(name);
+    Child holder = start(program("hold"));
+    untilWaiters(locks, 1);
+    first.release();
+    long deadline = Long.parseLong(holder.expect("held for").replaceAll("\\D", ""));
+
+    holder.signal("STOP");
+    Thread.sleep(Math.min(deadline, 10_000) + 500);
+    assertThat(locks.tryAcquire(name)).isEmpty();
+    long resumed = System.currentTimeMillis();
+    holder.signal("CONT");
+    holder.sendLine();
+
+    // On a starved machine the agent's answer may take more than 200 ms. Then the loss is right.
+    String[] outcome = holder.expect("outcome").split(" ");
+    assertThat(outcome[1].equals("released") || Long.parseLong(outcome[2]) >= resumed + 200)
+        .as(String.join(" ", outcome))
+        .isTrue();
+  }
+
+  @Test
+  void signalsToTheProcessGroupReleaseNothingUnderARunningJob() throws Exception {
+    ProcessBuilder command = program("job");
+    command.command().add(0, "setsid");
+    Child holder = start(command);
+    holder.expect("held");
+    LeaseLock lock = client().getLock(name);
+
+    Child.signal("QUIT", -holder.process.pid());
+    holder.expect("leasehold-watchdog");
+    Child.signal("TERM", -holder.process.pid());
+    holder.expect("shutting down");
+
+    assertThat(lock.tryLock(1, SECONDS)).isFalse();
+    holder.sendLine();
+    holder.expect("still held");
+    assertThat(lock.tryLock(LIMIT, SECONDS)).isTrue();
+  }
+
+  @Test
+  void aThreadThatDiesHoldingALockIsNamedInAWarning() throws Exception {
+    Child holder = start(program("die"));
+
+    assertThat(holder.expect("terminated without unlocking")).contains("careless", name);
+
+    assertThat(client().getLock(name).tryLock()).isFalse();
+  }
+
+  @Test
+  void aThousandVirtualThreadsWaitOnOneCarrier() throws Exception {
+    Child jvm =
+        start(
+            Child.java(
+                jdkWithVirtualThreads(),
+                "-Djdk.virtualThreadScheduler.parallelism=1",
+                "-Djdk.virtualThreadScheduler.maxPoolSize=1",
+                Programs.class.getName(),
+                "virtual",
+                Redis.shared().url(),
+                name));
+
+    assertThat(jvm.expect("counted")).isEqualTo("counted 1000");
+  }
+
+  /** Looks at this JDK, at those in variables named JAVA_HOME*, and at those beside this one. */
+  private static Path jdkWithVirtualThreads() throws IOException {
+    Path own = Path.of(System.getProperty("java.home"));
+    List<Path> homes = new ArrayList<>(List.of(own));
+    System.getenv()
+        .forEach((key, value) -> homes.add(key.startsWith("JAVA_HOME") ? Path.of(value) : own));
+    try (Stream<Path> siblings = Files.list(own.getParent())) {
+      siblings.sorted().forEach(homes::add);
+    }
+    for (Path home : homes) {
+      Path release = home.resolve("release");
+      Matcher version =
+          Pattern.compile("JAVA_VERSION=\"(\\d+)")
+              .matcher(Files.exists(release) ? Files.readString(release) : "");
+      if (version.find() && Integer.parseInt(version.group(1)) >= 21) {
+        return home;
+      }
+    }
+    throw new AssertionError("this test needs a JDK 21 or newer: name it in JAVA_HOME_21");
+  }
+}
