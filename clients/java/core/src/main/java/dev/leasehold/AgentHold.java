@@ -54,6 +54,7 @@ final class AgentHold implements Hold {
   // These are used only under the lock.
   private long checkAt;
   private int openChecks;
+  private int leases;
   private long graceEnd = Clock.NEVER;
   private @Nullable CompletableFuture<Boolean> afterGrace;
   private boolean isReleased;
@@ -269,18 +270,20 @@ final class AgentHold implements Hold {
         () -> {
           openChecks++;
           long sent = Clock.now();
+          int lease = leases;
           connection.send(
               request + ",\"hold\":" + id,
               answer -> {
-                locked(() -> onRefreshed(sent, answer));
+                locked(() -> onRefreshed(sent, lease, answer));
                 then.accept(answer);
               });
         });
   }
 
-  private void onRefreshed(long sent, Message answer) {
+  private void onRefreshed(long sent, int lease, Message answer) {
     openChecks--;
-    if (state != State.HELD) {
+    // An answer about an earlier lease may promise more than the current one allows.
+    if (state != State.HELD || lease != leases) {
       return;
     }
     if (answer.isError()) {
@@ -306,6 +309,10 @@ final class AgentHold implements Hold {
   long left() {
     long left = deadline - Clock.now();
     return state == State.HELD ? Math.max(left, 0) : 0;
+  }
+
+  long leaseEnd() {
+    return leaseEnd;
   }
 
   /** Returns the nanoseconds until the lease is over, or {@link Clock#NEVER} without a lease. */
@@ -341,21 +348,41 @@ final class AgentHold implements Hold {
 
   /** Turns a writer into a reader, or keeps one permit of a semaphore. */
   void downgrade() {
-    change("\"do\":\"downgrade\"");
+    try {
+      change("\"do\":\"downgrade\"");
+    } catch (UnavailableException e) {
+      // Keeping more than the user needs is safe, and the release frees all of it.
+    }
   }
 
   /** Replaces the lease by so many nanoseconds from now, or by none. */
   void extend(long lease) {
     check();
-    // Before the request, so that the old end does not expire the hold while it is in flight.
-    locked(() -> leaseEnd = Clock.after(Clock.now(), lease));
-    change("\"do\":\"check\",\"max_hold_ms\":" + Clock.millis(lease));
+    await(sendLease(lease));
+  }
+
+  /** Sends a new lease. A shorter one counts at once, since the agent may act before it answers. */
+  CompletableFuture<Message> sendLease(long lease) {
+    CompletableFuture<Message> done = new CompletableFuture<>();
+    locked(
+        () -> {
+          leases++;
+          leaseEnd = Clock.after(Clock.now(), lease);
+          deadline = Math.min(deadline, leaseEnd);
+          connection.watchdog().wakeBy(deadline);
+          sendCheck(",\"max_hold_ms\":" + Clock.millis(lease), done::complete);
+        });
+    return done;
   }
 
   private void change(String request) {
     check();
     CompletableFuture<Message> done = new CompletableFuture<>();
     refresh(request, done::complete);
+    await(done);
+  }
+
+  private void await(CompletableFuture<Message> done) {
     Message answer = done.join();
     check();
     if (answer.isError()) {

@@ -17,6 +17,7 @@ final class Client {
 
   final List<LockListener> listeners = new CopyOnWriteArrayList<>();
   final ThreadHolds threadHolds = new ThreadHolds();
+  final Permits permits = new Permits();
   final Settings settings;
 
   private final ReentrantLock lock = new ReentrantLock();

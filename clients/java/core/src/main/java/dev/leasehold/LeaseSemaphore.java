@@ -1,13 +1,9 @@
 package dev.leasehold;
 
 import java.time.Duration;
-import java.util.ArrayList;
-import java.util.Comparator;
-import java.util.List;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.atomic.AtomicInteger;
-import java.util.concurrent.locks.ReentrantLock;
 
 /**
  * A fair, distributed semaphore with the method names of Redisson's {@code RSemaphore}.
@@ -18,38 +14,16 @@ import java.util.concurrent.locks.ReentrantLock;
  * #trySetPermits}.
  */
 public final class LeaseSemaphore {
-  /** What all objects for one semaphore of a client share. */
-  static final class Shared {
-    /** Negative until it is set. */
-    final AtomicInteger capacity = new AtomicInteger(-1);
-
-    final ReentrantLock lock = new ReentrantLock();
-    final List<Grant> grants = new ArrayList<>();
-  }
-
-  private static final class Grant {
-    final Thread thread = Thread.currentThread();
-    final AgentHold hold;
-
-    /** How many of the hold's permits the user has not released. */
-    int open;
-
-    Grant(AgentHold hold, int permits) {
-      this.hold = hold;
-      this.open = permits;
-    }
-  }
-
   private final Client client;
   private final String name;
   private final LockOptions options;
-  private final Shared shared;
+  private final int initialCapacity;
 
-  LeaseSemaphore(Client client, String name, LockOptions options, Shared shared) {
+  LeaseSemaphore(Client client, String name, LockOptions options, int initialCapacity) {
     this.client = client;
-    this.name = name;
+    this.name = Objects.requireNonNull(name);
     this.options = options.withoutKind();
-    this.shared = shared;
+    this.initialCapacity = initialCapacity;
   }
 
   /** Returns the name of the semaphore. */
@@ -65,7 +39,9 @@ public final class LeaseSemaphore {
   public boolean trySetPermits(int permits) {
     requireNonNegative(permits);
     int inUse = capacityInUse(client.inspect(name));
-    return shared.capacity.compareAndSet(-1, inUse > 0 ? inUse : permits) && inUse == 0;
+    return capacity() < 0
+        && client.permits.capacities.putIfAbsent(name, inUse > 0 ? inUse : permits) == null
+        && inUse == 0;
   }
 
   /**
@@ -76,8 +52,7 @@ public final class LeaseSemaphore {
    */
   public void addPermits(int permits) {
     LockInfo info = client.inspect(name);
-    int before =
-        info.permits() > 0 ? info.permits() : Math.max(shared.capacity.get(), capacityInUse(info));
+    int before = info.permits() > 0 ? info.permits() : Math.max(capacity(), capacityInUse(info));
     int capacity = Math.addExact(before, permits);
     if (capacity < 1) {
       throw new IllegalArgumentException("a semaphore needs at least one permit, not " + capacity);
@@ -85,14 +60,14 @@ public final class LeaseSemaphore {
     if (info.permits() > 0) {
       client.ask("\"do\":\"resize\",\"name\":" + Json.quote(name) + ",\"permits\":" + capacity);
     }
-    shared.capacity.set(capacity);
+    client.permits.capacities.put(name, capacity);
   }
 
   /** Asks the store how many permits are free. This is negative after a reduction. */
   public int availablePermits() {
     LockInfo info = client.inspect(name);
     int inUse = capacityInUse(info);
-    int capacity = inUse > 0 ? inUse : Math.max(shared.capacity.get(), 0);
+    int capacity = inUse > 0 ? inUse : Math.max(capacity(), 0);
     return capacity - info.holders().stream().mapToInt(ClaimInfo::permits).sum();
   }
 
@@ -152,24 +127,23 @@ public final class LeaseSemaphore {
 
   private Acquisition request(int permits, Duration timeout) {
     requireNonNegative(permits);
-    if (shared.capacity.get() < 0) {
+    if (capacity() < 0) {
       throw new IllegalStateException(
           "this client does not know how many permits \""
               + name
               + "\" has: call trySetPermits(n) or getSemaphore(name, n) in every process");
     }
-    return new Acquisition(
-        client, name, options.permits(permits, shared.capacity.get()).timeout(timeout));
+    return new Acquisition(client, name, options.permits(permits, capacity()).timeout(timeout));
   }
 
   private boolean keep(Optional<AgentHold> hold, int permits) {
-    shared.lock.lock();
-    try {
-      hold.ifPresent(it -> shared.grants.add(new Grant(it, permits)));
-      return hold.isPresent();
-    } finally {
-      shared.lock.unlock();
-    }
+    hold.ifPresent(it -> client.permits.add(it, permits));
+    return hold.isPresent();
+  }
+
+  /** Returns the number of permits as this client knows it, or -1. */
+  private int capacity() {
+    return client.permits.capacities.getOrDefault(name, initialCapacity);
   }
 
   /** Releases a permit. See {@link #release(int)}. */
@@ -187,7 +161,7 @@ public final class LeaseSemaphore {
   public void release(int permits) {
     requireNonNegative(permits);
     RuntimeException failure = null;
-    for (Runnable step : takeBack(permits)) {
+    for (Runnable step : client.permits.takeBack(name, permits)) {
       try {
         step.run();
       } catch (RuntimeException e) {
@@ -196,50 +170,6 @@ public final class LeaseSemaphore {
     }
     if (failure != null) {
       throw failure;
-    }
-  }
-
-  /** Counts permits as released, and returns the requests that tell the store. */
-  private List<Runnable> takeBack(int permits) {
-    shared.lock.lock();
-    try {
-      int held = shared.grants.stream().mapToInt(grant -> grant.open).sum();
-      if (held < permits) {
-        throw new IllegalStateException(
-            "cannot release %d permits of \"%s\": this client holds %d"
-                .formatted(permits, name, held));
-      }
-      Thread self = Thread.currentThread();
-      List<Runnable> steps = new ArrayList<>();
-      for (int rest = permits; rest > 0; ) {
-        // Of other threads' grants, lost ones go first: a live one may still protect work.
-        Comparator<Grant> order = Comparator.comparing(it -> it.thread != self);
-        Grant grant =
-            shared.grants.stream().min(order.thenComparing(it -> it.hold.isHeld())).orElseThrow();
-        int count = Math.min(rest, grant.open);
-        rest -= count;
-        grant.open -= count;
-        if (grant.open == 0) {
-          shared.grants.remove(grant);
-          steps.add(grant.hold::release);
-        } else if (grant.open == 1) {
-          steps.add(() -> downgrade(grant.hold));
-        }
-      }
-      return steps;
-    } finally {
-      shared.lock.unlock();
-    }
-  }
-
-  private static void downgrade(AgentHold hold) {
-    try {
-      hold.downgrade();
-    } catch (LockLostException e) {
-      // Another thread may have released the last permit meanwhile.
-      if (e.reason() != LossReason.RELEASED) {
-        throw e;
-      }
     }
   }
 

@@ -7,11 +7,9 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Collection;
 import java.util.List;
-import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ConcurrentHashMap;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
@@ -31,7 +29,6 @@ import org.jspecify.annotations.Nullable;
  */
 public final class Leasehold implements AutoCloseable {
   private final Client client;
-  private final Map<String, LeaseSemaphore.Shared> semaphores = new ConcurrentHashMap<>();
 
   private Leasehold(Settings settings) {
     client = new Client(settings);
@@ -90,7 +87,7 @@ public final class Leasehold implements AutoCloseable {
 
   /** Returns a semaphore whose number of permits this client has set, or will set. */
   public LeaseSemaphore getSemaphore(String name) {
-    return new LeaseSemaphore(client, name, LockOptions.defaults(), semaphore(name));
+    return new LeaseSemaphore(client, name, LockOptions.defaults(), -1);
   }
 
   /** Returns a semaphore with so many permits. */
@@ -103,12 +100,7 @@ public final class Leasehold implements AutoCloseable {
     if (permits < 1) {
       throw new IllegalArgumentException("a semaphore needs at least one permit, not " + permits);
     }
-    semaphore(name).capacity.set(permits);
-    return new LeaseSemaphore(client, name, options, semaphore(name));
-  }
-
-  private LeaseSemaphore.Shared semaphore(String name) {
-    return semaphores.computeIfAbsent(name, key -> new LeaseSemaphore.Shared());
+    return new LeaseSemaphore(client, name, options, permits);
   }
 
   /** Returns an election. */

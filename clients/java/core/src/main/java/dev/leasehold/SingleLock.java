@@ -70,7 +70,7 @@ final class SingleLock extends AbstractLeaseLock {
     if (entry != null && side == Side.WRITE && entry.exclusive == 0 && entry.hold.confirm()) {
       return refuseUpgrade(terms);
     }
-    if (entry == null || !lengthen(entry.hold, lease)) {
+    if (entry == null || !reenter(entry, lease)) {
       Acquisition wait = new Acquisition(client, name, optionsFor(terms.timeout(), lease));
       Optional<AgentHold> hold =
           terms.isInterruptible() ? wait.await() : wait.awaitUninterruptibly();
@@ -82,6 +82,25 @@ final class SingleLock extends AbstractLeaseLock {
     }
     add(entry, 1);
     return true;
+  }
+
+  private static boolean reenter(ThreadHold entry, long lease) {
+    long end = entry.hold.leaseEnd();
+    if (!lengthen(entry.hold, lease)) {
+      return false;
+    }
+    if (entry.exclusive == 0) {
+      entry.leaseEnds.push(end);
+    }
+    return true;
+  }
+
+  /** As in Redisson, each entry of a reader has its own lease, which ends with its unlock. */
+  private static void restoreLease(ThreadHold entry) {
+    Long end = entry.leaseEnds.poll();
+    if (end != null && end < entry.hold.leaseEnd()) {
+      entry.hold.sendLease(Math.max(end - Clock.now(), 0)).join();
+    }
   }
 
   private LockOptions optionsFor(long timeout, long lease) {
@@ -129,6 +148,7 @@ final class SingleLock extends AbstractLeaseLock {
         entry.hold.downgrade();
       } else {
         entry.hold.check();
+        restoreLease(entry);
       }
     } catch (LockLostException loss) {
       IllegalMonitorStateException error = new IllegalMonitorStateException(loss.getMessage());

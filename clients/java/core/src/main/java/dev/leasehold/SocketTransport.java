@@ -40,6 +40,7 @@ final class SocketTransport implements Transport {
   public int read(byte[] buffer, int offset) throws IOException {
     int count = -1;
     try {
+      Thread.interrupted(); // a stray interrupt would end every select at once
       readable.select(key -> {});
       count = channel.read(ByteBuffer.wrap(buffer, offset, buffer.length - offset));
       return count;

@@ -1,6 +1,8 @@
 package dev.leasehold;
 
+import java.util.ArrayDeque;
 import java.util.Collection;
+import java.util.Deque;
 import java.util.Map;
 import java.util.Queue;
 import java.util.concurrent.ArrayBlockingQueue;
@@ -23,6 +25,9 @@ final class ThreadHolds {
     final AgentHold hold;
     volatile int exclusive;
     volatile int shared;
+
+    /** The end of the lease before each nested entry of a reader, the innermost first. */
+    final Deque<Long> leaseEnds = new ArrayDeque<>(0);
 
     /** A lost hold that the thread had not unlocked when it acquired this one. */
     @Nullable ThreadHold outer;

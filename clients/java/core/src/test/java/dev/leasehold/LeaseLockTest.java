@@ -175,6 +175,18 @@ class LeaseLockTest extends Fixture {
   }
 
   @Test
+  void theLeaseOfANestedReadLockEndsWithItsUnlock() throws Exception {
+    LeaseLock lock = client().getReadWriteLock(name).readLock();
+    lock.lock(1, HOURS);
+
+    lock.lock(5, HOURS);
+    assertThat(lock.remainTimeToLive()).isGreaterThan(HOURS.toMillis(4));
+    lock.unlock();
+
+    assertThat(lock.remainTimeToLive()).isBetween(3_000_000L, 3_660_000L);
+  }
+
+  @Test
   void aMultiLockTakesAllOrNoneAndStartsItsLeaseAtTheEnd() throws Exception {
     Leasehold locks = client();
     LeaseLock a = locks.getLock(name + "a");

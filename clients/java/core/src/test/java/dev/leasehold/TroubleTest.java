@@ -3,6 +3,7 @@ package dev.leasehold;
 import static java.util.concurrent.TimeUnit.SECONDS;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowable;
 
 import java.io.IOException;
 import java.nio.file.Files;
@@ -13,18 +14,21 @@ import java.util.List;
 import java.util.Random;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
+import org.junit.jupiter.api.Order;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 
 /** Faults of the agent, of threads and of the JVM. */
+@Order(2)
 class TroubleTest extends Fixture {
   @TempDir Path directory;
 
@@ -73,6 +77,19 @@ class TroubleTest extends Fixture {
       result(waiter).release();
     }
     until(() -> ProcessHandle.of(frozen).isEmpty());
+  }
+
+  @Test
+  void aShorterLeaseCountsBeforeTheAgentHasAnswered() throws Exception {
+    Hold hold = tracedClient().acquire(name, DEFAULTS.ttl(Duration.ofHours(1)));
+    Child.signal("STOP", agent());
+
+    Future<Throwable> extension =
+        spawn(() -> catchThrowable(() -> hold.extend(Duration.ofMillis(100))));
+
+    result(lossOf(hold));
+    Child.signal("CONT", agent());
+    assertThat(result(extension)).isInstanceOf(LockLostException.class);
   }
 
   @Test
