@@ -33,6 +33,7 @@
     <module>core</module>
     <module>binaries</module>
     <module>leasehold</module>
+    <module>migration</module>
   </modules>
 
   <properties>
@@ -42,6 +43,7 @@
     <!-- Tests with the tag `long` run only in the profile of that name. -->
     <excludedGroups>long</excludedGroups>
     <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC</argLine>
+    <redisson.version>4.8.0</redisson.version>
   </properties>
 
   <dependencies>

@@ -1,0 +1,251 @@
+package dev.leasehold.migration;
+
+import static java.util.concurrent.TimeUnit.HOURS;
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static java.util.concurrent.TimeUnit.MINUTES;
+import static java.util.concurrent.TimeUnit.NANOSECONDS;
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import dev.leasehold.Hold;
+import dev.leasehold.Leasehold;
+import dev.leasehold.LeaseholdException;
+import dev.leasehold.LockLostException;
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.concurrent.Callable;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.locks.Lock;
+import java.util.concurrent.locks.ReentrantLock;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.TestInfo;
+import org.junit.jupiter.api.Timeout;
+import org.redisson.Redisson;
+import org.redisson.api.RLock;
+import org.redisson.api.RedissonClient;
+import org.redisson.config.Config;
+
+@Timeout(120)
+class MigrationLockTest {
+  private static final ExecutorService THREADS = Executors.newCachedThreadPool();
+
+  private static Process redis;
+  private static String url;
+  private static RedissonClient redisson;
+  private static Leasehold locks;
+
+  private String name;
+  private RLock oldLock;
+  private RedissonMigrationLock both;
+
+  @BeforeAll
+  static void start() throws Exception {
+    for (int attempt = 0; !startRedis(); attempt++) {
+      assertThat(attempt).as("attempts to start Redis").isLessThan(5);
+    }
+    Config config = new Config().setNettyThreads(2);
+    config.useSingleServer().setAddress(url).setConnectionMinimumIdleSize(2).setTimeout(60_000);
+    config.useSingleServer().setSubscriptionTimeout(60_000).setConnectTimeout(60_000);
+    redisson = Redisson.create(config);
+    locks = Leasehold.connect(url);
+    // A non-blocking acquire allows only 2 s for connecting.
+    locks.acquire("connect").release();
+  }
+
+  /** Returns false if another process took the port first. */
+  private static boolean startRedis() throws IOException {
+    String port;
+    try (ServerSocket free = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
+      port = "" + free.getLocalPort();
+    }
+    url = "redis://127.0.0.1:" + port;
+    redis =
+        new ProcessBuilder("redis-server", "--bind", "127.0.0.1", "--port", port, "--save", "")
+            .start();
+    BufferedReader log = redis.inputReader();
+    return log.lines().anyMatch(line -> line.contains("Ready to accept"));
+  }
+
+  @AfterAll
+  static void stop() throws InterruptedException {
+    try {
+      THREADS.shutdownNow();
+      locks.close();
+      redisson.shutdown();
+    } finally {
+      redis.destroyForcibly().waitFor();
+    }
+  }
+
+  @BeforeEach
+  void createLocks(TestInfo test) {
+    name = test.getDisplayName();
+    oldLock = redisson.getLock(name);
+    both = new RedissonMigrationLock(oldLock, locks.getLock(name));
+  }
+
+  @Test
+  void itExcludesRedissonAndLeaseholdUntilItsLastUnlock() throws Exception {
+    both.lock();
+    assertThat(both.tryLock()).isTrue();
+    both.unlock();
+
+    assertThat(both.isHeldByCurrentThread()).isTrue();
+    assertThat(THREADS.submit(() -> oldLock.tryLock()).get()).isFalse();
+    assertThat(locks.tryAcquire(name)).isEmpty();
+    both.unlock();
+    assertThat(both.isLocked()).isFalse();
+  }
+
+  @Test
+  void itWaitsForAHolderThatUsesOnlyRedisson() throws Exception {
+    oldLock.lock();
+
+    assertThat(THREADS.submit(() -> both.tryLock()).get()).isFalse();
+    assertThat(THREADS.submit(() -> both.tryLock(100, 60_000, MILLISECONDS)).get()).isFalse();
+    assertThat(locks.getLock(name).isLocked()).isFalse();
+    Future<Boolean> waiter = THREADS.submit(() -> both.tryLock(1, HOURS));
+    oldLock.unlock();
+    assertThat(waiter.get()).isTrue();
+  }
+
+  @Test
+  void itWaitsForAHolderThatUsesOnlyLeaseholdAndGivesUpRedissonsLockMeanwhile() throws Exception {
+    Hold holder = locks.acquire(name);
+
+    assertThat(both.tryLock()).isFalse();
+    assertThat(both.tryLock(100, MILLISECONDS)).isFalse();
+    assertThat(both.tryLock(100, 60_000, MILLISECONDS)).isFalse();
+    assertThat(oldLock.isLocked()).isFalse();
+    Future<?> waiter = THREADS.submit(() -> both.lock(1, HOURS));
+    await(oldLock::isLocked);
+    assertThat(waiter).isNotDone();
+    holder.release();
+    waiter.get();
+  }
+
+  @Test
+  void aCounterStaysExactInBothStepsOfAMigration() throws Exception {
+    for (Lock neighbour : List.of(oldLock, locks.getLock(name))) {
+      AtomicInteger counter = new AtomicInteger();
+      List<Callable<Void>> tasks = new ArrayList<>();
+      for (Lock lock : List.of(both, neighbour, both, neighbour)) {
+        tasks.add(() -> increment(counter, lock, 25));
+      }
+
+      for (Future<Void> task : THREADS.invokeAll(tasks)) {
+        task.get();
+      }
+
+      assertThat(counter).hasValue(100);
+    }
+  }
+
+  private static Void increment(AtomicInteger counter, Lock lock, int times) throws Exception {
+    for (int i = 0; i < times; i++) {
+      lock.lock();
+      try {
+        int read = counter.get();
+        Thread.sleep(1);
+        counter.set(read + 1);
+      } finally {
+        lock.unlock();
+      }
+    }
+    return null;
+  }
+
+  @Test
+  void theSecondLockGetsOnlyTheRestOfTheWait() throws Exception {
+    AtomicLong offered = new AtomicLong();
+    Lock slow =
+        new ReentrantLock() {
+          @Override
+          public boolean tryLock(long wait, TimeUnit unit) throws InterruptedException {
+            offered.set(unit.toNanos(wait));
+            Thread.sleep(100);
+            return tryLock();
+          }
+        };
+
+    assertThat(new MigrationLock(slow, slow).tryLock(1000, MILLISECONDS)).isTrue();
+
+    assertThat(NANOSECONDS.toMillis(offered.get())).isLessThanOrEqualTo(900);
+  }
+
+  @Test
+  void redissonsLeaseOutlastsLeaseholdsEvenAfterTheLongestWait() throws Exception {
+    assertThat(both.tryLock(10, 30, MINUTES)).isTrue();
+
+    assertThat(locks.getLock(name).remainTimeToLive()).isLessThanOrEqualTo(MINUTES.toMillis(30));
+    assertThat(oldLock.remainTimeToLive()).isBetween(MINUTES.toMillis(38), MINUTES.toMillis(41));
+  }
+
+  @Test
+  void anInterruptedWaiterHoldsNeitherLock() throws Exception {
+    locks.acquire(name);
+    FutureTask<Boolean> wait = new FutureTask<>(() -> both.tryLock(1, HOURS));
+    Thread waiter = new Thread(wait);
+    waiter.start();
+    await(() -> isInLeasehold(waiter));
+
+    waiter.interrupt();
+
+    assertThatThrownBy(wait::get).hasCauseInstanceOf(InterruptedException.class);
+    assertThat(oldLock.isLocked()).isFalse();
+  }
+
+  private static boolean isInLeasehold(Thread thread) {
+    return List.of(thread.getStackTrace()).toString().contains("dev.leasehold.Acquisition");
+  }
+
+  @Test
+  void anInterruptedHolderReleasesBothAndKeepsItsFlag() {
+    both.lock();
+    Thread.currentThread().interrupt();
+
+    both.unlock();
+
+    assertThat(Thread.interrupted()).isTrue();
+    assertThat(both.isLocked()).isFalse();
+  }
+
+  @Test
+  void aLossIsReportedAndRedissonsLockIsStillReleased() {
+    both.lock();
+    locks.getLock(name).forceUnlock();
+
+    assertThat(both.isHeldByCurrentThread()).isFalse();
+    assertThatThrownBy(both::unlock).hasCauseInstanceOf(LockLostException.class);
+    assertThat(oldLock.isLocked()).isFalse();
+  }
+
+  @Test
+  void sharingRedissonsKeyIsAnErrorThatLeavesNothingLocked() {
+    try (Leasehold sameKeys = Leasehold.connect(url + "?prefix=")) {
+      Lock lock = new MigrationLock(oldLock, sameKeys.getLock(name));
+
+      assertThatThrownBy(lock::tryLock).isInstanceOf(LeaseholdException.class);
+      assertThat(oldLock.isLocked()).isFalse();
+    }
+  }
+
+  private static void await(Callable<Boolean> condition) throws Exception {
+    while (!condition.call()) {
+      Thread.sleep(10);
+    }
+  }
+}
