@@ -34,6 +34,7 @@
     <module>binaries</module>
     <module>leasehold</module>
     <module>migration</module>
+    <module>shedlock</module>
   </modules>
 
   <properties>
@@ -44,6 +45,7 @@
     <excludedGroups>long</excludedGroups>
     <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC</argLine>
     <redisson.version>4.8.0</redisson.version>
+    <shedlock.version>7.9.0</shedlock.version>
   </properties>
 
   <dependencies>

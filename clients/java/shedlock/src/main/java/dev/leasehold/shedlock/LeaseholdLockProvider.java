@@ -1,0 +1,134 @@
+package dev.leasehold.shedlock;
+
+import static java.lang.System.Logger.Level.WARNING;
+import static java.util.Objects.requireNonNull;
+
+import dev.leasehold.Hold;
+import dev.leasehold.Leasehold;
+import dev.leasehold.LeaseholdException;
+import dev.leasehold.LockLostException;
+import dev.leasehold.LockOptions;
+import java.time.Duration;
+import java.util.Optional;
+import java.util.function.UnaryOperator;
+import net.javacrumbs.shedlock.core.AbstractSimpleLock;
+import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
+import net.javacrumbs.shedlock.core.LockConfiguration;
+import net.javacrumbs.shedlock.core.SimpleLock;
+import net.javacrumbs.shedlock.support.LockException;
+
+/**
+ * Keeps ShedLock's locks in any store of Leasehold.
+ *
+ * <p>{@code lockAtMostFor} is the lease of a hold and {@code lockAtLeastFor} its minimum hold. Both
+ * count from the grant, or from {@code extend}, and do not depend on the hosts' wall clocks.
+ */
+public final class LeaseholdLockProvider implements ExtensibleLockProvider {
+  private static final System.Logger LOG = System.getLogger("dev.leasehold.shedlock");
+
+  /** A shorter lease could be over before its grant is read, so it is set after the grant. */
+  private static final Duration SHORTEST_INITIAL_LEASE = Duration.ofSeconds(1);
+
+  private static final Duration SHORTEST_LEASE = Duration.ofMillis(1);
+  private static final Duration SHORTEST_TTL = Duration.ofSeconds(3);
+
+  /** The longest TTL that every store accepts by default; the limit is Redlock's. */
+  private static final Duration LONGEST_TTL = Duration.ofMinutes(5);
+
+  private final Leasehold locks;
+  private final UnaryOperator<LockOptions> customizer;
+
+  /** Creates a provider. It does not close the client. */
+  public LeaseholdLockProvider(Leasehold locks) {
+    this(locks, UnaryOperator.identity());
+  }
+
+  /**
+   * Creates a provider that passes the options of each lock through {@code customizer}, such as
+   * {@code LockOptions::interruptOnLoss}.
+   */
+  public LeaseholdLockProvider(Leasehold locks, UnaryOperator<LockOptions> customizer) {
+    this.locks = requireNonNull(locks, "locks");
+    this.customizer = requireNonNull(customizer, "customizer");
+  }
+
+  /**
+   * Acquires the lock if it is free.
+   *
+   * @return nothing only if another owner holds the lock, or it is in cooldown
+   * @throws LockException if the store is unavailable or refuses the lock
+   */
+  @Override
+  public Optional<SimpleLock> lock(LockConfiguration configuration) {
+    try {
+      return locks
+          .tryAcquire(configuration.getName(), options(configuration))
+          .map(hold -> begin(hold, configuration));
+    } catch (InterruptedException e) {
+      Thread.currentThread().interrupt();
+      throw new LockException("interrupted while locking \"" + configuration.getName() + "\"", e);
+    } catch (LeaseholdException e) {
+      throw new LockException(e);
+    }
+  }
+
+  private LockOptions options(LockConfiguration configuration) {
+    Duration atMost = configuration.getLockAtMostFor();
+    // A job of ShedLock runs on after a loss, so its lock should outlast an outage of the store.
+    Duration ttl = atMost.compareTo(LONGEST_TTL) > 0 ? LONGEST_TTL : longer(atMost, SHORTEST_TTL);
+    return customizer.apply(
+        LockOptions.defaults()
+            .lease(longer(atMost, SHORTEST_INITIAL_LEASE))
+            .minHold(configuration.getLockAtLeastFor())
+            .ttl(ttl));
+  }
+
+  private static SimpleLock begin(Hold hold, LockConfiguration configuration) {
+    hold.onLost(loss -> LOG.log(WARNING, loss.getMessage() + "; its job may still be running"));
+    if (configuration.getLockAtMostFor().compareTo(SHORTEST_INITIAL_LEASE) < 0) {
+      try {
+        hold.extend(longer(configuration.getLockAtMostFor(), SHORTEST_LEASE));
+      } catch (LockLostException expired) {
+        // ShedLock grants a lock however soon it expires. The callback logs the loss.
+      }
+    }
+    return new HeldLock(hold, configuration);
+  }
+
+  private static Duration longer(Duration first, Duration second) {
+    return first.compareTo(second) > 0 ? first : second;
+  }
+
+  private static final class HeldLock extends AbstractSimpleLock {
+    private final Hold hold;
+
+    HeldLock(Hold hold, LockConfiguration configuration) {
+      super(configuration);
+      this.hold = hold;
+    }
+
+    @Override
+    protected void doUnlock() {
+      try {
+        hold.release();
+      } catch (LockLostException logged) {
+        // ShedLock unlocks in a `finally`, where an exception would mask the job's own.
+      }
+    }
+
+    @Override
+    protected Optional<SimpleLock> doExtend(LockConfiguration next) {
+      try {
+        hold.extend(longer(next.getLockAtMostFor(), SHORTEST_LEASE));
+        hold.setMinHold(next.getLockAtLeastFor());
+        return Optional.of(new HeldLock(hold, next));
+      } catch (LockLostException logged) {
+        // ShedLock forbids an unlock after `extend`, whatever its result.
+        doUnlock();
+        return Optional.empty();
+      } catch (LeaseholdException e) {
+        throw new LockException(e);
+      }
+    }
+  }
+}
