@@ -35,6 +35,7 @@
     <module>leasehold</module>
     <module>migration</module>
     <module>shedlock</module>
+    <module>spring-boot-starter</module>
   </modules>
 
   <properties>

@@ -1,0 +1,86 @@
+package dev.leasehold.spring;
+
+import java.lang.annotation.Documented;
+import java.lang.annotation.ElementType;
+import java.lang.annotation.Retention;
+import java.lang.annotation.RetentionPolicy;
+import java.lang.annotation.Target;
+import org.springframework.core.annotation.AliasFor;
+
+/**
+ * Runs a bean method under a distributed lock, which is re-entrant and renewed while the method
+ * runs.
+ *
+ * <p>The lock is released only after the surrounding transaction has completed, and a transaction
+ * whose lock was lost is rolled back. A method that returns a {@code CompletableFuture} or {@code
+ * CompletionStage} holds the lock until that completes. The application fails to start if the
+ * annotation cannot take effect, as on a private method.
+ *
+ * <p>Durations have Spring Boot's format, such as {@code 500ms}, {@code 10s} or {@code PT5M}. All
+ * text attributes may contain <code>${property}</code> placeholders.
+ *
+ * @see CurrentLock
+ */
+@Documented
+@Retention(RetentionPolicy.RUNTIME)
+@Target({ElementType.METHOD, ElementType.ANNOTATION_TYPE})
+public @interface Locked {
+  /** {@return an alias for {@link #name}} */
+  @AliasFor("name")
+  String value() default "";
+
+  /**
+   * The name of the lock. It may contain SpEL expressions over the method's parameters, as in
+   * <code>order:#{#id}</code>.
+   *
+   * @return a template, which is required
+   */
+  @AliasFor("value")
+  String name() default "";
+
+  /**
+   * How long to wait for the lock.
+   *
+   * @return a duration; by default {@code leasehold.timeout}, or zero on a {@code @Scheduled}
+   *     method
+   */
+  String timeout() default "";
+
+  /**
+   * Whether to return without running the method if the lock is still busy at the timeout. The
+   * method must return {@code void}. A {@code @Scheduled} method is always skipped in that case.
+   *
+   * @return false to throw instead
+   */
+  boolean skipIfBusy() default false;
+
+  /**
+   * How long the store keeps the lock if this host dies.
+   *
+   * @return a duration of 400 ms to 24 h; by default {@code leasehold.ttl}
+   */
+  String ttl() default "";
+
+  /**
+   * How long after the grant the lock is lost, even if the method is still running.
+   *
+   * @return a duration; by default there is no limit
+   */
+  String lease() default "";
+
+  /**
+   * How long after the grant the lock stays unavailable, even if the method returns earlier. It is
+   * required on a {@code @Scheduled} method, where it keeps a host with a late clock from repeating
+   * the job.
+   *
+   * @return a duration of at most 24 h; by default zero
+   */
+  String minHold() default "";
+
+  /**
+   * Whether to interrupt the method's thread when the lock is lost.
+   *
+   * @return false to let the method run on, and throw when it returns
+   */
+  boolean interruptOnLoss() default false;
+}

@@ -1,0 +1,153 @@
+package dev.leasehold.spring;
+
+import dev.leasehold.LockOptions;
+import java.lang.reflect.Method;
+import java.lang.reflect.Modifier;
+import java.time.Duration;
+import java.util.Arrays;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionStage;
+import java.util.concurrent.Flow;
+import java.util.concurrent.Future;
+import org.springframework.beans.factory.DisposableBean;
+import org.springframework.beans.factory.InitializingBean;
+import org.springframework.beans.factory.config.ConfigurableBeanFactory;
+import org.springframework.boot.convert.DurationStyle;
+import org.springframework.core.KotlinDetector;
+import org.springframework.core.ReactiveAdapterRegistry;
+import org.springframework.core.annotation.MergedAnnotation;
+import org.springframework.core.annotation.MergedAnnotations;
+import org.springframework.core.annotation.MergedAnnotations.SearchStrategy;
+import org.springframework.scheduling.annotation.Scheduled;
+import org.springframework.scheduling.annotation.Schedules;
+
+/** The validated settings of one {@link Locked} method. */
+final class LockedMethod {
+  private static final Duration SHORTEST_TTL = Duration.ofMillis(400);
+  private static final Duration ONE_DAY = Duration.ofHours(24);
+
+  final LockName name;
+  final LockOptions options;
+  final Duration timeout;
+  final boolean skipsIfBusy;
+  final boolean returnsFuture;
+
+  /** Throws an {@link IllegalArgumentException} if the annotation cannot take effect. */
+  LockedMethod(Method method, LeaseholdProperties defaults, ConfigurableBeanFactory beans) {
+    MergedAnnotations annotations = annotations(method);
+    MergedAnnotation<Locked> merged = annotations.get(Locked.class);
+    Locked locked = merged.synthesize();
+    Attributes text = new Attributes(beans);
+    boolean isScheduled =
+        annotations.isPresent(Scheduled.class) || annotations.isPresent(Schedules.class);
+    Class<?> result = method.getReturnType();
+    returnsFuture = result == CompletableFuture.class || result == CompletionStage.class;
+    skipsIfBusy = isScheduled || locked.skipIfBusy();
+
+    checkInterceptable(method, annotations);
+    checkResult(method);
+    refuseIf(locked.skipIfBusy() && result != void.class, "skipIfBusy needs a void method");
+    refuseIf(
+        locked.interruptOnLoss() && returnsFuture,
+        "interruptOnLoss cannot stop a future: use CurrentLock.hold().onLost(...)");
+    refuseIf(
+        isScheduled && locked.minHold().isBlank(),
+        "a @Scheduled method needs a minHold, or a host whose clock is late repeats a short job");
+    String template = text.resolve(locked.name());
+    refuseIf(template.isBlank(), "it has no name");
+
+    // An interface's annotation refers to the interface's parameter names.
+    name =
+        new LockName(
+            template, merged.getSource() instanceof Method source ? source : method, beans);
+    timeout =
+        text.duration("timeout", locked.timeout())
+            .orElse(isScheduled ? Duration.ZERO : defaults.timeout());
+    options = options(locked, text, defaults).timeout(timeout);
+  }
+
+  static boolean isAnnotated(Method method) {
+    return annotations(method).isPresent(Locked.class);
+  }
+
+  private static MergedAnnotations annotations(Method method) {
+    return MergedAnnotations.from(method, SearchStrategy.TYPE_HIERARCHY);
+  }
+
+  private static LockOptions options(Locked locked, Attributes text, LeaseholdProperties defaults) {
+    Duration ttl = text.duration("ttl", locked.ttl()).orElse(defaults.ttl());
+    Duration minHold = text.duration("minHold", locked.minHold()).orElse(Duration.ZERO);
+    refuseIf(
+        ttl.compareTo(SHORTEST_TTL) < 0 || ttl.compareTo(ONE_DAY) > 0,
+        "ttl must be between 400ms and 24h");
+    refuseIf(minHold.compareTo(ONE_DAY) > 0, "minHold must be at most 24h");
+    LockOptions renewed = LockOptions.defaults().ttl(ttl).minHold(minHold);
+    LockOptions options =
+        text.duration("lease", locked.lease()).map(renewed::lease).orElse(renewed);
+    return locked.interruptOnLoss() ? options.interruptOnLoss() : options;
+  }
+
+  private static void checkInterceptable(Method method, MergedAnnotations annotations) {
+    int obstacles = method.getModifiers() & (Modifier.PRIVATE | Modifier.STATIC | Modifier.FINAL);
+    refuseIf(
+        obstacles != 0, "a proxy cannot intercept a " + Modifier.toString(obstacles) + " method");
+    refuseIf(
+        annotations.isPresent("jakarta.annotation.PostConstruct")
+            || annotations.isPresent("jakarta.annotation.PreDestroy")
+            || implementsCallback(method, InitializingBean.class)
+            || implementsCallback(method, DisposableBean.class),
+        "Spring calls lifecycle methods without the proxy: use an ApplicationRunner or an @EventListener");
+  }
+
+  private static boolean implementsCallback(Method method, Class<?> callback) {
+    return callback.isAssignableFrom(method.getDeclaringClass())
+        && method.getParameterCount() == 0
+        && Arrays.stream(callback.getMethods())
+            .anyMatch(declared -> declared.getName().equals(method.getName()));
+  }
+
+  private void checkResult(Method method) {
+    Class<?> result = method.getReturnType();
+    boolean outlivesCall =
+        Future.class.isAssignableFrom(result)
+            || Flow.Publisher.class.isAssignableFrom(result)
+            || KotlinDetector.isSuspendingFunction(method)
+            || (result != Object.class
+                && ReactiveAdapterRegistry.getSharedInstance().getAdapter(result) != null);
+    refuseIf(
+        outlivesCall && !returnsFuture,
+        "its work goes on after it returns: return a CompletableFuture, or use Leasehold.acquireAsync");
+  }
+
+  private static void refuseIf(boolean isWrong, String reason) {
+    if (isWrong) {
+      throw new IllegalArgumentException(reason);
+    }
+  }
+
+  /** Reads the text attributes of the annotation. */
+  private record Attributes(ConfigurableBeanFactory beans) {
+    String resolve(String text) {
+      String resolved = beans.resolveEmbeddedValue(text);
+      return resolved == null ? "" : resolved;
+    }
+
+    Optional<Duration> duration(String attribute, String text) {
+      String value = resolve(text).strip();
+      if (value.isEmpty()) {
+        return Optional.empty();
+      }
+      // Spring Boot would read "10" as milliseconds, where Redisson's users mean seconds.
+      refuseIf(value.matches("[1-9][0-9]*"), attribute + " needs a unit, as in " + value + "s");
+      Duration duration;
+      try {
+        duration = DurationStyle.detectAndParse(value);
+      } catch (IllegalArgumentException e) {
+        throw new IllegalArgumentException(attribute + ": " + e.getMessage(), e);
+      }
+      refuseIf(duration.isNegative(), attribute + " must not be negative");
+      return Optional.of(duration);
+    }
+  }
+}

@@ -1,0 +1,134 @@
+package dev.leasehold.spring;
+
+import java.lang.reflect.Method;
+import java.util.Arrays;
+import java.util.List;
+import java.util.Set;
+import org.springframework.aop.Advisor;
+import org.springframework.aop.framework.Advised;
+import org.springframework.aop.framework.AopProxyUtils;
+import org.springframework.beans.factory.FactoryBean;
+import org.springframework.beans.factory.SmartInitializingSingleton;
+import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
+import org.springframework.core.MethodIntrospector;
+import org.springframework.core.annotation.AnnotationUtils;
+import org.springframework.transaction.interceptor.TransactionInterceptor;
+import org.springframework.util.ClassUtils;
+import org.springframework.util.ReflectionUtils.MethodFilter;
+
+/** Makes the application fail at start-up if a {@link Locked} method would run without its lock. */
+final class LockedVerifier implements BeanPostProcessor, SmartInitializingSingleton {
+  private final ConfigurableListableBeanFactory beans;
+
+  LockedVerifier(ConfigurableListableBeanFactory beans) {
+    this.beans = beans;
+  }
+
+  @Override
+  public Object postProcessAfterInitialization(Object bean, String beanName) {
+    if (bean instanceof Advised proxy && !proxy.isFrozen()) {
+      moveOutsideOfTransaction(proxy);
+    }
+    return bean;
+  }
+
+  /** Needed where the application has given transactions a higher precedence than the default. */
+  private static void moveOutsideOfTransaction(Advised proxy) {
+    int transaction = -1;
+    Advisor[] advisors = proxy.getAdvisors();
+    for (int i = 0; i < advisors.length; i++) {
+      if (transaction < 0 && advisors[i].getAdvice() instanceof TransactionInterceptor) {
+        transaction = i;
+      } else if (transaction >= 0 && advisors[i] instanceof LockedAdvisor) {
+        proxy.removeAdvisor(i);
+        proxy.addAdvisor(transaction, advisors[i]);
+      }
+    }
+  }
+
+  @Override
+  public void afterSingletonsInstantiated() {
+    for (String name : beans.getBeanNamesForType(Object.class, true, false)) {
+      Object bean = beans.getSingleton(name);
+      if (bean != null && !(bean instanceof FactoryBean)) {
+        verifyInstance(name, bean);
+        continue;
+      }
+      // Lazy and scoped beans do not exist yet.
+      Class<?> type = beans.getType(name, false);
+      if (type != null) {
+        verifyClass(type);
+      }
+    }
+  }
+
+  private void verifyInstance(String name, Object bean) {
+    for (Method method : verifyClass(AopProxyUtils.ultimateTargetClass(bean))) {
+      if (!isIntercepted(bean) && !isMock(bean)) {
+        throw LockedAdvisor.refusal(
+            method,
+            "the bean \"%s\" has no proxy, since it was registered as an instance or a post-processor depends on it"
+                .formatted(name));
+      }
+    }
+  }
+
+  private Set<Method> verifyClass(Class<?> beanClass) {
+    Class<?> type = ClassUtils.getUserClass(beanClass);
+    if (!AnnotationUtils.isCandidateClass(type, Locked.class)) {
+      return Set.of();
+    }
+    Set<Method> locked =
+        MethodIntrospector.selectMethods(type, (MethodFilter) LockedMethod::isAnnotated);
+    for (Method method : locked) {
+      beans.getBean(LockedAdvisor.class).settings(method);
+    }
+    for (Method method : locked) {
+      verifyCallers(type, method, locked);
+    }
+    return locked;
+  }
+
+  private void verifyCallers(Class<?> type, Method callee, Set<Method> locked) {
+    LockedAdvisor advisor = beans.getBean(LockedAdvisor.class);
+    String template = advisor.settings(callee).name.template;
+    List<Method> holders =
+        locked.stream().filter(it -> advisor.settings(it).name.template.equals(template)).toList();
+    for (SelfCalls.Caller caller : SelfCalls.of(type, callee)) {
+      // A caller with the same lock name holds the lock already.
+      if (holders.stream().noneMatch(caller::isPartOf)) {
+        throw LockedAdvisor.refusal(
+            callee,
+            "%s() calls it on `this`, which bypasses the proxy: move it to another bean, or use Leasehold.getLock"
+                .formatted(caller.name()));
+      }
+    }
+  }
+
+  private static boolean isIntercepted(Object bean) {
+    if (!(bean instanceof Advised proxy)) {
+      return false;
+    }
+    Object target = AopProxyUtils.getSingletonTarget(bean);
+    return Arrays.stream(proxy.getAdvisors()).anyMatch(LockedAdvisor.class::isInstance)
+        || (target != null && isIntercepted(target));
+  }
+
+  /** Spring's test support registers a {@code @MockitoBean} without a proxy. */
+  private static boolean isMock(Object bean) {
+    try {
+      ClassLoader loader = bean.getClass().getClassLoader();
+      Object details =
+          ClassUtils.forName("org.mockito.Mockito", loader)
+              .getMethod("mockingDetails", Object.class)
+              .invoke(null, bean);
+      return (Boolean)
+          ClassUtils.forName("org.mockito.MockingDetails", loader)
+              .getMethod("isMock")
+              .invoke(details);
+    } catch (ReflectiveOperationException noMockito) {
+      return false;
+    }
+  }
+}

@@ -1,0 +1,157 @@
+package dev.leasehold.spring;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpRequest;
+import java.net.http.HttpResponse.BodyHandlers;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.stream.Stream;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Tag;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.MethodSource;
+
+/** Builds the manual's quick start outside the checkout, and runs its fat jar. */
+@Tag("long")
+class FatJarTest {
+  @TempDir static Path directory;
+
+  @BeforeAll
+  @Timeout(900)
+  static void installTheJars() throws Exception {
+    // A repository that shares the usual one's downloads, but gets our jars for itself.
+    Path repository = Files.createDirectory(directory.resolve("repository"));
+    try (Stream<Path> groups = Files.list(Path.of(System.getProperty("localRepository")))) {
+      for (Path group : groups.filter(path -> !path.endsWith("dev")).toList()) {
+        Files.createSymbolicLink(repository.resolve(group.getFileName()), group);
+      }
+    }
+    String system = System.getProperty("os.name").startsWith("Mac") ? "macos" : "linux";
+    String processor = System.getProperty("os.arch").replace("amd64", "x86_64");
+    Path binaries = directory.resolve("binaries");
+    Files.copy(
+        Path.of(System.getenv("LEASEHOLD_PROGRAM")),
+        Files.createDirectories(binaries.resolve(system + "-" + processor)).resolve("leasehold"));
+    maven(
+        copyOfTheSources(),
+        "install",
+        "-Dquick",
+        "-Dmaven.test.skip",
+        "-Dleasehold.binaries=" + binaries,
+        "-pl",
+        "spring-boot-starter",
+        "-am");
+  }
+
+  private static Path copyOfTheSources() throws IOException {
+    Path sources = Path.of("..").toRealPath();
+    Path copy = directory.resolve("sources");
+    try (Stream<Path> files = Files.walk(sources)) {
+      for (Path file : files.map(sources::relativize).toList()) {
+        if (!("/" + file + "/").contains("/target/")) {
+          Files.copy(sources.resolve(file), copy.resolve(file));
+        }
+      }
+    }
+    return copy;
+  }
+
+  static String[] springBootVersions() {
+    return System.getProperty("spring-boot.versions").split(",");
+  }
+
+  @ParameterizedTest
+  @MethodSource("springBootVersions")
+  @Timeout(900)
+  void theQuickStartRunsOnTheBundledBinary(String version) throws Exception {
+    Path project = createProject(version);
+    maven(project, "package");
+    String redisPort = freePort();
+    String webPort = freePort();
+    Path log = project.resolve("app.log");
+    ProcessBuilder application =
+        new ProcessBuilder(
+                Path.of(System.getProperty("java.home"), "bin", "java").toString(),
+                "-jar",
+                project.resolve("target/shop-1.jar").toString(),
+                "--server.address=127.0.0.1",
+                "--server.port=" + webPort,
+                "--management.endpoints.web.exposure.include=health,prometheus",
+                "--management.endpoint.health.show-components=always")
+            .redirectErrorStream(true)
+            .redirectOutput(log.toFile());
+    application.environment().clear();
+    application.environment().put("LEASEHOLD_URL", "redis://127.0.0.1:" + redisPort);
+    Process redis =
+        new ProcessBuilder("redis-server", "--bind", "127.0.0.1", "--port", redisPort, "--save", "")
+            .start();
+    Process shop = application.start();
+    try {
+      Apps.await(() -> !shop.isAlive() || Files.readString(log).contains("paying order"));
+
+      assertThat(Files.readString(log)).containsPattern("paying order 42 with token \\d+");
+      assertThat(get(webPort, "health")).contains("\"leasehold\":{\"status\":\"UP\"}");
+      assertThat(get(webPort, "prometheus")).contains("leasehold_grants_total 1");
+      redis.destroyForcibly().waitFor();
+      assertThat(get(webPort, "health")).contains("\"leasehold\":{\"status\":\"DOWN\"}");
+    } finally {
+      shop.destroyForcibly().waitFor();
+      redis.destroyForcibly().waitFor();
+    }
+  }
+
+  private static Path createProject(String version) throws IOException {
+    Path project = directory.resolve("shop-" + version);
+    String dependency = ManualTest.snippets("spring.md", "xml").get(0);
+    assertThat(dependency).contains(System.getProperty("leasehold.version"));
+    String pom = Files.readString(Path.of("src/test/resources/shop-pom.xml"));
+    write(
+        project.resolve("pom.xml"),
+        pom.replace("SPRING_BOOT", version).replace("<!-- STARTER -->", dependency));
+    write(
+        project.resolve("src/main/java/shop/Shop.java"),
+        ManualTest.snippets("spring.md", "java").get(0));
+    write(
+        project.resolve("src/main/resources/application.properties"),
+        ManualTest.snippets("spring.md", "properties").get(0));
+    return project;
+  }
+
+  private static void write(Path file, String text) throws IOException {
+    Files.createDirectories(file.getParent());
+    Files.writeString(file, text);
+  }
+
+  private static void maven(Path project, String... arguments) throws Exception {
+    List<String> command = new ArrayList<>(List.of("mvn", "-B", "-q"));
+    command.add("-Dmaven.repo.local=" + directory.resolve("repository"));
+    command.addAll(List.of(arguments));
+    Process maven =
+        new ProcessBuilder(command).directory(project.toFile()).redirectErrorStream(true).start();
+    String output = new String(maven.getInputStream().readAllBytes());
+    assertThat(maven.waitFor()).as(output).isZero();
+  }
+
+  private static String get(String port, String endpoint) throws Exception {
+    URI uri = URI.create("http://127.0.0.1:" + port + "/actuator/" + endpoint);
+    return HttpClient.newHttpClient()
+        .send(HttpRequest.newBuilder(uri).build(), BodyHandlers.ofString())
+        .body();
+  }
+
+  private static String freePort() throws IOException {
+    try (ServerSocket socket = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
+      return "" + socket.getLocalPort();
+    }
+  }
+}

@@ -1,0 +1,242 @@
+package dev.leasehold.spring;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import dev.leasehold.Hold;
+import dev.leasehold.Leasehold;
+import dev.leasehold.LockBusyException;
+import dev.leasehold.LockLostException;
+import dev.leasehold.LossReason;
+import java.io.IOException;
+import java.time.Duration;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CancellationException;
+import java.util.concurrent.CompletableFuture;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.scheduling.annotation.Async;
+import org.springframework.scheduling.annotation.EnableAsync;
+
+class LockedTest {
+  private static ConfigurableApplicationContext app;
+  private static Leasehold locks;
+  private static Service service;
+
+  record Order(long id) {}
+
+  interface Contract {
+    @Locked("contract:#{#declared}")
+    String inherited(String declared);
+  }
+
+  @EnableAsync(proxyTargetClass = true)
+  static class Service implements Contract {
+    @Locked(name = "#{#name}", timeout = "50ms")
+    public <T> T run(Object name, Callable<T> body) throws Exception {
+      return body.call();
+    }
+
+    @Locked("${region}:#{#order.id}:#{#p1}:#{@environment.getProperty('region')}")
+    String template(Order order, String step) {
+      return CurrentLock.hold().name();
+    }
+
+    @Override
+    public String inherited(String renamed) {
+      return CurrentLock.hold().name();
+    }
+
+    @Locked(name = "optional", timeout = "0", skipIfBusy = true)
+    public void optional(Runnable body) {
+      body.run();
+    }
+
+    @Locked(name = "leased", lease = "1s", interruptOnLoss = true)
+    public void sleepForever() throws InterruptedException {
+      Thread.sleep(Long.MAX_VALUE);
+    }
+
+    @Locked("#{#name}")
+    public <T> CompletableFuture<T> later(String name, Callable<CompletableFuture<T>> body)
+        throws Exception {
+      return body.call();
+    }
+
+    @Async
+    @Locked("async")
+    public CompletableFuture<Thread> async() {
+      CurrentLock.assertHeld();
+      return CompletableFuture.completedFuture(Thread.currentThread());
+    }
+  }
+
+  @BeforeAll
+  static void start() {
+    app = Apps.minimal(Service.class, "region=eu");
+    locks = app.getBean(Leasehold.class);
+    service = app.getBean(Service.class);
+    locks.ping(Duration.ofMinutes(2));
+  }
+
+  @AfterAll
+  static void stop() {
+    app.close();
+    locks.close();
+  }
+
+  @Test
+  void theLockIsHeldDuringTheCallAndFreeAfterIt() throws Exception {
+    assertThat(service.run("a", () -> locks.tryAcquire("a"))).isEmpty();
+
+    assertThat(isLocked("a")).isFalse();
+    assertThatThrownBy(CurrentLock::assertHeld).isInstanceOf(IllegalStateException.class);
+  }
+
+  @Test
+  void aNameCombinesPropertiesParametersAndBeans() {
+    assertThat(service.template(new Order(7), "付款\"")).isEqualTo("eu:7:付款\":eu");
+    assertThat(service.inherited("x")).isEqualTo("contract:x");
+  }
+
+  @Test
+  void aValueThatWouldExcludeNothingCannotNameALock() {
+    assertThatThrownBy(() -> service.run(null, () -> 1)).hasMessageContaining("#{#name} is null");
+    assertThatThrownBy(() -> service.run(new Object(), () -> 1)).hasMessageContaining("toString");
+    assertThatThrownBy(() -> service.run(new long[] {1}, () -> 1)).hasMessageContaining("long[]");
+  }
+
+  @Test
+  void aBusyLockThrowsOrSkips() throws Exception {
+    try (Hold other = locks.acquire("optional")) {
+      assertThatThrownBy(() -> service.run("optional", () -> 1))
+          .isInstanceOf(LockBusyException.class);
+      service.optional(
+          () -> {
+            throw new AssertionError("it ran");
+          });
+    }
+  }
+
+  @Test
+  void itIsReentrantWithItselfAndWithGetLock() throws Exception {
+    Callable<Long> token = () -> CurrentLock.hold().token();
+    locks.getLock("b").lock();
+
+    assertThat(service.run("b", () -> service.run("b", token)))
+        .isEqualTo(locks.getLock("b").getToken());
+    locks.getLock("b").unlock();
+    service.run(
+        "b",
+        () -> {
+          assertThat(locks.getLock("b").tryLock()).isTrue();
+          locks.getLock("b").unlock();
+          return null;
+        });
+    assertThat(isLocked("b")).isFalse();
+  }
+
+  @Test
+  void aLossIsThrownButNeverMasksTheMethodsException() {
+    assertThatThrownBy(() -> service.run("c", () -> revoke("c")))
+        .isInstanceOf(LockLostException.class);
+    assertThatThrownBy(
+            () ->
+                service.run(
+                    "c",
+                    () -> {
+                      revoke("c");
+                      throw new IOException();
+                    }))
+        .isInstanceOf(IOException.class)
+        .satisfies(e -> assertThat(e.getSuppressed()[0]).isInstanceOf(LockLostException.class));
+  }
+
+  @Test
+  void aNestedCallDoesNotRunAfterALoss() {
+    Callable<Object> inner =
+        () -> {
+          throw new AssertionError("it ran");
+        };
+
+    assertThatThrownBy(() -> service.run("d", () -> revoke("d") ? service.run("d", inner) : null))
+        .isInstanceOf(LockLostException.class);
+  }
+
+  @Test
+  void theEndOfALeaseCanInterruptTheMethod() {
+    assertThatThrownBy(service::sleepForever)
+        .isInstanceOf(InterruptedException.class)
+        .extracting(e -> ((LockLostException) e.getSuppressed()[0]).reason())
+        .isEqualTo(LossReason.LEASE_ENDED);
+  }
+
+  @Test
+  void anInterruptedCallerKeepsItsFlagIfTheMethodCannotThrowTheInterrupt() {
+    Thread.currentThread().interrupt();
+
+    assertThatThrownBy(() -> service.inherited("x")).isInstanceOf(CancellationException.class);
+    assertThat(Thread.interrupted()).isTrue();
+  }
+
+  @Test
+  void aFutureHoldsTheLockUntilItCompletes() throws Exception {
+    CompletableFuture<String> work = new CompletableFuture<>();
+
+    CompletableFuture<String> result = service.later("e", () -> service.run("e", () -> work));
+
+    assertThat(isLocked("e")).isTrue();
+    work.complete("done");
+    assertThat(result.get()).isEqualTo("done");
+    assertThat(isLocked("e")).isFalse();
+  }
+
+  @Test
+  void cancellingTheResultDoesNotFreeTheLockUnderRunningWork() throws Exception {
+    CompletableFuture<String> work = new CompletableFuture<>();
+
+    service.later("f", () -> work).cancel(true);
+
+    assertThat(isLocked("f")).isTrue();
+    work.completeExceptionally(new IOException());
+    Apps.await(() -> !isLocked("f"));
+  }
+
+  @Test
+  void aFutureFailsIfItsLockWasLost() throws Exception {
+    CompletableFuture<String> work = new CompletableFuture<>();
+    CompletableFuture<String> result = service.later("g", () -> work);
+
+    revoke("g");
+    work.complete("done");
+
+    assertThatThrownBy(result::get).hasCauseInstanceOf(LockLostException.class);
+  }
+
+  @Test
+  void aFutureCannotBorrowTheLockOfItsCaller() {
+    assertThatThrownBy(() -> service.run("h", () -> service.later("h", CompletableFuture::new)))
+        .hasMessageContaining("before the future of later completes");
+  }
+
+  @Test
+  void anAsyncMethodWaitsForItsLockInTheBackground() throws Exception {
+    CompletableFuture<Thread> result;
+    try (Hold other = locks.acquire("async")) {
+      result = service.async();
+      assertThat(result).isNotDone();
+    }
+
+    assertThat(result.get()).isNotSameAs(Thread.currentThread());
+  }
+
+  private static boolean isLocked(String name) {
+    return locks.getLock(name).isLocked();
+  }
+
+  private static boolean revoke(String name) {
+    return locks.getLock(name).forceUnlock();
+  }
+}
