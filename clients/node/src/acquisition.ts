@@ -27,6 +27,9 @@ const MOST_STALE = 10;
 /** How many agents in a row may fail before they have answered `hello`. */
 const MOST_FAILED_STARTS = 3;
 
+/** A shared agent gets about a second, since macOS refuses connections to a full backlog. */
+const MOST_FAILED_CONNECTS = 7;
+
 export class Acquisition {
   readonly #session: Session;
   readonly #target: Target;
@@ -153,10 +156,10 @@ export class Acquisition {
     const mayReturn = isRefused || connection.version > 0 || (settings.socket && link.hasSeenStore);
     this.#failedStarts = mayReturn ? 0 : this.#failedStarts + 1;
     // The agent may have exited before this call, which even a non-blocking acquire survives.
-    const hasTime = ++this.#failures === 1 && answer.error === "exited" ? true : left > 0;
-    if (!(isAgentGone || isRefused) || !hasTime || this.#failedStarts >= MOST_FAILED_STARTS) {
+    const hasTime = (++this.#failures === 1 && answer.error === "exited") || left > 0;
+    const most = settings.socket ? MOST_FAILED_CONNECTS : MOST_FAILED_STARTS;
+    if (!(isAgentGone || isRefused) || !hasTime || this.#failedStarts >= most)
       throw errorOf(answer);
-    }
     const pause = Math.max(Math.min(10 * 2 ** this.#failures, 1000, left), 1);
     await this.#next((wake) => (this.#timer = setTimeout(wake, pause, {})));
     clearTimeout(this.#timer);

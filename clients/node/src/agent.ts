@@ -2,7 +2,7 @@
 
 import { spawn } from "node:child_process";
 import Module from "node:module";
-import { connect, type Socket } from "node:net";
+import { connect, Socket } from "node:net";
 import { resolve } from "node:path";
 import type { Settings } from "./options.js";
 
@@ -47,8 +47,10 @@ function start(program: string | undefined, receiver: Receiver): Transport {
   if (child.pid === undefined) return { write: ignore, close: ignore };
 
   let complaint = "";
-  const streams = [child.stdin, child.stdout, child.stderr] as Socket[];
-  for (const stream of streams) stream.unref().on("error", ignore); // `close` follows
+  const streams = [child.stdin, child.stdout, child.stderr];
+  for (const stream of streams) {
+    if (stream instanceof Socket) stream.unref().on("error", ignore); // `close` follows
+  }
   child.stdout.setEncoding("utf8").on("data", (text: string) => receiver.onText(text));
   child.stderr.setEncoding("utf8").on("data", (text: string) => {
     complaint = (complaint + text).slice(-500);
@@ -71,7 +73,7 @@ function ignore(): void {}
 const PACKAGE = `leasehold-lock-${process.platform}-${process.arch}`;
 
 function packagedBinary(): string | undefined {
-  // Bundlers rewrite `require.resolve` and a directly imported `createRequire`, but not this.
+  // Indirect, because bundlers rewrite `require.resolve` and direct calls of `createRequire`.
   const createRequire = Module.createRequire.bind(Module);
   // A bundle in ESM format has no `__filename`.
   const origin = typeof __filename === "string" ? __filename : process.argv[1];

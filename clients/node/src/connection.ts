@@ -62,6 +62,7 @@ export class Connection implements Receiver {
   release(id: number, onAnswer: (answer: Message) => void = () => undefined): void {
     this.send(`"do":"release","hold":${id}`, (answer) => {
       this.subscribers.delete(id);
+      this.#calls.delete(id); // a watch that is cancelled before it has begun gets no answer
       onAnswer(answer);
     });
   }

@@ -39,8 +39,8 @@ export class Lock {
     const isLast = typeof first === "function";
     if (isLast && second !== undefined) throw invalid("the last argument", "the callback", second);
     const work = isLast ? first : second;
-    const acquisition = this.#acquisition(isLast ? {} : first);
     if (typeof work !== "function") throw invalid("the last argument", "the callback", work);
+    const acquisition = this.#acquisition(isLast ? {} : first);
     return await acquisition.run((hold, connection) => perform(work, hold, connection), this.#busy);
   }
 

@@ -75,9 +75,10 @@ export function settingsOf(url: unknown, options: ConnectOptions): Settings {
   const store = setting("the URL", url instanceof URL ? url.href : url, "LEASEHOLD_URL");
   const second = setting("fallback", fallback, "LEASEHOLD_FALLBACK");
   const socket = setting("agent", agent, "LEASEHOLD_AGENT");
+  const binary = setting("program", program, "LEASEHOLD_PROGRAM");
   return {
     socket: socket && resolve(socket),
-    program: setting("program", program, "LEASEHOLD_PROGRAM"),
+    program: binary?.includes("/") ? resolve(binary) : binary,
     hello: {
       url: store && absolute(store),
       label: label === undefined ? undefined : text("label", label),
