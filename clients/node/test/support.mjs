@@ -1,0 +1,168 @@
+// Servers, agents and child processes for the tests and the benchmark.
+
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import fs from "node:fs";
+import { createServer } from "node:net";
+import { tmpdir } from "node:os";
+import { join, resolve } from "node:path";
+import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
+import { fileURLToPath } from "node:url";
+
+export const PACKAGE = fileURLToPath(new URL("..", import.meta.url));
+
+assert(process.env.LEASEHOLD_PROGRAM, "set LEASEHOLD_PROGRAM to the path of the leasehold binary");
+export const PROGRAM = resolve(process.env.INIT_CWD ?? ".", process.env.LEASEHOLD_PROGRAM);
+process.env.LEASEHOLD_PROGRAM = PROGRAM;
+for (const name of ["AGENT", "FALLBACK", "URL", "URL_FILE"])
+  delete process.env[`LEASEHOLD_${name}`];
+
+const root = fs.mkdtempSync(join(tmpdir(), "leasehold-"));
+const children = new Set();
+process.on("exit", () => {
+  for (const child of children) child.kill("SIGKILL");
+  fs.rmSync(root, { recursive: true, force: true, maxRetries: 3 });
+});
+
+export const newFolder = () => fs.mkdtempSync(join(root, "t"));
+
+/** Starts a process, which is killed when this one exits. */
+export function start(command, args, options) {
+  const child = spawn(command, args, options);
+  children.add(child);
+  return child.on("exit", () => children.delete(child));
+}
+
+/** Waits until `condition` returns a truthy value, and returns it. */
+export async function until(condition) {
+  for (const end = performance.now() + 60_000; performance.now() < end; await sleep(25)) {
+    const value = await condition();
+    if (value) return value;
+  }
+  assert.fail(`not true within a minute: ${condition}`);
+}
+
+export const queued = (locks, name, count = 1) =>
+  until(async () => (await locks.inspect(name)).waiters.length >= count);
+
+export async function lossOf({ signal }) {
+  await until(() => signal.aborted);
+  return signal.reason;
+}
+
+/** Returns a Redis server on a free port. It stays reserved only while the server runs. */
+export async function startRedis() {
+  for (let attempt = 0; attempt < 5; attempt++) {
+    const probe = createServer().listen(0, "127.0.0.1");
+    await once(probe, "listening");
+    const { port } = probe.address();
+    await once(probe.close(), "close");
+    // Redis opens its Unix socket after its port, so the socket shows that the port is its own.
+    const folder = newFolder();
+    const ready = join(folder, "ready");
+    const args = ["--port", port, "--bind", "127.0.0.1", "--unixsocket", ready, "--save", ""];
+    const server = start("redis-server", args, { cwd: folder, stdio: "ignore" });
+    server.unref();
+    await until(() => server.exitCode !== null || fs.existsSync(ready));
+    if (server.exitCode === null) return { port, url: `redis://127.0.0.1:${port}`, server };
+  }
+  throw new Error("server did not start: redis-server");
+}
+
+/** Writes a shell script, and returns its path. */
+export function script(text) {
+  const path = join(newFolder(), "leasehold");
+  fs.writeFileSync(path, `#!/bin/sh\n${text}\n`, { mode: 0o755 });
+  return path;
+}
+
+/** Returns a `program` for `connect`, and the process ids of the agents that it has started. */
+export function trackedAgents() {
+  const program = script(`echo $$ >> "$0.pids"; exec '${PROGRAM}' "$@"`);
+  fs.writeFileSync(`${program}.pids`, "");
+  const pids = () =>
+    fs.readFileSync(`${program}.pids`, "utf8").split("\n").slice(0, -1).map(Number);
+  return { program, pids };
+}
+
+export function isRunning(pid) {
+  try {
+    return !/\) [ZX] /.test(fs.readFileSync(`/proc/${pid}/stat`, "utf8"));
+  } catch {
+    return false;
+  }
+}
+
+/** Stops a process, and waits for all its threads. */
+export async function freeze(pid) {
+  process.kill(pid, "SIGSTOP");
+  const isStopped = (id) => /\) T /.test(fs.readFileSync(`/proc/${pid}/task/${id}/stat`, "utf8"));
+  await until(() => fs.readdirSync(`/proc/${pid}/task`).every(isStopped));
+}
+
+/** Serves a scripted agent. `answer` returns the fields of an answer, or nothing for silence. */
+export async function fakeAgent(answer) {
+  const path = join(newFolder(), "agent");
+  const server = createServer((socket) => {
+    socket.unref().on("error", () => {});
+    createInterface({ input: socket })
+      .on("error", () => {})
+      .on("line", (line) => {
+        const request = JSON.parse(line);
+        const fields = answer(request, socket);
+        if (fields) socket.write(`${JSON.stringify({ id: request.id, ...fields })}\n`);
+      });
+  });
+  await once(server.listen(path).unref(), "listening");
+  return path;
+}
+
+/** Runs a command until it exits by itself. Returns its output, and fails unless its code is 0. */
+export async function run(command, args, options) {
+  const child = start(command, args, { cwd: PACKAGE, timeout: 600_000, ...options });
+  let output = "";
+  let errors = "";
+  child.stdout.setEncoding("utf8").on("data", (text) => (output += text));
+  child.stderr.setEncoding("utf8").on("data", (text) => (errors += text));
+  const [code, signal] = await once(child, "close");
+  assert.equal(code, 0, `${command} exited with ${code ?? signal}:\n${output}${errors}`);
+  return output.trim();
+}
+
+export const runModule = (source, options) =>
+  run(process.execPath, ["--input-type=module", "--eval", source], options);
+
+/** Runs `main(leasehold, ...args)` in a new process, where it can also use `assert`. */
+export const runAlone = (main, ...args) =>
+  runModule(
+    `import assert from "node:assert/strict"; import * as leasehold from "leasehold-lock";
+    await (${main})(leasehold, ...${JSON.stringify(args)});`,
+    { timeout: 120_000 },
+  );
+
+/** Runs the client conformance suite, and returns its summary. */
+export async function runConformance(...options) {
+  const driver = [process.execPath, "test/driver.mjs"];
+  const report = await run("python3", ["../check.py", ...options, "--driver", "--", ...driver]);
+  const skipped = new Set(report.match(/(?<=skipped: ).*/g));
+  assert.deepEqual([...skipped].sort(), [
+    "the driver cannot do fork",
+    "the driver cannot do silence",
+  ]);
+  return report.split("\n").at(-1);
+}
+
+/** Packs the package with `binary`, and installs it in a new project outside the checkout. */
+export async function installPacked(binary) {
+  const [packed, project] = [newFolder(), newFolder()];
+  const os = process.platform === "darwin" ? "macos" : "linux";
+  const cpu = process.arch === "arm64" ? "aarch64" : "x86_64";
+  await run(process.execPath, ["scripts/pack.mjs", packed, `${os}-${cpu}=${binary}`]);
+  fs.writeFileSync(join(project, "package.json"), "{}");
+  const tarballs = fs.readdirSync(packed).map((name) => join(packed, name));
+  const options = ["--offline", "--ignore-scripts", "--no-audit", "--cache", newFolder()];
+  await run("npm", ["install", "--prefix", project, ...options, ...tarballs], { cwd: project });
+  return project;
+}

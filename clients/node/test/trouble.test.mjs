@@ -1,0 +1,333 @@
+// Faults of the agent, the store and the process. The tests mostly wait, so they run together.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import fs from "node:fs";
+import { connect as dial, createServer } from "node:net";
+import { join } from "node:path";
+import { describe, test } from "node:test";
+import { connect, NoAgentError } from "leasehold-lock";
+import {
+  fakeAgent,
+  freeze,
+  isRunning,
+  lossOf,
+  newFolder,
+  PROGRAM,
+  queued,
+  run,
+  runAlone,
+  runModule,
+  script,
+  start,
+  startRedis,
+  trackedAgents,
+  until,
+} from "./support.mjs";
+
+const { url, port } = await startRedis();
+const rival = connect(url);
+
+const failing = script("echo 'unknown command' >&2; exit 2");
+const babbling = script("echo 'Welcome!'; exec cat > /dev/null");
+
+/** Returns a store that drops every connection until `isUp` is set. */
+async function storeThatIsDown() {
+  const store = { isUp: false, attempts: 0 };
+  const gate = createServer((client) => {
+    store.attempts++;
+    if (!store.isUp) return client.destroy();
+    const server = dial(port, "127.0.0.1");
+    for (const end of [client, server]) end.unref().on("error", () => {});
+    client.pipe(server).pipe(client);
+  });
+  await once(gate.listen(0, "127.0.0.1").unref(), "listening");
+  return Object.assign(store, { url: `redis://127.0.0.1:${gate.address().port}` });
+}
+
+describe("trouble", { concurrency: true }, () => {
+  test("an agent that is missing or does not start gives an error with the cause", async () => {
+    const nowhere = join(newFolder(), "nowhere");
+    const cases = [
+      [{ program: nowhere }, /nowhere ENOENT/],
+      [{ program: newFolder() }, /EACCES/],
+      [{ program: failing }, /exited with code 2: unknown command/],
+      [{ program: babbling }, /"Welcome!", which is not a message/],
+      [{ agent: nowhere }, /no agent at .*nowhere/],
+    ];
+
+    for (const [options, message] of cases) {
+      const locks = connect(url, options);
+      await assert.rejects(locks.acquire("a"), { name: "NoAgentError", message });
+      await assert.rejects(locks.tryAcquire("a"), NoAgentError);
+      await assert.rejects(locks.list(), NoAgentError);
+      await assert.rejects(locks.election("a").watch().next(), NoAgentError);
+    }
+  });
+
+  test("a killed agent loses its locks, while waits and watches move to a new one", async () => {
+    const { program, pids } = trackedAgents();
+    const locks = connect(url, { program });
+    const [held, blocker] = [await locks.acquire("killed"), await rival.acquire("killed-wait")];
+    const leaders = locks.election("killed-vote").watch();
+    await leaders.next();
+    const waiting = locks.using("killed-wait", { timeout: 300_000 }, () => "granted");
+    await queued(rival, "killed-wait");
+
+    process.kill(pids()[0], "SIGKILL");
+
+    assert.equal((await lossOf(held)).reason, "agent");
+    await assert.rejects(held.release(), { reason: "agent" });
+    await rival.election("killed-vote").lead(async ({ claim }) => {
+      for await (const leader of leaders) if (leader?.claim === claim) break;
+    });
+    await blocker.release();
+    assert.equal(await waiting, "granted");
+    assert.equal(pids().length, 2);
+  });
+
+  test("a frozen agent's holder is notified before another client gets the lock", async () => {
+    const { program, pids } = trackedAgents();
+    const locks = connect(url, { program });
+    const held = await locks.acquire("frozen", { ttl: 5000 });
+
+    await freeze(pids()[0]);
+
+    await rival.using("frozen", () => assert.equal(held.left, 0));
+    assert.equal((await lossOf(held)).reason, "expired");
+    await assert.rejects(held.release(), { reason: "expired" });
+    await until(() => !isRunning(pids()[0]));
+  });
+
+  test("a frozen agent is replaced, and keeps its locks until their deadline", async () => {
+    const { program, pids } = trackedAgents();
+    const locks = connect(url, { program });
+    const held = await locks.acquire("kept", { ttl: 600_000 });
+
+    await freeze(pids()[0]);
+
+    const patient = locks.using("after-frozen", () => "granted");
+    await assert.rejects(locks.tryAcquire("a"), { name: "NoAgentError", message: /not answered/ });
+    assert.equal(await patient, "granted");
+    held.check();
+    await held.release();
+    await until(() => !isRunning(pids()[0]));
+  });
+
+  test("a wait outlasts the restart of a shared agent", async () => {
+    const agent = join(newFolder(), "agent");
+    const serve = () => start(PROGRAM, ["agent", "--socket", agent], { stdio: "ignore" });
+    const locks = connect(url, { agent });
+    const first = serve();
+    await until(() => locks.list().catch(() => false));
+    first.kill("SIGKILL");
+    await once(first, "exit");
+
+    const waiting = locks.using("shared", () => "granted");
+    await assert.rejects(locks.tryAcquire("shared", { timeout: 300 }), NoAgentError);
+    serve().unref();
+
+    assert.equal(await waiting, "granted");
+  });
+
+  test("the first lock waits for a store that is down", async () => {
+    const store = await storeThatIsDown();
+    const locks = connect(store.url);
+
+    const waiting = locks.using("down", { timeout: 300_000 }, () => "granted");
+    await assert.rejects(locks.tryAcquire("down"), { name: "UnavailableError" });
+    assert(store.attempts > 0);
+    store.isUp = true;
+
+    assert.equal(await waiting, "granted");
+  });
+
+  test("without a timeout, a store that never answers gives an error", async () => {
+    const locks = connect((await storeThatIsDown()).url);
+
+    await assert.rejects(locks.acquire("never"), { name: "UnavailableError" });
+  });
+
+  test("a release returns while the store is frozen", async () => {
+    const store = await startRedis();
+
+    const result = await connect(store.url).using("a", { ttl: 600_000 }, async () => {
+      await freeze(store.server.pid);
+      return "done";
+    });
+
+    assert.equal(result, "done");
+  });
+
+  test("an agent of protocol version 1 is waited for, and its limits are named", async () => {
+    let hellos = 0;
+    const agent = await fakeAgent((request, socket) => {
+      if (request.do !== "hello") {
+        if (hellos < 5) return null;
+        if (request.label) return { error: "config", message: "unknown field `label`" };
+        return { token: "1", for_ms: 600_000 };
+      }
+      if (++hellos >= 5) return { version: 1 };
+      socket.end(`{"id":${request.id},"error":"unavailable","message":"down"}\n`);
+    });
+    const locks = connect(url, { agent });
+
+    const held = await locks.acquire("a", { timeout: 300_000 });
+
+    await assert.rejects(held.setMinHold(0), { name: "UnsupportedError" });
+    await assert.rejects(locks.acquire("b", { label: "x" }), { name: "UnsupportedError" });
+  });
+
+  test("a blocked event loop keeps its lock, but check says that it is not certain", () =>
+    runAlone(async ({ connect }, url) => {
+      const lock = connect(url).lockAll(["blocked"], { ttl: 5000 });
+      const block = (held) => {
+        while (held.left > 0) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 100);
+      };
+
+      await lock.using(block);
+      const checks = lock.using((held) => {
+        const { signal } = held;
+        block(held);
+        assert.equal(signal.aborted, false);
+        assert.throws(() => held.check(), { reason: "expired" });
+        assert.equal(signal.aborted, true);
+      });
+      await assert.rejects(checks, { reason: "expired" });
+    }, url));
+
+  test("after a pause past the deadline, the agent's confirmation restores the lock", () =>
+    runAlone(async ({ connect }, url) => {
+      const held = await connect(url).acquire("paused", { ttl: 600_000 });
+
+      // The clock jumps and then stands still, so the agent has time to answer on any machine.
+      const [awake, wall] = [performance.now() + 700_000, Date.now() + 700_000];
+      performance.now = () => awake;
+      Date.now = () => wall;
+
+      assert.equal(held.left, 0);
+      while (!held.left && !held.signal.aborted) await new Promise((wake) => setTimeout(wake, 20));
+      held.check();
+    }, url));
+
+  test("a suspend counts against the deadline, and a jump of the wall clock does not", () =>
+    runAlone(async ({ connect }, url) => {
+      const { default: os } = await import("node:os");
+      const held = await connect(url).acquire("suspend", { ttl: 600_000 });
+      const [{ now }, { uptime }] = [Date, os];
+
+      Date.now = () => now() + 3_600_000;
+      held.check();
+      Date.now = () => now() + 7_200_000;
+      os.uptime = () => uptime() + 3600;
+
+      assert.throws(() => held.check(), { reason: "expired" });
+    }, url));
+
+  test("a task does not start with a grant that expired while another task blocked", () =>
+    runAlone(async ({ connect }, url) => {
+      const locks = connect(url);
+      const work = (held) => {
+        held.check();
+        while (held.left > 0) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 100);
+      };
+      const stale = ["s1", "s2"].map((name) => locks.using(name, { ttl: 5000 }, work));
+
+      await Promise.all(stale);
+    }, url));
+
+  for (const kind of ["threads", "cluster"]) {
+    test(`workers (${kind}) exclude each other, and a terminated one frees its lock`, async () => {
+      const args = ["test/fixtures/workers.mjs", kind, url, join(newFolder(), "counter")];
+
+      assert.equal(await run(process.execPath, args, { timeout: 120_000 }), "60");
+    });
+  }
+
+  test("a process exits by itself with an idle client, also with a lock that it forgot", async () => {
+    const { program, pids } = trackedAgents();
+
+    await runAlone(
+      async ({ connect }, url, program) => {
+        const locks = connect(url, { program });
+        await locks.using("idle", () => {});
+        await locks.acquire("idle", { ttl: 3_600_000 });
+        await locks.acquire("idle", { signal: AbortSignal.timeout(50) }).catch(() => {});
+        for await (const leader of locks.election("idle").watch()) if (leader) break;
+      },
+      url,
+      program,
+    );
+
+    await rival.using("idle", { timeout: 60_000 }, () => {});
+    await until(() => !isRunning(pids()[0]));
+  });
+
+  test("a process stays alive while it waits for a lock, or for the loss of one", async () => {
+    const blocker = await rival.acquire("alive");
+    const marker = join(newFolder(), "working");
+    const child = runAlone(
+      async ({ connect }, url, marker) => {
+        const { writeFileSync } = await import("node:fs");
+        const work = ({ signal }) => {
+          writeFileSync(marker, "");
+          return new Promise((wake) => signal.addEventListener("abort", wake));
+        };
+        await connect(url)
+          .using("alive", work)
+          .catch((error) => console.log(error.reason));
+      },
+      url,
+      marker,
+    );
+    await queued(rival, "alive");
+    await blocker.release();
+    await until(() => fs.existsSync(marker));
+
+    await rival.revoke("alive");
+
+    assert.equal(await child, "revoked");
+  });
+
+  test("Ctrl-C does not reach the agent, so a handler can finish its work", async () => {
+    const source = `
+      import { once } from "node:events";
+      import { connect } from "leasehold-lock";
+      await connect("${url}").using("interrupted", async (lock) => {
+        process.nextTick(() => process.kill(0, "SIGINT"));
+        await once(process, "SIGINT");
+        await lock.refresh();
+      });`;
+
+    await runModule(source, { detached: true }); // in a process group of its own
+  });
+
+  test("close cancels waits, and the agent exits after the last release", async () => {
+    const { program, pids } = trackedAgents();
+    const locks = connect(url, { program });
+    const held = await locks.acquire("closing");
+    const waits = [locks.acquire("closing"), locks.election("closing").watch().next()];
+    const outcomes = Promise.allSettled(waits);
+
+    await locks.close();
+
+    for (const { reason } of await outcomes) assert.match(reason.message, /was closed/);
+    await assert.rejects(locks.list(), /was closed/);
+    assert.equal(await rival.tryAcquire("closing"), null);
+    await held.release();
+    await until(() => !isRunning(pids()[0]));
+  });
+
+  test("clients with equal settings share one agent", async () => {
+    const { program, pids } = trackedAgents();
+    const clients = Array.from({ length: 20 }, () => connect(url, { program }));
+    assert.equal(fs.statSync(`${program}.pids`).size, 0);
+
+    for (const locks of clients) {
+      await locks.using("equal", () => {});
+      await locks.close();
+    }
+
+    assert.equal(pids().length, 1);
+  });
+});
