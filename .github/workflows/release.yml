@@ -28,6 +28,12 @@ jobs:
           done
           grep -Fx "  <version>${GITHUB_REF_NAME#v}</version>" clients/java/pom.xml
           grep -F "github.com/$GITHUB_REPOSITORY<" clients/java/pom.xml
+          grep -Fx "  \"version\": \"${GITHUB_REF_NAME#v}\"," clients/node/package.json
+          grep -F "github.com/$GITHUB_REPOSITORY.git" clients/node/package.json
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 20
+          package-manager-cache: false
       - name: Install Java. The last version is the default, and the other has virtual threads
         uses: actions/setup-java@v5
         with:
@@ -192,6 +198,46 @@ jobs:
           CENTRAL_PASSWORD: ${{ secrets.CENTRAL_PASSWORD }}
           MAVEN_GPG_KEY: ${{ secrets.MAVEN_GPG_KEY }}
           MAVEN_GPG_PASSPHRASE: ${{ secrets.MAVEN_GPG_PASSPHRASE }}
+
+  npm:
+    needs: [test, linux, macos]
+    runs-on: ubuntu-24.04
+    environment: release
+    permissions:
+      contents: read
+      id-token: write
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 24 # trusted publishing needs npm 11.5.1
+          package-manager-cache: false
+      - uses: actions/download-artifact@v5
+        with:
+          path: files
+          merge-multiple: true
+      - name: Pack the client, and the binaries of all four platforms
+        run: |
+          binaries=()
+          for platform in linux-x86_64 linux-aarch64 macos-x86_64 macos-aarch64; do
+            mkdir -p "binaries/$platform"
+            tar -xzf files/leasehold-[0-9]*-"${platform#*-}-${platform%-*}".tar.gz --strip-components 1 -C "binaries/$platform"
+            binaries+=("$platform=binaries/$platform/leasehold")
+          done
+          npm --prefix clients/node ci
+          npm --prefix clients/node run dist -- tarballs "${binaries[@]}"
+      - name: Publish the packages that are not there yet, the binaries first
+        if: github.event_name == 'push'
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          case $version in *-*) tag=next ;; *) tag=latest ;; esac
+          for package in leasehold-lock-{linux,darwin}-{x64,arm64} leasehold-lock; do
+            if [ "$(npm view "$package@$version" version 2> /dev/null)" != "$version" ]; then
+              npm publish "./tarballs/$package-$version.tgz" --tag "$tag"
+            fi
+          done
 
   files:
     needs: [test, linux, macos]
