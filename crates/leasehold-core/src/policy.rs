@@ -51,6 +51,9 @@ pub struct HoldPolicy {
     /// often. A longer beat costs the store fewer requests; the place of a waiter that died stays
     /// longer. Default: 2 s, and 10 s where requests cost money.
     pub longest_beat: Duration,
+    /// A holder renews after a third of its lease, and at least this often. Default: no limit.
+    #[doc(hidden)]
+    pub longest_renewal_interval: Duration,
 }
 
 impl Default for HoldPolicy {
@@ -63,6 +66,7 @@ impl Default for HoldPolicy {
             lock_delay: Duration::ZERO,
             durability: Durability::Server,
             longest_beat: HoldPolicy::LONGEST_BEAT,
+            longest_renewal_interval: Duration::MAX,
         }
     }
 }

@@ -1,27 +1,17 @@
 //! A lock from `leasehold acquire`: renewed while a command runs under it, then left held.
 
 use super::nested::{self, OuterRun};
-use super::set::{Lease, LeaseChange, LeaseSource};
+use super::set::{Lease, LeaseSource};
 use crate::args::options::DEFAULT_TTL;
-use crate::os::now;
 use crate::output::exit;
 use crate::output::fault::Fault;
 use crate::output::released::NOT_HELD;
-use crate::store::outages::Outages;
-use leasehold::{ClaimId, ClaimInfo, ClaimState, Claimed, Client, Instant};
-use std::sync::Arc;
+use leasehold::{ClaimId, ClaimInfo, ClaimState, Client};
 use std::time::Duration;
-use tokio::time::sleep;
 
 /// The start of the program name that the store shows for a lock from `acquire`. The options
 /// `--shared` or `--permits` follow, then the ttl: `renew` and `run --claim` read them there.
 pub const PROGRAM: &str = "leasehold acquire ";
-
-/// The longest time between two renewals. Only a renewal shows that an operator revoked the lock.
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-
-/// The time before a failed renewal is repeated.
-const RETRY: Duration = Duration::from_millis(500);
 
 /// A lock that another process acquired, and that this run renews.
 #[derive(Debug)]
@@ -37,12 +27,12 @@ pub struct Resumption<'a> {
 }
 
 impl Resumption<'_> {
-    /// Renews the lock for the first time.
+    /// Renews the lock, and keeps renewing it.
     ///
     /// # Errors
     /// [`exit::LOST`] if the claim does not hold the lock, bad usage if it is not from `acquire`,
     /// and errors of the store.
-    pub async fn resume(self, client: &Client, outages: Arc<Outages>) -> Result<Lease, Fault> {
+    pub async fn resume(self, client: &Client) -> Result<Lease, Fault> {
         let Resumption { name, claim, ttl, outer } = self;
         let seen = client.inspect(name).await?;
         let holder = seen.holders.iter().find(|holder| holder.claim == Some(claim));
@@ -56,8 +46,7 @@ impl Resumption<'_> {
             return Err(Fault::usage(format!("{name} {why}")));
         }
         let ttl = ttl.unwrap_or_else(|| ttl_of(holder));
-        let hold = client.claimed(name, claim)?;
-        let Some(deadline) = hold.renew(ttl).await? else {
+        let Some(guard) = client.claimed(name, claim)?.resume(ttl).await? else {
             let message = format!("this claim does not hold {name}: the name is wrong, {NOT_HELD}");
             return Err(Fault { code: exit::LOST, message });
         };
@@ -67,57 +56,9 @@ impl Resumption<'_> {
             token: holder.and_then(|holder| holder.token).map_or(0, |token| token.as_u64()),
             ttl,
             part: outer.as_ref().map_or_else(|| part_of(holder), |outer| outer.held.part()),
-            deadline,
-            source: LeaseSource::Detached(DetachedHold { hold, ttl, outer, outages }),
+            deadline: guard.deadline(),
+            source: LeaseSource::Resumed(guard, outer),
         })
-    }
-}
-
-/// The hold of a resumed lock.
-#[derive(Clone, Debug)]
-pub struct DetachedHold {
-    hold: Claimed,
-    ttl: Duration,
-    /// The outer run that holds the lock, if it is no lock from `acquire`.
-    pub outer: Option<OuterRun>,
-    outages: Arc<Outages>,
-}
-
-impl DetachedHold {
-    /// Renews before `deadline`, and returns the new deadline or the loss.
-    pub async fn changed(&self, deadline: Instant) -> LeaseChange {
-        let Some(outer) = &self.outer else { return self.renewed(deadline).await };
-        tokio::select! {
-            change = self.renewed(deadline) => change,
-            () = outer.lost() => LeaseChange::Lost("the outer run has lost it".into()),
-        }
-    }
-
-    async fn renewed(&self, deadline: Instant) -> LeaseChange {
-        let mut pause = (self.ttl / 3).min(LONGEST_PAUSE);
-        loop {
-            sleep(pause.min(deadline.since(now()))).await;
-            if now() >= deadline {
-                return LeaseChange::Lost("no renewal came through in time".into());
-            }
-            match self.hold.renew(self.ttl).await {
-                Ok(Some(renewed)) => {
-                    self.outages.answered();
-                    return LeaseChange::Until(deadline.max(renewed));
-                }
-                Ok(None) => {
-                    return LeaseChange::Lost("it was released, taken away or has ended".into());
-                }
-                // If renewals keep failing, the command is ended in time.
-                Err(error) => self.outages.failed(&error),
-            }
-            pause = RETRY;
-        }
-    }
-
-    /// Leaves the lock held for a full ttl.
-    pub async fn leave(self) {
-        let _ = self.hold.renew(self.ttl).await;
     }
 }
 

@@ -1,6 +1,5 @@
 //! The leases that a command runs under: it ends with the first that is lost.
 
-use super::detached::DetachedHold;
 use super::nested::OuterRun;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -34,8 +33,9 @@ pub struct Lease {
 pub enum LeaseSource {
     /// This run, which also releases it.
     Own(Guard),
-    /// An earlier command. This run renews the lock, and leaves it held.
-    Detached(DetachedHold),
+    /// An earlier command, or this outer run, whose keeper terminates nothing. This run renews the
+    /// lock, and leaves it held.
+    Resumed(Guard, Option<OuterRun>),
     /// An outer run, whose keeper ends this process in time, too.
     Outer(OuterRun),
 }
@@ -53,22 +53,29 @@ impl LeaseSource {
     /// Waits until the lease lasts longer than `deadline`, or is lost.
     async fn changed(self, deadline: Instant) -> LeaseChange {
         match self {
-            LeaseSource::Own(guard) => tokio::select! {
-                biased;
-                why = guard.lost() => LeaseChange::Lost(match why {
-                    LostWhy::Ended => {
-                        "the ttl is over, and --no-renew or --max-hold ended its renewal".into()
-                    }
-                    other => other.to_string(),
-                }),
-                deadline = renewed(&guard, deadline) => LeaseChange::Until(deadline),
+            LeaseSource::Own(guard) | LeaseSource::Resumed(guard, None) => {
+                changed(&guard, deadline).await
+            }
+            LeaseSource::Resumed(guard, Some(outer)) => tokio::select! {
+                change = changed(&guard, deadline) => change,
+                () = outer.lost() => LeaseChange::Lost("the outer run has lost it".into()),
             },
-            LeaseSource::Detached(detached) => detached.changed(deadline).await,
             LeaseSource::Outer(outer) => {
                 outer.ended().await;
                 LeaseChange::Lost("the outer run is gone".into())
             }
         }
+    }
+}
+
+async fn changed(guard: &Guard, known: Instant) -> LeaseChange {
+    tokio::select! {
+        biased;
+        why = guard.lost() => LeaseChange::Lost(match why {
+            LostWhy::Ended => "the ttl is over, and --no-renew or --max-hold ended its renewal".into(),
+            other => other.to_string(),
+        }),
+        deadline = renewed(guard, known) => LeaseChange::Until(deadline),
     }
 }
 

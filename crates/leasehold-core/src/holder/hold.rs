@@ -130,7 +130,8 @@ impl Hold {
         if start.policy.renew == Renewal::Off {
             return None;
         }
-        self.before_max_hold(start, lease.sent_at + jitter.shorten(lease.span / 3))
+        let interval = (lease.span / 3).min(start.policy.longest_renewal_interval);
+        self.before_max_hold(start, lease.sent_at + jitter.shorten(interval))
     }
 
     fn before_max_hold(&self, start: &Start, at: Instant) -> Option<Instant> {

@@ -2,7 +2,7 @@
 
 use super::hold::{ActiveHold, HoldState, public_answer};
 use super::queue::{AcquireResult, LockQueue};
-use super::{Driver, shut_down};
+use super::{Driver, Resumed, shut_down};
 use crate::error::Error;
 use crate::outcome::Released;
 use leasehold_core::{Failed, HoldPolicy, Instant, ResourceName, Ticket, Want};
@@ -24,6 +24,8 @@ pub(crate) struct LockSpec {
     pub(crate) shared: bool,
     /// Shown instead of the client's label.
     pub(crate) label: Option<Arc<str>>,
+    /// The hold to continue instead of a new claim.
+    pub(crate) resumed: Option<Resumed>,
 }
 
 /// A [`LockSpec`] to be used many times. Its queue is looked up once.

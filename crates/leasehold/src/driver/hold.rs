@@ -86,6 +86,10 @@ impl ActiveHold {
         &self.queue.spec.resource
     }
 
+    pub(crate) fn is_resumed(&self) -> bool {
+        self.queue.spec.resumed.is_some()
+    }
+
     pub(crate) fn lock(&self) -> MutexGuard<'_, HoldState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

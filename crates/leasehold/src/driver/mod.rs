@@ -12,6 +12,7 @@ mod hold;
 mod observers;
 mod queue;
 mod renew;
+mod resume;
 mod timers;
 mod watch;
 
@@ -19,6 +20,7 @@ pub(crate) use acquire::{LockSpec, PreparedLock, WaitLimit};
 pub(crate) use hold::{ActiveHold, HoldState, plain_answer};
 pub(crate) use observers::Observers;
 pub(crate) use renew::lease_terms;
+pub(crate) use resume::Resumed;
 
 use crate::engine::labels::Labels;
 use crate::engine::{Engine, Event, EventSender, PendingReplies};
@@ -188,6 +190,11 @@ impl Driver {
 
     fn queues(&self) -> MutexGuard<'_, WeakMap<LockSpec, LockQueue>> {
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// True if this client has a guard or a waiter with this claim.
+    pub(crate) fn drives(&self, claim: ClaimId) -> bool {
+        self.live().contains_key(&claim)
     }
 
     fn queue_of(&self, claim: ClaimId) -> Option<Arc<LockQueue>> {

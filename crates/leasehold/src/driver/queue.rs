@@ -205,7 +205,8 @@ impl QueueStep<'_> {
 
     /// False if the client was shut down.
     fn start_claim(&mut self) -> bool {
-        let (id, now) = (ClaimId::new(self.driver.client, self.driver.world.random()), self.now);
+        let new = || ClaimId::new(self.driver.client, self.driver.world.random());
+        let (id, now) = (self.queue.spec.resumed.map_or_else(new, |it| it.claim), self.now);
         if !self.driver.enlist(id, self.queue) {
             return false;
         }
@@ -226,12 +227,17 @@ impl QueueStep<'_> {
 
     fn send(&mut self, claim: ClaimId, request: leasehold_core::Request) {
         let Some(terms) = self.state.machine.claim(claim).map(Holder::terms) else { return };
+        let LockSpec { resource, want, policy, resumed, .. } = &self.queue.spec;
+        if let Some(reply) = resumed.and_then(|it| it.answer(request.verb, self.now)) {
+            return self.state.machine.handle(self.now, claim, Input::Reply(request.no, reply));
+        }
         let operation = match request.verb {
             Verb::Claim(ask) => Operation::Claim(ask),
-            Verb::Renew { detached, tokens } => Operation::Renew { detached, tokens },
+            Verb::Renew { detached, tokens } => {
+                Operation::Renew { detached: resumed.map_or(detached, |it| it.is_detached), tokens }
+            }
             Verb::Release { keep } => Operation::Release(ReleaseMode::Own { keep }),
         };
-        let LockSpec { resource, want, policy, .. } = &self.queue.spec;
         let is_renewal = matches!(operation, Operation::Renew { .. });
         let reply = self.driver.engine.send(Request {
             resource: resource.clone(),

@@ -1,11 +1,15 @@
 //! A hold that outlives its client, by its claim's id.
 
-use crate::driver::{lease_terms, plain_answer};
-use crate::engine::{ClaimState, Operation, Request};
+use crate::driver::{Resumed, lease_terms, plain_answer};
+use crate::engine::{ClaimInfo, ClaimState, Operation, Request};
 use crate::error::Error;
+use crate::lock::guard::Guard;
+use crate::lock::kinds::Lock;
 use crate::lock::session::ClientSession;
 use crate::outcome::Released;
-use leasehold_core::{ClaimId, HoldPolicy, Instant, ReleaseMode, RenewReply, ResourceName};
+use leasehold_core::{
+    ClaimId, HoldPolicy, Instant, ReleaseMode, RenewReply, ResourceName, Token, Want,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +28,9 @@ const LIMIT: Duration = Duration::from_secs(2);
 /// The first and the longest pause before a retry.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+
+/// Only a renewal shows a resumed hold that an operator has revoked it.
+const LONGEST_RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Claimed {
     pub(crate) fn new(
@@ -44,19 +51,54 @@ impl Claimed {
     /// # Cancel safety
     /// The store may still execute the renewal.
     pub async fn renew(&self, ttl: Duration) -> Result<Option<Instant>, Error> {
+        Ok(self.renewed(ttl).await?.map(|resumed| resumed.deadline))
+    }
+
+    /// Renews the hold, and returns a guard that keeps renewing it by `ttl`, at least every 5 s.
+    /// `None` if the claim does not hold.
+    ///
+    /// Dropping this guard leaves the hold in the store, and [`Guard::detach`] leaves it with a full
+    /// TTL. Only [`Guard::release`] ends it, as [`Claimed::release`] does. If the store has lost the
+    /// hold's token, the guard has the lowest one, which a fenced resource rejects.
+    ///
+    /// # Errors
+    /// Those of [`Claimed::renew`], and [`ErrorKind::Config`](crate::ErrorKind::Config) if this
+    /// client has a guard of the hold already.
+    ///
+    /// # Cancel safety
+    /// The store may still execute the renewal.
+    pub async fn resume(&self, ttl: Duration) -> Result<Option<Guard>, Error> {
+        let Some(resumed) = self.renewed(ttl).await? else { return Ok(None) };
+        if self.session.driver().drives(self.claim) {
+            let why = "this client has a guard of that claim already";
+            return Err(Error::config(why).about(&self.resource));
+        }
+        let lock = Lock::new(&self.session, self.resource.as_str(), Want::ALL_OF_ONE)?.ttl(ttl);
+        let lock = lock.with(|spec| {
+            spec.policy.longest_renewal_interval = LONGEST_RENEWAL_INTERVAL;
+            spec.resumed = Some(resumed);
+        });
+        lock.try_acquire().await
+    }
+
+    async fn renewed(&self, ttl: Duration) -> Result<Option<Resumed>, Error> {
         let (driver, policy) = (self.session.driver(), HoldPolicy::with_ttl(ttl));
         policy.check()?;
+        let holder = self.holder().await?;
         // Do not mark another client's live hold as detached: it could then be released while its
         // holder still works.
-        let detached = !self.is_alive().await?;
+        let detached = holder.state != ClaimState::Live;
         let sent_at = driver.world().now();
         let renewal = Operation::Renew { detached, tokens: 0 };
         let request =
             Request::new(self.resource.clone(), self.claim, lease_terms(&policy), renewal);
-        match driver.renew(Request { want: driver.as_held(), ..request }).await? {
-            RenewReply::Renewed(_) => Ok(Some(driver.timing().deadline(sent_at, ttl))),
-            RenewReply::Lost => Ok(None),
-        }
+        let reply = driver.renew(Request { want: driver.as_held(), ..request }).await?;
+        Ok(matches!(reply, RenewReply::Renewed(_)).then(|| Resumed {
+            claim: self.claim,
+            token: holder.token.or(Token::new(0, 1)).expect("1 is a token"),
+            deadline: driver.timing().deadline(sent_at, ttl),
+            is_detached: detached,
+        }))
     }
 
     /// Ends the hold. A hold that was not detached is revoked instead: its holder is notified, and
@@ -69,7 +111,7 @@ impl Claimed {
     /// # Cancel safety
     /// The store may still execute the release.
     pub async fn release(&self) -> Result<Released, Error> {
-        let alive = self.is_alive().await?;
+        let alive = self.holder().await?.state == ClaimState::Live;
         self.end(if alive {
             ReleaseMode::Revoke
         } else {
@@ -124,12 +166,12 @@ impl Claimed {
         }
     }
 
-    /// True if the claim holds and was not detached.
-    async fn is_alive(&self) -> Result<bool, Error> {
+    /// The claim as the store shows it. One that it does not show counts as detached.
+    async fn holder(&self) -> Result<ClaimInfo, Error> {
         let inspection = self.session.driver().inspect(&self.resource).await;
         let inspection = inspection.map_err(|error| error.about(&self.resource))?;
-        let record = inspection.holders.iter().find(|holder| holder.claim == Some(self.claim));
-        Ok(record.is_some_and(|holder| holder.state == ClaimState::Live))
+        let record = inspection.holders.into_iter().find(|holder| holder.claim == Some(self.claim));
+        Ok(record.unwrap_or(ClaimInfo { state: ClaimState::Detached, ..ClaimInfo::default() }))
     }
 
     pub(crate) async fn end(&self, mode: ReleaseMode) -> Result<Released, Error> {

@@ -2,6 +2,7 @@
 
 use crate::driver::{ActiveHold, Driver, LockSpec, PreparedLock, WaitLimit};
 use crate::error::Error;
+use crate::lock::claimed::Claimed;
 use crate::outcome::{GuardState, Released};
 use crate::weak_map::WeakMap;
 use crate::world::{ThreadKey, World};
@@ -260,7 +261,12 @@ impl Hold {
 
     pub(crate) async fn release(mut self) -> Result<Released, Error> {
         self.ended = true;
-        self.driver().release(&self.active).await
+        let released = self.driver().release(&self.active).await;
+        if !self.active.is_resumed() {
+            return released;
+        }
+        let (session, resource) = (Arc::clone(&self.session), self.active.resource().clone());
+        Claimed::new(session, resource, self.active.claim).release().await
     }
 }
 

@@ -33,6 +33,7 @@ mod redis_wire;
 mod redlock;
 mod redlock_speed;
 mod released_f572e2c;
+mod resume;
 mod sentinel;
 mod sqlite;
 mod support;

@@ -93,7 +93,7 @@ async fn take(
     let resuming = async {
         let connected = client.connect(name).await?;
         let resumption = Resumption { name, claim: claim(text)?, ttl, outer: outer.clone() };
-        resumption.resume(&connected, client.outages.clone()).await
+        resumption.resume(&connected).await
     };
     unless_signalled(signals, resuming).await
 }

@@ -143,7 +143,7 @@ fn warn_of_parallel_runs(plan: &RunPlan, set: &LeaseSet, keeper: Pid) {
     for held in set.iter() {
         let outer = match &held.source {
             LeaseSource::Outer(outer) => Some(outer),
-            LeaseSource::Detached(detached) => detached.outer.as_ref(),
+            LeaseSource::Resumed(_, outer) => outer.as_ref(),
             LeaseSource::Own(_) => None,
         };
         let admitted = |outer: &OuterRun| outer.held.part().unwrap_or(capacity) / count;

@@ -53,9 +53,10 @@ async fn release(
 ) -> Option<&'static str> {
     let guard = match source {
         LeaseSource::Own(guard) => guard,
-        LeaseSource::Detached(detached) => {
+        LeaseSource::Resumed(guard, _) => {
             if report.lost.is_none() {
-                detached.leave().await;
+                // The next step gets a full TTL. After a failure, it has the rest of this lease.
+                let _ = timeout(FAREWELL, guard.detach()).await;
             }
             return Some(if report.joined { "joined" } else { "kept" });
         }

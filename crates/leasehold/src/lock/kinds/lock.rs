@@ -70,12 +70,20 @@ impl Lock {
         }
         let mut policy = HoldPolicy::default();
         policy.longest_beat = capabilities.longest_beat;
-        let order = LockSpec { resource, want, policy, full_ttl: false, shared: true, label: None };
+        let order = LockSpec {
+            resource,
+            want,
+            policy,
+            full_ttl: false,
+            shared: true,
+            label: None,
+            resumed: None,
+        };
         let (session, order) = (Arc::clone(session), PreparedLock::new(order));
         Ok(Lock { session, order, owner: None, misfit: None })
     }
 
-    fn with(self, change: impl FnOnce(&mut LockSpec)) -> Lock {
+    pub(in crate::lock) fn with(self, change: impl FnOnce(&mut LockSpec)) -> Lock {
         Lock { order: self.order.with(change), ..self }
     }
 

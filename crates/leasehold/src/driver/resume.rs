@@ -1,0 +1,31 @@
+//! Holds that another client acquired. Only their renewals reach the store.
+
+use crate::error::Error;
+use leasehold_core::{
+    ClaimId, ClaimReply, Grant, Instant, LeaseSpan, ReleaseReply, Reply, Token, Verb,
+};
+
+/// A hold that this client has just renewed, and keeps renewing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Resumed {
+    pub(crate) claim: ClaimId,
+    pub(crate) token: Token,
+    /// The deadline after that renewal.
+    pub(crate) deadline: Instant,
+    /// False while the client that acquired it still uses it.
+    pub(crate) is_detached: bool,
+}
+
+impl Resumed {
+    /// Answers a claim with the lease that is in force, and a release without effect.
+    pub(super) fn answer(self, verb: Verb, now: Instant) -> Option<Reply<Error>> {
+        let Resumed { claim, token, deadline, .. } = self;
+        let grant =
+            Grant { claim, token, spare: 0, bound: LeaseSpan::FromSend(deadline.since(now)) };
+        match verb {
+            Verb::Claim(_) => Some(Reply::Claim(Ok(ClaimReply::Granted(grant)))),
+            Verb::Release { .. } => Some(Reply::Release(Ok(ReleaseReply::Released))),
+            Verb::Renew { .. } => None,
+        }
+    }
+}
