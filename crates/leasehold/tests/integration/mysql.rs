@@ -2,9 +2,10 @@
 #![cfg(feature = "mysql")]
 
 use crate::support::scenes::{self, acquire, refused};
-use leasehold::{Client, ErrorKind, GuardState};
+use leasehold::{Client, ErrorKind, Guard, GuardState};
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::proxy::Proxy;
+use std::time::Duration;
 
 fn start() -> MysqlServer {
     let server = MysqlServer::start();
@@ -263,4 +264,64 @@ async fn names_that_were_used_once_do_not_stay() {
 async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw() {
     let server = start();
     scenes::freeze(&server.url("app"), |signal| server.signal(signal)).await;
+}
+
+/// One statement per round trip would renew 2 × 10 s / 0.25 s = 80 of them in a TTL.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_renews_more_locks_than_round_trips_fit_into_the_ttl() {
+    let server = start();
+    let proxy = Proxy::to(server.port());
+    let client = Client::connect(&through(&proxy)).await.unwrap();
+    let names = (0..200).map(|number| format!("o'?;\\ é {number}"));
+    let locks = client.lock_all(names).unwrap().with(|lock| lock.ttl(Duration::from_secs(10)));
+    let guards = locks.acquire().await.unwrap();
+    let last = guards.guards().iter().map(Guard::deadline).max().unwrap();
+
+    proxy.delay(Duration::from_millis(125));
+
+    // Two renewals of each lock.
+    let is_renewed = |guard: &Guard| guard.deadline() > last + Duration::from_secs(4);
+    let ended =
+        async || guards.check(Duration::ZERO).is_err() || guards.guards().iter().all(is_renewed);
+    scenes::until("the renewals", ended).await;
+    guards.check(Duration::ZERO).unwrap();
+    proxy.delay(Duration::ZERO);
+    assert_eq!(client.list().await.unwrap().len(), 200);
+}
+
+#[tokio::test]
+async fn each_statement_of_a_batch_gets_its_own_result_also_around_one_that_fails() {
+    let server = start();
+    let client = Client::connect(&server.url("app")).await.unwrap();
+    let rival = Client::connect(&server.url("app")).await.unwrap();
+    let lock = |client: &Client, number: u32| {
+        let lock =
+            client.mutex(format!("{}:{number}", ["free", "held", "bad"][number as usize % 3]));
+        lock.unwrap().ttl(Duration::from_secs(600))
+    };
+    let mut held = Vec::new();
+    for number in (1..30).step_by(3) {
+        held.push(lock(&rival, number).acquire().await.unwrap());
+    }
+    server.query(
+        "ALTER TABLE app.leasehold_lock ADD CONSTRAINT refuses CHECK (name NOT LIKE 'bad:%' OR body = '')",
+    );
+
+    let locks: Vec<_> = (0..30).map(|number| lock(&client, number)).collect();
+    let results = futures_util::future::join_all(locks.iter().map(|lock| lock.try_acquire())).await;
+
+    for (number, result) in results.iter().enumerate() {
+        match (number % 3, result) {
+            (0, Ok(Some(guard))) => {
+                let holders = rival.inspect(guard.resource()).await.unwrap().holders;
+                assert_eq!(
+                    (holders[0].claim, holders[0].token),
+                    (Some(guard.claim()), Some(guard.token()))
+                );
+            }
+            (1, Ok(None)) => {}
+            (2, Err(error)) => assert!(format!("{error:?}").contains("refuses"), "{error:?}"),
+            _ => panic!("{number}: {result:?}"),
+        }
+    }
 }

@@ -22,6 +22,12 @@ pub(super) fn ends_connection(error: &MyError) -> bool {
     server.code == ALONE || READ_ONLY.contains(&server.code) || LOST.contains(&server.code)
 }
 
+/// True if the server took several statements in one request for a syntax error, or has that feature
+/// turned off, as TiDB may. It has executed none of them.
+pub(super) fn refuses_batch(error: &MyError) -> bool {
+    matches!(error, MyError::Server(server) if [1064, 8130].contains(&server.code))
+}
+
 /// The error of a statement. `set_up` is what gives the user its rights.
 pub(super) fn of_statement(error: MyError, set_up: &str) -> Error {
     let MyError::Server(server) = &error else {

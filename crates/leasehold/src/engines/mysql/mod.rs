@@ -4,6 +4,7 @@ mod config;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
 mod errors;
+mod session;
 
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
@@ -16,10 +17,9 @@ use config::Target;
 use leasehold_core::{Instant, ResourceName};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error as MyError, OptsBuilder, Params, Row, Value};
+use session::{Executed, Session};
 use std::io::ErrorKind as IoErrorKind;
 use std::sync::{Arc, OnceLock};
-use tokio::sync::{Mutex, oneshot};
-use tokio_util::sync::CancellationToken;
 
 /// Connects to the database at `url`: `mysql://[user[:password]@]host[:port]/database`, or
 /// `mysql+tls://…` (also `?ca=FILE`, `?cert=FILE&key=FILE`).
@@ -90,7 +90,7 @@ impl Mysql {
         place: &str,
     ) -> Result<Write, Error> {
         let session = self.link_of(name).session().await?;
-        let Ran { affected, number, .. } =
+        let Executed { affected, number, .. } =
             session.run(put(), put_values(name.as_str(), change, place)).await?;
         if let (1.., Some(number @ 1..)) = (affected, number) {
             return Ok(Write::Done(number * TOKENS));
@@ -235,52 +235,6 @@ fn column<T: mysql_async::prelude::FromValue>(row: &Row, at: usize) -> Result<T,
     row.get_opt(at).and_then(Result::ok).ok_or_else(foreign)
 }
 
-/// One connection.
-struct Session {
-    conn: Arc<Mutex<Conn>>,
-    /// Cancelled when the connection was lost, or is of no use any more.
-    ended: CancellationToken,
-    /// What gives the user its rights.
-    set_up: Arc<str>,
-}
-
-/// What a statement brought.
-struct Ran {
-    rows: Vec<Row>,
-    affected: u64,
-    /// The number that it drew.
-    number: Option<u64>,
-}
-
-impl Session {
-    /// Runs a statement after those before it. Once it was sent, it runs to its end though the
-    /// caller may give up: other locks use the connection too.
-    async fn run(&self, sql: String, values: Vec<Value>) -> Result<Ran, Error> {
-        let (mut conn, ended) = (Arc::clone(&self.conn).lock_owned().await, self.ended.clone());
-        if ended.is_cancelled() {
-            return Err(Error::unavailable("the connection was lost"));
-        }
-        let ((reply, answer), set_up) = (oneshot::channel(), Arc::clone(&self.set_up));
-        World::spawn_beside(async move {
-            let Some(ran) =
-                ended.run_until_cancelled(conn.exec(sql, Params::Positional(values))).await
-            else {
-                return;
-            };
-            if ran.as_ref().is_err_and(errors::ends_connection) {
-                ended.cancel();
-            }
-            let (affected, number) = (conn.affected_rows(), conn.last_insert_id());
-            let ran = ran.map(|rows| Ran { rows, affected, number });
-            // The caller may have given up.
-            let _ = reply.send(ran.map_err(|error| errors::of_statement(error, &set_up)));
-        });
-        answer
-            .await
-            .unwrap_or_else(|_| Err(Error::unavailable("the connection was lost").maybe_done()))
-    }
-}
-
 /// Opens connections.
 struct Door {
     target: Target,
@@ -292,10 +246,7 @@ impl Opener for Door {
 
     async fn open(self: &Arc<Self>) -> Result<(Session, Work), Error> {
         let (conn, set_up) = self.connect().await?;
-        let ended = CancellationToken::new();
-        let session = Session { conn: Arc::new(Mutex::new(conn)), ended: ended.clone(), set_up };
-        let closes = ended.clone().drop_guard();
-        Ok((session, Box::pin(async move { closes.token().cancelled().await })))
+        Ok(Session::new(conn, set_up))
     }
 
     fn place(&self) -> String {
@@ -306,7 +257,7 @@ impl Opener for Door {
 impl Door {
     /// Connects to the first address of the host that answers and takes writes. Also returns what
     /// gives the user its rights.
-    async fn connect(&self) -> Result<(Conn, Arc<str>), Error> {
+    async fn connect(&self) -> Result<(Conn, String), Error> {
         let Target { options, place, .. } = &self.target;
         let unknown = |kind| Error::unavailable(dial::no_connection(place, kind));
         let addresses = dial::addresses(options.ip_or_hostname(), options.tcp_port()).await;
@@ -323,7 +274,7 @@ impl Door {
             }
             let set_up = self.target.set_up(&user);
             self.prepare(&mut conn, &set_up).await?;
-            Ok((conn, set_up.into()))
+            Ok((conn, set_up))
         });
         let connected = dial::first(&self.world, attempts).await;
         connected.unwrap_or_else(|| Err(unknown(IoErrorKind::NotFound)))
