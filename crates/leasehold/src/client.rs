@@ -199,7 +199,8 @@ impl Client {
     }
 
     /// What endangers locks in this store, as found when the client connected: a setting of the
-    /// server, or several sets of locks. Empty with a fall-back. `leasehold doctor` finds more.
+    /// server, or several sets of locks. With a fallback, those of its database.
+    /// `leasehold doctor` finds more.
     pub fn warnings(&self) -> Vec<String> {
         self.session.driver().engine().warnings()
     }
@@ -275,6 +276,7 @@ impl Client {
     /// The number may be changed all the same.
     pub async fn resize(&self, name: impl AsRef<str>, permits: u32) -> Result<Option<u32>, Error> {
         let resource = ResourceName::new(name.as_ref())?;
+        self.session.check_writable()?;
         let refused = match permits {
             0 | 1 => Some("a semaphore that is in use keeps at least two permits"),
             Want::READERS => Some("only a read-write lock has 65536 permits: take another number"),
@@ -329,6 +331,7 @@ pub struct ClientBuilder {
     timing: Timing,
     observers: Vec<Arc<dyn Observer>>,
     fallback: Option<Fallback>,
+    read_only: bool,
 }
 
 impl ClientBuilder {
@@ -363,6 +366,14 @@ impl ClientBuilder {
     /// share one.
     pub fn observer(mut self, observer: Arc<dyn Observer>) -> ClientBuilder {
         self.observers.push(observer);
+        self
+    }
+
+    /// Makes the client one that only inspects, lists and watches locks. It creates nothing in the
+    /// store, and needs only read privileges; a store that was never used has no locks. Any other
+    /// call fails with [`ErrorKind::Config`](crate::ErrorKind::Config). Default: false.
+    pub fn read_only(mut self, read_only: bool) -> ClientBuilder {
+        self.read_only = read_only;
         self
     }
 
@@ -441,7 +452,7 @@ impl ClientBuilder {
             world: world.clone(),
             client: World::unique(),
             about,
-            events: inbox.events(),
+            events: inbox.events().and_read_only(self.read_only),
         };
         let client = context.client;
         let mut unfinished = Unfinished(Some(world.clone()));
@@ -450,7 +461,7 @@ impl ClientBuilder {
         let (timing, observers) = (self.timing, Observers::new(self.observers));
         let driver =
             Driver::start(DriverParts { engine, world, client, timing, observers }, &inbox);
-        Ok(Client { session: ClientSession::new(driver) })
+        Ok(Client { session: ClientSession::new(driver, self.read_only) })
     }
 }
 

@@ -144,6 +144,7 @@ impl Error {
         feature = "redis",
         feature = "etcd",
         feature = "kubernetes",
+        feature = "mysql",
         feature = "objects",
         feature = "zookeeper"
     ))]

@@ -8,15 +8,19 @@ pub mod report;
 use crate::os::runtime;
 use crate::output::fault::{Fault, refused};
 use crate::store::Store;
-use leasehold::diagnose::{Finding, diagnose};
+use leasehold::diagnose::{Finding, diagnose, diagnose_read_only};
 
-/// Checks the store and this host. Blocks for some seconds.
+/// Checks the store and this host. Blocks for some seconds. With `read_only`, leaves out the
+/// checks that write to the store.
 ///
 /// # Errors
 /// The reason why nothing could be checked.
-pub fn checks(store: &Store) -> Result<Vec<Finding>, Fault> {
+pub fn checks(store: &Store, read_only: bool) -> Result<Vec<Finding>, Fault> {
     let runtime = runtime().map_err(refused)?;
-    let mut findings = runtime.block_on(diagnose(store.url(), store.fallback()))?;
+    let mut findings = match read_only {
+        true => runtime.block_on(diagnose_read_only(store.url(), store.fallback()))?,
+        false => runtime.block_on(diagnose(store.url(), store.fallback()))?,
+    };
     findings.extend(host::checks());
     Ok(findings)
 }

@@ -11,7 +11,7 @@ use crate::store::Store;
 /// Runs the checks, and prints the findings.
 pub fn doctor(args: Doctor) -> Result<Code, Fault> {
     let store = Store::choose_any(&args.store.options())?;
-    let report = match checks(&store) {
+    let report = match checks(&store, false) {
         Ok(checks) => Report::new(&store, checks),
         // A program that asked for JSON gets JSON. The error message goes to stderr, as without
         // `--json`.

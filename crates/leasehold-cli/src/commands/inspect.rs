@@ -6,14 +6,15 @@ use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
 use crate::output::stdout::{print, print_json};
 use crate::output::view::{self, LockView};
-use crate::store::client::with_client;
+use crate::store::client::{choose_store, with_reader};
 use leasehold::diagnose::text::quoted;
 
 /// Prints one lock.
 pub fn inspect(args: Inspect) -> Result<Code, Fault> {
     let name = args.name.clone();
-    let seen =
-        with_client(&args.store.options(), |client| async move { client.inspect(&name).await })?;
+    let seen = with_reader(&choose_store(&args.store.options())?, |client| async move {
+        client.inspect(&name).await
+    })?;
     if args.json {
         print_json(&LockView::from(&seen))?;
     } else {

@@ -8,12 +8,12 @@ use crate::output::stderr::print_message;
 use crate::output::stdout::{print, print_json};
 use crate::output::view::{self, LockView};
 use crate::store::Store;
-use crate::store::client::{choose_store, with_client_of};
+use crate::store::client::{choose_store, with_reader};
 
 /// Prints all locks whose name matches.
 pub fn list(args: List) -> Result<Code, Fault> {
     let store = choose_store(&args.store.options())?;
-    let mut seen = with_client_of(&store, |client| async move { client.list().await })?;
+    let mut seen = with_reader(&store, |client| async move { client.list().await })?;
     if let Some(pattern) = &args.pattern {
         seen.retain(|seen| matches(pattern, seen.resource.as_str()));
     }

@@ -48,7 +48,7 @@ pub fn watch(args: Watch) -> Result<Code, Fault> {
 async fn connect(store: &Store, is_quiet: bool) -> Result<Client, Error> {
     let outages = Outages::new(store, is_quiet);
     loop {
-        match store.connect(Some("watch")).await {
+        match store.connect_read_only().await {
             Err(error) if error.kind() == ErrorKind::Unavailable => outages.failed(&error),
             answer => return answer,
         }

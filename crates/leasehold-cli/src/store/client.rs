@@ -32,16 +32,26 @@ pub fn with_client<T, F>(options: &StoreOptions, ask: impl FnOnce(Client) -> F) 
 where
     F: Future<Output = Result<T, leasehold::Error>>,
 {
-    with_client_of(&choose_store(options)?, ask)
+    request(choose_store(options)?.connect(None), ask)
 }
 
-/// Does the same in a store that was chosen before.
-pub fn with_client_of<T, F>(store: &Store, ask: impl FnOnce(Client) -> F) -> Result<T, Fault>
+/// Does the same with a read-only client.
+pub fn with_reader<T, F>(store: &Store, ask: impl FnOnce(Client) -> F) -> Result<T, Fault>
+where
+    F: Future<Output = Result<T, leasehold::Error>>,
+{
+    request(store.connect_read_only(), ask)
+}
+
+fn request<T, F>(
+    connecting: impl Future<Output = Result<Client, leasehold::Error>>,
+    ask: impl FnOnce(Client) -> F,
+) -> Result<T, Fault>
 where
     F: Future<Output = Result<T, leasehold::Error>>,
 {
     on_runtime(async {
-        let client = store.connect(None).await?;
+        let client = connecting.await?;
         let answer = ask(client.clone()).await;
         disconnect(client).await;
         Ok(answer?)

@@ -116,7 +116,7 @@ impl Store {
         // A path with an escaped character is not decoded here.
         if self.scheme() == Some(Scheme::Sqlite) && !path.exists() && !self.url.contains('%') {
             print_message(format_args!(
-                "{} is a new lock file: nothing was locked there before",
+                "{} does not exist: nothing was locked there before",
                 path.display()
             ));
         }
@@ -151,7 +151,15 @@ impl Store {
         self.connect_by(Client::builder().label(label.map(String::from))).await
     }
 
-    /// The same, with these options.
+    /// Connects a client that creates nothing in the store, and needs only read privileges.
+    ///
+    /// # Errors
+    /// Errors of [`Client::connect`].
+    pub async fn connect_read_only(&self) -> Result<Client, Error> {
+        self.connect_by(Client::builder().read_only(true)).await
+    }
+
+    /// Connects with these options.
     ///
     /// # Errors
     /// Errors of [`Client::connect`].

@@ -189,15 +189,13 @@ fn a_nested_run_that_names_the_store_in_another_way_is_warned() {
 }
 
 #[test]
-fn whoever_looks_into_a_mistyped_lock_file_is_told_that_it_is_new() {
+fn a_mistyped_lock_file_is_reported_as_missing() {
     let place = Place::new();
     for words in [&["list"][..], &["inspect", "a"], &["release", "a", "--force"]] {
         let typo = place.path(words[0]);
         let output = at(&place, &format!("sqlite:{}", typo.display()), words);
-        assert!(
-            err(&output).contains(&format!("{} is a new lock file", typo.display())),
-            "{output:?}"
-        );
+        assert!(err(&output).contains(&format!("{} does not exist", typo.display())), "{output:?}");
+        at(&place, &format!("sqlite:{}", typo.display()), &["run", "a", "--", "true"]);
         assert_eq!(err(&at(&place, &format!("sqlite:{}", typo.display()), words)), "", "{words:?}");
     }
 }

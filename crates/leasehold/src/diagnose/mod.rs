@@ -30,6 +30,25 @@ use tokio::sync::oneshot;
 /// # }
 /// ```
 pub async fn diagnose(url: &str, fallback: Option<&str>) -> Result<Vec<Finding>, Error> {
+    on_own_thread(url, fallback, false).await
+}
+
+/// Runs those checks of [`diagnose`] that only read, which are mainly those of a server's settings.
+///
+/// # Errors
+/// Those of [`diagnose`].
+///
+/// # Cancel safety
+/// Nothing is changed.
+pub async fn diagnose_read_only(url: &str, fallback: Option<&str>) -> Result<Vec<Finding>, Error> {
+    on_own_thread(url, fallback, true).await
+}
+
+async fn on_own_thread(
+    url: &str,
+    fallback: Option<&str>,
+    read_only: bool,
+) -> Result<Vec<Finding>, Error> {
     let world = World::with_thread("leasehold-doctor")
         .map_err(|error| Error::unavailable("the system refuses a thread").caused_by(error))?;
     let thread = Thread(world.clone());
@@ -37,7 +56,7 @@ pub async fn diagnose(url: &str, fallback: Option<&str>) -> Result<Vec<Finding>,
     let (url, fallback) = (clean_url(url)?, fallback.map(clean_url).transpose()?);
     world.spawn(async move {
         // The caller may have dropped its future.
-        let _ = told.send(all(&url, fallback.as_deref(), &thread.0).await);
+        let _ = told.send(all(&url, fallback.as_deref(), &thread.0, read_only).await);
     });
     findings.await.unwrap_or_else(|_| Err(Error::unavailable("the checks ended early")))
 }
@@ -51,14 +70,21 @@ impl Drop for Thread {
     }
 }
 
-async fn all(url: &str, fallback: Option<&str>, world: &World) -> Result<Vec<Finding>, Error> {
-    let Some(database) = fallback else { return store(url, world).await };
+async fn all(
+    url: &str,
+    fallback: Option<&str>,
+    world: &World,
+    read_only: bool,
+) -> Result<Vec<Finding>, Error> {
+    let Some(database) = fallback else { return store(url, world, read_only).await };
     // The database must be up, unlike the first store.
-    let second = store(database, world).await?;
-    let first = store(url, world).await;
+    let second = store(database, world, read_only).await?;
+    let first = store(url, world, read_only).await;
     let mut findings = first.unwrap_or_else(|error| vec![fallback::first_is_down(&error)]);
     findings.extend(second);
-    findings.extend(fallback::checks(url, database).await?);
+    if !read_only && !findings.iter().any(forbids_locks) {
+        findings.extend(fallback::checks(url, database).await?);
+    }
     Ok(findings)
 }
 
@@ -73,24 +99,27 @@ async fn all(url: &str, fallback: Option<&str>, world: &World) -> Result<Vec<Fin
     )),
     allow(unused_variables, reason = "the other stores need no thread")
 )]
-async fn store(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
+async fn store(url: &str, world: &World, read_only: bool) -> Result<Vec<Finding>, Error> {
     let (mut findings, latency) = match Url::parse(url).scheme() {
+        // All their checks write, or need the permission to.
+        Some(Scheme::Objects | Scheme::Kubernetes) if read_only => return Ok(Vec::new()),
         #[cfg(feature = "sqlite")]
         Some(Scheme::Sqlite) => {
             return crate::engines::sqlite::diagnose::diagnose(url, world).await;
         }
         #[cfg(feature = "redis")]
         Some(Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster) => {
-            return crate::engines::redis::diagnose::diagnose(url, world).await;
+            return crate::engines::redis::diagnose::diagnose(url, world, read_only).await;
         }
         #[cfg(feature = "redis")]
         Some(Scheme::Redlock) => {
-            return crate::engines::redis::redlock::diagnose::diagnose(url, world).await;
+            return crate::engines::redis::redlock::diagnose::diagnose(url, world, read_only).await;
         }
         #[cfg(feature = "postgres")]
-        Some(Scheme::Postgres) => {
-            (crate::engines::postgres::diagnose::diagnose(url, world).await?, "postgres.latency")
-        }
+        Some(Scheme::Postgres) => (
+            crate::engines::postgres::diagnose::diagnose(url, world, read_only).await?,
+            "postgres.latency",
+        ),
         #[cfg(feature = "mysql")]
         Some(Scheme::MySql) => {
             (crate::engines::mysql::diagnose::diagnose(url, world).await?, "mysql.latency")
@@ -113,8 +142,15 @@ async fn store(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
         // A store in memory has no checks. An unknown scheme is an error, as for a client.
         _ => return Client::connect(url).await.map(|_| Vec::new()),
     };
-    findings.push(measure(url, latency).await?);
+    if !read_only && !findings.iter().any(forbids_locks) {
+        findings.push(measure(url, latency).await?);
+    }
     Ok(findings)
+}
+
+/// True if a lock of the checks would do the harm that this finding warns of.
+fn forbids_locks(finding: &Finding) -> bool {
+    finding.id == "mysql.empty"
 }
 
 /// Measures locks and releases of a name of its own.

@@ -44,6 +44,7 @@ pub struct EventSender {
     /// Receives [`EventSender::capacity`]; `None` if no observer can be told.
     capacity: Option<Arc<dyn Fn(ClaimId, u32) + Send + Sync>>,
     labels: Labels,
+    read_only: bool,
 }
 
 thread_local! {
@@ -54,7 +55,12 @@ thread_local! {
 impl EventSender {
     /// A sender that hands each event to `deliver`.
     pub fn new(deliver: impl Fn(Event) + Send + Sync + 'static) -> EventSender {
-        EventSender { deliver: Arc::new(deliver), capacity: None, labels: Labels::default() }
+        EventSender {
+            deliver: Arc::new(deliver),
+            capacity: None,
+            labels: Labels::default(),
+            read_only: false,
+        }
     }
 
     /// The same, and each [`EventSender::capacity`] goes to `capacity`.
@@ -73,7 +79,18 @@ impl EventSender {
     /// The same, and each [`EventSender::capacity`] goes on to `outer`, whose claims keep their
     /// labels; for an engine that uses another one.
     pub fn and_capacity_to(self, outer: &EventSender) -> EventSender {
-        EventSender { capacity: outer.capacity.clone(), labels: outer.labels.clone(), ..self }
+        EventSender { deliver: self.deliver, ..outer.clone() }
+    }
+
+    /// Marks the client of these events as read-only, or not.
+    pub(crate) fn and_read_only(self, read_only: bool) -> EventSender {
+        EventSender { read_only, ..self }
+    }
+
+    /// True for a [read-only](crate::ClientBuilder::read_only) client. Its engine gets no requests,
+    /// and must create and change nothing in the store.
+    pub fn is_read_only(&self) -> bool {
+        self.read_only
     }
 
     /// The labels of the claims whose events this delivers.

@@ -83,6 +83,7 @@ impl Claimed {
 
     async fn renewed(&self, ttl: Duration) -> Result<Option<Resumed>, Error> {
         let (driver, policy) = (self.session.driver(), HoldPolicy::with_ttl(ttl));
+        self.session.check_writable()?;
         policy.check()?;
         let holder = self.holder().await?;
         // Do not mark another client's live hold as detached: it could then be released while its
@@ -175,6 +176,7 @@ impl Claimed {
     }
 
     pub(crate) async fn end(&self, mode: ReleaseMode) -> Result<Released, Error> {
+        self.session.check_writable()?;
         let driver = self.session.driver();
         // An operator's release needs no terms.
         let terms = lease_terms(&HoldPolicy::default());

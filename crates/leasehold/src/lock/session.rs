@@ -20,6 +20,7 @@ const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);
 /// The state that the handles and guards of one client share.
 pub(crate) struct ClientSession {
     driver: Arc<Driver>,
+    read_only: bool,
     /// Holds that an owner can find again.
     owned: Mutex<WeakMap<(Owner, ResourceName), Hold>>,
     #[cfg(feature = "tracing")]
@@ -59,9 +60,10 @@ impl Owner {
 }
 
 impl ClientSession {
-    pub(crate) fn new(driver: Arc<Driver>) -> Arc<ClientSession> {
+    pub(crate) fn new(driver: Arc<Driver>, read_only: bool) -> Arc<ClientSession> {
         Arc::new(ClientSession {
             driver,
+            read_only,
             owned: Mutex::default(),
             #[cfg(feature = "tracing")]
             held_by_task: Default::default(),
@@ -70,6 +72,11 @@ impl ClientSession {
 
     pub(crate) fn driver(&self) -> &Arc<Driver> {
         &self.driver
+    }
+
+    /// Refuses a write of a read-only client.
+    pub(crate) fn check_writable(&self) -> Result<(), Error> {
+        if self.read_only { Err(Error::config("this client is read-only")) } else { Ok(()) }
     }
 
     /// Acquires the lock that `order` describes, or joins the hold that `owner` already has.
@@ -104,6 +111,7 @@ impl ClientSession {
     /// Refuses a policy out of its limits. Also refuses a policy whose grants could end by our
     /// clock before they arrive: the client would release and request them again without end.
     fn check(&self, policy: &HoldPolicy) -> Result<(), Error> {
+        self.check_writable()?;
         policy.check()?;
         let capabilities = self.driver.engine().capabilities();
         if policy.durability != Durability::Server && !capabilities.durability {

@@ -23,6 +23,9 @@ const LIMIT: Duration = Duration::from_secs(3);
 /// How long the page waits for a long list. The library gives up earlier if the store is silent.
 const LIST_LIMIT: Duration = Duration::from_secs(60);
 
+/// How long a forced release may take, with its connection.
+const REVOKE_LIMIT: Duration = Duration::from_secs(15);
+
 /// How long the start waits for the store before it continues without it.
 const START: Duration = Duration::from_secs(3);
 
@@ -46,6 +49,7 @@ pub struct StoreSnapshot {
 
 /// Inspects the store.
 pub struct StoreMonitor {
+    store: Store,
     state: Arc<Mutex<StoreState>>,
     own: PrometheusHandle,
     scrapes: Counter,
@@ -87,10 +91,10 @@ impl StoreMonitor {
         );
         let state = Arc::new(Mutex::new(StoreState::Down("not connected yet".into())));
         let (sender, first) = tokio::sync::oneshot::channel();
-        tokio::spawn(connect(store, adapter, Arc::clone(&state), sender));
+        tokio::spawn(connect(store.clone(), adapter, Arc::clone(&state), sender));
         match timeout(START, first).await {
             Ok(Ok(Some(fault))) => Err(fault),
-            _ => Ok(StoreMonitor { state, own, scrapes, failures }),
+            _ => Ok(StoreMonitor { store, state, own, scrapes, failures }),
         }
     }
 
@@ -119,7 +123,14 @@ impl StoreMonitor {
     /// # Errors
     /// The reason why the store does not answer, or refuses.
     pub async fn revoke(&self, name: String, now: bool) -> Result<Revoked, String> {
-        self.request(|client| async move { revoke(&client, &name, now).await }).await
+        // The client that inspects is read-only.
+        let revoking = |_| async move {
+            let client = self.store.connect(None).await?;
+            let revoked = revoke(&client, &name, now).await;
+            disconnect(client).await;
+            revoked
+        };
+        self.request_within(REVOKE_LIMIT, revoking).await
     }
 
     /// Returns the client, unless the store has never been reached.
@@ -188,7 +199,10 @@ async fn connect(
     let mut first = Some(first);
     let mut pause = Duration::from_millis(100);
     loop {
-        let error = match store.connect_by(Client::builder().observer(adapter.clone())).await {
+        let error = match store
+            .connect_by(Client::builder().read_only(true).observer(adapter.clone()))
+            .await
+        {
             Ok(client) => {
                 *lock(&state) = StoreState::Up(client);
                 drop(first.map(|first| first.send(None)));

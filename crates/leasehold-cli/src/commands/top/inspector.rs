@@ -123,7 +123,7 @@ async fn inspect_forever(
 async fn inspect(setup: &InspectorSetup, client: &mut Option<Client>) -> Result<Snapshot, Error> {
     let client = match client {
         Some(client) => client,
-        None => client.insert(setup.store.connect(Some("top")).await?),
+        None => client.insert(setup.store.connect_read_only().await?),
     };
     look(client, || setup.begun.elapsed()).await
 }

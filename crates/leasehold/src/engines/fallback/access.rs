@@ -321,7 +321,7 @@ impl Shared {
         let look = self.access_request(0, AccessWish::Look);
         let database = self.second.get().expect("it was opened before");
         let mut heard = database.access(look, deadline).await?;
-        if self.names_another(&heard) {
+        if self.names_another(&heard) && !self.context.events.is_read_only() {
             // Those that named it may have ended, and only what they left is in the way.
             let leave = self.access_request(u64::MAX, AccessWish::Leave);
             heard = database.access(AccessRequest { client: NOBODY, ..leave }, deadline).await?;

@@ -129,6 +129,9 @@ impl Shared {
         let Some(store) = self.first.get() else { return self.open_first().await };
         let begun = self.world().now();
         let (client, deadline) = (self.context.client, begun + PATIENCE);
+        if self.context.events.is_read_only() {
+            return store.inspect(ResourceName::new("leasehold-look")?, deadline).await.map(drop);
+        }
         let claim = ClaimId::new(client, self.world().random());
         let terms = LeaseTerms {
             ttl: PATIENCE,

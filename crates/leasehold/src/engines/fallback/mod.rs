@@ -260,6 +260,10 @@ impl Engine for FallbackEngine {
         })
     }
 
+    fn warnings(&self) -> Vec<String> {
+        self.shared.second.get().map(|database| database.warnings()).unwrap_or_default()
+    }
+
     fn close(&self) -> Answer<()> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {

@@ -61,8 +61,8 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
         known: Mutex::default(),
         followed: Followed::default(),
     });
-    let tried = Arc::clone(&shared);
-    http::open(&context.world, || false, async move { try_to_create(&tried.api).await })
+    let (tried, read_only) = (Arc::clone(&shared), context.events.is_read_only());
+    http::open(&context.world, || false, async move { check_access(&tried.api, read_only).await })
         .await
         .map_err(failed)?;
     let claims = Claims::new(context.events.clone());
@@ -73,6 +73,17 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str) -> Result<String, Error> {
     Ok(cluster::read(url)?.namespace)
+}
+
+/// Checks the namespace and the user's permissions. Only a dry run shows that a namespace is missing,
+/// so a read-only client tries it too.
+async fn check_access(api: &Api, read_only: bool) -> Result<(), Error> {
+    match try_to_create(api).await {
+        Err(error) if read_only && error.kind() == ErrorKind::Permission => {
+            api.call(Method::GET, &api.leases("?limit=1"), None).await.map(drop)
+        }
+        tried => tried.map(drop),
+    }
 }
 
 /// Asks the server whether it would create a lease, and returns its time. Leaves nothing behind.

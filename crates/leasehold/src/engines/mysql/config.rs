@@ -82,14 +82,19 @@ impl Target {
         })
     }
 
+    pub(super) fn database(&self) -> &str {
+        self.options.db_name().unwrap_or_default()
+    }
+
     /// What an administrator runs so that `user` can have locks. The server writes it as `NAME@HOST`.
-    pub(super) fn set_up(&self, user: &str) -> String {
-        let database = self.options.db_name().unwrap_or_default();
+    pub(super) fn set_up(&self, user: &str, read_only: bool) -> String {
+        let database = self.database();
+        let privileges = if read_only { "SELECT" } else { "SELECT, INSERT, UPDATE, DELETE" };
         let is_plain = database.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         let quote = if is_plain { "" } else { "`" };
         let (name, host) = user.rsplit_once('@').unwrap_or((user, "%"));
         format!(
-            "USE {quote}{database}{quote}; {} GRANT SELECT, INSERT, UPDATE, DELETE ON leasehold_lock TO '{}'@'{host}';",
+            "USE {quote}{database}{quote}; {} GRANT {privileges} ON leasehold_lock TO '{}'@'{host}';",
             pasteable(SCHEMA),
             // The server reads a backslash as an escape.
             name.replace('\\', "\\\\").replace('\'', "''"),
@@ -212,10 +217,10 @@ mod tests {
 
     #[test]
     fn an_administrator_can_paste_what_is_missing() {
-        let sql = Target::read("mysql://u@h/my-app").unwrap().set_up("o'neill@10.%");
+        let sql = Target::read("mysql://u@h/my-app").unwrap().set_up("o'neill@10.%", false);
         assert!(sql.starts_with("USE `my-app`; CREATE TABLE IF NOT EXISTS leasehold_lock ("));
         assert!(sql.ends_with(" ON leasehold_lock TO 'o''neill'@'10.%';") && !sql.contains('\n'));
-        let sql = Target::read("mysql://u@h/app").unwrap().set_up("CORP\\joe@%");
+        let sql = Target::read("mysql://u@h/app").unwrap().set_up("CORP\\joe@%", false);
         assert!(sql.ends_with(r" TO 'CORP\\joe'@'%';"), "{sql}");
     }
 }

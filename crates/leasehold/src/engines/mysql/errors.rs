@@ -3,11 +3,18 @@
 use super::config::Target;
 use crate::error::Error;
 use crate::net::dial;
-use mysql_async::Error as MyError;
+use mysql_async::{Error as MyError, ServerError};
+use std::error::Error as _;
 
 /// What a server answers to a write after it became a replica. 1048 comes from `put`, which checks
 /// it too: the server itself lets administrators write.
 const READ_ONLY: [u16; 4] = [1048, 1290, 1792, 1836];
+
+/// What a server answers if the table does not exist.
+pub(super) const NO_TABLE: u16 = 1146;
+
+/// The cause and the remedy of a wait for another session's lock. Table and row locks have one code.
+const BLOCKED: &str = "the server has the table leasehold_lock locked for another session, such as mysqldump, LOCK TABLES or a long transaction: dump with --single-transaction, or keep locks in a database of their own";
 
 /// What a Galera node answers that has lost its cluster.
 const ALONE: u16 = 1047;
@@ -35,7 +42,8 @@ pub(super) fn of_statement(error: MyError, set_up: &str) -> Error {
         return Error::unavailable("the connection was lost").caused_by(cause).maybe_done();
     };
     let told = match server.code {
-        1205 | 1213 | 1317 | 3024 => Error::unavailable("the server asks for another try"),
+        1205 => Error::unavailable(BLOCKED),
+        1213 | 1317 | 3024 => Error::unavailable("the server asks for another try"),
         code if READ_ONLY.contains(&code) => of_read_only("the server"),
         ALONE => Error::unavailable("this node has lost its Galera cluster"),
         1040 | 1203 | 1021 | 1114 => {
@@ -45,7 +53,10 @@ pub(super) fn of_statement(error: MyError, set_up: &str) -> Error {
             // Without a right to the table, the server does not tell whether it exists.
             Error::permission("the user lacks a right").mended_by(set_up)
         }
-        1146 => Error::config("the table is missing").mended_by(set_up),
+        NO_TABLE => {
+            let why = "the table is missing; if its database was reset, keep locks in a database of their own";
+            Error::config(why).mended_by(set_up)
+        }
         1665 => Error::config("binlog_format = STATEMENT refuses locks")
             .mended_by("SET GLOBAL binlog_format = 'MIXED';"),
         code if LOST.contains(&code) => {
@@ -53,7 +64,13 @@ pub(super) fn of_statement(error: MyError, set_up: &str) -> Error {
         }
         code => Error::unknown_answer(format!("the server answered with error {code}")),
     };
-    told.caused_by(dial::root_cause(&error))
+    told.caused_by(server.clone())
+}
+
+/// True if a statement failed because the table does not exist.
+pub(super) fn lacks_table(error: &Error) -> bool {
+    let answer = error.source().and_then(|cause| cause.downcast_ref::<ServerError>());
+    answer.is_some_and(|answer| answer.code == NO_TABLE)
 }
 
 /// The error for a server that takes no writes.

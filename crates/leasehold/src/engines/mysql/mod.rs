@@ -1,6 +1,7 @@
 //! The store in MySQL 8 or newer, and MariaDB 10.6 or newer.
 
 mod config;
+mod database;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
 mod errors;
@@ -32,7 +33,7 @@ use std::sync::{Arc, OnceLock};
 /// If the future is dropped, nothing stays behind.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     let target = Target::read(url).map_err(|error| error.on(Mysql::NAME))?;
-    let door = Arc::new(Door { target, world: context.world.clone() });
+    let door = Arc::new(Door::new(target, &context.world, context.events.is_read_only()));
     let claims = Claims::new(context.events.clone());
     let store = Mysql {
         links: Default::default(),
@@ -105,7 +106,10 @@ impl Mysql {
         sql: &str,
         values: Vec<Value>,
     ) -> Result<Vec<Row>, Error> {
-        Ok(link.session().await?.run(sql.to_owned(), values).await?.rows)
+        match link.session().await?.run(sql.to_owned(), values).await {
+            Err(error) if self.door.read_only && errors::lacks_table(&error) => Ok(Vec::new()),
+            executed => Ok(executed?.rows),
+        }
     }
 }
 
@@ -143,6 +147,10 @@ impl RecordStore for Mysql {
 
     fn transaction_check(&self) -> Option<String> {
         Some(include_str!("sql/holds.sql").replace("{writable}", WRITABLE))
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.door.warning.get().cloned().into_iter().collect()
     }
 
     fn notifies(&self) -> bool {
@@ -239,6 +247,9 @@ fn column<T: mysql_async::prelude::FromValue>(row: &Row, at: usize) -> Result<T,
 struct Door {
     target: Target,
     world: World,
+    read_only: bool,
+    /// Set if this client has created the table in a database that may be an application's.
+    warning: OnceLock<String>,
 }
 
 impl Opener for Door {
@@ -255,6 +266,10 @@ impl Opener for Door {
 }
 
 impl Door {
+    fn new(target: Target, world: &World, read_only: bool) -> Door {
+        Door { target, world: world.clone(), read_only, warning: OnceLock::new() }
+    }
+
     /// Connects to the first address of the host that answers and takes writes. Also returns what
     /// gives the user its rights.
     async fn connect(&self) -> Result<(Conn, String), Error> {
@@ -272,8 +287,8 @@ impl Door {
             if !is_writable {
                 return Err(errors::of_read_only(place));
             }
-            let set_up = self.target.set_up(&user);
-            self.prepare(&mut conn, &set_up).await?;
+            let set_up = self.target.set_up(&user, self.read_only);
+            self.prepare(&mut conn, &set_up).await.map_err(|error| error.at(place))?;
             Ok((conn, set_up))
         });
         let connected = dial::first(&self.world, attempts).await;
@@ -287,19 +302,33 @@ impl Door {
             .await
             .map_err(failed)?;
         conn.query_drop(
-            "SET SESSION autocommit = 1, sql_mode = 'STRICT_ALL_TABLES', wait_timeout = 2147483, innodb_lock_wait_timeout = 1",
+            "SET SESSION autocommit = 1, sql_mode = 'STRICT_ALL_TABLES', wait_timeout = 2147483, innodb_lock_wait_timeout = 1, lock_wait_timeout = 1",
         )
         .await
         .map_err(failed)?;
+        if self.read_only {
+            return Ok(());
+        }
         let fits = match self.raise_counter(conn).await {
-            Err(MyError::Server(error)) if error.code == 1146 => {
-                conn.query_drop(SCHEMA).await.map_err(failed)?;
+            Err(MyError::Server(error)) if error.code == errors::NO_TABLE => {
+                self.create_table(conn).await.map_err(failed)?;
                 self.raise_counter(conn).await
             }
             raised => raised,
         };
         let why = "this server numbers its rows in a way that locks cannot use; MariaDB and PostgreSQL work";
         if fits.map_err(failed)? { Ok(()) } else { Err(Error::unsupported(why)) }
+    }
+
+    async fn create_table(&self, conn: &mut Conn) -> Result<(), MyError> {
+        let name = self.target.database();
+        if !database::is_dedicated(name) && database::tables(conn).await?.is_empty() {
+            self.warning.get_or_init(|| database::warning(name));
+        }
+        // Another client may be creating it, which takes longer than a write.
+        conn.query_drop("SET SESSION lock_wait_timeout = 10").await?;
+        conn.query_drop(SCHEMA).await?;
+        conn.query_drop("SET SESSION lock_wait_timeout = 1").await
     }
 
     /// Makes tokens rise even if the table was lost. A row moves the counter, and no lock has its

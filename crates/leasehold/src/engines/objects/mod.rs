@@ -54,15 +54,13 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     let failed = |error: Error| error.on(Objects::NAME);
     let bucket = Bucket::new(url, &context.world).map_err(failed)?;
     let probe = bucket.probe(&context.world);
-    let http = Arc::clone(&bucket.http);
-    let etags =
-        http::open(
-            &context.world,
-            move || http.has_answered(),
-            async move { probe.result().await },
-        )
-        .await;
+    let (http, read_only) = (Arc::clone(&bucket.http), context.events.is_read_only());
+    let etags = http::open(&context.world, move || http.has_answered(), async move {
+        if read_only { probe.check_access().await } else { probe.result().await }
+    })
+    .await;
     let objects = Objects::new(bucket, etags.map_err(failed)?, &context.world);
+    let objects = Objects { read_only, ..objects };
     let claims = Claims::new(context.events.clone());
     Ok(RecordEngine::start(objects, &context, claims))
 }
@@ -81,6 +79,7 @@ struct Objects {
     folder: Path,
     http: Arc<Http>,
     etags: EtagForm,
+    read_only: bool,
     world: World,
     leases: Leases,
     clock: StoreClock,
@@ -131,6 +130,7 @@ impl Objects {
             folder,
             http,
             etags,
+            read_only: false,
             world: world.clone(),
             leases,
             clock: StoreClock::default(),
@@ -207,7 +207,8 @@ impl Objects {
         let found = Stored { version, token_base, time_base: now, now, text, blocker: None };
         let times = self.clock.times(&self.http, written);
         let stored = self.leases.measured_at(name, found.clone(), times);
-        if !self.leases.is_overdue(name, now, times) {
+        // The store's clock is read by a write.
+        if self.read_only || !self.leases.is_overdue(name, now, times) {
             return stored;
         }
         self.clock.read(&self.http, clock::read(&*self.store, &self.folder, self.etags)).await;

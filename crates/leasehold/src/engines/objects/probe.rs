@@ -80,6 +80,14 @@ impl Probe {
         }
     }
 
+    /// Tests only that the folder can be read, for a client that never writes and needs no ETag.
+    ///
+    /// # Errors
+    /// Those of the request.
+    pub(super) async fn check_access(&self) -> Result<EtagForm, Error> {
+        self.read(MARKER).await.map(|_| EtagForm::Verbatim)
+    }
+
     async fn result_of_another_client(&self) -> Result<EtagForm, Error> {
         loop {
             self.world.sleep(Duration::from_millis(500)).await;

@@ -25,11 +25,15 @@ const PATIENCE: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// It cannot be reached, or refuses this user.
-pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
+pub(crate) async fn diagnose(
+    url: &str,
+    world: &World,
+    read_only: bool,
+) -> Result<Vec<Finding>, Error> {
     let target = Target::read(url).map_err(|error| error.on(Postgres::NAME))?;
     let places = target.hosts.iter().map(|host| &*host.place).collect::<Vec<_>>().join(", ");
     let late = Error::unavailable(dial::no_connection(&places, ErrorKind::TimedOut));
-    let settings = World::within(PATIENCE, settings(target, world)).await;
+    let settings = World::within(PATIENCE, settings(target, world, read_only)).await;
     let settings = settings.unwrap_or(Err(late)).map_err(|error| error.on(Postgres::NAME))?;
     let value = |name: &str| settings.get(name).map_or("", String::as_str);
     let mut findings =
@@ -90,8 +94,12 @@ fn schemas(all: &str, own: &str) -> Finding {
 }
 
 /// Reads the settings that matter to locks, each with its value.
-async fn settings(target: Target, world: &World) -> Result<BTreeMap<String, String>, Error> {
-    let claims = Claims::new(EventSender::new(|_| {}));
+async fn settings(
+    target: Target,
+    world: &World,
+    read_only: bool,
+) -> Result<BTreeMap<String, String>, Error> {
+    let claims = Claims::new(EventSender::new(|_| {}).and_read_only(read_only));
     let (notifies, schemas, world) = (Arc::default(), OnceLock::new(), world.clone());
     let target = Arc::new(target);
     let door = Door { target, claims, client: 0, listens: true, notifies, schemas, world };

@@ -40,6 +40,18 @@ fn of_answer(server: &str, error: PgError, sql: &Sql) -> Error {
     told.caused_by(dial::root_cause(&error))
 }
 
+/// True if a statement failed because the tables or their schema do not exist.
+pub(super) fn lacks_tables(error: &PgError) -> bool {
+    error.code().is_some_and(|state| ["42P01", "3F000"].contains(&state.code()))
+}
+
+/// The error of a statement of a read-only client.
+pub(super) fn of_read(error: PgError, sql: &Sql) -> Error {
+    let lacks_privilege = error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE);
+    let error = of_statement(error, sql);
+    if lacks_privilege { error.mended_by(&*sql.read_grants) } else { error }
+}
+
 /// True if a statement failed because its schema does not exist.
 pub(super) fn lacks_schema(error: &PgError) -> bool {
     error.code().is_some_and(|state| state.code() == "3F000")

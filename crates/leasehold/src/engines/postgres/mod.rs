@@ -109,6 +109,12 @@ impl Postgres {
                 session.client.query_typed(sql, &typed).await
             }
         };
+        if self.claims.events.is_read_only() {
+            return match rows {
+                Err(error) if errors::lacks_tables(&error) => Ok(Vec::new()),
+                rows => rows.map_err(|error| errors::of_read(error, &self.doors[0].target.sql)),
+            };
+        }
         rows.map_err(|error| {
             if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
                 // Another server takes the writes now.
@@ -252,7 +258,7 @@ fn channel(client: u64) -> String {
 /// One connection to the database.
 struct Session {
     client: Client,
-    /// Those of [`Sql::statements`]. Empty behind a pooler that loses them.
+    /// Those of [`Sql::statements`]. Empty behind a pooler that loses them, and for a read-only client.
     statements: Vec<Statement>,
 }
 
@@ -354,6 +360,7 @@ impl Door {
         };
         match &*asked.map_err(failed)? {
             "off" => Ok((client, work)),
+            "on" if self.claims.events.is_read_only() => Ok((client, work)),
             why => Err(errors::of_read_only(&host.place, why)),
         }
     }
@@ -406,24 +413,31 @@ impl Door {
         })
     }
 
-    async fn prepare(&self, client: Client) -> Result<Session, Error> {
+    /// Raises the tokens to the server's clock. The first client creates the tables, if it may.
+    async fn prepare_tables(&self, client: &Client) -> Result<(), Error> {
         let sql = &self.target.sql;
         let failed = |error| errors::of_statement(error, sql);
-        if let Err(error) = client.batch_execute(&sql.floor).await {
-            if !error.code().is_some_and(|code| ["42P01", "3F000"].contains(&code.code())) {
-                return Err(failed(error));
+        match client.batch_execute(&sql.floor).await {
+            Err(error) if errors::lacks_tables(&error) => {}
+            raised => return raised.map_err(failed),
+        }
+        let mut created = client.batch_execute(&sql.create_tables()).await;
+        if created.as_ref().is_err_and(errors::lacks_schema) {
+            created = client.batch_execute(&sql.create_schema()).await;
+            // Another client was faster, and this connection remembers that there was no schema.
+            if created.as_ref().is_err_and(errors::is_duplicate) {
+                created = client.batch_execute(&sql.create_tables()).await;
             }
-            // The first client creates the tables, if it may.
-            let mut created = client.batch_execute(&sql.create_tables()).await;
-            if created.as_ref().is_err_and(errors::lacks_schema) {
-                created = client.batch_execute(&sql.create_schema()).await;
-                // Another client was faster, and this connection remembers that there was no schema.
-                if created.as_ref().is_err_and(errors::is_duplicate) {
-                    created = client.batch_execute(&sql.create_tables()).await;
-                }
-            }
-            created.map_err(|error| errors::of_schema(error, sql))?;
-            client.batch_execute(&sql.floor).await.map_err(failed)?;
+        }
+        created.map_err(|error| errors::of_schema(error, sql))?;
+        client.batch_execute(&sql.floor).await.map_err(failed)
+    }
+
+    async fn prepare(&self, client: Client) -> Result<Session, Error> {
+        let (sql, read_only) = (&self.target.sql, self.claims.events.is_read_only());
+        let failed = |error| errors::of_statement(error, sql);
+        if !read_only {
+            self.prepare_tables(&client).await?;
         }
         let found = client.query_typed_one(include_str!("sql/is_direct.sql"), &[]).await;
         let found = found.and_then(|row| {
@@ -432,7 +446,8 @@ impl Door {
         let (is_direct, schemas) = found.map_err(failed)?;
         self.schemas.get_or_init(|| schemas.unwrap_or_default());
         self.notifies.store(is_direct == Some(true), Ordering::Release);
-        if !self.notifies.load(Ordering::Acquire) {
+        // A statement cannot be prepared while its table does not exist.
+        if read_only || !self.notifies.load(Ordering::Acquire) {
             return Ok(Session { client, statements: Vec::new() });
         }
         if self.listens {

@@ -29,7 +29,8 @@ impl<S: RecordStore> Locks<S> {
         };
         let mut record = AccessRecord::read(&stored.text, stored.time_base).map_err(unreadable)?;
         let reply = record.apply(stored.now, &look);
-        if stored.text.lines().filter(|line| line.starts_with('+')).count() > MOST_APPENDED {
+        let appended = stored.text.lines().filter(|line| line.starts_with('+')).count();
+        if appended > MOST_APPENDED && !self.claims.events.is_read_only() {
             let (version, time_base) = (stored.version, Some(stored.now));
             let text = record.write(stored.now);
             let change = Change {

@@ -88,6 +88,7 @@ impl RedisEngine {
             (space, Servers::Cluster(Cluster::new(seeds, client)))
         } else {
             let target = Target::read(url, &options).map_err(named)?;
+            let target = Target { read_only: context.events.is_read_only(), ..target };
             let client = inbox.client_end(&target.space, &context, |_| false);
             (target.space.clone(), Servers::One(Node::new(target, client)))
         };

@@ -78,10 +78,7 @@ impl Files {
         if config.makes_directory {
             make_directory(parent).map_err(|error| no_place(error, parent))?;
         } else if !parent.exists() {
-            let parent = parent.display();
-            return Err(Error::config(format!(
-                "the directory {parent} does not exist: make it, or correct the url of the store"
-            )));
+            return Err(no_directory(parent));
         }
         if !config.any_fs {
             check_file_system(parent)?;
@@ -190,6 +187,13 @@ impl Files {
         }
         Ok(())
     }
+}
+
+pub(super) fn no_directory(directory: &Path) -> Error {
+    let directory = directory.display();
+    Error::config(format!(
+        "the directory {directory} does not exist: make it, or correct the url of the store"
+    ))
 }
 
 /// Makes a directory for this user alone, and its parents.

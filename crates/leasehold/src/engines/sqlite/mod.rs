@@ -6,6 +6,7 @@ mod config;
 pub(crate) mod diagnose;
 mod file;
 mod queue;
+mod reader;
 mod record;
 mod rows;
 mod store;
@@ -53,6 +54,9 @@ impl SqliteEngine {
     }
 
     fn start(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
+        if context.events.is_read_only() {
+            return Ok(Arc::new(reader::Reader::open(Config::parse(url)?, &context.world)?));
+        }
         let store = Store::open(Config::parse(url)?, &context)?;
         let (jobs, todo) = channel();
         let worker = Worker::new(store, context, todo)?;

@@ -259,7 +259,7 @@ impl Open {
 }
 
 /// Why a file cannot be used as a lock database.
-enum Refusal {
+pub(super) enum Refusal {
     Sql(rusqlite::Error),
     Other(Error),
 }
@@ -301,7 +301,7 @@ fn connect(path: &Path) -> Result<Connection, Refusal> {
 }
 
 /// True if the file is empty; an error if it is not ours.
-fn is_new(db: &Connection, path: &Path) -> Result<bool, Refusal> {
+pub(super) fn is_new(db: &Connection, path: &Path) -> Result<bool, Refusal> {
     let refuse =
         |message: &str| Refusal::Other(Error::config(format!("{} {message}", path.display())));
     let application: i32 = db.pragma_query_value(None, "application_id", |row| row.get(0))?;
@@ -331,18 +331,18 @@ fn make_tables(db: &Connection) -> SqlResult<()> {
     db.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()))
 }
 
-fn now(world: &World) -> Nanos {
+pub(super) fn now(world: &World) -> Nanos {
     until(world.now())
 }
 
-fn is_busy(error: &rusqlite::Error) -> bool {
+pub(super) fn is_busy(error: &rusqlite::Error) -> bool {
     let busy =
         [ErrorCode::DatabaseBusy, ErrorCode::DatabaseLocked, ErrorCode::FileLockingProtocolFailed];
     error.sqlite_error_code().is_some_and(|code| busy.contains(&code))
 }
 
 /// Translates an error of SQLite for the caller.
-fn sql_error(error: rusqlite::Error, path: &Path) -> Error {
+pub(super) fn sql_error(error: rusqlite::Error, path: &Path) -> Error {
     let name = path.display();
     let (kind, message) = match error.sqlite_error_code() {
         Some(code) if code == ErrorCode::DiskFull || is_disk_full(code, path) => {

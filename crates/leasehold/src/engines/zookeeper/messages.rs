@@ -9,6 +9,7 @@ pub(super) mod operation {
     pub const WRITE: i32 = 5;
     pub const PING: i32 = 11;
     pub const CHILDREN: i32 = 8;
+    pub const SYNC: i32 = 9;
     pub const MULTI: i32 = 14;
     pub const LOG_IN: i32 = 100;
 }

@@ -311,8 +311,11 @@ impl RecordStore for Zookeeper {
         let is_first = self.names.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
         if after.is_empty() || is_first {
             let request = Message::default().bytes(&self.root).flag(false);
-            let reply =
-                connection.session.send(operation::CHILDREN, request).await.map_err(explain)?;
+            let reply = match connection.session.send(operation::CHILDREN, request).await {
+                // A read-only client does not create the root.
+                Err(ZooKeeperError::Refused(code::NO_NODE)) => return Ok(Vec::new()),
+                reply => reply.map_err(explain)?,
+            };
             let children = Reader(&reply).texts().into_iter();
             let mut names: Vec<String> = children
                 .filter(|child| !child.starts_with('.'))

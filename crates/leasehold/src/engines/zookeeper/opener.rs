@@ -31,7 +31,8 @@ pub(super) struct Connection {
     /// The rights to new nodes.
     pub(super) rights: Message,
     pub(super) clock: Clock,
-    inbox: String,
+    /// `None` for a read-only client.
+    inbox: Option<String>,
 }
 
 /// The last write of this client, which has the leader's time, and when its reply came by the
@@ -65,11 +66,20 @@ impl Connection {
     /// Reads the leader's time again if it was read long ago.
     pub(super) async fn refresh_clock(&self, world: &World) -> Result<(), Error> {
         if world.now().since(self.clock.read().1) > CLOCK_LIFE {
-            let stat = self.session.write(&self.inbox, "", -1).await.map_err(explain)?;
+            let stat = match &self.inbox {
+                Some(inbox) => self.session.write(inbox, "", -1).await.map_err(explain)?,
+                None => local_time(world),
+            };
             self.clock.set(&stat, world);
         }
         Ok(())
     }
+}
+
+/// Only a write shows the leader's clock, so a read-only client uses that of its host. This affects
+/// what it displays, and no lease.
+fn local_time(world: &World) -> Stat {
+    Stat { written: i64::MAX, mtime: (world.wall_micros() / 1000).cast_signed(), version: 0 }
 }
 
 /// Where one client finds its notifications.
@@ -198,6 +208,7 @@ impl ZookeeperOpener {
         };
         let (claims, inbox) = (self.claims.clone(), connection.inbox.clone());
         let work = async move {
+            let Some(inbox) = inbox else { return moving.await };
             select(moving, pin!(listen(&session, &inbox, &changed, &claims))).await;
         };
         Ok((connection, Box::pin(work)))
@@ -213,6 +224,11 @@ impl ZookeeperOpener {
                 Message::default().int(0).bytes("digest").bytes(format!("{name}:{password}"));
             session.send(operation::LOG_IN, login).await?;
             allowed = rights("auth", "");
+        }
+        if self.claims.events.is_read_only() {
+            session.send(operation::SYNC, Message::default().bytes(&self.root)).await?;
+            let clock = Clock(Mutex::new((local_time(&self.world), self.world.now())));
+            return Ok(Connection { session, rights: allowed, clock, inbox: None });
         }
         let inbox = inbox(&self.root, self.client);
         let stat = loop {
@@ -232,7 +248,7 @@ impl ZookeeperOpener {
         };
         session.read(&inbox, true).await?;
         let clock = Clock(Mutex::new((stat, self.world.now())));
-        Ok(Connection { session, rights: allowed, clock, inbox })
+        Ok(Connection { session, rights: allowed, clock, inbox: Some(inbox) })
     }
 
     async fn create_root(&self, session: &Session, rights: &Message) -> Result<(), ZooKeeperError> {

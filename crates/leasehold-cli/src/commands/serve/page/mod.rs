@@ -243,7 +243,7 @@ impl ServerState {
         let store = self.store.clone();
         let (sender, checked) = oneshot::channel();
         // A thread of the runtime would delay the end of the server.
-        thread::spawn(move || sender.send(checkup::checks(&store)));
+        thread::spawn(move || sender.send(checkup::checks(&store, true)));
         let checked = checked.await;
         let (findings, error) = match checked {
             Ok(Ok(mut findings)) => {

@@ -64,6 +64,8 @@ pub(super) struct Sql {
     tables: String,
     /// Gives the user the rights that it needs, on one line.
     pub(super) grants: String,
+    /// The same for a read-only client.
+    pub(super) read_grants: String,
 }
 
 impl Sql {
@@ -73,7 +75,7 @@ impl Sql {
             text.replace("{row}", ROW).replace("{now}", NOW).replace("{schema}", schema)
         };
         let user = format!("\"{}\"", user.replace('"', "\"\""));
-        let grants = pasteable(&fill(include_str!("grants.sql"))).replace("{user}", &user);
+        let for_user = |text: &str| pasteable(&fill(text)).replace("{user}", &user);
         Sql {
             statements: [
                 (fill(include_str!("create.sql")), vec![Type::TEXT; 3]),
@@ -88,7 +90,8 @@ impl Sql {
             schema_name: schema.to_owned(),
             schema: fill(include_str!("schema.sql")),
             tables: fill(include_str!("tables.sql")),
-            grants,
+            grants: for_user(include_str!("grants.sql")),
+            read_grants: for_user(include_str!("read_grants.sql")),
         }
     }
 

@@ -27,20 +27,25 @@ const APART: Duration = Duration::from_millis(300);
 ///
 /// # Errors
 /// The server cannot be reached, refuses us, or stops answering.
-pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
+pub(crate) async fn diagnose(
+    url: &str,
+    world: &World,
+    read_only: bool,
+) -> Result<Vec<Finding>, Error> {
     let scheme = url.split(':').next().unwrap_or_default();
     let checked = if scheme.ends_with("+sentinel") {
-        topology::sentinel(url, world).await
+        topology::sentinel(url, world, read_only).await
     } else if scheme.ends_with("+cluster") {
-        topology::cluster(url, world).await
+        topology::cluster(url, world, read_only).await
     } else {
-        one(url, world).await
+        one(url, world, read_only).await
     };
     checked.map_err(|error| error.on(NAME))
 }
 
-async fn one(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
-    check(Target::read(url, &RedisOptions::new())?, own_name(), url, world).await
+async fn one(url: &str, world: &World, read_only: bool) -> Result<Vec<Finding>, Error> {
+    check(Target { read_only, ..Target::read(url, &RedisOptions::new())? }, own_name(), url, world)
+        .await
 }
 
 /// Checks one server. Uses the lock `name`.
@@ -50,7 +55,11 @@ async fn check(
     url: &str,
     world: &World,
 ) -> Result<Vec<Finding>, Error> {
+    let read_only = target.read_only;
     let server = Server::of(target, name, url, world).await?;
+    if read_only {
+        return settings(&server).await;
+    }
     let checked = all(&server).await;
     // Clean up after an error, too. A key that cannot be removed now expires by itself.
     server.clean_up().await;
@@ -61,6 +70,16 @@ async fn check(
 fn own_name() -> ResourceName {
     ResourceName::new(&format!("leasehold-doctor:{:016x}", World::unique()))
         .expect("it is short and has no control character")
+}
+
+/// The checks that write nothing.
+async fn settings(server: &Server) -> Result<Vec<Finding>, Error> {
+    let mut findings = replication::checks(server);
+    findings.extend(storage::checks(server));
+    findings.extend(network::checks(server, true));
+    findings.extend(keys::checks(server).await?);
+    findings.extend(network::slow(server).await?);
+    Ok(findings)
 }
 
 async fn all(server: &Server) -> Result<Vec<Finding>, Error> {

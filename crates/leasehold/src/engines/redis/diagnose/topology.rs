@@ -13,7 +13,11 @@ use crate::world::World;
 use std::sync::Arc;
 
 /// Checks the primary that sentinels name, and whether they agree.
-pub(super) async fn sentinel(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
+pub(super) async fn sentinel(
+    url: &str,
+    world: &World,
+    read_only: bool,
+) -> Result<Vec<Finding>, Error> {
     let target = Target::read(url, &RedisOptions::new())?;
     let Address::Primary(sentinels) = &target.address else { return Ok(Vec::new()) };
     let watch = DeadlineWatch::new(world.clone());
@@ -39,12 +43,18 @@ pub(super) async fn sentinel(url: &str, world: &World) -> Result<Vec<Finding>, E
                 .means("if half of them do not answer, no client can connect, and no fail-over happens"),
         });
     }
-    findings.extend(check(Target { address: primary, ..target }, own_name(), url, world).await?);
+    findings.extend(
+        check(Target { address: primary, read_only, ..target }, own_name(), url, world).await?,
+    );
     Ok(findings)
 }
 
 /// Checks each primary of a Cluster.
-pub(super) async fn cluster(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
+pub(super) async fn cluster(
+    url: &str,
+    world: &World,
+    read_only: bool,
+) -> Result<Vec<Finding>, Error> {
     let seeds = Cluster::read(url, &RedisOptions::new())?;
     let space = seeds[0].space.clone();
     let (client, about) = (World::unique(), ClientInfo::this_process(None));
@@ -67,7 +77,7 @@ pub(super) async fn cluster(url: &str, world: &World) -> Result<Vec<Finding>, Er
             cluster.owner(space.slot_of(name)).is_ok_and(|owner| Arc::ptr_eq(&owner, &node))
         });
         let Some(name) = name else { continue };
-        match check(node.target.clone(), name, url, world).await {
+        match check(Target { read_only, ..node.target.clone() }, name, url, world).await {
             Ok(found) => findings.extend(found.into_iter().map(|finding| Finding {
                 title: format!("{place}: {}", finding.title),
                 ..finding

@@ -17,6 +17,7 @@ use leasehold_wire::{
 use redis::{Cmd, cmd};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How many waiters are shown of one resource.
@@ -129,8 +130,57 @@ pub(crate) async fn read_lock(
     keys: Keys,
     deadline: Instant,
 ) -> Result<LockView, CommandError> {
-    let call = inspect(keys, MOST_WAITERS);
-    Ok(LockView::read(&locks.ask(by, &call, deadline).await?)?)
+    if !locks.refuses_scripts.load(Ordering::Relaxed) {
+        match locks.ask(by, &inspect(keys.clone(), MOST_WAITERS), deadline).await {
+            // A command inside a script is refused with ERR.
+            Err(error)
+                if locks.events.is_read_only() && (error.says("NOPERM") || error.says("ERR")) =>
+            {
+                locks.refuses_scripts.store(true, Ordering::Relaxed);
+            }
+            reply => return Ok(LockView::read(&reply?)?),
+        }
+    }
+    Ok(LockView::read(&read_without_script(locks, by, &keys, deadline).await?)?)
+}
+
+/// Builds the reply of `inspect.lua` from commands of the ACL category `@read`. They are not atomic,
+/// and without the right to `TIME`, this host's clock stands for the server's.
+async fn read_without_script(
+    locks: &Locks,
+    by: &Arc<Connection>,
+    keys: &Keys,
+    deadline: Instant,
+) -> Result<Reply, CommandError> {
+    let commands = vec![
+        cmd("GET").arg(&keys.lock).clone(),
+        cmd("PTTL").arg(&keys.lock).clone(),
+        cmd("LRANGE").arg(&keys.queue).arg(0).arg(MOST_WAITERS - 1).clone(),
+        cmd("HGETALL").arg(&keys.places).clone(),
+    ];
+    let time = by.request(&[cmd("TIME")], deadline);
+    let answers = ask_all(locks, by, commands, deadline).await?;
+    let [value, left, Reply::List(queue), Reply::List(places)] = &answers[..] else {
+        return Err(CommandError::Unknown);
+    };
+    let number = |reply: &Reply, word: usize| match reply {
+        Reply::Bytes(text) => str::from_utf8(text).ok()?.split(' ').nth(word)?.parse::<i64>().ok(),
+        _ => None,
+    };
+    let time = match replies(time.await)?.pop() {
+        Some(Reply::List(time)) if time.len() == 2 => number(&time[0], 0).zip(number(&time[1], 0)),
+        _ => None,
+    };
+    let own_time = || locks.world.wall_micros().cast_signed();
+    let now_us = time.map_or_else(own_time, |(seconds, micros)| seconds * 1_000_000 + micros);
+    let waiters = queue.iter().filter_map(|claim| {
+        let place = places.chunks_exact(2).find(|pair| pair[0] == *claim)?;
+        let left_us = number(&place[1], 1)? - now_us;
+        (left_us > 0).then(|| [claim.clone(), Reply::Int(left_us)])
+    });
+    let value = if *value == Reply::Nil { Reply::Bytes(Vec::new()) } else { value.clone() };
+    let waiters = Reply::List(waiters.flatten().collect());
+    Ok(Reply::List(vec![value, left.clone(), Reply::Int(now_us), waiters]))
 }
 
 /// The registries of the clients that made these claims, as far as they go.

@@ -50,6 +50,8 @@ pub(crate) struct Locks {
     pub(crate) pushes: AtomicBool,
     /// True once a server has refused `CLIENT TRACKING`. Followers poll then.
     pub(crate) refuses_tracking: AtomicBool,
+    /// True once a server has refused the script of a read-only client.
+    pub(crate) refuses_scripts: AtomicBool,
     /// Warnings for the user about this server.
     pub(crate) warnings: Mutex<Vec<String>>,
     /// True once the engine takes no more requests.

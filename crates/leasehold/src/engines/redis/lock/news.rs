@@ -60,6 +60,7 @@ impl Locks {
             floors: (0..counters).map(|_| AtomicU64::new(0)).collect(),
             pushes: AtomicBool::new(false),
             refuses_tracking: AtomicBool::new(false),
+            refuses_scripts: AtomicBool::new(false),
             warnings: Mutex::default(),
             registry: Notify::new(),
             rewrite: AtomicBool::new(false),

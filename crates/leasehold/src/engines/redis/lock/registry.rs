@@ -122,6 +122,9 @@ fn life(longest: Duration) -> Duration {
 
 /// Removes this client from the store, except for the holds that outlive it.
 pub(crate) async fn say_goodbye(locks: &Locks) -> Result<(), Error> {
+    if locks.events.is_read_only() {
+        return Ok(());
+    }
     let Ok(by) = locks.servers.shared() else { return Ok(()) };
     let call = forget(&locks.space, locks.client, None);
     let answer = locks.ask(&by, &call, locks.world.now() + CONNECT).await;

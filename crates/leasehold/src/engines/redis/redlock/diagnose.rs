@@ -1,6 +1,7 @@
 //! The checks of a quorum: of each server by itself, and whether it votes.
 
 use super::config::Config;
+use super::member::place_of;
 use super::{NAME, Quorum, membership};
 use crate::engine::{ClientInfo, Context, EventSender};
 use crate::engines::redis::diagnose as single;
@@ -26,9 +27,32 @@ const NOT_HERE: [&str; 7] = [
 ///
 /// # Errors
 /// Errors of the URL.
-pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
+pub(crate) async fn diagnose(
+    url: &str,
+    world: &World,
+    read_only: bool,
+) -> Result<Vec<Finding>, Error> {
     let config = Config::read(url).map_err(|error| error.on(NAME))?;
     let urls = config.urls.clone();
+    let places: Vec<String> = config.targets.iter().map(place_of).collect();
+    // Reading the votes founds a quorum that is new.
+    let mut findings = if read_only { Vec::new() } else { votes(config, world).await };
+    findings.extend((urls.len() % 2 == 0).then(|| even(urls.len())));
+    for (place, url) in places.iter().zip(&urls) {
+        // A server that cannot be reached has its own finding already.
+        let found = single::diagnose(url, world, read_only).await.unwrap_or_default();
+        let found = found
+            .into_iter()
+            .filter(|finding| !NOT_HERE.iter().any(|id| finding.id.starts_with(id)));
+        findings.extend(
+            found
+                .map(|finding| Finding { title: format!("{place}: {}", finding.title), ..finding }),
+        );
+    }
+    Ok(findings)
+}
+
+async fn votes(config: Config, world: &World) -> Vec<Finding> {
     let (client, about) = (World::unique(), ClientInfo::this_process(None));
     let context = Context { world: world.clone(), client, about, events: EventSender::new(|_| {}) };
     let quorum = Quorum::new(config, &context);
@@ -38,25 +62,9 @@ pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, E
     let refusals: Vec<Option<Error>> =
         quorum.members.iter().map(|member| member.voting(false).err()).collect();
     quorum.close();
-    let lost = refusals.iter().flatten().count();
-    let has_majority = lost <= (urls.len() - 1) / 2;
+    let has_majority = refusals.iter().flatten().count() <= (refusals.len() - 1) / 2;
     let votes = quorum.members.iter().zip(&refusals);
-    let mut findings: Vec<Finding> = votes
-        .map(|(member, refusal)| vote(&member.place, refusal.as_ref(), has_majority))
-        .collect();
-    findings.extend((urls.len() % 2 == 0).then(|| even(urls.len())));
-    for (member, url) in quorum.members.iter().zip(&urls) {
-        // A server that cannot be reached has its own finding already.
-        let found = single::diagnose(url, world).await.unwrap_or_default();
-        let found = found
-            .into_iter()
-            .filter(|finding| !NOT_HERE.iter().any(|id| finding.id.starts_with(id)));
-        findings.extend(found.map(|finding| Finding {
-            title: format!("{}: {}", member.place, finding.title),
-            ..finding
-        }));
-    }
-    Ok(findings)
+    votes.map(|(member, refusal)| vote(&member.place, refusal.as_ref(), has_majority)).collect()
 }
 
 fn vote(place: &str, refusal: Option<&Error>, has_majority: bool) -> Finding {

@@ -1,6 +1,7 @@
 //! One server of a quorum.
 
 use crate::engines::redis::lock::locks::Locks;
+use crate::engines::redis::transport::config::Target;
 use crate::engines::redis::transport::connection::Connection;
 use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::node::Node;
@@ -23,7 +24,7 @@ pub(super) struct Member {
 
 impl Member {
     pub(super) fn new(node: Arc<Node>, locks: Arc<Locks>) -> Member {
-        let place = format!("{:?}", node.target.address).replace(" (tls)", "");
+        let place = place_of(&node.target);
         let standing =
             Mutex::new(Err(Error::unavailable(format!("{place} did not answer in time"))));
         Member { node, locks, place, standing }
@@ -64,6 +65,11 @@ impl Member {
         let named = Error::new(error.kind(), format!("{}: {text}", self.place));
         if error.outcome_unknown() { named.maybe_done() } else { named }
     }
+}
+
+/// The host and the port of a server.
+pub(super) fn place_of(target: &Target) -> String {
+    format!("{:?}", target.address).replace(" (tls)", "")
 }
 
 /// Calls a script: the request leaves at once, whether the future is polled or not.

@@ -126,9 +126,14 @@ where
         {
             return Err(wrong.clone());
         }
-        refresh(quorum, GRACE).await;
-        let refusals: Vec<Error> =
-            quorum.members.iter().filter_map(|member| member.voting(false).err()).collect();
+        let members = quorum.members.iter();
+        // A read-only client needs answers, not votes.
+        let refusals: Vec<Error> = if quorum.events.is_read_only() {
+            members.filter_map(|member| Some(member.named(member.node.driver().err()?))).collect()
+        } else {
+            refresh(quorum, GRACE).await;
+            members.filter_map(|member| member.voting(false).err()).collect()
+        };
         let is_last = connected.is_none() || connecting.is_empty();
         // Which server does not fit shows once all have been compared.
         if is_last

@@ -104,6 +104,9 @@ impl RedlockEngine {
         let engine = Arc::new(RedlockEngine { quorum: Quorum::new(config, &context) });
         let quorum = &engine.quorum;
         membership::until_ready(quorum).await.map_err(|error| error.on(NAME))?;
+        if context.events.is_read_only() {
+            return Ok(engine);
+        }
         quorum.world.spawn(membership::keep(Arc::downgrade(quorum)));
         for member in &quorum.members {
             quorum.world.spawn(registry::keep(Arc::clone(&member.locks)));
@@ -280,6 +283,7 @@ impl Quorum {
                 let listener =
                     move |news: &News| quorum.upgrade().is_some_and(|quorum| quorum.hear(news));
                 let (inbox, space) = (NewsInbox::default(), target.space.clone());
+                let target = Target { read_only: context.events.is_read_only(), ..target };
                 let node = Node::new(target, inbox.client_end(&space, context, listener));
                 let servers = Servers::One(Arc::clone(&node));
                 Arc::new(Member::new(node, Locks::new(space, servers, context.clone(), &inbox)))

@@ -147,6 +147,8 @@ pub(crate) struct Target {
     pub(crate) space: Space,
     /// True for a node of a Cluster.
     pub(crate) in_cluster: bool,
+    /// True if the client writes nothing.
+    pub(crate) read_only: bool,
 }
 
 /// The options that a scheme knows, for errors.
@@ -211,6 +213,7 @@ impl Target {
             db: database(&db)?,
             space: space.map_err(|error| Error::config(error.to_string()))?,
             in_cluster: false,
+            read_only: false,
         })
     }
 }

@@ -185,7 +185,8 @@ impl Hands<'_> {
         }
         check_version(version.as_deref().or(info_field(&answers[0], "redis_version").as_deref()))?;
         info_field(&answers[0], "run_id").into_iter().for_each(|run| self.connection.set_run(run));
-        let counter = if self.target.in_cluster { None } else { Some(self.raise_counter().await?) };
+        let raises = !self.target.in_cluster && !self.target.read_only;
+        let counter = if raises { Some(self.raise_counter().await?) } else { None };
         let subscribed = match subscriber {
             Some(subscriber) if hello.is_some() => self.subscribe(&subscriber.channel).await?,
             _ => false,
@@ -240,6 +241,12 @@ impl Hands<'_> {
         if self.target.in_cluster {
             let is_node = mode.is_none_or(|mode| mode == "cluster");
             return if is_node { Ok(()) } else { Err(CommandError::NoCluster) };
+        }
+        // Other clients find a replica by their first write. It may lack the last locks.
+        let role = hello.and_then(|hello| hello_field(hello, "role"));
+        if self.target.read_only && role.as_deref() == Some("replica") {
+            let (code, detail) = ("READONLY".to_owned(), String::new());
+            return Err(CommandError::Refused { code, detail, what: "HELLO" });
         }
         let space = &self.target.space;
         // A prefix with a hash tag puts all keys into one slot.

@@ -1,0 +1,136 @@
+//! The engine of a read-only client: opens the database for each read, and creates no file.
+
+use super::config::Config;
+use super::file::{beside, io_error, no_directory};
+use super::rows::{Here, Rows};
+use super::store::{Refusal, is_busy, is_new, now, sql_error, unknown_boot};
+use super::view;
+use super::worker::{NAME, closed};
+use crate::engine::{Answer, Capabilities, Engine, Inspection, Reach, Reply, Request};
+use crate::error::Error;
+use crate::world::{self, World};
+use leasehold_core::{ClaimId, Instant, ResourceName};
+use rusqlite::{Connection, OpenFlags, Result as SqlResult};
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// How long the first read waits for other processes.
+const OPEN_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Reads a lock database. One that does not exist has no locks.
+#[derive(Clone, Debug)]
+pub(super) struct Reader {
+    path: PathBuf,
+    world: World,
+    boot: String,
+}
+
+impl Reader {
+    /// Checks that the path names a lock database that this user can read, or a place for one.
+    pub(super) fn open(config: Config, world: &World) -> Result<Reader, Error> {
+        if let Some(parent) = config.path.parent().filter(|parent| !parent.exists())
+            && !config.makes_directory
+        {
+            return Err(no_directory(parent));
+        }
+        let boot = world::boot().map_err(unknown_boot)?;
+        let reader = Reader { path: config.path, world: world.clone(), boot };
+        reader.read(world.now() + OPEN_PATIENCE, &|_, _| Ok(()))?;
+        Ok(reader)
+    }
+
+    /// Runs `query` on a thread of its own, since SQLite blocks. Without a database, answers `empty`.
+    fn answer<T: Send + 'static>(
+        &self,
+        deadline: Instant,
+        empty: T,
+        query: impl Fn(Rows<'_>, Here<'_>) -> SqlResult<T> + Send + 'static,
+    ) -> Answer<T> {
+        let (reader, (reply, answer)) = (self.clone(), oneshot::channel());
+        // Without a thread, the sender is dropped, and that answers.
+        let _ = World::thread("leasehold-sqlite", move || {
+            let found = reader.read(deadline, &query).map(|found| found.unwrap_or(empty));
+            let _ = reply.send(found.map_err(|error| error.on(NAME)));
+        });
+        Box::pin(async { answer.await.unwrap_or_else(|_| Err(closed())) })
+    }
+
+    fn read<T>(&self, deadline: Instant, query: &Query<'_, T>) -> Result<Option<T>, Error> {
+        loop {
+            let path = match fs::canonicalize(&self.path) {
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+                path => path.map_err(|error| io_error(error, &self.path))?,
+            };
+            // No process has a database without a log open. SQLite would create the log and its
+            // index, unless it is told that the file is immutable. That is verified afterwards.
+            let unused = || {
+                let written = fs::metadata(&path).and_then(|file| file.modified()).ok();
+                written.filter(|_| !beside(&path, "-wal").exists())
+            };
+            let before = unused();
+            let result = self.attempt(&path, before.is_some(), query);
+            let is_busy = matches!(&result, Err(Refusal::Sql(error)) if is_busy(error));
+            if (is_busy || before != unused()) && self.world.now() < deadline {
+                World::pause(Duration::from_millis(1));
+                continue;
+            }
+            return result.map_err(|refusal| match refusal {
+                Refusal::Sql(error) => sql_error(error, &path),
+                Refusal::Other(error) => error,
+            });
+        }
+    }
+
+    fn attempt<T>(
+        &self,
+        path: &Path,
+        is_immutable: bool,
+        query: &Query<'_, T>,
+    ) -> Result<Option<T>, Refusal> {
+        if !path.is_file() {
+            return Err(Refusal::Other(Error::config(format!("{} is not a file", path.display()))));
+        }
+        let encoded: String =
+            path.as_os_str().as_bytes()[1..].iter().map(|byte| format!("%{byte:02x}")).collect();
+        let uri = format!("file:/{encoded}?immutable={}", u8::from(is_immutable));
+        let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
+        let db = Connection::open_with_flags(uri, flags)?;
+        db.busy_timeout(Duration::ZERO)?;
+        db.execute_batch("BEGIN")?;
+        if is_new(&db, path)? {
+            return Ok(None);
+        }
+        Ok(Some(query(Rows(&db), Here { boot: &self.boot, now: now(&self.world) })?))
+    }
+}
+
+type Query<'q, T> = dyn Fn(Rows<'_>, Here<'_>) -> SqlResult<T> + 'q;
+
+impl Engine for Reader {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { permits: true, ..Capabilities::with_queue(NAME, Reach::Host) }
+    }
+
+    fn send(&self, request: Request) -> Option<Reply> {
+        Some(request.refuse(Error::config("this client is read-only")))
+    }
+
+    fn forget(&self, _: ClaimId) {}
+
+    fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
+        let free = Inspection::free(resource.clone());
+        self.answer(deadline, free, move |rows, here| view::inspect(rows, here, resource.clone()))
+    }
+
+    fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
+        self.answer(deadline, Vec::new(), view::list)
+    }
+
+    fn close(&self) -> Answer<()> {
+        Box::pin(async { Ok(()) })
+    }
+}
