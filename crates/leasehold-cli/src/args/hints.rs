@@ -9,11 +9,16 @@ use std::ffi::OsString;
 
 /// Options of `flock`, of lock libraries and of similar programs, then the option that does the same
 /// here, and its use.
-const FOREIGN_OPTIONS: [(&[&str], &str, &str); 8] = [
+const FOREIGN_OPTIONS: [(&[&str], &str, &str); 9] = [
     (
         &["--timeout", "--lock-timeout", "--wait-timeout", "--max-wait", "-w"],
         "wait",
-        "`--wait 10s` limits the wait for the lock, `--max-hold 10s` the time that it is held",
+        "`--wait 10s` limits the wait for the lock, `--max-runtime 10s` of `run` the time that the command runs",
+    ),
+    (
+        &["--time-limit", "--max-time", "--deadline", "--kill-after"],
+        "max-runtime",
+        "`--max-runtime 10s` terminates the command after that time",
     ),
     (
         &["--timeout", "--max-wait", "--wait", "-w"],

@@ -1,5 +1,6 @@
 //! `leasehold run`, as people write it.
 
+use super::times::positive;
 use super::{PolicyArgs, ShareArgs, StoreArgs, WaitArgs, span};
 use clap::{Args, ValueEnum};
 use std::ffi::OsString;
@@ -38,6 +39,10 @@ pub struct Run {
     /// Do not renew: the command has one ttl to finish
     #[arg(long)]
     pub no_renew: bool,
+    /// Terminate the command once it has run for this long, and exit with 124. The wait for the lock
+    /// does not count
+    #[arg(long, value_name = "TIME", value_parser = positive)]
+    pub max_runtime: Option<Duration>,
     /// What to do when the lease is lost, or cannot be renewed in time
     #[arg(long, value_enum, default_value_t = OnLost::Kill)]
     pub on_lost: OnLost,
@@ -90,8 +95,8 @@ Examples:
       skips the deployment if somebody else is at it
   leasehold run deploy:prod --leave-tree -- ./start-service.sh
       the service outlives the deployment
-  leasehold run job:42 --ttl 10s --max-hold 1h -- python job.py
-      gives up after an hour
+  leasehold run job:42 --max-runtime 1h -- python job.py
+      terminates the job after an hour
   leasehold run cron:hourly --url redis://locks.internal \
       --wait 0s --min-hold 5m --busy-exit 0 --quiet -- ./hourly
       runs on one of many hosts, though their clocks differ; the others print nothing
@@ -117,7 +122,7 @@ leasehold_run_{wait,hold,timestamp}_seconds, leasehold_run_exit_code.
 Exit codes:
   as the command does; 128+N if signal N ended it, or the wait
   64 bad usage · 69 store unreachable until --wait was over · 70 lease lost, command killed
-  75 not granted within --wait · 77 permission refused
+  75 not granted within --wait · 77 permission refused · 124 --max-runtime reached
   126 command cannot be executed · 127 command not found";
 
 /// The action on the command when the lease is lost.

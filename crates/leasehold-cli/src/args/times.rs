@@ -36,6 +36,16 @@ pub fn up_to_a_day(text: &str) -> Result<Duration, String> {
     if span > HoldPolicy::MAX_TTL { Err("at most 24h".into()) } else { Ok(span) }
 }
 
+/// Parses a time that is not zero.
+pub fn positive(text: &str) -> Result<Duration, String> {
+    let span = span(text)?;
+    if span.is_zero() {
+        Err("more than zero; leave the option out for no limit".into())
+    } else {
+        Ok(span)
+    }
+}
+
 /// Parses a ttl.
 pub fn ttl(text: &str) -> Result<Duration, String> {
     let span = up_to_a_day(text)?;

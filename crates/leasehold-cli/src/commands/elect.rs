@@ -22,6 +22,7 @@ pub fn elect(args: Elect) -> Code {
         command: args.command,
         kills: true,
         grace: args.grace,
+        max_runtime: None,
         leftovers: Leftovers::Terminate,
         reopen_on_failure: false,
         report: None,

@@ -24,6 +24,7 @@ pub fn run(args: Run) -> Code {
         command: args.command,
         kills: args.on_lost == OnLost::Kill,
         grace: args.grace,
+        max_runtime: args.max_runtime,
         leftovers: match (args.wait_tree, args.leave_tree) {
             (true, _) => Leftovers::Await,
             (_, true) => Leftovers::Leave,

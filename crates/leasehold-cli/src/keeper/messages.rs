@@ -4,6 +4,7 @@ use super::rules::EndingTimes;
 use super::signal_target::SignalTarget;
 use crate::store::Store;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// The data that the keeper needs before it starts the command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,6 +15,8 @@ pub struct KeeperSetup {
     pub times: EndingTimes,
     /// False for `--on-lost warn`.
     pub kills: bool,
+    /// How long the command may run.
+    pub max_runtime: Option<Duration>,
     /// The shell's process group for the job.
     pub job_group: i32,
     /// True if `leasehold` leads that group. Then it is the whole job, or the first part of a
@@ -85,6 +88,8 @@ pub enum KeeperEvent {
     },
     /// The whole tree was told to end, since the lease is lost, or almost lost.
     Ending,
+    /// The whole tree is being terminated, since the command has reached `--max-runtime`.
+    TimedOut,
     /// The whole tree is being killed.
     Killing,
     /// This user may not kill this many processes.

@@ -165,6 +165,7 @@ impl Keeper {
         match command.spawn() {
             Ok(child) => {
                 self.main = Pid::from_child(&child);
+                self.rules.limit_time(setup.max_runtime.map_or(Instant::FAR, |span| now() + span));
                 let is_shared = self.terminal.role == TerminalRole::Shared;
                 self.target = SignalTarget::of(self.main, !is_shared);
                 if self.target != SignalTarget::Nothing {
@@ -283,8 +284,10 @@ impl Keeper {
 
     fn perform(&mut self, action: Option<TreeAction>) {
         match action {
-            Some(TreeAction::Term) => {
-                if self.rules.was_lost() {
+            Some(TreeAction::Term | TreeAction::TimeOut) => {
+                if action == Some(TreeAction::TimeOut) {
+                    self.send(KeeperEvent::TimedOut);
+                } else if self.rules.was_lost() {
                     self.send(KeeperEvent::Ending);
                 }
                 self.to_tree(Signal::TERM);
@@ -366,8 +369,9 @@ impl Keeper {
         if let Some(code) = status.exit_status() {
             // After the end of `leasehold`, the command was told to end.
             let with_failures = self.holds.iter().any(|hold| hold.with_failures);
-            self.is_done =
-                !self.rules.is_lease_over() && CommandEnd::Exited(code).is_done(with_failures);
+            self.is_done = !self.rules.is_lease_over()
+                && !self.rules.is_timed_out()
+                && CommandEnd::Exited(code).is_done(with_failures);
             self.forget_main();
             self.send(KeeperEvent::Exited(code));
         } else if let Some(signal) = status.terminating_signal() {

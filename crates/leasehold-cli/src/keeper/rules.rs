@@ -38,6 +38,8 @@ impl EndingTimes {
 pub enum TreeAction {
     /// Send SIGTERM to all processes of the tree.
     Term,
+    /// Report that the command has run for too long, and send SIGTERM.
+    TimeOut,
     /// Send SIGKILL to all processes until none is left.
     Kill,
 }
@@ -49,6 +51,9 @@ pub struct TreeRules {
     /// False for `--on-lost warn`: then the loss of the lease never affects the tree.
     kills: bool,
     deadline: Instant,
+    /// When the command has run for too long.
+    time_limit: Instant,
+    is_timed_out: bool,
     stage: TreeStage,
     main_ended: bool,
     hung_up: bool,
@@ -77,6 +82,8 @@ impl TreeRules {
             spans,
             kills,
             deadline,
+            time_limit: Instant::FAR,
+            is_timed_out: false,
             stage: TreeStage::Watching,
             main_ended: false,
             hung_up: false,
@@ -84,6 +91,16 @@ impl TreeRules {
             is_releasable: true,
             is_left: false,
         }
+    }
+
+    /// Terminates the tree at this instant, whatever the lease.
+    pub fn limit_time(&mut self, limit: Instant) {
+        self.time_limit = limit;
+    }
+
+    /// Returns true once the tree was terminated because of its time limit.
+    pub fn is_timed_out(&self) -> bool {
+        self.is_timed_out
     }
 
     /// The lease was renewed. This has no effect once the lease counts as lost: the tree was told
@@ -155,6 +172,11 @@ impl TreeRules {
             TreeStage::Watching if self.ends_with_lease() && now >= self.term_at() => {
                 self.end(now, Instant::FAR, true)
             }
+            TreeStage::Watching if !self.is_left && now >= self.time_limit => {
+                self.stage = TreeStage::Ending { until: now + self.spans.grace, lost: false };
+                self.is_timed_out = true;
+                Some(TreeAction::TimeOut)
+            }
             TreeStage::Ending { until, lost } if now >= until.min(self.kill_at()) => {
                 self.stage = TreeStage::Killing { lost };
                 Some(TreeAction::Kill)
@@ -166,7 +188,8 @@ impl TreeRules {
     /// Returns when `tick` is due; [`Instant::FAR`] for never.
     pub fn wake(&self) -> Instant {
         match self.stage {
-            TreeStage::Watching if self.ends_with_lease() => self.term_at(),
+            TreeStage::Watching if self.ends_with_lease() => self.term_at().min(self.time_limit),
+            TreeStage::Watching => self.time_limit,
             TreeStage::Ending { until, .. } => until.min(self.kill_at()),
             _ => Instant::FAR,
         }
@@ -233,6 +256,9 @@ impl TreeRules {
     // Returns the time of the kill. No process of the tree may run when the lease ends, so the kill
     // starts a reserve earlier, even if the grace period is not over.
     fn kill_at(&self) -> Instant {
+        if self.is_timed_out && !self.kills {
+            return Instant::FAR;
+        }
         self.deadline.before(self.spans.reserve)
     }
 }
@@ -250,6 +276,22 @@ mod tests {
     /// ttl 30 s: reserve 3 s, grace 5 s, deadline at 30 s; so TERM at 22 s, KILL at 27 s.
     fn rules() -> TreeRules {
         TreeRules::new(EndingTimes::of(TTL, EndingTimes::DEFAULT_GRACE), true, at(30_000))
+    }
+
+    #[test]
+    fn a_time_limit_terminates_on_time_and_its_grace_never_outlasts_the_lease() {
+        for (limit, kill) in [(2_000, 7_000), (21_999, 26_999)] {
+            let mut rules = rules();
+            rules.limit_time(at(limit));
+            assert_eq!((rules.wake(), rules.tick(at(limit - 1))), (at(limit), None));
+            assert_eq!(rules.tick(at(limit)), Some(TreeAction::TimeOut));
+            assert_eq!((rules.wake(), rules.tick(at(kill))), (at(kill), Some(TreeAction::Kill)));
+            assert!(rules.is_timed_out() && !rules.was_lost());
+        }
+        let mut rules = rules();
+        rules.limit_time(at(22_001));
+        assert_eq!(rules.tick(at(22_001)), Some(TreeAction::Term));
+        assert!(!rules.is_timed_out() && rules.was_lost() && rules.wake() == at(27_000));
     }
 
     #[test]

@@ -24,6 +24,8 @@ pub const LOST: Code = Code::new(70);
 pub const BUSY: Code = Code::new(75);
 /// The store refuses this user (`EX_NOPERM`).
 pub const PERMISSION: Code = Code::new(77);
+/// The command ran for longer than `--max-runtime`; the code of `timeout`.
+pub const TIMED_OUT: Code = Code::new(124);
 /// The command exists, but cannot be executed.
 pub const NOT_EXECUTABLE: Code = Code::new(126);
 /// There is no such command.

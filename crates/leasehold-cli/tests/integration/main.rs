@@ -9,6 +9,7 @@ mod fallback;
 mod faults;
 mod first_hour;
 mod host;
+mod max_runtime;
 mod metrics_file;
 mod min_hold;
 mod mixed_fleet;

@@ -168,6 +168,7 @@ fn start_keeper(
         deadline_ns: set.next_end().1.as_nanos(),
         times: EndingTimes::of(shortest_ttl, plan.grace.unwrap_or(EndingTimes::DEFAULT_GRACE)),
         kills: plan.kills,
+        max_runtime: plan.max_runtime,
         job_group: os::group().map_or(0, |group| group.as_raw_nonzero().get()),
         leads: os::group() == Some(getpid()),
         mask,

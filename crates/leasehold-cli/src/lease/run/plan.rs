@@ -26,6 +26,8 @@ pub struct RunPlan {
     pub kills: bool,
     /// The time between SIGTERM and SIGKILL.
     pub grace: Option<Duration>,
+    /// How long the command may run.
+    pub max_runtime: Option<Duration>,
     /// What happens to processes that outlive the command.
     pub leftovers: Leftovers,
     /// True if `--min-hold` does not apply after a failed command.

@@ -41,6 +41,8 @@ pub struct RunState {
     end: Option<CommandEnd>,
     /// True once the keeper told the tree to end because of the lease.
     ending: bool,
+    /// True once the command has reached `--max-runtime`.
+    timed_out: bool,
     /// True if the command shares our process group.
     shared: bool,
     /// True if another process sent a SIGINT, which is no Ctrl-C.
@@ -60,6 +62,7 @@ impl RunningCommand<'_> {
         loop {
             let to_sweep = self.state.end.is_some()
                 && !self.state.swept
+                && !self.state.timed_out
                 && self.plan.leftovers != Leftovers::Await;
             tokio::select! {
                 // A Ctrl-C from before the command's start has not reached it. So it must be seen
@@ -114,8 +117,14 @@ impl RunningCommand<'_> {
                 self.command_ended(CommandEnd::Killed(signal));
             }
             KeeperEvent::Ending => self.lease_ends(),
+            KeeperEvent::TimedOut => {
+                let limit = humane(self.plan.max_runtime.unwrap_or_default());
+                let why = format!("--max-runtime {limit} is reached");
+                print_message(format_args!("{why}: terminating the command"));
+                (self.state.timed_out, self.report.error) = (true, Some(why));
+            }
             KeeperEvent::Killing => {
-                if self.state.ending {
+                if self.state.ending || self.state.timed_out {
                     print_message("killing what is left of the command");
                 }
             }
@@ -190,7 +199,9 @@ impl RunningCommand<'_> {
     fn tree_ended(&mut self, lost: bool) -> Code {
         self.report.ended_at = Some(timestamp());
         let with_failures = !self.plan.reopen_on_failure && !self.report.told_to_end;
-        let is_done = !lost && self.state.end.is_some_and(|end| end.is_done(with_failures));
+        let is_done = !lost
+            && !self.state.timed_out
+            && self.state.end.is_some_and(|end| end.is_done(with_failures));
         self.report.leaves_open &= !is_done;
         if lost && self.state.end.is_none() && !self.state.ending {
             print_message(format_args!(
@@ -206,6 +217,7 @@ impl RunningCommand<'_> {
         }
         match self.state.end {
             _ if lost => exit::LOST,
+            _ if self.state.timed_out => exit::TIMED_OUT,
             _ if self.state.by_ctrl_c => Code::CTRL_C,
             Some(CommandEnd::Exited(code)) => Code::of_command(code),
             Some(CommandEnd::Killed(signal)) => Code::of_signal(signal),
