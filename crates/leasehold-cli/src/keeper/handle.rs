@@ -82,12 +82,8 @@ impl KeeperHandle {
     pub async fn event(&mut self) -> Option<KeeperEvent> {
         loop {
             if let Some(event) = child_process::next(&mut self.received) {
-                match event {
-                    KeeperEvent::Started(target) => self.target = target,
-                    KeeperEvent::Exited(_) | KeeperEvent::Killed { .. } => {
-                        self.target.command_ended();
-                    }
-                    _ => {}
+                if let KeeperEvent::Started(target) = event {
+                    self.target = target;
                 }
                 return Some(event);
             }

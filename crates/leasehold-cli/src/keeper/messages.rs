@@ -85,6 +85,8 @@ pub enum KeeperEvent {
         signal: i32,
         /// True if the command had the terminal, whose keys send signals.
         in_front: bool,
+        /// True if it had borrowed the terminal from a script or a pipeline.
+        borrowed: bool,
     },
     /// The whole tree was told to end, since the lease is lost, or almost lost.
     Ending,

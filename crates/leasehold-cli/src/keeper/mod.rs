@@ -167,7 +167,7 @@ impl Keeper {
                 self.main = Pid::from_child(&child);
                 self.rules.limit_time(setup.max_runtime.map_or(Instant::FAR, |span| now() + span));
                 let is_shared = self.terminal.role == TerminalRole::Shared;
-                self.target = SignalTarget::of(self.main, !is_shared);
+                self.target = SignalTarget::of(self.main);
                 if self.target != SignalTarget::Nothing {
                     self.send(KeeperEvent::Started(self.target));
                 }
@@ -185,7 +185,6 @@ impl Keeper {
 
     fn forget_main(&mut self) {
         self.main_ended = true;
-        self.target.command_ended();
         self.rules.main_ended();
     }
 
@@ -328,7 +327,7 @@ impl Keeper {
             kill_process(self.main, signal)
         };
         // As for `leasehold run NAME -- sudo COMMAND`.
-        if ends && sent == Err(Errno::PERM) {
+        if ends && signal_target::is_refused(sent, self.main) {
             self.send(KeeperEvent::Immune(1));
         }
         if ends && self.stopped {
@@ -378,7 +377,10 @@ impl Keeper {
             self.forget_main();
             self.killed = true;
             let in_front = self.terminal.is_at(self.main);
-            self.send(KeeperEvent::Killed { signal, in_front });
+            let borrowed = self.terminal.is_lent(self.main);
+            self.send(KeeperEvent::Killed { signal, in_front, borrowed });
+        } else if status.stopping_signal().is_some_and(|stop| self.terminal.lend(self.main, stop)) {
+            let _ = kill_process_group(self.main, Signal::CONT);
         } else if status.stopped()
             && self.rules.is_watching()
             && self.terminal.has_job_control()

@@ -1,5 +1,6 @@
 //! The terminal's foreground: given to the command, and taken back when it stops or ends.
 
+use super::tree;
 use crate::os;
 use rustix::fs::{Mode, OFlags, open};
 use rustix::process::Pid;
@@ -17,6 +18,9 @@ pub enum TerminalRole {
     Foreground,
     /// In the job's process group, which shares the terminal with the command.
     Shared,
+    /// In a process group of its own, which gets the foreground once it uses the terminal. This
+    /// replaces `Shared` where only a group can reach the command's children.
+    OnDemand,
 }
 
 /// The controlling terminal, if there is one, and the job that it belonged to.
@@ -43,7 +47,8 @@ impl Terminal {
         let alone = leads && isatty(rustix::stdio::stdin()) && isatty(rustix::stdio::stdout());
         let role = match (in_front, alone) {
             (true, true) => TerminalRole::Foreground,
-            (true, false) => TerminalRole::Shared,
+            (true, false) if tree::is_shown() => TerminalRole::Shared,
+            (true, false) => TerminalRole::OnDemand,
             (false, _) => TerminalRole::Apart,
         };
         let modes = tty.as_ref().filter(|_| in_front).and_then(|tty| tcgetattr(tty).ok());
@@ -63,11 +68,26 @@ impl Terminal {
         }
     }
 
-    /// True if the terminal's keys send signals to the command, which leads `group` unless it shares
-    /// the group of the job.
+    /// Gives the foreground to a command that `signal` has stopped because it used the terminal.
+    /// Returns true if the command can continue.
+    pub fn lend(&self, group: Pid, signal: i32) -> bool {
+        let is_due =
+            self.role == TerminalRole::OnDemand && [libc::SIGTTIN, libc::SIGTTOU].contains(&signal);
+        let tty = self.tty.as_ref().filter(|tty| is_due && is_front(tty, self.job));
+        tty.is_some_and(|tty| tcsetpgrp(tty, group).is_ok())
+    }
+
+    /// True if the command has borrowed the foreground, so that the keys do not reach the job.
+    pub fn is_lent(&self, group: Pid) -> bool {
+        self.role == TerminalRole::OnDemand
+            && self.tty.as_ref().is_some_and(|tty| is_front(tty, Some(group)))
+    }
+
+    /// True if the terminal's keys reach the command: in `group`, which it leads, or through the job.
     pub fn is_at(&self, group: Pid) -> bool {
-        let group = if self.role == TerminalRole::Shared { self.job } else { Some(group) };
-        self.tty.as_ref().is_some_and(|tty| is_front(tty, group))
+        let by_job = matches!(self.role, TerminalRole::Shared | TerminalRole::OnDemand);
+        let is_at = |tty| is_front(tty, Some(group)) || (by_job && is_front(tty, self.job));
+        self.tty.as_ref().is_some_and(is_at)
     }
 
     /// Takes the foreground back from `group` if it has it. After a kill, also restores the earlier

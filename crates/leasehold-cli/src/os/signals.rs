@@ -152,10 +152,14 @@ pub fn stop(group: bool) {
     }
 }
 
-/// Ends this process by SIGINT, as its caller expects of an interrupted program.
-pub fn die_of_interrupt() {
+/// Ends this process by SIGINT, as its caller expects of an interrupted program. With `group`,
+/// the whole process group gets the signal.
+pub fn die_of_interrupt(group: bool) {
     let _ = SigSet::from(Signal::SIGINT).thread_unblock();
     os::with_default_effect(Signal::SIGINT, || {
+        if group {
+            let _ = kill(Pid::from_raw(0), Signal::SIGINT);
+        }
         let _ = raise(Signal::SIGINT);
     });
 }

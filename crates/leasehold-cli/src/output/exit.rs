@@ -38,14 +38,20 @@ pub struct Code {
     number: u8,
     /// True if Ctrl-C ended the command, or the wait.
     by_ctrl_c: bool,
+    /// True if the rest of the job has not seen that Ctrl-C.
+    is_for_job: bool,
 }
 
 impl Code {
     /// After Ctrl-C on the terminal.
-    pub const CTRL_C: Code = Code { number: 128 + libc::SIGINT as u8, by_ctrl_c: true };
+    pub const CTRL_C: Code =
+        Code { number: 128 + libc::SIGINT as u8, by_ctrl_c: true, is_for_job: false };
+
+    /// After a Ctrl-C that reached only the command. A script around this process must get it too.
+    pub const CTRL_C_FOR_JOB: Code = Code { is_for_job: true, ..Code::CTRL_C };
 
     const fn new(number: u8) -> Code {
-        Code { number, by_ctrl_c: false }
+        Code { number, by_ctrl_c: false, is_for_job: false }
     }
 
     /// Returns the exit code of the command itself.
@@ -77,7 +83,7 @@ impl Code {
     /// if the program exits normally.
     pub fn exit(self) -> ExitCode {
         if self.by_ctrl_c {
-            signals::die_of_interrupt();
+            signals::die_of_interrupt(self.is_for_job);
         }
         self.into()
     }

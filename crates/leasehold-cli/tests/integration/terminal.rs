@@ -283,3 +283,66 @@ fn a_killed_commands_terminal_modes_are_undone() {
     let shown = shell.expect("icanon");
     assert!(!shown.contains("-icanon"), "{shown}");
 }
+
+/// A shell whose runs do without `/proc`, as on macOS.
+fn portable(place: &Place) -> Shell {
+    let mut shell = Shell::start(place);
+    shell.line("export LEASEHOLD_PORTABLE=1");
+    shell
+}
+
+#[test]
+fn without_proc_a_lost_lock_terminates_the_children_in_a_script_and_in_a_pipeline() {
+    let place = Place::new();
+    std::fs::write(place.path("job"), "flock child sh -c 'echo up; sleep 300'; echo end").unwrap();
+    let mut shell = portable(&place);
+    for line in ["sh -c '$L run a -- sh job; true'", "$L run a -- sh job | cat"] {
+        shell.line(line);
+        shell.expect("up");
+
+        place.output(&["release", "a", "--force"]);
+
+        let next =
+            place.output(&["run", "a", "--wait", "1m", "--", "flock", "-n", "child", "true"]);
+        assert_eq!(next.status.code(), Some(0), "{line}: {next:?}");
+    }
+}
+
+#[test]
+fn without_proc_a_command_in_a_script_reads_the_terminal_and_ctrl_z_stops_it() {
+    let place = Place::new();
+    let job = "read x; echo \"got <$x>\"; read x; echo \"and <$x>\"";
+    std::fs::write(place.path("job"), job).unwrap();
+    let mut shell = portable(&place);
+    shell.line("sh -c 'echo ask; $L run a -- sh job; read y; echo \"then <$y>\"'");
+    shell.expect("ask");
+    shell.line("first");
+    shell.expect("got <first>");
+
+    shell.press("\x1a");
+    shell.expect("Stopped");
+    shell.line("fg");
+    shell.expect("sh job");
+
+    shell.line("second");
+    shell.expect("and <second>");
+    shell.line("third");
+    shell.expect("then <third>");
+}
+
+#[test]
+fn without_proc_ctrl_c_ends_the_script_whether_or_not_the_command_uses_the_terminal() {
+    let place = Place::new();
+    let mut shell = portable(&place);
+    for job in ["echo up; exec sleep 300", "stty -echo; echo up; exec sleep 300"] {
+        std::fs::write(place.path("job"), job).unwrap();
+        shell.line("bash -c '$L run a -- sh job; exit 9'");
+        shell.expect("up");
+
+        shell.press("\x03");
+
+        shell.line("echo \"code $?.\"");
+        shell.expect("code ");
+        assert_eq!(shell.expect("."), "130.", "{job}");
+    }
+}

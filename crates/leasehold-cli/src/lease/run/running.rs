@@ -47,8 +47,8 @@ pub struct RunState {
     shared: bool,
     /// True if another process sent a SIGINT, which is no Ctrl-C.
     interrupted: bool,
-    /// True if Ctrl-C ended the command.
-    by_ctrl_c: bool,
+    /// How to exit, if Ctrl-C ended the command.
+    by_ctrl_c: Option<Code>,
     /// The keeper was told what to do with the processes that the command left behind.
     swept: bool,
     /// The names of these processes, if they were ended.
@@ -111,9 +111,11 @@ impl RunningCommand<'_> {
                 keeper.send(KeeperOrder::Continue);
             }
             KeeperEvent::Exited(code) => self.command_ended(CommandEnd::Exited(code)),
-            KeeperEvent::Killed { signal, in_front } => {
+            KeeperEvent::Killed { signal, in_front, borrowed } => {
                 let is_interrupt = signal == libc::SIGINT;
-                self.state.by_ctrl_c = is_interrupt && in_front && !self.state.interrupted;
+                let code = if borrowed { Code::CTRL_C_FOR_JOB } else { Code::CTRL_C };
+                self.state.by_ctrl_c =
+                    (is_interrupt && in_front && !self.state.interrupted).then_some(code);
                 self.command_ended(CommandEnd::Killed(signal));
             }
             KeeperEvent::Ending => self.lease_ends(),
@@ -218,9 +220,10 @@ impl RunningCommand<'_> {
         match self.state.end {
             _ if lost => exit::LOST,
             _ if self.state.timed_out => exit::TIMED_OUT,
-            _ if self.state.by_ctrl_c => Code::CTRL_C,
             Some(CommandEnd::Exited(code)) => Code::of_command(code),
-            Some(CommandEnd::Killed(signal)) => Code::of_signal(signal),
+            Some(CommandEnd::Killed(signal)) => {
+                self.state.by_ctrl_c.unwrap_or(Code::of_signal(signal))
+            }
             Some(CommandEnd::NotStarted(errno)) => Code::of_start(errno),
             None => exit::LOST,
         }
