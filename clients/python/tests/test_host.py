@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import socket
 import subprocess
 import sys
+import time
 from pathlib import Path
 
+import pytest
+
 import leasehold_lock
+from leasehold_lock import _agent
 
 JOB = """
 import leasehold_lock
@@ -34,3 +39,18 @@ def test_a_missing_device_is_named() -> None:
 
     assert ended.stderr.endswith("the agent cannot start without /dev/null\n")
     assert "IndexError" not in ended.stderr
+
+
+def test_a_connection_is_retried_where_a_full_backlog_refuses_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = str(tmp_path / "s")
+    with socket.socket(socket.AF_UNIX) as agent:
+        agent.bind(path)  # refuses connections until it listens
+        monkeypatch.setattr(_agent, "_BACKLOG_PAUSES", (0.0,))
+        monkeypatch.setattr(time, "sleep", lambda _: agent.listen())
+
+        connection, address = _agent.Agent(path).connect()
+
+        connection.close()
+        assert address == path

@@ -10,6 +10,7 @@ import posix
 import struct
 import sys
 import tempfile
+import time
 import weakref
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, suppress
@@ -18,6 +19,10 @@ from ._errors import NoAgent
 from ._program import HOW_TO_INSTALL, find_program
 
 _HAS_ABSTRACT_SOCKETS = sys.platform == "linux"
+
+# While an agent's backlog is full, Linux lets a connection wait. macOS refuses it, as it does for
+# an agent that has exited, so it is tried again after each of these pauses, in seconds.
+_BACKLOG_PAUSES = () if sys.platform == "linux" else (0.01, 0.02, 0.05, 0.1, 0.2, 0.5)
 
 Address = str | bytes
 
@@ -192,6 +197,14 @@ def _inheritable() -> Iterator[int]:
 
 
 def _reach(address: Address) -> Socket:
+    for pause in _BACKLOG_PAUSES:
+        with suppress(ConnectionRefusedError):
+            return _reach_once(address)
+        time.sleep(pause)
+    return _reach_once(address)
+
+
+def _reach_once(address: Address) -> Socket:
     connection = Socket()
     try:
         connection.connect(address)
