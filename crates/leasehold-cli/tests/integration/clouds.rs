@@ -134,7 +134,7 @@ fn the_recipes_for_ci_do_what_they_say() {
     let document = include_str!("../../../../docs/recipes-ci.md");
     for beginning in ["        run: ", "    - "] {
         let commands = document.lines().filter_map(|line| line.strip_prefix(beginning));
-        let script = commands.collect::<Vec<_>>().join("\n");
+        let script = commands.map(|command| format!("({command})\n")).collect::<String>();
         let place = with_programs(&["migrate", "terraform"]);
         let path = format!("{}:{}", place.path("").display(), std::env::var("PATH").unwrap());
         let mut shell = Command::new("bash");

@@ -142,3 +142,30 @@ fn signals_to_the_keeper_do_not_keep_it_from_its_duty() {
     }
     assert_eq!(run.end().code(), Some(8), "{}", place.read("run.err"));
 }
+
+/// GitHub's runner cancels a step by a signal to the step's shell alone.
+#[test]
+fn a_cancelled_step_of_each_github_recipe_signals_its_command_and_frees_the_lock() {
+    let recipes = [
+        include_str!("../../../../docs/recipes.md"),
+        include_str!("../../../../docs/recipes-ci.md"),
+    ];
+    let steps = recipes.iter().flat_map(|text| text.lines());
+    let steps: Vec<&str> = steps.filter_map(|line| line.strip_prefix("        run: ")).collect();
+    assert!(steps.iter().all(|step| step.starts_with("exec leasehold ")), "{steps:?}");
+    let (step, _) = steps.last().unwrap().split_once(" -- ").unwrap();
+    let place = Place::new();
+    let command = "sh -c 'trap \"touch told; exit 1\" TERM; touch up; sleep 300 & wait'";
+    let step = step.replacen("leasehold", env!("CARGO_BIN_EXE_leasehold"), 1);
+    std::fs::write(place.path("step"), format!("{step} -- {command}\n")).unwrap();
+    let mut shell = Command::new("bash");
+    shell.args(["-e", "step"]).current_dir(place.path("")).env("LEASEHOLD_URL", place.url());
+    let mut shell = place.start_command("step", shell);
+    until_exists(&place.path("up"));
+
+    shell.signal("TERM");
+
+    assert_eq!(shell.end().code(), Some(1));
+    assert!(place.path("told").exists());
+    assert_eq!(place.output(&["list", "--json"]).stdout, b"[]\n");
+}
