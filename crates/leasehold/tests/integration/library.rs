@@ -589,3 +589,27 @@ fn the_names_of_earlier_versions_mean_the_same() {
     assert_eq!(serde_json::from_str::<ClaimState>("\"ghost\"").unwrap(), PartyState::Ghost);
     assert!(matches!(Failure::GrantTooLate, Failure::Spent));
 }
+
+#[tokio::test]
+async fn a_read_only_client_sees_locks_and_changes_none() {
+    let writer = Client::connect("memory:read-only").await.unwrap();
+    let reader = Client::builder().read_only(true).connect("memory:read-only").await.unwrap();
+    let guard = writer.semaphore("a", 2).unwrap().acquire().await.unwrap();
+    let claimed = reader.claimed("a", guard.claim()).unwrap();
+
+    let errors = [
+        reader.mutex("b").unwrap().acquire().await.unwrap_err(),
+        reader.revoke("a", true).await.unwrap_err(),
+        reader.resize("a", 3).await.unwrap_err(),
+        claimed.renew(TTL).await.unwrap_err(),
+        claimed.release().await.unwrap_err(),
+    ];
+
+    for error in errors {
+        assert!(
+            error.kind() == ErrorKind::Config && error.to_string().contains("read-only"),
+            "{error}"
+        );
+    }
+    assert_eq!((residue(&reader).await, guard.state()), (1, GuardState::Held));
+}

@@ -16,18 +16,17 @@ fn report(place: &Place, url: &str) -> Report {
 pub fn examine(place: &Place) -> BTreeSet<String> {
     let (postgres, mysql) =
         (PostgresServer::start(), MysqlServer::start_with(&["--log-bin", "--sync-binlog=0"]));
-    mysql.query("CREATE DATABASE app");
-    let [mut ids, more] = [postgres.url(), mysql.url("app")].map(|url| report(place, &url).ids());
-    ids.extend(more);
-    ids
+    mysql.query("CREATE DATABASE app; CREATE DATABASE leasehold");
+    let urls = [postgres.url(), mysql.url("app"), mysql.url("leasehold")];
+    urls.iter().flat_map(|url| report(place, url).ids()).collect()
 }
 
 #[test]
 fn mysql_settings_that_may_lose_locks_are_named_and_mended() {
     let (place, server) =
         (Place::new(), MysqlServer::start_with(&["--log-bin", "--sync-binlog=0"]));
-    server.query("CREATE DATABASE app");
-    let found = report(&place, &server.url("app"));
+    server.query("CREATE DATABASE leasehold");
+    let found = report(&place, &server.url("leasehold"));
     assert_eq!(
         (found.severity("mysql.flush"), found.severity("mysql.binlog")),
         ("danger", "warning")
@@ -35,7 +34,7 @@ fn mysql_settings_that_may_lose_locks_are_named_and_mended() {
     for id in ["mysql.flush", "mysql.binlog"] {
         server.query(found.remedy(id).split('\'').nth(1).unwrap());
     }
-    assert_eq!(report(&place, &server.url("app")).bad(), [""; 0]);
+    assert_eq!(report(&place, &server.url("leasehold")).bad(), [""; 0]);
 }
 
 #[test]

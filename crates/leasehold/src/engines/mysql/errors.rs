@@ -114,7 +114,10 @@ pub(super) fn of_connect(error: MyError, target: &Target) -> Error {
             Error::unavailable(dial::no_connection(place, cause.kind()))
         }
     };
-    told.caused_by(dial::root_cause(&error))
+    match error {
+        MyError::Server(answer) => told.caused_by(answer),
+        error => told.caused_by(dial::root_cause(&error)),
+    }
 }
 
 fn demands_tls(message: &str) -> bool {

@@ -101,8 +101,9 @@ async fn settings(
 ) -> Result<BTreeMap<String, String>, Error> {
     let claims = Claims::new(EventSender::new(|_| {}).and_read_only(read_only));
     let (notifies, schemas, world) = (Arc::default(), OnceLock::new(), world.clone());
-    let target = Arc::new(target);
-    let door = Door { target, claims, client: 0, listens: true, notifies, schemas, world };
+    let (target, has_created) = (Arc::new(target), Default::default());
+    let door =
+        Door { target, claims, client: 0, listens: true, notifies, schemas, has_created, world };
     let door = Arc::new(door);
     let (session, mut work) = door.open().await?;
     // A named statement would stay on a pooler's connection, where it harms others.

@@ -16,11 +16,11 @@ pub(super) fn of_statement(error: PgError, sql: &Sql) -> Error {
 
 /// What it means that `server` has answered with an error.
 fn of_answer(server: &str, error: PgError, sql: &Sql) -> Error {
-    let Some(state) = error.code().cloned() else {
+    let Some(answer) = error.as_db_error().cloned() else {
         return Error::unavailable("the connection was lost").caused_by(error).maybe_done();
     };
     let unavailable = |why: &str| Error::unavailable(format!("{server} {why}"));
-    let told = match state.code() {
+    let told = match answer.code().code() {
         "42P01" | "3F000" => Error::config("the tables are missing").mended_by(sql.set_up()),
         "42501" => Error::permission("the user lacks a right").mended_by(&*sql.grants),
         "25006" => unavailable(
@@ -37,7 +37,7 @@ fn of_answer(server: &str, error: PgError, sql: &Sql) -> Error {
         }
         code => Error::unknown_answer(format!("{server} answered with error {code}")),
     };
-    told.caused_by(dial::root_cause(&error))
+    told.caused_by(answer)
 }
 
 /// True if a statement failed because the tables or their schema do not exist.

@@ -53,8 +53,8 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
         let (target, claims, notifies) =
             (Arc::clone(&target), claims.clone(), Arc::clone(&notifies));
         let (client, world) = (context.client, context.world.clone());
-        let schemas = OnceLock::new();
-        Arc::new(Door { target, claims, client, listens, notifies, schemas, world })
+        let (schemas, has_created) = Default::default();
+        Arc::new(Door { target, claims, client, listens, notifies, schemas, has_created, world })
     };
     let (links, doors) = ([OnceLock::new(), OnceLock::new()], [door(true), door(false)]);
     let store = Postgres { links, doors, world: context.world.clone(), claims: claims.clone() };
@@ -137,7 +137,7 @@ impl RecordStore for Postgres {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let Door { target, schemas, .. } = &*self.doors[0];
+        let Door { target, schemas, has_created, .. } = &*self.doors[0];
         let all = schemas.get().filter(|all| all.contains(',') && !target.chooses_schema);
         let own = &target.sql.schema_name;
         let told = |all: &String| {
@@ -145,7 +145,10 @@ impl RecordStore for Postgres {
                 "this URL's locks are in the schema {own}, and there are locks in {all}, which do not exclude each other: add lock_schema={own} to the URL of every client"
             )
         };
-        all.map(told).into_iter().collect()
+        let harm = "creating the table lock in the schema public: Flyway and Prisma refuse to migrate a new database whose schema is not empty; add lock_schema=leasehold to the URL of all clients at once";
+        let harm =
+            (own == "public" && has_created.load(Ordering::Relaxed)).then(|| harm.to_owned());
+        all.map(told).into_iter().chain(harm).collect()
     }
 
     fn notifies(&self) -> bool {
@@ -273,6 +276,8 @@ struct Door {
     notifies: Arc<AtomicBool>,
     /// The schemas that have tables of locks, as the first connection found them.
     schemas: OnceLock<String>,
+    /// True if this client has created the tables.
+    has_created: AtomicBool,
     world: World,
 }
 
@@ -430,6 +435,7 @@ impl Door {
             }
         }
         created.map_err(|error| errors::of_schema(error, sql))?;
+        self.has_created.store(true, Ordering::Relaxed);
         client.batch_execute(&sql.floor).await.map_err(failed)
     }
 
