@@ -1,0 +1,216 @@
+package leasehold
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+)
+
+const (
+	// firstContact bounds a wait without a timeout for a store that has never answered. Its URL is
+	// probably wrong, and an error is more useful than a process that hangs.
+	firstContact = 10 * time.Second
+	// firstConnect is how long the agent's first attempt to connect may take, whatever the timeout.
+	firstConnect = 2 * time.Second
+	// leastLeft is the time that a grant must have left, or it is checked before the caller gets it.
+	leastLeft = 50 * time.Millisecond
+	// mostStale is how many grants may expire unused, as with a WithMaxHold of a nanosecond.
+	mostStale = 10
+	// mostAttempts is how many agents a request tries if it cannot wait for one to recover.
+	mostAttempts = 3
+)
+
+// verdictWait is how long the agent gets, after a context's deadline, to say "busy" or "unavailable".
+var verdictWait = 100 * time.Millisecond
+
+// An acquisition is one wait for a lock. It survives stale grants and restarts of the agent.
+type acquisition struct {
+	client  *Client
+	request request
+	invalid error
+
+	began, until time.Duration
+	// endsWithContext is true if until is the context's deadline.
+	endsWithContext bool
+	failures, stale int
+}
+
+func (c *Client) acquire(ctx context.Context, target request, opts []Option) (*Hold, error) {
+	a := &acquisition{client: c, request: target, began: now(), until: never}
+	a.request.Do = "acquire"
+	for _, opt := range opts {
+		opt(a)
+	}
+	if permits, ok := a.request.Permits.([]int); ok && (permits[0] < 1 || permits[0] > permits[1]) {
+		a.invalid = errorf(ErrInvalid, "cannot take %d permits of a semaphore with a capacity of %d", permits[0], permits[1])
+	}
+	if a.invalid != nil {
+		return nil, a.invalid
+	}
+	if deadline, ok := ctx.Deadline(); ok {
+		if until := now() + min(time.Until(deadline), longest); until < a.until {
+			a.until, a.endsWithContext = until, true
+		}
+	}
+	for {
+		if err := ctx.Err(); err != nil {
+			return nil, err
+		}
+		if hold, err := a.attempt(ctx); err != nil {
+			return nil, a.withDeadline(err)
+		} else if hold != nil {
+			return hold, nil
+		}
+	}
+}
+
+// attempt sends one request. It returns neither a hold nor an error if another should follow.
+func (a *acquisition) attempt(ctx context.Context) (*Hold, error) {
+	sent := now()
+	if a.until != never {
+		wait := millis(a.until - sent)
+		a.request.Wait = &wait
+	}
+	body, err := a.request.encode()
+	if err != nil {
+		return nil, err
+	}
+	conn, err := a.client.connection()
+	if err != nil {
+		return nil, a.backOff(ctx, err, false)
+	}
+	// The hold is registered first, since its loss may follow the grant at once.
+	hold := newHold(ctx, conn, a.request.names()[0])
+	reply := a.wait(ctx, conn.request(hold.id, body, max(a.until, sent+firstConnect)))
+	if reply.err != nil {
+		conn.cancel(hold.id)
+		if reply.isDisconnect {
+			return nil, a.backOff(ctx, reply.err, conn.lines.Load() > 0)
+		}
+		return nil, reply.err
+	}
+	a.client.noteStoreAnswer(reply)
+	if reply.Busy {
+		conn.forget(hold.id)
+		return nil, a.busy()
+	}
+	return a.accept(ctx, hold, sent, reply)
+}
+
+func (a *acquisition) wait(ctx context.Context, replies <-chan *answer) *answer {
+	var probe <-chan time.Time
+	if a.until == never && !a.client.hasSeenStore.Load() {
+		probe = time.After(a.began + firstContact - now())
+	}
+	for {
+		select {
+		case reply := <-replies:
+			return reply
+		case <-a.client.closed:
+			return &answer{err: ErrClosed}
+		case <-ctx.Done():
+			return a.verdict(ctx, replies)
+		case <-probe:
+			// The request keeps its place in the queue meanwhile.
+			err := a.client.Ping(ctx)
+			if errors.Is(err, ErrUnavailable) && !a.client.hasSeenStore.Load() && len(replies) == 0 {
+				return &answer{err: err}
+			}
+		}
+	}
+}
+
+// verdict returns the result of a wait whose context is done.
+func (a *acquisition) verdict(ctx context.Context, replies <-chan *answer) *answer {
+	if a.endsWithContext && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		select {
+		case reply := <-replies:
+			if reply.Busy || reply.err != nil {
+				return reply
+			}
+			return &answer{err: a.busy()} // granted, but too late
+		case <-time.After(verdictWait):
+		}
+	}
+	return &answer{err: contextError(ctx)}
+}
+
+// accept hands a grant to the caller only if it has time left.
+func (a *acquisition) accept(ctx context.Context, hold *Hold, sent time.Duration, grant *answer) (*Hold, error) {
+	deadline := sent + fromMillis(grant.ForMillis)
+	if deadline-now() < leastLeft {
+		conn, sent := hold.conn, now()
+		reply := await(ctx, conn.request(conn.nextID(), aboutHold("check", hold.id, ""), sent))
+		if reply.err != nil && !reply.isDisconnect {
+			conn.cancel(hold.id)
+			return nil, reply.err
+		}
+		deadline = sent + fromMillis(reply.ForMillis)
+	}
+	if hold.start(grant, deadline, a.request.MaxHold) {
+		if log := a.client.log(); log.Enabled(ctx, slog.LevelDebug) {
+			log.DebugContext(ctx, "leasehold: acquired", "lock", hold.name, "token", grant.Token, "waited", now()-a.began)
+		}
+		return hold, nil
+	}
+	hold.conn.cancel(hold.id)
+	if a.stale++; a.stale < mostStale {
+		return nil, nil
+	}
+	return nil, &LostError{hold.name, ReasonExpired, "each grant expired before it could be used; is WithMaxHold too short?"}
+}
+
+// backOff sleeps before another agent is tried, or returns err if there is no point in that.
+func (a *acquisition) backOff(ctx context.Context, err error, hasAnswered bool) error {
+	until := a.until
+	if until == never && !a.client.hasSeenStore.Load() {
+		until = a.began + firstContact
+	}
+	// A shared agent may be restarting, but a binary that does not start will not start later.
+	mayRecover := hasAnswered || a.client.endpoint.socket != ""
+	left := until - now()
+	a.failures++
+	if !errors.Is(err, ErrUnavailable) || a.failures >= mostAttempts && (left <= 0 || !mayRecover) {
+		return err
+	}
+	select {
+	case <-time.After(min(10*time.Millisecond<<min(a.failures, 6), left)):
+	case <-a.client.closed:
+		return ErrClosed
+	case <-ctx.Done():
+	}
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return err
+	}
+	return nil
+}
+
+func (a *acquisition) busy() error {
+	names := a.request.names()
+	if len(names) > 1 {
+		return errorf(ErrBusy, "the lock %q, or one of the %d requested with it, is busy", names[0], len(names)-1)
+	}
+	return errorf(ErrBusy, "the lock %q is busy", names[0])
+}
+
+// withDeadline makes the error of a wait that lasted until the context's deadline match that too.
+func (a *acquisition) withDeadline(err error) error {
+	isTimeout := errors.Is(err, ErrBusy) || errors.Is(err, ErrUnavailable) && now() >= a.until-time.Millisecond
+	if a.endsWithContext && isTimeout && !errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Errorf("%w: %w", err, context.DeadlineExceeded)
+	}
+	return err
+}
+
+func (c *Client) noteStoreAnswer(reply *answer) {
+	c.hasSeenStore.Store(true)
+	for _, warning := range reply.Warnings {
+		c.log().Warn("leasehold: " + warning)
+	}
+	for _, other := range reply.Capacities {
+		c.log().Warn("leasehold: the lock is in use with another capacity, which counts; 65536 means a read-write lock",
+			"lock", other.Name, "in_use", other.InUse, "wanted", other.Wanted)
+	}
+}

@@ -1,0 +1,117 @@
+package leasehold
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+)
+
+const howToInstall = "put the leasehold binary into the PATH, name it in LEASEHOLD_PROGRAM, or name the socket " +
+	"of a running agent in LEASEHOLD_AGENT; in a Dockerfile: COPY --from=leasehold /usr/bin/leasehold /usr/local/bin/"
+
+// An endpoint is either the socket of a shared agent, or the binary from which to start one.
+type endpoint struct {
+	socket, program string
+}
+
+func findAgent(config clientConfig) (found endpoint, err error) {
+	if config.program == "" {
+		config.socket = cmp.Or(config.socket, os.Getenv("LEASEHOLD_AGENT"))
+	}
+	// Paths are made absolute, since this process may change its directory.
+	if config.socket != "" {
+		found.socket, err = filepath.Abs(config.socket)
+	} else if found.program, err = exec.LookPath(cmp.Or(config.program, os.Getenv("LEASEHOLD_PROGRAM"), "leasehold")); err == nil {
+		found.program, err = filepath.Abs(found.program)
+	}
+	if err != nil {
+		return found, errorf(ErrUnavailable, "no agent found (%v): %s", err, howToInstall)
+	}
+	return found, nil
+}
+
+// A transport carries the lines to and from an agent.
+type transport struct {
+	in  io.ReadCloser
+	out io.WriteCloser
+	// process is nil for a shared agent.
+	process *os.Process
+	// describeEnd says why the agent's output has ended.
+	describeEnd func() string
+}
+
+func (t *transport) kill() {
+	if t.process != nil {
+		_ = t.process.Kill() // it may have exited
+	}
+}
+
+func (e endpoint) open() (*transport, error) {
+	if e.socket == "" {
+		started, err := startAgent(e.program)
+		if err != nil {
+			return nil, errorf(ErrUnavailable, "the agent does not start (%v): %s", err, howToInstall)
+		}
+		return started, nil
+	}
+	socket, err := net.DialTimeout("unix", e.socket, time.Second)
+	if errors.Is(err, os.ErrPermission) {
+		return nil, errorf(ErrPermission, "this user may not use the agent's socket: %v", err)
+	} else if err != nil {
+		return nil, errorf(ErrUnavailable, "no agent listens at the socket: %v", err)
+	}
+	describeEnd := func() string { return "the agent at " + e.socket + " closed the connection" }
+	return &transport{socket, socket, nil, describeEnd}, nil
+}
+
+// startAgent starts an agent on pipes. It leaves this process group by itself, and exits when its
+// input ends, so it outlives this process just long enough to release the locks.
+func startAgent(program string) (*transport, error) {
+	cmd := exec.Command(program, "agent", "--quiet")
+	var stderr firstBytes
+	cmd.Stderr, cmd.WaitDelay = &stderr, time.Second
+	// Not StdoutPipe, which Wait would close before the last answers are read.
+	answers, stdout, err := os.Pipe()
+	if err != nil {
+		return nil, err
+	}
+	defer stdout.Close()
+	cmd.Stdout = stdout
+	requests, err := cmd.StdinPipe()
+	if err == nil {
+		err = cmd.Start()
+	}
+	if err != nil {
+		answers.Close()
+		return nil, err
+	}
+	exited := make(chan struct{})
+	go func() {
+		_ = cmd.Wait() // the result is in ProcessState
+		close(exited)
+	}()
+	describeEnd := func() string {
+		select {
+		case <-exited:
+			return strings.TrimSpace(fmt.Sprintf("the agent %s exited (%v) %s", program, cmd.ProcessState, stderr))
+		case <-time.After(100 * time.Millisecond):
+			return "the agent " + program + " exited"
+		}
+	}
+	return &transport{answers, requests, cmd.Process, describeEnd}, nil
+}
+
+// firstBytes keeps the first kilobyte that is written to it.
+type firstBytes []byte
+
+func (b *firstBytes) Write(p []byte) (int, error) {
+	*b = append(*b, p[:min(len(p), 1024-len(*b))]...)
+	return len(p), nil
+}

@@ -1,0 +1,7 @@
+//go:build !linux
+
+package leasehold
+
+import "time"
+
+func now() time.Duration { return portableNow() }

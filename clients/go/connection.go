@@ -1,0 +1,319 @@
+package leasehold
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// One sweep looks after all calls and holds, so a short hold needs no timer. Patience with the agent
+// is counted in sweeps instead of time, so a pause of this process is not blamed on the agent.
+const (
+	sweepInterval = 500 * time.Millisecond
+	// overdueSweeps is how long a call waits for an answer that is due: 10 s.
+	overdueSweeps = 20
+	// pingSweeps is how long the agent may be silent before it is asked for a sign of life.
+	pingSweeps = 4
+	// frozenSweeps is how long it may be silent before it is replaced.
+	frozenSweeps = 28
+)
+
+// surelyBuffered is how many bytes an empty pipe or socket takes without blocking.
+const surelyBuffered = 512
+
+// A call is a request that waits for its answer.
+type call struct {
+	due     time.Duration
+	overdue int
+	// deliver gets exactly one answer, without the connection's mutex. It must not block.
+	deliver func(*answer)
+}
+
+// A connection multiplexes all requests of a client to one agent. Ids mean nothing outside of it.
+type connection struct {
+	client    *Client
+	transport *transport
+	hasOutput chan struct{}
+	ended     chan struct{}
+
+	lastID  atomic.Uint64
+	version atomic.Int32
+	// lines counts the messages of the agent.
+	lines atomic.Uint64
+
+	// mu may be locked under a hold's mutex, so no hold is called under it.
+	mu      sync.Mutex
+	output  []byte
+	calls   map[uint64]call
+	holds   map[uint64]*Hold // from the request until the loss, or the answer to the release
+	watches map[uint64]func(*answer)
+	err     error
+	// unanswered counts the requests in flight, including those that no call waits for.
+	unanswered int
+}
+
+func openConnection(client *Client) (*connection, error) {
+	hello, err := client.hello.encode()
+	if err != nil {
+		return nil, err
+	}
+	transport, err := client.endpoint.open()
+	if err != nil {
+		return nil, err
+	}
+	c := &connection{
+		client: client, transport: transport,
+		hasOutput: make(chan struct{}, 1), ended: make(chan struct{}),
+		calls: map[uint64]call{}, holds: map[uint64]*Hold{}, watches: map[uint64]func(*answer){},
+	}
+	c.send(c.nextID(), hello, call{due: never, deliver: c.onHello})
+	go c.write()
+	go c.read()
+	go c.sweep()
+	return c, nil
+}
+
+func (c *connection) onHello(reply *answer) {
+	c.version.Store(reply.Version)
+	if reply.err != nil {
+		c.end(reply.err)
+	} else if reply.DefaultStore {
+		go c.client.warnOnce.Do(func() {
+			c.client.log().Warn("leasehold: no store is configured, so locks exclude only this user's processes on this host; pass a URL or set LEASEHOLD_URL")
+		})
+	}
+}
+
+func (c *connection) nextID() uint64 { return c.lastID.Add(1) }
+
+// send writes or queues a request. It never blocks, even if the agent is frozen.
+func (c *connection) send(id uint64, body []byte, pending call) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.err != nil {
+		if pending.deliver != nil {
+			go pending.deliver(&answer{err: c.err, isDisconnect: true})
+		}
+		return
+	}
+	if pending.deliver != nil {
+		c.calls[id] = pending
+	}
+	c.output = appendLine(c.output, id, body)
+	if c.unanswered++; c.unanswered == 1 && len(c.output) <= surelyBuffered {
+		// The agent has read all earlier requests, so this cannot block, and saves waking the writer.
+		_, _ = c.transport.out.Write(c.output) // the reader notices a broken connection
+		c.output = c.output[:0]
+		return
+	}
+	select {
+	case c.hasOutput <- struct{}{}:
+	default:
+	}
+}
+
+// notify sends a request whose answer does not matter.
+func (c *connection) notify(body []byte) { c.send(c.nextID(), body, call{}) }
+
+// request sends a request whose answer is expected by due.
+func (c *connection) request(id uint64, body []byte, due time.Duration) <-chan *answer {
+	replies := make(chan *answer, 1)
+	c.send(id, body, call{due: due, deliver: func(reply *answer) { replies <- reply }})
+	return replies
+}
+
+// await returns the answer, or a stand-in with an error once ctx is done.
+func await(ctx context.Context, replies <-chan *answer) *answer {
+	select {
+	case reply := <-replies:
+		return reply
+	case <-ctx.Done():
+		return &answer{err: contextError(ctx)}
+	}
+}
+
+func (c *connection) write() {
+	var batch []byte
+	for {
+		select {
+		case <-c.hasOutput:
+		case <-c.ended:
+			return
+		}
+		runtime.Gosched() // lets other goroutines add their requests to this write
+		c.mu.Lock()
+		batch, c.output = c.output, batch[:0]
+		c.mu.Unlock()
+		if len(batch) == 0 {
+			continue
+		}
+		if _, err := c.transport.out.Write(batch); err != nil {
+			return // the reader ends the connection, after the agent's last words
+		}
+	}
+}
+
+func (c *connection) read() {
+	// Not a Scanner, whose lines are limited to 64 KB.
+	lines := bufio.NewReaderSize(c.transport.in, 64<<10)
+	for {
+		line, err := lines.ReadBytes('\n')
+		if err != nil {
+			c.end(errorf(ErrUnavailable, "%s", c.transport.describeEnd()))
+			return
+		}
+		reply, err := decode(line)
+		if err != nil {
+			c.end(err)
+			c.transport.kill()
+			return
+		}
+		c.lines.Add(1)
+		c.dispatch(reply)
+	}
+}
+
+func (c *connection) dispatch(reply *answer) {
+	c.mu.Lock()
+	pending, hold, watch := c.calls[reply.ID], c.holds[reply.Lost], c.watches[reply.Watch]
+	if reply.ID != 0 {
+		c.unanswered--
+		delete(c.calls, reply.ID)
+	}
+	c.mu.Unlock()
+	switch {
+	case pending.deliver != nil:
+		pending.deliver(reply)
+	case hold != nil:
+		hold.lose(cmp.Or(reply.Reason, ReasonOther), reply.Why)
+	case watch != nil:
+		watch(reply)
+	}
+}
+
+// sweep also notices deadlines that passed during a suspend, which Go's timers do not count.
+func (c *connection) sweep() {
+	ticker := time.NewTicker(sweepInterval)
+	defer ticker.Stop()
+	var lines uint64
+	for silent := 0; ; {
+		select {
+		case <-ticker.C:
+		case <-c.ended:
+			return
+		}
+		isAnyHeld := c.superviseHolds()
+		isAnyOpen := c.expireCalls()
+		if latest := c.lines.Load(); latest != lines {
+			lines, silent = latest, 0
+		} else if isAnyOpen || silent > 0 {
+			silent++
+		}
+		if silent == pingSweeps {
+			c.notify(aboutHold("check", 1, "")) // 1 is the id of hello, so this changes nothing
+		}
+		// While a hold has time left, the agent may yet recover and keep it.
+		if silent >= frozenSweeps && !isAnyHeld {
+			c.end(errorf(ErrUnavailable, "the agent has stopped answering"))
+			c.transport.kill()
+		}
+		c.closeIfUnused()
+	}
+}
+
+func (c *connection) superviseHolds() (isAnyHeld bool) {
+	c.mu.Lock()
+	holds := slices.Collect(maps.Values(c.holds))
+	c.mu.Unlock()
+	for _, hold := range holds {
+		isAnyHeld = hold.supervise() || isAnyHeld
+	}
+	return isAnyHeld
+}
+
+func (c *connection) expireCalls() (isAnyOpen bool) {
+	var expired []call
+	c.mu.Lock()
+	t := now()
+	for id, pending := range c.calls {
+		if pending.overdue >= overdueSweeps {
+			expired = append(expired, pending)
+			delete(c.calls, id)
+		} else if t > pending.due {
+			pending.overdue++
+			c.calls[id] = pending
+		}
+	}
+	isAnyOpen = len(c.calls)+len(c.watches) > 0
+	c.mu.Unlock()
+	for _, pending := range expired {
+		pending.deliver(&answer{err: errorf(ErrUnavailable, "the store or the agent did not answer within 10 s")})
+	}
+	return isAnyOpen
+}
+
+func (c *connection) remember(hold *Hold) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.holds[hold.id] = hold
+}
+
+func (c *connection) forget(id uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.holds, id)
+	delete(c.watches, id)
+}
+
+// cancel withdraws a wait or a watch, or releases a grant that no caller has seen.
+func (c *connection) cancel(id uint64) {
+	c.forget(id)
+	c.notify(aboutHold("release", id, ""))
+}
+
+// closeIfUnused ends the connection of a closed client, unless that would free a lock.
+func (c *connection) closeIfUnused() {
+	if !isClosed(c.client.closed) {
+		return
+	}
+	c.mu.Lock()
+	isUnused := len(c.holds) == 0
+	c.mu.Unlock()
+	if isUnused {
+		c.end(ErrClosed)
+	}
+}
+
+// end closes the connection. Its holds are lost first, since the agent then frees their locks.
+func (c *connection) end(err error) {
+	c.mu.Lock()
+	if c.err != nil {
+		c.mu.Unlock()
+		return
+	}
+	c.err = err
+	calls, holds := c.calls, slices.Collect(maps.Values(c.holds))
+	c.calls = nil
+	close(c.ended)
+	c.mu.Unlock()
+
+	why := err.Error()
+	if kind := (*kindError)(nil); errors.As(err, &kind) {
+		why = kind.text
+	}
+	for _, hold := range holds {
+		hold.lose(ReasonAgent, why)
+	}
+	c.transport.out.Close()
+	c.transport.in.Close()
+	for _, pending := range calls {
+		pending.deliver(&answer{err: err, isDisconnect: true})
+	}
+}

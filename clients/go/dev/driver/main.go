@@ -1,0 +1,195 @@
+// Driver performs the commands of the client conformance suite, which clients/conformance/README.md
+// describes. Each hold is a call of Hold.Do that lasts until its release command.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"os"
+	"runtime"
+	"strconv"
+	"sync"
+	"time"
+
+	leasehold "github.com/OWNER/leasehold/clients/go"
+)
+
+type command struct {
+	ID, Hold, Capacity  int
+	Do, URL, Name, Kind string
+	Throw, Forget       bool
+	TTL                 *int `json:"ttl_ms"`
+	Wait                *int `json:"wait_ms"`
+	MaxHold             *int `json:"max_hold_ms"`
+	Block               int  `json:"block_ms"`
+}
+
+type message = map[string]any
+
+// A block is an acquire command, from its wait until its release.
+type block struct {
+	ctx    context.Context
+	cancel context.CancelFunc
+	hold   *leasehold.Hold
+	// leave makes the block return an error or nil, and returns the result of Do.
+	leave func(error) error
+}
+
+type driver struct {
+	url    string
+	client *leasehold.Client
+
+	mu     sync.Mutex
+	blocks map[int]*block
+	output *json.Encoder
+}
+
+var errThrown = errors.New("the user's own error")
+
+func main() {
+	slog.SetLogLoggerLevel(slog.LevelError) // most scenes lose a lock
+	d := &driver{blocks: map[int]*block{}, output: json.NewEncoder(os.Stdout)}
+	for input := json.NewDecoder(os.Stdin); ; {
+		var c command
+		if input.Decode(&c) != nil {
+			return
+		}
+		b := d.blocks[c.Hold]
+		if c.Do == "acquire" {
+			b = new(block)
+			b.ctx, b.cancel = context.WithCancel(context.Background())
+			d.blocks[c.ID] = b
+		}
+		go func() {
+			reply := d.perform(c, b)
+			if c.Forget {
+				runtime.GC()
+			}
+			reply["id"] = c.ID
+			d.say(reply)
+		}()
+	}
+}
+
+func (d *driver) say(m message) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.output.Encode(m) != nil {
+		os.Exit(1)
+	}
+}
+
+func (d *driver) perform(c command, b *block) message {
+	var err error
+	switch c.Do {
+	case "connect":
+		d.url = c.URL
+		d.client, err = leasehold.Connect(c.URL)
+		return result(err, message{"result": "ok", "cannot": []string{"fork", "silence"}})
+	case "acquire":
+		return d.acquire(c, b)
+	case "status":
+		time.Sleep(time.Duration(c.Block) * time.Millisecond)
+		return status("ok", b.hold)
+	case "check":
+		err = b.hold.Check()
+		return result(err, status("held", b.hold))
+	case "release":
+		if c.Throw {
+			err = errThrown
+		}
+		return result(b.leave(err), message{"result": "released"})
+	case "cancel":
+		b.cancel()
+	case "close":
+		err = d.client.Close()
+	default:
+		err = errors.New("unknown command " + c.Do)
+	}
+	return result(err, message{"result": "ok"})
+}
+
+func (d *driver) acquire(c command, b *block) message {
+	client, err := d.client, error(nil)
+	if c.Forget {
+		if client, err = leasehold.Connect(d.url); err != nil {
+			return result(err, nil)
+		}
+	}
+	hold, err := lock(b.ctx, client, c)
+	if err != nil {
+		return result(err, nil)
+	}
+	if c.Forget {
+		return status("held", hold)
+	}
+	entered, ending, ended := make(chan struct{}), make(chan error, 1), make(chan error, 1)
+	b.hold, b.leave = hold, func(err error) error { ending <- err; return <-ended }
+	go func() {
+		ended <- hold.Do(context.Background(), func(ctx context.Context, _ *leasehold.Hold) error {
+			close(entered)
+			select {
+			case err := <-ending:
+				return err
+			case <-ctx.Done():
+				d.say(message{"lost": c.ID})
+				return <-ending
+			}
+		})
+	}()
+	select {
+	case <-entered:
+		return status("held", hold)
+	case err := <-ended:
+		return result(err, nil)
+	}
+}
+
+func lock(ctx context.Context, client *leasehold.Client, c command) (*leasehold.Hold, error) {
+	var opts []leasehold.Option
+	add := func(option func(time.Duration) leasehold.Option, ms *int) {
+		if ms != nil {
+			opts = append(opts, option(time.Duration(*ms)*time.Millisecond))
+		}
+	}
+	add(leasehold.WithTTL, c.TTL)
+	add(leasehold.WithTimeout, c.Wait)
+	add(leasehold.WithMaxHold, c.MaxHold)
+	switch c.Kind {
+	case "semaphore":
+		return client.Semaphore(ctx, c.Name, c.Capacity, opts...)
+	case "election":
+		return client.Election(c.Name, opts...).Lead(ctx)
+	default:
+		return client.Lock(ctx, c.Name, opts...)
+	}
+}
+
+func status(result string, hold *leasehold.Hold) message {
+	at := float64(time.Now().UnixMicro()) / 1e6
+	return message{"result": result, "token": strconv.FormatUint(hold.Token(), 10), "at": at, "left_ms": hold.Left().Seconds() * 1000}
+}
+
+func result(err error, success message) message {
+	var lost *leasehold.LostError
+	switch {
+	case err == nil:
+		return success
+	case errors.Is(err, errThrown):
+		return message{"result": "thrown"}
+	case errors.As(err, &lost):
+		return message{"result": "lost", "reason": lost.Reason}
+	case errors.Is(err, leasehold.ErrBusy):
+		return message{"result": "busy"}
+	case errors.Is(err, leasehold.ErrUnavailable):
+		return message{"result": "unavailable", "message": err.Error()}
+	case errors.Is(err, leasehold.ErrInvalid):
+		return message{"result": "invalid"}
+	case errors.Is(err, context.Canceled):
+		return message{"result": "cancelled"}
+	default:
+		return message{"result": "error", "message": err.Error()}
+	}
+}

@@ -1,0 +1,149 @@
+package dev
+
+import (
+	"context"
+	"errors"
+	"regexp"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	leasehold "github.com/OWNER/leasehold/clients/go"
+	"github.com/OWNER/leasehold/clients/go/internal/testkit"
+	"github.com/go-redsync/redsync/v4"
+	"github.com/go-redsync/redsync/v4/redis/redigo"
+	"github.com/gomodule/redigo/redis"
+)
+
+const page = "../../../docs/go.md"
+
+func goBlocks(t *testing.T, path string) (blocks []string) {
+	for _, match := range regexp.MustCompile("(?s)\n```go\n(.*?)```").FindAllStringSubmatch(read(t, path), -1) {
+		blocks = append(blocks, match[1])
+	}
+	if len(blocks) == 0 {
+		t.Fatalf("%s has no Go block", path)
+	}
+	return blocks
+}
+
+func TestEachSnippetOfTheDocumentsIsCompiled(t *testing.T) {
+	squeeze := func(code string) string { return strings.Join(strings.Fields(code), " ") }
+	compiled := squeeze(read(t, "snippets_test.go"))
+
+	// The first block of the page is a whole program, which outside_test.go runs.
+	for _, block := range append(goBlocks(t, page)[1:], goBlocks(t, "../../../README.md")...) {
+		if !strings.Contains(compiled, squeeze(block)) {
+			t.Errorf("snippets_test.go lacks this block:\n%s", block)
+		}
+	}
+}
+
+func TestSnippetsDoWhatThePageSays(t *testing.T) {
+	ctx, client := t.Context(), connect(t, testkit.NewRedis(t).URL())
+	var events []string
+	note := func(event string) job {
+		return func(context.Context) error { events = append(events, event); return nil }
+	}
+
+	ok(t, readme(ctx, client, func(ctx context.Context, _ uint64) error { return note("pay")(ctx) }))
+	ok(t, export(ctx, client, note("export")))
+	ok(t, skipIfBusy(ctx, client, func(ctx context.Context) error {
+		return errors.Join(note("import")(ctx), skipIfBusy(ctx, client, note("second import")))
+	}))
+	ok(t, lead(ctx, client, "node-7", func(term context.Context) error {
+		if events = append(events, "term"); len(events) == 4 {
+			_, err := client.Revoke(ctx, "scheduler")
+			ok(t, err)
+			<-term.Done()
+		}
+		return term.Err()
+	}))
+
+	if got := strings.Join(events, ", "); got != "pay, export, import, term, term" {
+		t.Error(got)
+	}
+}
+
+// bothLibraries returns clients of one server, set up as the page says for a migration.
+func bothLibraries(t *testing.T) (*redsync.Redsync, *leasehold.Client) {
+	server := testkit.NewRedis(t)
+	// redigo compiles in a fraction of the time of go-redis, which the benchmark uses.
+	pool := &redis.Pool{Dial: func() (redis.Conn, error) { return redis.Dial("tcp", server.Addr) }}
+	t.Cleanup(func() { pool.Close() })
+	return redsync.New(redigo.NewPool(pool)), connect(t, server.URL()+"/0?prefix=")
+}
+
+func TestRedsyncAndLeaseholdExcludeEachOther(t *testing.T) {
+	rs, client := bothLibraries(t)
+	ctx, old := t.Context(), rs.NewMutex("order:7", redsync.WithExpiry(time.Hour))
+
+	ok(t, payWithRedsync(ctx, rs, func(context.Context) error {
+		if _, err := client.TryLock(ctx, "order:7"); !errors.Is(err, leasehold.ErrBusy) {
+			t.Errorf("while redsync held the lock, TryLock gave %v", err)
+		}
+		lock, err := client.Inspect(ctx, "order:7")
+		if len(lock.Holders) != 1 || lock.Holders[0].Foreign == "" {
+			t.Errorf("Inspect does not show the lock of redsync: %+v", lock)
+		}
+		return err
+	}))
+	ok(t, payWithLeasehold(ctx, client, func(context.Context) error {
+		if taken := new(*redsync.ErrTaken); !errors.As(old.TryLock(), taken) {
+			t.Error("redsync did not find the lock taken")
+		}
+		return nil
+	}))
+}
+
+func TestLateUnlockOfRedsyncLeavesOurLockAlone(t *testing.T) {
+	rs, client := bothLibraries(t)
+	old := rs.NewMutex("order:7", redsync.WithExpiry(4*time.Second), redsync.WithTimeoutFactor(1))
+	ok(t, old.Lock())
+	hold, err := client.Lock(t.Context(), "order:7")
+	ok(t, err)
+
+	unlocked, _ := old.Unlock()
+
+	if unlocked {
+		t.Error("redsync deleted the lock of Leasehold")
+	}
+	ok(t, hold.Release())
+}
+
+func TestOldAndNewProcessesShareACounter(t *testing.T) {
+	rs, client := bothLibraries(t)
+	const pairs, turns = 2, 10
+	var counter atomic.Int64
+	add := func(context.Context) error {
+		before := counter.Load()
+		time.Sleep(2 * time.Millisecond)
+		counter.Store(before + 1)
+		return nil
+	}
+
+	var group sync.WaitGroup
+	for range pairs {
+		group.Go(func() {
+			for range turns {
+				if err := payWithLeasehold(t.Context(), client, add); err != nil {
+					t.Error(err)
+				}
+			}
+		})
+		group.Go(func() {
+			for done, end := 0, time.Now().Add(testkit.Limit); done < turns && time.Now().Before(end); {
+				if payWithRedsync(t.Context(), rs, add) == nil { // it gives up after 32 tries
+					done++
+				}
+			}
+		})
+	}
+	group.Wait()
+
+	if got := counter.Load(); got != 2*pairs*turns {
+		t.Errorf("the counter is %d, want %d", got, 2*pairs*turns)
+	}
+}

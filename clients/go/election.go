@@ -1,0 +1,92 @@
+package leasehold
+
+import (
+	"context"
+	"iter"
+	"slices"
+)
+
+// An Election is a mutex whose holder leads, and is known to the other processes by its label.
+type Election struct {
+	client *Client
+	name   string
+	opts   []Option
+}
+
+// Election returns the election called name. The options apply to each [Election.Lead].
+func (c *Client) Election(name string, opts ...Option) *Election {
+	return &Election{c, name, slices.Clone(opts)}
+}
+
+// Lead waits until this process leads, as [Client.Lock] does. The term lasts as long as the hold.
+func (e *Election) Lead(ctx context.Context) (*Hold, error) {
+	return e.client.Lock(ctx, e.name, e.opts...)
+}
+
+// Leader returns the current leader, or nil if there is none.
+func (e *Election) Leader(ctx context.Context) (*ClaimInfo, error) {
+	lock, err := e.client.Inspect(ctx, e.name)
+	return leaderOf(lock), err
+}
+
+// Watch yields the current leader and each that follows, or nil while there is none. A slow consumer
+// skips to the latest. A watch that has begun outlasts an outage of the store, and begins again if the
+// agent exits. The sequence ends after an error, which is ctx.Err() once ctx is done.
+func (e *Election) Watch(ctx context.Context) iter.Seq2[*ClaimInfo, error] {
+	return func(yield func(*ClaimInfo, error) bool) {
+		for {
+			if again, err := e.watch(ctx, yield); err != nil {
+				yield(nil, err)
+				return
+			} else if !again {
+				return
+			}
+		}
+	}
+}
+
+// watch follows the lock on one connection, and reports whether to go on with another.
+func (e *Election) watch(ctx context.Context, yield func(*ClaimInfo, error) bool) (again bool, err error) {
+	body, err := (&request{Do: "watch", Name: &e.name}).encode()
+	if err != nil {
+		return false, err
+	}
+	conn, err := e.client.connection()
+	if err != nil {
+		return false, err
+	}
+	id, latest := conn.nextID(), make(chan *answer, 1)
+	conn.mu.Lock()
+	conn.watches[id] = func(change *answer) {
+		select {
+		case <-latest:
+		default:
+		}
+		latest <- change
+	}
+	conn.mu.Unlock()
+	defer conn.cancel(id)
+
+	reply := await(ctx, conn.request(id, body, now()+firstConnect))
+	for reply.err == nil && yield(leaderOf(reply.Lock.info()), nil) {
+		select {
+		case reply = <-latest:
+		case <-conn.ended:
+			return true, nil
+		case <-e.client.closed:
+			return false, ErrClosed
+		case <-ctx.Done():
+			return false, ctx.Err()
+		}
+	}
+	return false, reply.err
+}
+
+func leaderOf(lock LockInfo) *ClaimInfo {
+	for _, holder := range lock.Holders {
+		if holder.State == "live" {
+			return &holder
+		}
+	}
+	return nil
+}

@@ -1,0 +1,27 @@
+package leasehold
+
+import (
+	"os"
+	"time"
+)
+
+// On a busy machine, the agent may need longer than users would wait.
+func init() { verdictWait = 30 * time.Second }
+
+// OwnAgent returns the agent that the client has started last.
+func (c *Client) OwnAgent() *os.Process {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.conn == nil {
+		return nil
+	}
+	return c.conn.transport.process
+}
+
+// SkipToDeadline has the effect of a suspend, after which the clock has moved on but no timer has.
+func (h *Hold) SkipToDeadline() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	skip := h.deadline - now()
+	h.deadline, h.checkAt = h.deadline-skip, h.checkAt-skip
+}

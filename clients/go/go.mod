@@ -1,0 +1,3 @@
+module github.com/OWNER/leasehold/clients/go
+
+go 1.24

@@ -1,0 +1,115 @@
+package leasehold
+
+import (
+	"context"
+	"errors"
+	"time"
+)
+
+// LockInfo describes a lock, as `leasehold inspect` does.
+type LockInfo struct {
+	Name    string
+	Holders []ClaimInfo
+	Waiters []ClaimInfo // in queue order
+	Permits int         // the capacity: 65536 for a read-write lock, 0 for a mutex or a free lock
+}
+
+// ClaimInfo describes a holder or a waiter. A field is zero if the store does not know it. On Redis,
+// Token, Host, PID, Program and Label appear up to a second after the grant.
+type ClaimInfo struct {
+	Claim     string // see Hold.Claim
+	Foreign   string // the stored value, if this is another library's lock
+	Token     uint64
+	State     string // live, detached, cooldown, revoked or unreachable
+	Host      string
+	PID       int
+	Program   string
+	Label     string
+	Permits   int           // how many it holds or waits for
+	Since     time.Duration // how long it has held or waited
+	LeaseLeft time.Duration // the time left of its lease, or of its place in the queue
+}
+
+type wireLock struct {
+	Name             string
+	Holders, Waiters []wireClaim
+	Permits          int
+}
+
+type wireClaim struct {
+	ClaimInfo
+	SinceMillis     int64 `json:"since_ms"`
+	LeaseLeftMillis int64 `json:"lease_left_ms"`
+}
+
+func (w wireLock) info() LockInfo {
+	convert := func(claims []wireClaim) (infos []ClaimInfo) {
+		for _, claim := range claims {
+			claim.Since, claim.LeaseLeft = fromMillis(claim.SinceMillis), fromMillis(claim.LeaseLeftMillis)
+			infos = append(infos, claim.ClaimInfo)
+		}
+		return infos
+	}
+	return LockInfo{w.Name, convert(w.Holders), convert(w.Waiters), w.Permits}
+}
+
+// List returns every lock that has a holder or a waiter, sorted by name. On Redis, a lock may
+// appear up to a second after its grant.
+func (c *Client) List(ctx context.Context) ([]LockInfo, error) {
+	reply := c.ask(ctx, request{Do: "list"}, mostAttempts)
+	var locks []LockInfo
+	for _, lock := range reply.Locks {
+		locks = append(locks, lock.info())
+	}
+	return locks, reply.err
+}
+
+// Inspect returns the holders and waiters of a lock.
+func (c *Client) Inspect(ctx context.Context, name string) (LockInfo, error) {
+	reply := c.ask(ctx, request{Do: "inspect", Name: &name}, mostAttempts)
+	return reply.Lock.info(), reply.err
+}
+
+// Ping returns nil if the agent and the store answer.
+func (c *Client) Ping(ctx context.Context) error {
+	_, err := c.Inspect(ctx, "leasehold-ping")
+	return err
+}
+
+// Revoke force-releases a lock, and returns the number of holders that lost it. Waiters get the lock
+// once these have released it, or their leases have expired.
+func (c *Client) Revoke(ctx context.Context, name string) (int, error) {
+	reply := c.ask(ctx, request{Do: "revoke", Name: &name}, 1)
+	return reply.Revoked, reply.err
+}
+
+// Resize changes the capacity of a semaphore that is in use, and returns the earlier capacity. If no
+// client uses the semaphore, it changes nothing and returns zero.
+func (c *Client) Resize(ctx context.Context, name string, capacity int) (int, error) {
+	reply := c.ask(ctx, request{Do: "resize", Name: &name, Permits: capacity}, 1)
+	return reply.Before, reply.err
+}
+
+// ask performs a request that holds nothing. If the agent exits meanwhile, it tries up to attempts.
+func (c *Client) ask(ctx context.Context, r request, attempts int) *answer {
+	body, err := r.encode()
+	if err != nil {
+		return &answer{err: err}
+	}
+	for ; ; attempts-- {
+		if err := ctx.Err(); err != nil {
+			return &answer{err: err}
+		}
+		conn, err := c.connection()
+		if err != nil {
+			return &answer{err: err}
+		}
+		reply := await(ctx, conn.request(conn.nextID(), body, now()+firstConnect))
+		if reply.err == nil {
+			c.hasSeenStore.Store(true)
+		}
+		if attempts == 1 || !reply.isDisconnect || !errors.Is(reply.err, ErrUnavailable) {
+			return reply
+		}
+	}
+}

@@ -1,0 +1,127 @@
+package leasehold
+
+import (
+	"log/slog"
+	"time"
+)
+
+// A ClientOption configures [Connect].
+type ClientOption func(*clientConfig)
+
+type clientConfig struct {
+	socket, program, fallback, label string
+	logger                           *slog.Logger
+}
+
+// WithAgent uses the shared agent that listens at socket. The default is $LEASEHOLD_AGENT.
+func WithAgent(socket string) ClientOption {
+	return func(c *clientConfig) { c.socket = socket }
+}
+
+// WithProgram starts an agent from this binary, even if $LEASEHOLD_AGENT is set. The default is
+// $LEASEHOLD_PROGRAM, or else leasehold in the PATH.
+func WithProgram(path string) ClientOption {
+	return func(c *clientConfig) { c.program = path }
+}
+
+// WithFallback names a database that serves while Redis is down, or "none". The default is
+// $LEASEHOLD_FALLBACK.
+func WithFallback(url string) ClientOption {
+	return func(c *clientConfig) { c.fallback = url }
+}
+
+// WithClientLabel sets the default of [WithLabel].
+func WithClientLabel(label string) ClientOption {
+	return func(c *clientConfig) { c.label = label }
+}
+
+// WithLogger sets the logger, which gets losses and misconfigurations as warnings, and each acquire
+// and release at the debug level. The default is [slog.Default].
+func WithLogger(logger *slog.Logger) ClientOption {
+	return func(c *clientConfig) { c.logger = logger }
+}
+
+// An Option configures one acquire, of any kind of lock.
+type Option func(*acquisition)
+
+// WithTimeout bounds the wait, after which the error is [ErrBusy] or [ErrUnavailable]. Zero or less
+// does not wait. By default, only the context bounds the wait.
+func WithTimeout(timeout time.Duration) Option {
+	return func(a *acquisition) { a.until = a.began + min(max(timeout, 0), longest) }
+}
+
+// WithTTL sets how long the lock outlives a crashed host: 400 ms to 24 h. The lock is renewed, so the
+// TTL does not limit the work. Zero means the default, 30 s.
+func WithTTL(ttl time.Duration) Option {
+	return func(a *acquisition) { a.request.TTL = a.millis("WithTTL", ttl) }
+}
+
+// WithMaxHold makes the lock expire this long after the grant, even if the work goes on. The
+// default, zero, is no limit.
+func WithMaxHold(limit time.Duration) Option {
+	return func(a *acquisition) {
+		a.request.MaxHold = nil
+		if ms := a.millis("WithMaxHold", limit); ms > 0 {
+			a.request.MaxHold = &ms
+		}
+	}
+}
+
+// WithMinHold keeps a released lock in cooldown until this long after the grant, so that a short
+// scheduled job does not run once on each host. The default is zero.
+func WithMinHold(span time.Duration) Option {
+	return func(a *acquisition) {
+		ms := a.millis("WithMinHold", span)
+		a.request.MinHold = &ms
+	}
+}
+
+// WithLockDelay keeps the lock in cooldown for this long after a loss or the exit of this process,
+// so that in-flight writes can finish. The default is zero.
+func WithLockDelay(delay time.Duration) Option {
+	return func(a *acquisition) { a.request.LockDelay = a.millis("WithLockDelay", delay) }
+}
+
+// WithReplicas sets how many Redis replicas must have the lock before it counts as held. The default
+// is zero.
+func WithReplicas(replicas int) Option {
+	return func(a *acquisition) { a.request.Replicas = replicas }
+}
+
+// WithFsync requires that Redis has written the lock to disk before it counts as held.
+func WithFsync() Option {
+	return func(a *acquisition) { a.request.Fsync = true }
+}
+
+// WithLabel sets free-form text of up to 256 bytes, which others see as [ClaimInfo.Label].
+func WithLabel(label string) Option {
+	return func(a *acquisition) { a.request.Label = label }
+}
+
+// WithPermits sets how many permits [Client.Semaphore] takes. The default is one.
+func WithPermits(permits int) Option {
+	return func(a *acquisition) {
+		if both, ok := a.request.Permits.([]int); ok {
+			both[0] = permits
+		} else {
+			a.invalid = errorf(ErrInvalid, "WithPermits applies only to a semaphore")
+		}
+	}
+}
+
+// WithShared makes [Client.LockAll] take read locks (true) or write locks (false).
+func WithShared(shared bool) Option {
+	return func(a *acquisition) {
+		if a.request.Names == nil {
+			a.invalid = errorf(ErrInvalid, "WithShared applies only to LockAll; use ReadLock or WriteLock")
+		}
+		a.request.Shared = &shared
+	}
+}
+
+func (a *acquisition) millis(option string, span time.Duration) int64 {
+	if span < 0 {
+		a.invalid = errorf(ErrInvalid, "%s must not be negative, got %v", option, span)
+	}
+	return millis(span)
+}
