@@ -28,6 +28,7 @@ jobs:
           done
           grep -Fx "  <version>${GITHUB_REF_NAME#v}</version>" clients/java/pom.xml
           grep -F "github.com/$GITHUB_REPOSITORY<" clients/java/pom.xml
+          grep -Fx "module github.com/$GITHUB_REPOSITORY/clients/go" clients/go/go.mod
           grep -Fx "  \"version\": \"${GITHUB_REF_NAME#v}\"," clients/node/package.json
           grep -F "github.com/$GITHUB_REPOSITORY.git" clients/node/package.json
       - uses: actions/setup-node@v5
@@ -41,6 +42,10 @@ jobs:
           java-version: |
             25
             17
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: clients/go/dev/go.mod
+          cache: false
       - name: Allow user namespaces, in which some tests hide a part of the system
         run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
       - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt
@@ -251,5 +256,22 @@ jobs:
           path: files
           merge-multiple: true
       - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --generate-notes files/*
+        env:
+          GH_TOKEN: ${{ github.token }}
+
+  # Go finds the version of a module in a subdirectory by a tag with that directory as its prefix.
+  go:
+    needs: files
+    if: github.event_name == 'push'
+    runs-on: ubuntu-24.04
+    environment: release
+    permissions:
+      contents: write
+    steps:
+      - name: Tag the Go module, unless this commit has the tag already
+        run: |
+          tag=tags/clients/go/$GITHUB_REF_NAME
+          gh api "repos/$GITHUB_REPOSITORY/git/refs" --raw-field "ref=refs/$tag" --raw-field "sha=$GITHUB_SHA" ||
+            test "$(gh api "repos/$GITHUB_REPOSITORY/git/ref/$tag" --jq .object.sha)" = "$GITHUB_SHA"
         env:
           GH_TOKEN: ${{ github.token }}
