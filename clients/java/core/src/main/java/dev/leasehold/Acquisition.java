@@ -23,6 +23,9 @@ final class Acquisition {
   /** A grant with less time left is checked before user code starts. */
   private static final long LEAST_LEFT = 50 * Clock.MILLISECOND;
 
+  /** A shorter timeout may be over before a healthy store has answered. */
+  private static final long SHORT_TIMEOUT = Clock.SECOND;
+
   /** How many grants may expire unused, as with a lease of a millisecond. */
   private static final int MOST_STALE = 10;
 
@@ -47,6 +50,7 @@ final class Acquisition {
   // One attempt follows the other, so these have one user at a time.
   private int staleGrants;
   private int restarts;
+  private boolean hasTriedAgain;
   private long pause = 25 * Clock.MILLISECOND;
 
   Acquisition(Client client, String name, LockOptions options) {
@@ -171,7 +175,9 @@ final class Acquisition {
       current = hold;
       long sent = Clock.now();
       String wait =
-          until == Clock.NEVER ? "" : ",\"wait_ms\":" + Clock.millis(Math.max(until - sent, 0));
+          until == Clock.NEVER
+              ? ""
+              : ",\"wait_ms\":" + (hasTriedAgain ? 0 : Clock.millis(Math.max(until - sent, 0)));
       hold.request(fields + wait, until, answer -> onAnswer(connection, hold, sent, answer));
     } catch (IllegalStateException closed) {
       result.completeExceptionally(closed);
@@ -235,11 +241,22 @@ final class Acquisition {
   }
 
   private void onError(Connection connection, LeaseholdException error) {
-    if (!(error instanceof UnavailableException && connection.hasEnded())) {
+    long timeout = options.timeoutNanos();
+    if (!(error instanceof UnavailableException)) {
       result.completeExceptionally(error);
-      return;
+    } else if (connection.hasEnded()) {
+      reconnect(connection, error);
+    } else if (timeout > 0 && timeout < SHORT_TIMEOUT && !hasTriedAgain) {
+      // The second attempt is a non-blocking acquire, which waits for the store's answer.
+      hasTriedAgain = true;
+      attempt();
+    } else {
+      result.completeExceptionally(error);
     }
-    long limit = until == Clock.NEVER && !client.hasSeenStore() ? began + FIRST_CONTACT : until;
+  }
+
+  private void reconnect(Connection connection, LeaseholdException error) {
+    long limit = (until == Clock.NEVER && !client.hasSeenStore()) ? began + FIRST_CONTACT : until;
     long left = limit - Clock.now();
     boolean wasServing = connection.version() > 0;
     // A shared agent may be restarting, but a binary that does not start will not start later.

@@ -84,6 +84,13 @@ final class Connection {
     send("\"do\":\"release\",\"hold\":" + id, onAnswer);
   }
 
+  /** The agent never answers a watch that is cancelled before its first answer. */
+  void cancelWatch(long id) {
+    watches.remove(id);
+    calls.remove(id);
+    release(id, answer -> {});
+  }
+
   Map<Long, AgentHold> holds() {
     return holds;
   }

@@ -32,8 +32,7 @@ final class LeaderWatch extends BackgroundLoop {
         call(() -> listener.accept(Election.leaderOf(LockInfo.of(change.object("lock")))));
       }
     } finally {
-      connection.watches().remove(id);
-      connection.release(id, answer -> {});
+      connection.cancelWatch(id);
     }
   }
 }

@@ -1,9 +1,13 @@
 package dev.leasehold;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static java.util.concurrent.TimeUnit.SECONDS;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import java.net.InetAddress;
+import java.net.Socket;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
@@ -59,6 +63,22 @@ class StoresTest extends Fixture {
 
     assertThat(lock.tryLock(2 * LIMIT, SECONDS)).isTrue();
     lock.unlock();
+  }
+
+  @Test
+  void aTimeoutShorterThanTheRoundTripIsNoOutage() throws Exception {
+    Redis redis = closing(Redis.start());
+    Leasehold locks = client(redis.url());
+    locks.acquire(name + "held");
+
+    for (String suffix : List.of("free", "held")) {
+      try (Socket server = new Socket(InetAddress.getLoopbackAddress(), redis.port)) {
+        server.getOutputStream().write("CLIENT PAUSE 200\r\n".getBytes(UTF_8));
+        assertThat(server.getInputStream().read()).isEqualTo('+');
+      }
+      assertThat(locks.getLock(name + suffix).tryLock(1, MILLISECONDS))
+          .isEqualTo(suffix.equals("free"));
+    }
   }
 
   @Test
