@@ -2,7 +2,6 @@
 
 use crate::process::{Folder, Process, free_port, text_of, wait_until};
 use rustix::process::Signal;
-use std::net::TcpListener;
 use std::process::Command;
 
 /// A server that ends when this is dropped.
@@ -26,11 +25,7 @@ impl EtcdServer {
 
     /// Starts several servers that elect a leader.
     pub fn cluster(members: usize, options: &[&str]) -> Vec<EtcdServer> {
-        let listeners: Vec<_> =
-            (0..members * 2).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let ports: Vec<u16> =
-            listeners.iter().map(|listener| listener.local_addr().unwrap().port()).collect();
-        drop(listeners);
+        let ports: Vec<u16> = (0..members * 2).map(|_| free_port()).collect();
         let url = |port: u16| format!("http://127.0.0.1:{port}");
         let all: Vec<String> =
             (0..members).map(|n| format!("n{n}={}", url(ports[2 * n + 1]))).collect();

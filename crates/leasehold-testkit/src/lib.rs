@@ -20,5 +20,6 @@ pub mod redis;
 pub mod rounds;
 #[cfg(feature = "redis-client")]
 pub mod sentinel;
+pub mod skip;
 pub mod web;
 pub mod zookeeper;

@@ -1,12 +1,15 @@
 //! Server processes and their folders, which end with the test process, however it ends.
 
 use rustix::process::{Pid, Signal, kill_process};
+use std::collections::VecDeque;
+use std::hash::{BuildHasher, RandomState};
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
-use std::ops::Deref;
+use std::net::{TcpListener, UdpSocket};
+use std::ops::{Deref, Range};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Mutex;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -121,9 +124,25 @@ impl Deref for Folder {
     }
 }
 
-/// A loopback port that is free now.
+/// Returns a loopback port that is free, and that no other test will take.
+///
+/// The port lies below the range that the system gives to outgoing connections. A UDP socket with the
+/// same number reserves it among all test processes, also while its server is stopped.
 pub fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+    const PORTS: Range<u64> = 12_000..32_000;
+    const MOST_RESERVED: usize = 200;
+    static RESERVED: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
+    loop {
+        let random = RandomState::new().hash_one(0);
+        let port = u16::try_from(PORTS.start + random % (PORTS.end - PORTS.start)).unwrap();
+        let Ok(reservation) = UdpSocket::bind(("127.0.0.1", port)) else { continue };
+        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+            let mut reserved = RESERVED.lock().unwrap();
+            reserved.push_front(reservation);
+            reserved.truncate(MOST_RESERVED);
+            return port;
+        }
+    }
 }
 
 /// Waits until `is_so`.

@@ -1,9 +1,9 @@
 //! A private ZooKeeper server, or several that form an ensemble.
 
-use crate::process::{Folder, Process, text_of, wait_until};
+use crate::process::{Folder, Process, free_port, text_of, wait_until};
 use rustix::process::Signal;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::time::Duration;
 
 /// A server that ends when this is dropped.
@@ -26,11 +26,7 @@ impl ZookeeperServer {
 
     /// Starts several servers that elect a leader.
     pub fn ensemble(members: usize, settings: &str) -> Vec<ZookeeperServer> {
-        let listeners: Vec<_> =
-            (0..members * 3).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let ports: Vec<u16> =
-            listeners.iter().map(|listener| listener.local_addr().unwrap().port()).collect();
-        drop(listeners);
+        let ports: Vec<u16> = (0..members * 3).map(|_| free_port()).collect();
         let member =
             |n: usize| format!("server.{n}=127.0.0.1:{}:{}\n", ports[3 * n + 1], ports[3 * n + 2]);
         let all: String =

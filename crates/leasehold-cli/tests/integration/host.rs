@@ -2,6 +2,7 @@
 
 use crate::support::server::Server;
 use crate::support::{Place, code, err, out, send, until};
+use leasehold_testkit::skip;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
@@ -134,7 +135,9 @@ fn a_process_that_cannot_be_killed_is_told_while_it_keeps_the_lock() {
     let leave = "setpriv --reuid=1234 --clear-groups sleep 300 & echo $!; \
         until grep -q 'Uid:.1234' /proc/$!/status; do sleep 0.05; done";
     let words = ["run", "a", "--grace", "100ms", "--", "sh", "-c", leave];
-    let Some(run) = leasehold_beside_others(&place, &words) else { return };
+    let Some(run) = leasehold_beside_others(&place, &words) else {
+        return skip::because("only root can start a process of another user");
+    };
 
     let mut run = place.start_command("run", run);
 
@@ -151,7 +154,9 @@ fn a_command_that_takes_no_signal_of_this_user_is_told() {
     let place = Place::new();
     let job = ["setpriv", "--reuid=1234", "--clear-groups", "sh", "-c", "echo $$; exec sleep 300"];
     let words = [&["run", "a", "--"][..], &job].concat();
-    let Some(run) = leasehold_beside_others(&place, &words) else { return };
+    let Some(run) = leasehold_beside_others(&place, &words) else {
+        return skip::because("only root can start a process of another user");
+    };
     let mut run = place.start_command("run", run);
     let pid = until("the command", || place.read("run.out").trim().parse().ok());
 
@@ -169,9 +174,8 @@ fn what_root_makes_in_the_home_of_a_user_belongs_to_that_user() {
     let place = Place::new();
     let home = place.path("state");
     fs::create_dir(&home).unwrap();
-    // Only root can give a directory away.
     if chown(&home, Some(1234), Some(1234)).is_err() {
-        return;
+        return skip::because("only root can give a directory away");
     }
 
     let output = script(&place, "$LEASEHOLD run a -- true");

@@ -1,6 +1,7 @@
 //! `leasehold run`: the command's environment, its output, and the exit codes.
 
 use crate::support::{Place, code, err, out, until, until_exists};
+use leasehold_testkit::process::free_port;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
@@ -365,7 +366,7 @@ fn a_user_without_rights_to_the_store_is_77() {
 #[test]
 fn a_store_that_is_down_is_69_when_the_wait_ends() {
     let place = Place::new();
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = free_port();
     let url = format!("redis://u:secret@127.0.0.1:{port}");
     let begun = Instant::now();
     let output = place.output(&["run", "a", "--url", &url, "--wait", "0s", "--", "true"]);

@@ -1,6 +1,7 @@
 //! Signals: passed on to the command in every phase, and they end a wait.
 
 use crate::support::{Place, until, until_exists};
+use leasehold_testkit::process::free_port;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -101,7 +102,7 @@ fn a_signal_ends_the_wait_at_once_and_withdraws_the_claim() {
 #[test]
 fn a_signal_ends_the_wait_for_a_store_that_is_down() {
     let place = Place::new();
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = free_port();
     let mut waiter = place.start(
         "waiter",
         &["run", "a", "--url", &format!("redis://127.0.0.1:{port}"), "--", "true"],

@@ -6,8 +6,8 @@ use crate::support::redis::RedisServer;
 use futures_util::future::join_all;
 use leasehold::engine::ClaimState;
 use leasehold::{Client, Durability, ErrorKind, Guard};
+use leasehold_testkit::process::free_port;
 use leasehold_wire::slot;
-use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 const TTL: Duration = Duration::from_secs(30);
@@ -378,7 +378,7 @@ async fn nodes_that_prefer_host_names_and_have_none_are_found() {
 async fn a_cluster_that_gives_out_inner_addresses_is_told_from_one_that_is_down() {
     let node = RedisCluster::start_node();
     node.query::<()>(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
-    let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
+    let nobody = free_port().to_string();
     node.query::<()>(&["CONFIG", "SET", "cluster-announce-port", &nobody]);
 
     let error = Client::connect(&format!("redis+cluster://127.0.0.1:{}", node.port())).await;

@@ -8,6 +8,7 @@ use leasehold::engine::{ClaimState, Operation, Request};
 use leasehold::engines::redis::RedisOptions;
 use leasehold::{ErrorKind, ResourceName};
 use leasehold_core::{ClaimReply, LeaseSpan, ReleaseMode, ReleaseReply, RenewReply};
+use leasehold_testkit::process::free_port;
 use std::collections::HashSet;
 use std::io::{self, Read, Write};
 use std::net::TcpListener;
@@ -490,7 +491,7 @@ async fn a_node_of_a_cluster_is_refused_before_a_lock_is_taken_there() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_there_and_a_wrong_database_are_told_at_connect() {
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = free_port();
     let error = Client::try_join(&format!("redis://127.0.0.1:{port}")).await.err().unwrap();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert_eq!(

@@ -8,8 +8,8 @@ use leasehold_testkit::etcd::EtcdServer;
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
 use leasehold_testkit::process::Folder;
+use leasehold_testkit::process::free_port;
 use leasehold_testkit::zookeeper::ZookeeperServer;
-use std::net::TcpListener;
 use std::process::Command;
 
 /// A certificate authority of the test's own, and a key pair for `localhost`.
@@ -61,7 +61,7 @@ async fn serves_those_who_can_verify_it(url: &str) {
 /// A server, and the port where it takes TLS. It asks clients for a certificate unless told
 /// otherwise.
 fn redis_with(certificates: &Certificates, more: &[&str]) -> (RedisServer, u16) {
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = free_port();
     let [key, certificate, ca] =
         ["server.key", "server.crt", "ca.crt"].map(|file| certificates.path(file));
     let options =
@@ -291,7 +291,7 @@ async fn zookeeper_over_tls() {
         [std::fs::read(key).unwrap(), std::fs::read(certificate).unwrap()].concat(),
     )
     .unwrap();
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = free_port();
     let factory = "serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory";
     let tls = format!(
         "secureClientPort={port}\nssl.keyStore.location={both}\nssl.trustStore.location={both}\nssl.clientAuth=none"

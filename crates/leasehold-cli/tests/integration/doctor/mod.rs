@@ -7,6 +7,7 @@ mod trouble;
 
 use crate::support::server::Server;
 use crate::support::{Place, code, err, out, until};
+use leasehold_testkit::process::free_port;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
@@ -386,7 +387,7 @@ fn a_server_that_cannot_save_its_data_is_told() {
 fn a_sentinel_is_told() {
     let place = Place::new();
     fs::write(place.path("sentinel.conf"), "").unwrap();
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = free_port();
     let mut command = Command::new("redis-server");
     command.arg(place.path("sentinel.conf")).args([
         "--sentinel",
@@ -743,7 +744,7 @@ fn a_certificate_that_is_not_trusted_is_told_and_one_that_is_serves() {
         .output()
         .unwrap();
     assert!(made.status.success(), "{made:?}");
-    let tls_port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let tls_port = free_port();
     let words =
         ["--tls-port", &tls_port.to_string(), "--tls-auth-clients", "no", "--appendonly", "yes"];
     let files =

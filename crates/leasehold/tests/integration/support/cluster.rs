@@ -1,8 +1,8 @@
 //! A Cluster of Redis: three shards, each with a replica if wanted.
 
 use super::redis::RedisServer;
+use leasehold_testkit::process::free_port;
 use leasehold_wire::{SLOTS, slot};
-use std::net::TcpListener;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -56,8 +56,7 @@ impl RedisCluster {
 
     /// A node that knows no other.
     pub fn start_node() -> RedisServer {
-        let bus =
-            TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
+        let bus = free_port().to_string();
         RedisServer::start_with(&[
             "--cluster-enabled",
             "yes",

@@ -1,0 +1,15 @@
+//! Reports a test that cannot run on this machine.
+
+use std::io::Write;
+
+/// Precedes the name of a skipped test and the reason.
+pub const MARK: &str = "test skipped: ";
+
+/// Reports the current test as skipped. It should return next.
+///
+/// The test harness counts it as passed. `cargo xtask test` counts it as skipped, and in CI as failed.
+pub fn because(reason: &str) {
+    let thread = std::thread::current();
+    // The harness would capture `println!`.
+    writeln!(std::io::stdout(), "{MARK}{}: {reason}", thread.name().unwrap_or("a test")).unwrap();
+}
