@@ -51,7 +51,8 @@ jobs:
       - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt
       - name: Install micromamba, which brings actionlint and the servers for buckets and Kubernetes
         uses: mamba-org/setup-micromamba@v2
-      - run: .ci/run
+      - name: Run all checks as root, since some tests act as other users
+        run: sudo --preserve-env env "PATH=$PATH" .ci/run
 
   linux:
     runs-on: ubuntu-24.04

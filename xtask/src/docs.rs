@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::Duration;
 
 /// The time limit of a document's command.
-const COMMAND_MAX: Duration = Duration::from_secs(5 * 60);
+const COMMAND_MAX: Duration = Duration::from_secs(20 * 60);
 
 /// The mark before a block whose commands are not run.
 const NO_RUN: &str = "<!-- no-run -->";
@@ -35,6 +35,7 @@ pub struct Check {
 /// Errors of the file system.
 pub fn run(root: &Path) -> io::Result<bool> {
     let place = tempfile::Builder::new().prefix("leasehold-docs-").tempdir()?;
+    processes::succeed(Command::new(processes::cargo()).arg("build").current_dir(root))?;
     let checks = check_all(root, place.path())?;
     let wrong: Vec<&Check> = checks.iter().filter(|check| check.wrong.is_some()).collect();
     for check in &wrong {
@@ -51,11 +52,7 @@ pub fn run(root: &Path) -> io::Result<bool> {
 pub fn check_all(root: &Path, place: &Path) -> io::Result<Vec<Check>> {
     let files = tree::text_files(root)?;
     let mut checks = check_texts(root, &files);
-    // The front page comes first: it builds the program that the others use.
-    let mut with_commands: Vec<&TextFile> =
-        files.iter().filter(|file| file.ends_with(".md")).collect();
-    with_commands.sort_by_key(|file| (file.path != "README.md", &file.path));
-    for file in with_commands {
+    for file in files.iter().filter(|file| file.ends_with(".md")) {
         for block in blocks(&file.text) {
             checks.extend(run_block(root, place, &file.path, &block)?);
         }
@@ -244,6 +241,7 @@ fn run_block(root: &Path, place: &Path, document: &str, block: &Block) -> io::Re
             command.env_remove(name);
         }
         command.env("HOME", &home).env("TMPDIR", place).env("PATH", path_with_ours(root)?);
+        processes::build_aside(&mut command, &tree::target(root));
         match &servers[..] {
             [] => {}
             [server] => drop(command.env("LEASEHOLD_URL", server.url())),
@@ -256,7 +254,7 @@ fn run_block(root: &Path, place: &Path, document: &str, block: &Block) -> io::Re
                 }
             }
         }
-        let (outcome, left) = processes::run(&mut command, COMMAND_MAX, place, true)?;
+        let (outcome, left) = processes::run(&mut command, COMMAND_MAX, place)?;
         let absent = prints
             .iter()
             .find(|expected| !outcome.lines.iter().any(|line| matches(line, expected)));
@@ -270,6 +268,7 @@ fn run_block(root: &Path, place: &Path, document: &str, block: &Block) -> io::Re
         } else {
             absent.map(|line| format!("did not print {line:?}"))
         };
+        let wrong = wrong.map(|wrong| wrong + &outcome.tail());
         checks.push(Check { what: format!("{document}:{}: `{line}`", block.line + at), wrong });
     }
     Ok(checks)
@@ -382,9 +381,9 @@ mod tests {
         assert_eq!(run("```sh\n$ echo one two three\none … three\n```\n"), None);
         assert_eq!(
             run("```sh\n$ echo one two three\none … four\n```\n").as_deref(),
-            Some("did not print \"one … four\"")
+            Some("did not print \"one … four\"\n    one two three")
         );
-        assert_eq!(run("```sh\n$ echo a\nb\n```\n").as_deref(), Some("did not print \"b\""));
+        assert_eq!(run("```sh\n$ echo a\nb\n```\n").as_deref(), Some("did not print \"b\"\n    a"));
         assert_eq!(run("```sh\n$ exit 3\n```\n").as_deref(), Some("ended with exit status: 3"));
         assert_eq!(run("```sh\n$ test \"$HOME\" = \"$TMPDIR/home\"\n```\n"), None);
     }

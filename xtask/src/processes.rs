@@ -3,11 +3,12 @@
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::{OsStr, OsString};
 use std::fs;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::{Duration, Instant};
+use tempfile::NamedTempFile;
 
 /// The interval for polling.
 const GLANCE: Duration = Duration::from_millis(50);
@@ -19,11 +20,20 @@ pub struct Outcome {
     pub status: Option<ExitStatus>,
     /// The lines that it wrote to its stdout.
     pub lines: Vec<String>,
+    /// The lines that it wrote to its stderr.
+    pub errors: Vec<String>,
 }
 
 impl Outcome {
     pub fn success(&self) -> bool {
         self.status.is_some_and(|status| status.success())
+    }
+
+    /// The last lines of its output, each indented on a line of its own.
+    pub fn tail(&self) -> String {
+        let last =
+            [&self.lines, &self.errors].map(|lines| &lines[lines.len().saturating_sub(20)..]);
+        last.concat().iter().map(|line| format!("\n    {line}")).collect()
     }
 }
 
@@ -36,11 +46,10 @@ pub fn heedful(program: &OsStr) -> Command {
     command
 }
 
-/// Runs `command` for `limit` at most. Its stdout stays visible if `show`.
+/// Runs `command` for `limit` at most, and collects its output.
 ///
 /// Ends the processes that the command left running under `traces`, and returns them beside the
-/// outcome. Only then reads its output to the end, since such a process may keep the pipe open for
-/// good.
+/// outcome.
 ///
 /// # Errors
 /// Errors of starting the command.
@@ -48,21 +57,22 @@ pub fn run(
     command: &mut Command,
     limit: Duration,
     traces: &Path,
-    show: bool,
 ) -> io::Result<(Outcome, Vec<Process>)> {
     forget_package(command);
-    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
-    let reader = read_lines(&mut child, show);
+    // A process that is left behind would keep a pipe open for good.
+    let (out, err) = (NamedTempFile::new()?, NamedTempFile::new()?);
+    let append = |file: &NamedTempFile| fs::File::options().append(true).open(file);
+    let mut child =
+        command.stdin(Stdio::null()).stdout(append(&out)?).stderr(append(&err)?).spawn()?;
     let status = wait(&mut child, limit)?;
     let left = sweep(traces);
-    let lines = reader.join().expect("reading lines does not panic");
-    Ok((Outcome { status, lines }, left))
+    Ok((Outcome { status, lines: read_lines(out.path())?, errors: read_lines(err.path())? }, left))
 }
 
 /// Removes what `cargo run` has told this program about its package. Otherwise the build scripts of some
 /// dependencies run again, and all that needs them is compiled anew, as often as a build by `cargo` and
 /// one by `cargo xtask` follow each other.
-fn forget_package(command: &mut Command) {
+pub fn forget_package(command: &mut Command) {
     let of_package = |name: &OsString| {
         let name = name.to_string_lossy();
         name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")
@@ -72,20 +82,8 @@ fn forget_package(command: &mut Command) {
     }
 }
 
-fn read_lines(child: &mut Child, show: bool) -> JoinHandle<Vec<String>> {
-    let stdout = child.stdout.take().expect("stdout is piped");
-    thread::spawn(move || {
-        let mut lines = Vec::new();
-        for line in BufReader::new(stdout).split(b'\n').map_while(Result::ok) {
-            let line = String::from_utf8_lossy(&line).into_owned();
-            if show {
-                // The tests continue even if the reader of our output has gone away.
-                let _ = writeln!(io::stdout(), "{line}");
-            }
-            lines.push(line);
-        }
-        lines
-    })
+fn read_lines(file: &Path) -> io::Result<Vec<String>> {
+    Ok(String::from_utf8_lossy(&fs::read(file)?).split_terminator('\n').map(String::from).collect())
 }
 
 fn wait(child: &mut Child, limit: Duration) -> io::Result<Option<ExitStatus>> {
@@ -180,6 +178,12 @@ fn look_at(pid: i32, dir: &Path) -> Option<Process> {
     traces.then_some(Process { pid, what })
 }
 
+/// Lets the `cargo` of a command reuse what was compiled for the tests, but put its binaries elsewhere.
+/// They have other features, and would replace those that tests are running.
+pub fn build_aside(command: &mut Command, target: &Path) {
+    command.env("CARGO_BUILD_BUILD_DIR", target).env("CARGO_TARGET_DIR", target.join("aside"));
+}
+
 /// Returns the path of the cargo that runs this program.
 pub fn cargo() -> std::ffi::OsString {
     std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
@@ -195,8 +199,7 @@ mod tests {
         let mut command = Command::new("sh");
         command.args(["-c", "sleep 600 & echo started"]).env("TMPDIR", dir.path());
 
-        let (outcome, left) =
-            run(&mut command, Duration::from_secs(60), dir.path(), false).unwrap();
+        let (outcome, left) = run(&mut command, Duration::from_secs(60), dir.path()).unwrap();
         assert!(outcome.success());
         assert_eq!(outcome.lines, ["started"]);
         assert_eq!(left.len(), 1);
@@ -245,7 +248,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
 
         let (outcome, left) =
-            run(&mut Command::new("true"), Duration::from_secs(60), dir.path(), false).unwrap();
+            run(&mut Command::new("true"), Duration::from_secs(60), dir.path()).unwrap();
         assert!(outcome.success());
         assert_eq!(left, Vec::new());
     }
@@ -255,8 +258,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut command = Command::new("sleep");
 
-        let (outcome, _) =
-            run(command.arg("600"), Duration::from_millis(200), dir.path(), false).unwrap();
+        let (outcome, _) = run(command.arg("600"), Duration::from_millis(200), dir.path()).unwrap();
         assert!(outcome.status.is_none());
     }
 }

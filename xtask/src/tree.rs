@@ -44,6 +44,11 @@ pub fn target(root: &Path) -> PathBuf {
     root.join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
 }
 
+/// Returns the debug build of the program.
+pub fn program(root: &Path) -> PathBuf {
+    target(root).join("debug/leasehold")
+}
+
 /// Returns every text file of the project, ordered by path.
 ///
 /// # Errors

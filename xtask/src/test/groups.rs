@@ -13,13 +13,52 @@ pub struct Group {
     pub how: How,
 }
 
+impl Group {
+    /// True if its tests keep all processors busy, so that no more of them than cores run at once.
+    pub fn is_busy(&self) -> bool {
+        BUSY.iter().chain(&MEASURING).any(|name| *name == self.name)
+    }
+
+    /// True if it compares speeds, and so needs the machine to itself.
+    pub fn measures(&self, long: bool) -> bool {
+        MEASURING.contains(&self.name.as_str()) || long && self.how == How::Python
+    }
+
+    /// The longest groups start first, so that none of them runs alone at the end.
+    pub fn start_order(&self) -> usize {
+        LONGEST.iter().position(|name| *name == self.name).unwrap_or(LONGEST.len())
+    }
+}
+
+const BUSY: [&str; 7] =
+    ["chaos", "cross_process", "faults", "kinds", "page", "rivals", "simulation"];
+
+const MEASURING: [&str; 2] = ["figures", "redlock_speed"];
+
+const LONGEST: [&str; 14] = [
+    CROWDS,
+    "python",
+    "conformance",
+    "docs",
+    "chaos",
+    "rivals",
+    "cross_process",
+    "faults",
+    "units",
+    "kinds",
+    "doctor",
+    "simulation",
+    "install",
+    "fallback",
+];
+
 /// How a group is run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum How {
-    /// Runs `cargo test --workspace` with these filters.
-    Cargo(Vec<String>),
-    /// Runs some tests of the `integration` binaries.
-    Modules(Selection),
+    /// Runs some tests of the test binaries.
+    Rust(Selection),
+    /// Runs the examples in the API documentation.
+    DocTests,
     /// Checks the completion scripts that the program prints for shells.
     Completions,
     /// Runs the tests of the Python client.
@@ -32,15 +71,16 @@ pub enum How {
     Macos,
 }
 
-/// A part of the `integration` binaries.
+/// A part of the test binaries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
+    /// The name of the binaries' target under `tests/`; `None` for unit tests.
+    pub target: Option<&'static str>,
+    /// Empty for all of them.
     pub modules: Vec<String>,
     /// A part of each test's name within its module.
     pub only: &'static str,
     pub skip: Option<&'static str>,
-    /// True for the tests that `cargo test` ignores.
-    pub ignored: bool,
     /// Another version of Redis.
     pub server: Option<OtherServer>,
 }
@@ -48,22 +88,24 @@ pub struct Selection {
 impl Selection {
     fn of(modules: &[&str]) -> Selection {
         let modules = modules.iter().map(|module| module.to_string()).collect();
-        Selection { modules, ..Selection::default() }
+        Selection { target: Some(INTEGRATION), modules, ..Selection::default() }
     }
 
     /// True if the test with this full name is selected, and matches none of `skips`. The filters of
     /// `cargo test` cannot tell the module `redis` from `conformance::redis`.
-    pub fn has(&self, test: &str, skips: &[&str]) -> bool {
-        test.split_once("::").is_some_and(|(module, name)| {
+    pub fn has(&self, target: Option<&str>, test: &str, skips: &[&str]) -> bool {
+        let is_in_module = |(module, name): (&str, &str)| {
             self.modules.iter().any(|own| own == module)
                 && name.contains(self.only)
                 && !skips.iter().chain(&self.skip).any(|skip| name.contains(skip))
-        })
+        };
+        target == self.target
+            && (self.modules.is_empty() || test.split_once("::").is_some_and(is_in_module))
     }
 }
 
 /// The name of each crate's test binary.
-pub const INTEGRATION: &str = "integration";
+const INTEGRATION: &str = "integration";
 
 /// Tests that install a global recorder or subscriber, and so need a binary of their own.
 const SEPARATE: [&str; 2] = ["metrics", "tracing"];
@@ -75,22 +117,18 @@ pub const MIXED_FLEET: &str = "mixed_fleet";
 /// The simulated crowds, which take minutes.
 const CROWDS: &str = "crowds";
 
-/// Returns every group in the order in which they run: the quick ones first.
+/// Returns every group.
 ///
 /// # Errors
 /// Errors of the file system.
 pub fn all(root: &Path, long: bool) -> io::Result<Vec<Group>> {
-    let cargo = |name: &str, filters: &[&str]| Group {
-        name: name.to_string(),
-        how: How::Cargo(filters.iter().map(|filter| filter.to_string()).collect()),
-    };
-    let mut groups = vec![cargo("units", &["--lib", "--bins"])];
-    let modules = |name: &str, selection| Group { name: name.into(), how: How::Modules(selection) };
-    let ignored = |name| modules(name, Selection { ignored: true, ..Selection::of(&[name]) });
+    let modules = |name: &str, selection| Group { name: name.into(), how: How::Rust(selection) };
+    let binary = |name, target| modules(name, Selection { target, ..Selection::default() });
+    let mut groups = vec![binary("units", None)];
     let tests = integration_modules(root)?;
     let short = tests.iter().filter(|name| ![MIXED_FLEET, CROWDS].contains(&name.as_str()));
     groups.extend(short.map(|name| modules(name, Selection::of(&[name]))));
-    groups.extend(SEPARATE.map(|name| cargo(name, &["--test", name])));
+    groups.extend(SEPARATE.map(|name| binary(name, Some(name))));
     for other in OTHER_SERVERS {
         let tests =
             ["redis", "redis_faults", "redis_list", "redis_queue", "durable", "queue", "scripts"];
@@ -100,14 +138,14 @@ pub fn all(root: &Path, long: bool) -> io::Result<Vec<Group>> {
         let suites = Selection { only: "redis::", server, ..Selection::of(&["conformance"]) };
         groups.push(modules(&format!("{}-suites", other.name), suites));
     }
-    groups.push(cargo("doc-tests", &["--doc"]));
+    groups.push(Group { name: "doc-tests".into(), how: How::DocTests });
     groups.push(Group { name: "completions".into(), how: How::Completions });
     groups.push(Group { name: "python".into(), how: How::Python });
     groups.push(Group { name: "docs".into(), how: How::Docs });
     groups.push(Group { name: "install".into(), how: How::Install });
     if long {
         groups.push(Group { name: "macos".into(), how: How::Macos });
-        groups.extend([CROWDS, MIXED_FLEET].map(ignored));
+        groups.extend([CROWDS, MIXED_FLEET].map(|name| modules(name, Selection::of(&[name]))));
     }
     Ok(groups)
 }
@@ -153,9 +191,10 @@ mod tests {
     fn a_selection_tells_a_module_from_a_part_of_another_one() {
         let redis = Selection { skip: Some("cluster"), ..Selection::of(&["redis"]) };
 
-        assert!(redis.has("redis::a_lock_is_free", &["redis"]));
+        assert!(redis.has(Some(INTEGRATION), "redis::a_lock_is_free", &["redis"]));
+        assert!(!redis.has(None, "redis::a_unit_test", &[]));
         for other in ["conformance::redis::a", "redis_list::a", "redis::a_cluster", "redis::slow"] {
-            assert!(!redis.has(other, &["slow"]), "{other}");
+            assert!(!redis.has(Some(INTEGRATION), other, &["slow"]), "{other}");
         }
     }
 }

@@ -159,18 +159,19 @@ const CLOUDS: [(&str, &str, &str); 2] =
 pub struct Clouds {
     /// Where those are that were downloaded.
     pub folders: Vec<PathBuf>,
-    /// The tests that have no server.
-    pub left_out: Vec<&'static str>,
+    /// The programs that could not be installed, each with the module of its tests.
+    missing: Vec<(&'static str, &'static str)>,
 }
 
 impl Clouds {
-    /// True if a group of tests needs a server that is missing.
-    pub fn lacks(&self, group: &str) -> bool {
-        self.left_out.contains(&group) || group == "clouds" && !self.left_out.is_empty()
+    /// Returns a missing server that the integration test with this full name needs.
+    pub fn missing_for(&self, test: &str) -> Option<&'static str> {
+        let needs = |module: &str| test.starts_with("clouds::") || test.contains(module);
+        self.missing.iter().find(|(_, module)| needs(module)).map(|(program, _)| *program)
     }
 
     /// Downloads the servers once for each `target` folder, by `micromamba`. Without that, their
-    /// tests are left out.
+    /// tests are skipped.
     pub fn install(target: &Path) -> Clouds {
         let mut clouds = Clouds::default();
         for (program, package, tests) in CLOUDS {
@@ -184,7 +185,7 @@ impl Clouds {
                 create.args(["create", "--yes", "--quiet", "--no-deps", "--prefix"]).arg(&folder);
                 if let Err(error) = succeed(create.args(["--channel", "conda-forge", package])) {
                     println!("{package} cannot be installed: {error}");
-                    clouds.left_out.push(tests);
+                    clouds.missing.push((program, tests));
                     continue;
                 }
             }

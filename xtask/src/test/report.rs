@@ -1,24 +1,22 @@
 //! Counts the tests that passed and failed, and reports them in a table and one line.
 
+use leasehold_testkit::skip;
 use std::fmt;
 use std::time::Duration;
 
-/// How many tests passed, failed and were left out.
+/// How many tests passed, failed and were skipped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     pub passed: u64,
     pub failed: u64,
-    pub ignored: u64,
+    pub skipped: u64,
 }
 
 impl Tally {
-    pub const PASSED: Tally = Tally { passed: 1, failed: 0, ignored: 0 };
-    pub const FAILED: Tally = Tally { passed: 0, failed: 1, ignored: 0 };
-
     pub fn add(&mut self, other: Tally) {
         self.passed += other.passed;
         self.failed += other.failed;
-        self.ignored += other.ignored;
+        self.skipped += other.skipped;
     }
 
     /// Adds up the summary lines of all test programs in the output of `cargo test`.
@@ -28,7 +26,7 @@ impl Tally {
             sum.add(Tally {
                 passed: before(line, " passed"),
                 failed: before(line, " failed"),
-                ignored: before(line, " ignored"),
+                skipped: 0,
             });
         }
         sum
@@ -40,7 +38,7 @@ impl Tally {
         lines.iter().rev().find(is_last).map_or(Tally::default(), |line| Tally {
             passed: before(line, " passed"),
             failed: before(line, " failed") + before(line, " error"),
-            ignored: before(line, " skipped"),
+            skipped: 0,
         })
     }
 }
@@ -53,6 +51,18 @@ pub fn failures(lines: &[String]) -> Vec<&str> {
         .filter(|line| failed(line))
         .map(|line| &line["test ".len()..line.len() - " ... FAILED".len()])
         .collect()
+}
+
+/// Returns the names of the tests that are ignored with a reason that names `--long`.
+pub fn ignored_until_long(lines: &[String]) -> Vec<&str> {
+    let ignored = lines.iter().filter_map(|line| line.split_once(" ... ignored, "));
+    let long = ignored.filter(|(_, reason)| reason.contains("--long"));
+    long.filter_map(|(test, _)| test.strip_prefix("test ")).collect()
+}
+
+/// Returns the name and the reason of each test that called [`skip::because`].
+pub fn skips(lines: &[String]) -> Vec<(&str, &str)> {
+    lines.iter().filter_map(|line| line.split_once(skip::MARK)?.1.split_once(": ")).collect()
 }
 
 /// How the message of a fixture begins whose server did not start.
@@ -84,21 +94,33 @@ fn before(line: &str, word: &str) -> u64 {
 }
 
 /// The result of one group.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Row {
     pub group: String,
     pub tally: Tally,
     pub took: Duration,
-}
-
-/// The results of all groups.
-#[derive(Debug, Default)]
-pub struct Report {
-    pub rows: Vec<Row>,
-    /// Problems besides failed tests, one line each.
+    /// What its commands printed.
+    pub output: Vec<String>,
+    /// Its failures and skips.
     pub remarks: Vec<String>,
     /// How many tests were run again because their server did not start.
     pub retries: u64,
+}
+
+impl Row {
+    /// The result of a group that could not run.
+    pub fn failed(group: &str, why: &dyn fmt::Display) -> Row {
+        let (tally, remarks) =
+            (Tally { failed: 1, ..Tally::default() }, vec![format!("{group}: {why}")]);
+        Row { group: group.into(), tally, remarks, ..Row::default() }
+    }
+}
+
+/// The results of all groups.
+#[derive(Debug)]
+pub struct Report {
+    pub rows: Vec<Row>,
+    pub took: Duration,
 }
 
 impl Report {
@@ -117,24 +139,24 @@ impl fmt::Display for Report {
         writeln!(
             f,
             "{:width$}  {:>7}  {:>7}  {:>7}  {:>8}",
-            "group", "passed", "failed", "ignored", "seconds"
+            "group", "passed", "failed", "skipped", "seconds"
         )?;
-        for Row { group, tally, took } in &self.rows {
-            let Tally { passed, failed, ignored } = tally;
+        for Row { group, tally, took, .. } in &self.rows {
+            let Tally { passed, failed, skipped } = tally;
             writeln!(
                 f,
-                "{group:width$}  {passed:>7}  {failed:>7}  {ignored:>7}  {:>8.1}",
+                "{group:width$}  {passed:>7}  {failed:>7}  {skipped:>7}  {:>8.1}",
                 took.as_secs_f64()
             )?;
         }
-        for remark in &self.remarks {
+        for remark in self.rows.iter().flat_map(|row| &row.remarks) {
             writeln!(f, "{remark}")?;
         }
         let sum = self.sum();
-        let took: Duration = self.rows.iter().map(|row| row.took).sum();
-        writeln!(f, "{:.0} s beside building", took.as_secs_f64())?;
-        write!(f, "{} passed, {} failed, ", sum.passed, sum.failed)?;
-        write!(f, "{} retried because a server did not start", self.retries)
+        let retries: u64 = self.rows.iter().map(|row| row.retries).sum();
+        writeln!(f, "{:.0} s after the build", self.took.as_secs_f64())?;
+        write!(f, "{} passed, {} failed, {} skipped, ", sum.passed, sum.failed, sum.skipped)?;
+        write!(f, "{retries} retried because a server did not start")
     }
 }
 
@@ -153,7 +175,7 @@ mod tests {
 
         let lines = lines.map(String::from);
         let tally = Tally::of_cargo(&lines);
-        assert_eq!(tally, Tally { passed: 15, failed: 2, ignored: 1 });
+        assert_eq!(tally, Tally { passed: 15, failed: 2, skipped: 0 });
         assert_eq!(failures(&lines), ["a"]);
     }
 
@@ -182,26 +204,36 @@ mod tests {
         let tally = |line: &str| Tally::of_pytest(&["== FAILURES ==".into(), line.into()]);
 
         let some = "==== 2 failed, 12 passed, 3 skipped, 9 deselected, 1 error in 7.02s ====";
-        assert_eq!(tally(some), Tally { passed: 12, failed: 3, ignored: 3 });
-        assert_eq!(tally("== 1 passed in 0.01s =="), Tally::PASSED);
+        assert_eq!(tally(some), Tally { passed: 12, failed: 3, skipped: 0 });
+        assert_eq!(tally("== 1 passed in 0.01s =="), Tally { passed: 1, ..Tally::default() });
         assert_eq!(tally("Killed"), Tally::default());
     }
 
     #[test]
-    fn the_last_line_counts_passes_failures_and_retries() {
-        let row =
-            |group: &str, tally| Row { group: group.into(), tally, took: Duration::from_secs(2) };
-        let report = Report {
-            rows: vec![row("units", Tally::PASSED), row("faults", Tally::FAILED)],
-            remarks: vec!["left: 7".into()],
-            retries: 2,
-        };
+    fn skipped_tests_and_those_for_long_runs_are_found() {
+        let lines = [
+            "test a::child ... ignored, the entry point of a child process",
+            "test a::soak ... ignored, run by `cargo xtask test --long`",
+            "test skipped: a::as_root: needs root",
+        ];
+
+        let lines = lines.map(String::from);
+        assert_eq!(ignored_until_long(&lines), ["a::soak"]);
+        assert_eq!(skips(&lines), [("a::as_root", "needs root")]);
+    }
+
+    #[test]
+    fn the_last_line_counts_passes_failures_skips_and_retries() {
+        let tally = Tally { passed: 4, failed: 0, skipped: 3 };
+        let units = Row { group: "units".into(), tally, retries: 2, ..Row::default() };
+        let report =
+            Report { rows: vec![units, Row::failed("faults", &"left 7")], took: Duration::ZERO };
 
         let text = report.to_string();
         assert_eq!(
             text.lines().last(),
-            Some("1 passed, 1 failed, 2 retried because a server did not start")
+            Some("4 passed, 1 failed, 3 skipped, 2 retried because a server did not start")
         );
-        assert!(text.contains("left: 7"));
+        assert!(text.contains("faults: left 7"));
     }
 }

@@ -62,7 +62,7 @@ const RULES: [Rule; 7] = [
     Rule {
         manifest: "xtask/Cargo.toml",
         ours: &["leasehold-testkit"],
-        others: Others::Only(&["clap", "proc-macro2", "rustix", "syn", "tempfile"]),
+        others: Others::Only(&["clap", "proc-macro2", "rustix", "serde_json", "syn", "tempfile"]),
     },
 ];
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 /// The timeout of one way: without `--long`, and with it.
-const WAY_MAX: [Duration; 2] = [Duration::from_secs(10 * 60), Duration::from_secs(60 * 60)];
+const WAY_MAX: [Duration; 2] = [Duration::from_secs(20 * 60), Duration::from_secs(60 * 60)];
 
 /// The ways to install, each in an empty folder. `$SOURCE` is the address of the checkout, of which
 /// cargo takes the last commit.
@@ -32,22 +32,22 @@ pub fn check_all(root: &Path, place: &Path, long: bool) -> io::Result<Vec<Check>
     let place = place.join("install");
     let target = tree::target(root);
     let platform = format!("linux_{}", std::env::consts::ARCH);
-    python::pack(root, &target.join("debug/leasehold"), &platform, &place.join("wheels"))?;
+    python::pack(root, &tree::program(root), &platform, &place.join("wheels"))?;
     let mut checks = Vec::new();
     for (way, script) in WAYS.into_iter().chain(LONG_WAYS.into_iter().filter(|_| long)) {
         let folder = place.join(way.replace(' ', "-"));
         fs::create_dir_all(&folder)?;
         let mut command = Command::new("bash");
         command.args(["-euc", script]).current_dir(&folder).envs(docs::homes());
-        command.env("HOME", &place).env("TMPDIR", &place).env("CARGO_TARGET_DIR", &target);
+        command.env("HOME", &place).env("TMPDIR", &place);
+        processes::build_aside(&mut command, &target);
         command.env("CHECKOUT", root).env("SOURCE", format!("file://{}", root.display()));
         command.env_remove("LEASEHOLD_URL").env_remove("XDG_STATE_HOME");
-        let (outcome, left) =
-            processes::run(&mut command, WAY_MAX[usize::from(long)], &place, true)?;
+        let (outcome, left) = processes::run(&mut command, WAY_MAX[usize::from(long)], &place)?;
         let wrong = if outcome.success() {
             left.first().map(|process| format!("left {} running", process.what))
         } else {
-            Some(format!("ended with {:?}", outcome.status))
+            Some(format!("ended with {:?}{}", outcome.status, outcome.tail()))
         };
         checks.push(Check { what: way.into(), wrong });
     }

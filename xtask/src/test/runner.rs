@@ -1,0 +1,145 @@
+//! Runs one group of tests in a temporary directory of its own, and collects its result.
+
+use super::binaries::Binary;
+use super::groups::{Group, How};
+use super::report::{Row, Tally};
+use super::{install, packages};
+use crate::docs::{self, Check};
+use crate::processes::{self, Outcome, Process};
+use crate::{dist, tree};
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+use std::{env, io};
+
+/// The time limit of a command: without `--long`, and with it.
+const COMMAND_MAX: [Duration; 2] = [Duration::from_secs(20 * 60), Duration::from_secs(3 * 3600)];
+
+/// What all groups share.
+pub struct Setup<'a> {
+    pub root: &'a Path,
+    pub long: bool,
+    pub clouds: packages::Clouds,
+    pub binaries: Vec<Binary>,
+}
+
+/// A group while it runs.
+pub struct GroupRun<'a> {
+    pub setup: &'a Setup<'a>,
+    pub group: &'a Group,
+    /// The temporary directory of its tests. A process that still mentions it afterwards was left
+    /// behind.
+    pub place: &'a Path,
+    pub result: Row,
+}
+
+/// Runs a group.
+///
+/// # Errors
+/// Errors of the file system.
+pub fn run(setup: &Setup<'_>, group: &Group) -> io::Result<Row> {
+    let place = tempfile::Builder::new().prefix("leasehold-test-").tempdir()?;
+    let started = Instant::now();
+    let result = Row { group: group.name.clone(), ..Row::default() };
+    let mut run = GroupRun { setup, group, place: place.path(), result };
+    if let Err(error) = run.dispatch() {
+        run.fail(&error.to_string());
+    }
+    run.note_leftovers(processes::sweep(place.path()));
+    Ok(Row { took: started.elapsed(), ..run.result })
+}
+
+impl GroupRun<'_> {
+    fn dispatch(&mut self) -> io::Result<()> {
+        let (root, place) = (self.setup.root, self.place);
+        let checks = match &self.group.how {
+            How::Rust(selection) => return self.run_selection(selection),
+            How::DocTests => return self.run_doc_tests(),
+            How::Python => return self.run_python(),
+            How::Completions => self.check_completions()?,
+            How::Docs => docs::check_all(root, place)?,
+            How::Install => install::check_all(root, place, self.setup.long)?,
+            How::Macos => {
+                let wrong = (!dist::check_for_macos(root)?).then(|| "see above".to_owned());
+                vec![Check { what: "type-check for macOS".into(), wrong }]
+            }
+        };
+        for Check { what, wrong } in checks {
+            let verdict = if wrong.is_none() { "ok" } else { "FAILED" };
+            self.result.output.push(format!("{what} ... {verdict}"));
+            match wrong {
+                Some(wrong) => self.fail(&format!("{what}: {wrong}")),
+                None => self.result.tally.passed += 1,
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a command of the group, and keeps its output.
+    pub(super) fn execute(&mut self, command: &mut Command) -> io::Result<Outcome> {
+        let path = env::var_os("PATH").unwrap_or_default();
+        let folders = env::split_paths(&path).chain(self.setup.clouds.folders.iter().cloned());
+        command.env("PATH", env::join_paths(folders).map_err(io::Error::other)?);
+        command.env("TMPDIR", self.place).env_remove("LEASEHOLD_URL");
+        let limit = COMMAND_MAX[usize::from(self.setup.long)];
+        let (outcome, left) = processes::run(command, limit, self.place)?;
+        self.result.output.extend(outcome.errors.iter().chain(&outcome.lines).cloned());
+        self.note_leftovers(left);
+        if outcome.status.is_none() {
+            self.remark(&format!("did not end within {limit:?}"));
+        }
+        Ok(outcome)
+    }
+
+    /// Adds the tests that a command has reported.
+    pub(super) fn count(&mut self, outcome: &Outcome, tally: Tally) {
+        self.result.tally.add(tally);
+        // A program that crashed or did not build has no summary line.
+        if !outcome.success() && tally.failed == 0 {
+            self.fail("a command failed without naming a test");
+        }
+    }
+
+    /// Reports a test that did not run. In CI, every test must run.
+    pub(super) fn skip(&mut self, test: &str, reason: &str) {
+        if env::var_os("CI").is_some_and(|value| !value.is_empty()) {
+            return self.fail(&format!("{test} was skipped, which fails in CI: {reason}"));
+        }
+        self.result.tally.skipped += 1;
+        self.remark(&format!("{test} was skipped: {reason}"));
+    }
+
+    pub(super) fn remark(&mut self, text: &str) {
+        self.result.remarks.push(format!("{}: {text}", self.group.name));
+    }
+
+    fn fail(&mut self, why: &str) {
+        self.result.tally.failed += 1;
+        self.remark(why);
+    }
+
+    fn note_leftovers(&mut self, left: Vec<Process>) {
+        for Process { pid, what } in left {
+            self.fail(&format!("process {pid} was left running and had to be ended: {what}"));
+        }
+    }
+
+    /// Checks that the program prints each shell's script and the manual page, and that bash can
+    /// parse its script.
+    fn check_completions(&self) -> io::Result<Vec<Check>> {
+        let scripts = [
+            ("completions bash", "bash -n <<<\"$text\" && grep -q 'complete ' <<<\"$text\""),
+            ("completions fish", "grep -q 'complete ' <<<\"$text\""),
+            ("completions zsh", "grep -q '#compdef' <<<\"$text\""),
+            ("man", "grep -q '.TH leasehold' <<<\"$text\""),
+        ];
+        let check = |(words, test): (&str, &str)| {
+            let mut bash = Command::new("bash");
+            bash.args(["-c", &format!("text=$(\"$0\" {words}) && {test}")]);
+            let status = bash.arg(tree::program(self.setup.root)).status()?;
+            let wrong = (!status.success()).then(|| "printed nothing usable".to_owned());
+            Ok(Check { what: format!("leasehold {words}"), wrong })
+        };
+        scripts.into_iter().map(check).collect()
+    }
+}

@@ -1,0 +1,140 @@
+//! Runs groups of tests side by side, as far as the machine has room for them.
+//!
+//! Most tests wait for a lease to expire, but some keep every core busy. So one job per core always
+//! runs, and more start only while the processors are partly idle.
+
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+use std::{fs, thread};
+
+/// How long the load is observed before an additional job starts.
+const OBSERVATION: Duration = Duration::from_millis(600);
+
+/// An additional job starts if the processors were idle for this share of the time.
+const IDLE_PERCENT: u64 = 25;
+
+/// How many jobs run at once.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// Whatever the load.
+    pub always: usize,
+    /// On an idle machine.
+    pub most: usize,
+}
+
+impl Limits {
+    pub const ONE: Limits = Limits { always: 1, most: 1 };
+
+    /// The limits for this machine, with at most `most` jobs.
+    pub fn of_machine(most: Option<usize>) -> Limits {
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        let most = most.unwrap_or(3 * cores).max(1);
+        Limits { always: cores.min(most), most }
+    }
+}
+
+/// Starts the jobs in their order, and passes each result to `done` on this thread.
+pub fn run<J: Sync, R: Send>(
+    jobs: &[J],
+    limits: Limits,
+    work: impl Fn(&J) -> R + Sync,
+    mut done: impl FnMut(&J, thread::Result<R>),
+) {
+    let (results, finished) = mpsc::channel();
+    let (mut waiting, mut running, mut has_room) = (jobs.iter(), 0, false);
+    thread::scope(|scope| {
+        loop {
+            let may_start = running < limits.always || has_room && running < limits.most;
+            if may_start && let Some(job) = waiting.next() {
+                let (results, work) = (results.clone(), &work);
+                let caught = std::panic::AssertUnwindSafe(move || work(job));
+                scope.spawn(move || results.send((job, std::panic::catch_unwind(caught))).ok());
+                (running, has_room) = (running + 1, false);
+                continue;
+            }
+            if running == 0 {
+                return;
+            }
+            let before = Ticks::now();
+            match finished.recv_timeout(OBSERVATION) {
+                Ok((job, result)) => {
+                    running -= 1;
+                    done(job, result);
+                }
+                Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
+                    has_room = Ticks::now().was_idle_since(before);
+                }
+            }
+        }
+    });
+}
+
+/// The time of all processors since the boot. Zero on a system without `/proc`.
+#[derive(Clone, Copy, Debug)]
+struct Ticks {
+    idle: u64,
+    total: u64,
+}
+
+impl Ticks {
+    fn now() -> Ticks {
+        Ticks::parse(&fs::read_to_string("/proc/stat").unwrap_or_default())
+    }
+
+    fn parse(stat: &str) -> Ticks {
+        // user, nice, system, idle, iowait, irq, softirq, steal
+        let fields = stat.split_whitespace().skip(1).take(8);
+        let fields: Vec<u64> = fields.map_while(|field| field.parse().ok()).collect();
+        Ticks { idle: fields.get(3).copied().unwrap_or(0), total: fields.iter().sum() }
+    }
+
+    fn was_idle_since(self, before: Ticks) -> bool {
+        100 * self.idle.saturating_sub(before.idle)
+            > IDLE_PERCENT * self.total.saturating_sub(before.total)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::Barrier;
+    use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+    #[test]
+    fn every_job_runs_once_within_the_limits() {
+        let (running, most, pair) = (AtomicUsize::new(0), AtomicUsize::new(0), Barrier::new(2));
+        let work = |job: &u32| {
+            most.fetch_max(running.fetch_add(1, SeqCst) + 1, SeqCst);
+            pair.wait();
+            running.fetch_sub(1, SeqCst);
+            job * 10
+        };
+        let mut results = Vec::new();
+
+        let limits = Limits { always: 2, most: 2 };
+        run(&[1, 2, 3, 4, 5, 6], limits, work, |_, result| results.push(result.unwrap()));
+
+        results.sort_unstable();
+        assert_eq!((results, most.into_inner()), (vec![10, 20, 30, 40, 50, 60], 2));
+    }
+
+    #[test]
+    fn a_job_that_panics_does_not_stop_the_others() {
+        let mut passed = Vec::new();
+
+        let work = |job: &u32| assert_ne!(*job, 1, "on purpose");
+        run(&[1, 2], Limits::ONE, work, |_, result| passed.push(result.is_ok()));
+
+        assert_eq!(passed, [false, true]);
+    }
+
+    #[test]
+    fn there_is_room_only_if_the_processors_were_partly_idle() {
+        let before = Ticks::parse("cpu  100 0 50 1000 5 0 0 0 0 0\ncpu0 1 1 1 1");
+        let has_room = |stat| Ticks::parse(stat).was_idle_since(before);
+
+        assert!(has_room("cpu  140 0 60 1050 5 0 0 0 0 0"));
+        assert!(!has_room("cpu  180 0 60 1010 5 0 0 0 0 0"));
+        assert!(!Ticks::parse("").was_idle_since(Ticks::parse("")));
+    }
+}
