@@ -20,6 +20,7 @@ mod page;
 mod portable;
 mod read_only;
 mod redlock;
+mod released_bebb3f0;
 mod released_f572e2c;
 mod rivals;
 mod run;

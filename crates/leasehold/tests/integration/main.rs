@@ -32,6 +32,7 @@ mod redis_races;
 mod redis_wire;
 mod redlock;
 mod redlock_speed;
+mod released_bebb3f0;
 mod released_f572e2c;
 mod resume;
 mod sentinel;

@@ -1,0 +1,142 @@
+//! Semaphores, read-write locks, sets of locks and elections.
+
+use crate::released_bebb3f0::{HOUR, LONG};
+use leasehold::{
+    Client, Election, ErrorKind, Guard, GuardSet, LeaderChanges, Lock, LockSet, Mutex, Observed,
+    Observer, Released, RwLock, What,
+};
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::mpsc::{Sender, channel};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Returns true if the lock is granted at once, and releases it.
+async fn is_free(lock: &Lock) -> bool {
+    let Some(guard) = lock.try_acquire().await.unwrap() else { return false };
+    guard.release().await.unwrap() == Released::Released
+}
+
+#[tokio::test]
+async fn a_semaphore() {
+    let client = Client::connect("memory:").await.unwrap();
+    let semaphore: Lock = client.semaphore("a", 3).unwrap().ttl(HOUR);
+    assert_eq!(client.resize("a", 5).await.unwrap(), None);
+
+    let guard: Guard = semaphore.acquire_many(2).await.unwrap();
+
+    assert!(is_free(&semaphore).await);
+    assert!(!is_free(&semaphore.clone().permits(2)).await);
+    let seen = client.inspect("a").await.unwrap();
+    assert_eq!((seen.permits, seen.holders[0].permits), (Some(3), Some(2)));
+    guard.downgrade().await.unwrap();
+    assert!(is_free(&semaphore.clone().permits(2)).await);
+    assert_eq!(client.resize(String::from("a"), 5).await.unwrap(), Some(3));
+    assert_eq!(client.resize("a", 1).await.unwrap_err().kind(), ErrorKind::Config);
+    assert_eq!(client.semaphore("a", 0).unwrap_err().kind(), ErrorKind::Config);
+}
+
+/// Sends the numbers of each `What::Capacity`.
+struct Capacities(Sender<(u32, u32)>);
+
+impl Observer for Capacities {
+    fn saw(&self, event: &Observed) {
+        if let What::Capacity { in_use, wanted } = &event.what {
+            let _ = self.0.send((*in_use, *wanted));
+        }
+    }
+}
+
+#[tokio::test]
+async fn another_number_of_permits_is_observed() {
+    let (told, seen) = channel();
+    let builder = Client::builder().observer(Arc::new(Capacities(told)));
+    let client = builder.connect("memory:").await.unwrap();
+
+    let _first = client.semaphore("a", 2).unwrap().ttl(HOUR).acquire().await.unwrap();
+    let _second = client.semaphore("a", 5).unwrap().ttl(HOUR).acquire().await.unwrap();
+
+    assert_eq!(seen.recv_timeout(LONG).unwrap(), (2, 5));
+}
+
+#[tokio::test]
+async fn readers_and_a_writer() {
+    let client = Client::connect("memory:").await.unwrap();
+    let lock: RwLock = client.rw_lock("a").unwrap();
+
+    let writer = lock.write().ttl(HOUR).acquire().await.unwrap();
+
+    assert!(!is_free(&lock.read()).await);
+    writer.downgrade().await.unwrap();
+    assert!(is_free(&lock.read()).await);
+    assert!(!is_free(&lock.write()).await);
+}
+
+#[tokio::test]
+async fn a_set_of_locks() {
+    let client = Client::connect("memory:").await.unwrap();
+    let set: LockSet = client.lock_all(["b", "a", "b"]).unwrap().with(|lock| lock.ttl(HOUR));
+    let one = LockSet::from(client.mutex("b").unwrap());
+
+    let held: GuardSet = set.acquire().await.unwrap();
+
+    let guards: &[Guard] = held.guards();
+    let names: Vec<&str> = guards.iter().map(|guard| guard.resource().as_str()).collect();
+    assert_eq!(names, ["a", "b"]);
+    held.check(HOUR / 2).unwrap();
+    assert_eq!(held.run(async { 7 }).await.unwrap(), 7);
+    assert!(one.try_acquire().await.unwrap().is_none());
+    assert!(set.acquire_timeout(Duration::from_millis(10)).await.unwrap().is_none());
+    assert_eq!(held.release().await.unwrap(), vec![Released::Released; 2]);
+
+    let held = set.acquire_timeout(LONG).await.unwrap().unwrap();
+    assert_eq!(client.revoke("b", false).await.unwrap(), 1);
+    let lost = timeout(LONG, held.run(pending::<()>())).await.unwrap().unwrap_err();
+    assert_eq!(lost.kind(), ErrorKind::Lost);
+    assert_eq!(client.lock_all(Vec::<String>::new()).unwrap_err().kind(), ErrorKind::Config);
+}
+
+#[tokio::test]
+async fn an_election() {
+    let client = Client::builder().pid(7_u32).connect("memory:").await.unwrap();
+    let election: Election = client.election("a").unwrap().with(|lock| lock.ttl(HOUR));
+    let mut changes: LeaderChanges = election.changes();
+    assert_eq!(changes.next().await.unwrap(), None);
+
+    let term: Guard = election.campaign().await.unwrap();
+
+    let leader = timeout(LONG, changes.next()).await.unwrap().unwrap().unwrap();
+    assert_eq!((leader.claim, leader.about.unwrap().pid), (Some(term.claim()), 7));
+    assert_eq!(election.leader().await.unwrap().unwrap().token, Some(term.token()));
+    let first = term.token();
+    assert_eq!(term.release().await.unwrap(), Released::Released);
+    assert_eq!(timeout(LONG, changes.next()).await.unwrap().unwrap(), None);
+
+    assert!(election.run(|term| async move { term.token() }).await.unwrap() > first);
+    let same = election.clone();
+    let resigned = election.run(|_term| async move {
+        same.resign();
+        pending::<()>().await;
+    });
+    assert_eq!(timeout(LONG, resigned).await.unwrap().unwrap_err().kind(), ErrorKind::Lost);
+}
+
+#[tokio::test]
+async fn a_client_waits_for_a_change_and_reopens_a_lock() {
+    let client = Client::builder().pid(None::<u32>).connect("memory:").await.unwrap();
+    let lock: Mutex = client.mutex("a").unwrap().ttl(HOUR).min_hold(HOUR).cohort(false);
+    let free = client.inspect("a").await.unwrap();
+
+    let guard = lock.acquire().await.unwrap();
+
+    let held = timeout(LONG, client.changed("a", &free)).await.unwrap().unwrap();
+    assert_eq!(held.holders[0].about.as_ref().unwrap().pid, std::process::id());
+    assert!(held.has_holders_of(&held) && !held.has_holders_of(&free));
+    assert_eq!(guard.downgrade().await.unwrap_err().kind(), ErrorKind::Config);
+    assert!(!client.reopen("a").await.unwrap());
+    guard.release().await.unwrap();
+    assert!(!is_free(&lock).await);
+    assert!(client.reopen("a").await.unwrap());
+    assert!(is_free(&client.mutex("a").unwrap()).await);
+    assert_eq!(client.warnings(), Vec::<String>::new());
+}

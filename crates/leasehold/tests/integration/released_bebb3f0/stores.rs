@@ -1,0 +1,122 @@
+//! The URLs of other clients, buckets and Kubernetes.
+
+use crate::released_bebb3f0::HOUR;
+use crate::support::redis::RedisServer;
+use leasehold::engine::Context;
+use leasehold::engines::{COMPILED, clean_url, kubernetes, objects};
+use leasehold::{Client, ErrorKind};
+use tokio::net::TcpSocket;
+
+/// URLs of one database of one Redis server.
+const REDIS: [&str; 5] = [
+    "valkey://HOST/2",
+    "REDIS://HOST?DB=2",
+    "\u{feff} redis://HOST/2\r\n",
+    "redis://HOST?db=2&protocol=3&decode_responses=True",
+    "redis://HOST/2?family=4&dial_timeout=3&maxRetriesPerRequest=2",
+];
+
+/// URLs that are understood. No server listens there.
+const URLS: [&str; 25] = [
+    "redis://:p@s/s@HOST/2",
+    "redis+socket:///no/such.sock",
+    "valkey+cluster://HOST",
+    "valkey+sentinel://HOST/mymaster",
+    "postgresql+asyncpg://me:p@s/s@HOST/app?lock_schema=locks&schema=public",
+    "postgresql+psycopg://me@/app?host=HOST&host=HOST",
+    "postgres:///app?host=127.0.0.1&port=PORT&user=me&password=p&application_name=web",
+    "postgres://HOST/app?pgbouncer=true&connection_limit=1&target_session_attrs=read-write",
+    "postgres://me@/app?host=/no/such",
+    "postgis://HOST/app?ssl=false",
+    "mysql2://me:p/w@HOST/app?pool=5&encoding=utf8mb4&reconnect=true",
+    "mysql+pymysql://me@HOST/app?charset=utf8mb4&ssl-mode=DISABLED",
+    "mysql+pymysql://me:p@/app?unix_socket=/no/such.sock",
+    "mysql://HOST/app?tls=false&parseTime=true&loc=Local",
+    "mysql://HOST/app?useUnicode=true&serverTimezone=UTC",
+    "mysql://HOST/app?ssl-mode=REQUIRED&ssl-ca=/no/ca.pem",
+    "mysql://HOST/app?ssl-mode=VERIFY_CA&ssl_ca=/no/ca.pem",
+    "mysql://HOST/app?ssl-mode=VERIFY_IDENTITY&ca=/no/ca.pem",
+    "mysql://HOST/app?sslaccept=strict&ca=/no/ca.pem",
+    "mysql://HOST/app?ssl={\"rejectUnauthorized\":true}&ca=/no/ca.pem",
+    "mysql://HOST/app?tls=true&ca=/no/ca.pem",
+    "etcd://me:p/w@HOST?dial_timeout=5",
+    "ETCD://HOST, HOST/",
+    "zk://HOST/apps/web/",
+    "zk://me:p@HOST,HOST",
+];
+
+/// URLs with a file that is read before the connection, and does not exist.
+const TLS_URLS: [&str; 7] = [
+    "valkeys://HOST?ca=/no/ca.pem",
+    "redis+tls://HOST?ssl_ca_certs=/no/ca.pem",
+    "rediss://HOST?ca=/no/ca.pem&cert=/no/cert.pem&key=/no/key.pem",
+    "postgresql+tls://HOST/app?ca=/no/ca.pem",
+    "postgres://HOST/app?ssl=true&sslrootcert=/no/ca.pem",
+    "postgres://HOST/app?sslmode=verify-ca&sslrootcert=/no/ca.pem",
+    "postgres://HOST/app?SSLMode=Require&channel_binding=require&ca=/no/ca.pem",
+];
+
+fn at(url: &str, port: u16) -> String {
+    url.replace("HOST", "127.0.0.1:PORT").replace("PORT", &port.to_string())
+}
+
+/// Returns a port that refuses connections, and the socket that keeps others from taking it.
+fn closed_port() -> (u16, TcpSocket) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    (socket.local_addr().unwrap().port(), socket)
+}
+
+#[tokio::test]
+async fn urls_of_redis_lead_to_the_same_lock() {
+    let server = RedisServer::start();
+    let holder = Client::connect(&at("redis://HOST/2", server.port())).await.unwrap();
+    let _guard = holder.mutex("a").unwrap().ttl(HOUR).acquire().await.unwrap();
+
+    for url in REDIS {
+        let other = Client::connect(&at(url, server.port())).await.unwrap();
+        assert!(other.mutex("a").unwrap().try_acquire().await.unwrap().is_none(), "{url}");
+    }
+}
+
+#[tokio::test]
+async fn urls() {
+    let (port, _socket) = closed_port();
+    for url in URLS {
+        let error = Client::connect(&at(url, port)).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Unavailable, "{url}: {error:?}");
+    }
+    for url in TLS_URLS {
+        let error = Client::connect(&at(url, port)).await.unwrap_err();
+        assert!(format!("{error:?}").contains("/no/ca.pem"), "{url}: {error:?}");
+    }
+}
+
+#[test]
+fn the_url_of_another_client_becomes_the_usual_one() {
+    for (url, usual) in [
+        (" ZK://u:p@a, b/app\r\n", "zookeeper://u:p@a,b/app"),
+        ("valkeys+cluster://a,b?prefix=x", "rediss+cluster://a,b?prefix=x"),
+        ("mysql+pymysql://h/app?charset=utf8mb4", "mysql://h/app"),
+        ("redis://:p@s/s@h:1/2?prefix=x", "redis://:p%40s%2Fs@h:1/2?prefix=x"),
+    ] {
+        assert_eq!(clean_url(url).unwrap(), usual);
+    }
+    assert_eq!(clean_url("\"redis://h\"").unwrap_err().kind(), ErrorKind::Config);
+}
+
+/// The CLI's test of the same name has the other URLs of these engines.
+#[tokio::test]
+async fn buckets_and_kubernetes() {
+    let (port, _socket) = closed_port();
+    let url = at("s3://b/app?endpoint=HOST&ca=/no/ca.pem&credentials=/no/credentials", port);
+    let bucket = |context: Context| objects::connect(&url, context);
+    let error = Client::builder().connect_with(bucket).await.unwrap_err();
+    assert!(format!("{error:?}").contains("/no/ca.pem"), "{error:?}");
+
+    let cluster =
+        |context: Context| kubernetes::connect("kubernetes://jobs?kubeconfig=/no/config", context);
+    let error = Client::builder().connect_with(cluster).await.unwrap_err();
+    assert!(error.to_string().contains("/no/config"), "{error:?}");
+    assert!(COMPILED.contains(&"objects") && COMPILED.contains(&"kubernetes"));
+}

@@ -1,0 +1,68 @@
+//! Constants, old names, and the traits of the types.
+
+use leasehold::fence::{Checker, Fence, FencedWrite, RedisFence, SqlFence};
+use leasehold::world::World;
+use leasehold::{
+    About, ClaimInfo, ClaimState, ClientInfo, Error, ErrorKind, Failure, HoldPolicy, Party,
+    PartyState, Want, What, blocking,
+};
+use std::fmt::Debug;
+use std::hash::Hash;
+use std::time::Duration;
+
+#[test]
+fn permits() {
+    assert_eq!(Want::READERS, 65_536);
+    assert!(Want::AS_HELD.is_exclusive());
+    let of = |permits, capacity, in_use| Want::new(permits, capacity).unwrap().permits_of(in_use);
+    assert_eq!([of(1, 5, 10), of(3, 5, 2), of(5, 5, 10)], [1, 2, 10]);
+}
+
+#[test]
+fn the_longest_beat() {
+    let mut policy = HoldPolicy::default();
+    assert_eq!(policy.longest_beat, HoldPolicy::LONGEST_BEAT);
+    assert_eq!(HoldPolicy::LONGEST_BEAT, Duration::from_secs(2));
+
+    policy.longest_beat = Duration::from_secs(1);
+
+    assert_eq!(policy.beat(), Duration::from_secs(1));
+}
+
+#[test]
+fn errors_are_compared_and_observed() {
+    assert_eq!(Error::config("x"), Error::config("x"));
+    assert_ne!(Error::config("x"), Error::lost("x"));
+    assert_ne!(Failure::Error(Error::config("x")), Failure::Held);
+
+    let what = What::RequestFailed(Error::unavailable("x"));
+    assert!(matches!(what, What::RequestFailed(error) if error.kind() == ErrorKind::Unavailable));
+    World::check_files().unwrap();
+}
+
+#[test]
+fn old_names() {
+    let about: leasehold::engine::About = About::this_process(None);
+    let party: leasehold::engine::Party = Party::default();
+    let state: leasehold::engine::PartyState = PartyState::Ghost;
+
+    assert_eq!(about, ClientInfo::this_process(None));
+    assert_eq!((party, state), (ClaimInfo::default(), ClaimState::Cooldown));
+    assert_eq!(Failure::Spent, Failure::GrantTooLate);
+}
+
+/// The compiler checks these.
+const _: () = {
+    const fn shared<T: Debug + Send + Sync + 'static>() {}
+    const fn handle<T: Clone + Debug + Send + Sync + 'static>() {}
+    const fn value<T: Clone + Debug + Eq + Send + Sync>() {}
+    const fn key<T: Copy + Eq + Hash>() {}
+
+    handle::<(leasehold::Lock, leasehold::RwLock, leasehold::LockSet, leasehold::GuardSet)>();
+    handle::<(leasehold::Election, leasehold::LeaderChanges)>();
+    handle::<(blocking::Lock, blocking::RwLock, blocking::LockSet, blocking::GuardSet)>();
+    handle::<(blocking::Election, blocking::LeaderChanges)>();
+    shared::<(Checker, FencedWrite)>();
+    value::<(Fence, RedisFence, SqlFence)>();
+    key::<Fence>();
+};
