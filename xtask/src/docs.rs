@@ -358,6 +358,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
     fn a_marked_block_has_a_server_of_its_own() {
         let dir = tempfile::tempdir().unwrap();
         let text = "<!-- redis -->\n```sh\n$ redis-cli -u $LEASEHOLD_URL ping\nPONG\n```\n```sh\n$ test -z \"$LEASEHOLD_URL\"\n```\n";

@@ -64,6 +64,7 @@ fn measured(place: &Place, url: &str) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_server_is_measured_and_left_as_it_was() {
     let place = Place::new();
     let server = Server::start(&place, &[]);
@@ -132,6 +133,7 @@ fn sells_exactly_the_stock(place: &Place, url: &str) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn leasehold_on_a_server_sells_exactly_the_stock() {
     let place = Place::new();
     let server = Server::start(&place, &[]);
@@ -147,6 +149,7 @@ fn leasehold_on_a_file_sells_exactly_the_stock() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn textbook_protocols_that_expire_oversell() {
     let place = Place::new();
     let server = Server::start(&place, &[]);
@@ -168,6 +171,7 @@ fn textbook_protocols_that_expire_oversell() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn on_several_servers_leasehold_sells_exactly_the_stock_and_the_published_algorithm_oversells() {
     let place = Place::new();
     let servers = [0; 3].map(|_| Server::start(&place, &[]));
@@ -181,6 +185,7 @@ fn on_several_servers_leasehold_sells_exactly_the_stock_and_the_published_algori
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_textbook_protocol_without_expiry_stands_still_after_the_first_death() {
     let place = Place::new();
     let server = Server::start(&place, &[]);
@@ -197,6 +202,7 @@ fn a_textbook_protocol_without_expiry_stands_still_after_the_first_death() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn nothing_is_found_where_nothing_goes_wrong() {
     let place = Place::new();
     let server = Server::start(&place, &[]);
@@ -261,6 +267,7 @@ fn bad_usage_says_what_is_wrong() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_store_that_is_not_there_or_refuses_has_its_exit_code() {
     let place = Place::new();
     let server = Server::start(&place, &["--requirepass", "hunter2"]);
@@ -288,6 +295,7 @@ fn command_lines(pid: i32) -> Vec<String> {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_signal_ends_all_processes_and_leaves_nothing_in_the_store() {
     let place = Place::new();
     let server = Server::start(&place, &["--requirepass", "hunter2"]);
@@ -326,6 +334,7 @@ fn is_buyer(pid: i32) -> bool {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_measurement_that_is_interrupted_leaves_nothing() {
     let place = Place::new();
     let server = Server::start(&place, &[]);

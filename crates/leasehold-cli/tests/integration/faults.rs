@@ -130,6 +130,7 @@ fn a_lease_that_runs_out_leaves_no_tree() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_frozen_store_leaves_no_tree() {
     let place = Place::new();
     let server = RedisServer::start();
@@ -152,6 +153,7 @@ fn a_frozen_store_leaves_no_tree() {
 
 /// The figure in docs/operating.md, at several times after a renewal.
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_command_survives_an_outage_of_half_a_ttl_less_its_grace() {
     let (ttl, grace) = (Duration::from_secs(12), Duration::from_millis(500));
     let outage = ttl.mul_f64(0.55) - grace - Duration::from_secs(1);

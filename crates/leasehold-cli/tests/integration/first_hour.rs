@@ -125,6 +125,7 @@ fn what_was_ended_with_the_command_is_named() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_refusal_names_min_hold() {
     on_each_store(|place, url| {
         assert_eq!(code(&at(place, url, &["run", "cron", "--min-hold", "5m", "--", "true"])), 0);
@@ -201,6 +202,7 @@ fn a_mistyped_lock_file_is_reported_as_missing() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn the_lock_is_free_within_a_second_after_leasehold_was_killed() {
     on_each_store(|place, url| {
         let mut holder = start_at(
@@ -258,6 +260,7 @@ fn inspect_with_a_pattern_points_to_list() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn force_fails_on_another_programs_key() {
     let place = Place::new();
     let server = Server::start(&place, &[]);
@@ -273,6 +276,7 @@ fn force_fails_on_another_programs_key() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn renew_uses_the_ttl_of_the_acquire_and_says_what_is_left() {
     on_each_store(|place, url| {
         let claim = claim_of(place, url, &["acquire", "a", "--ttl", "30m"]);
@@ -336,6 +340,7 @@ fn a_line_for_a_shell_is_no_program_and_its_right_form_is_told() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn others_see_the_command_that_holds_the_lock() {
     on_each_store(|place, url| {
         let mut holder = start_at(
@@ -362,6 +367,7 @@ fn others_see_the_command_that_holds_the_lock() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_step_runs_under_the_lock_of_an_acquire_and_leaves_it_held() {
     on_each_store(|place, url| {
         let claim = claim_of(place, url, &["acquire", "build", "--ttl", "2s"]);
@@ -382,6 +388,7 @@ fn a_step_runs_under_the_lock_of_an_acquire_and_leaves_it_held() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_step_ends_if_the_lock_of_the_acquire_is_taken_away() {
     on_each_store(|place, url| {
         let claim = claim_of(place, url, &["acquire", "build", "--ttl", "3s"]);

@@ -65,6 +65,7 @@ fn too_few_file_descriptors_are_an_error_and_no_panic() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn without_proc_a_command_runs_if_the_store_is_a_server() {
     let place = Place::new();
     let server = Server::start(&place, &[]);
@@ -97,6 +98,7 @@ fn without_proc_the_doctor_says_that_a_local_file_cannot_work() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn without_a_list_of_hosts_localhost_is_this_host() {
     let place = Place::new();
     let server = Server::start(&place, &[]);

@@ -1,11 +1,15 @@
 //! The integration tests of `leasehold-cli`, as one binary. Each module is a group of `cargo xtask test`.
+#![cfg_attr(not(feature = "_servers"), allow(unused, reason = "only some tests are built"))]
 
 mod bench;
 #[cfg(all(feature = "kubernetes", feature = "objects"))]
+#[cfg(feature = "_servers")]
 mod clouds;
 mod commands;
+#[cfg(feature = "_servers")]
 mod databases;
 mod doctor;
+#[cfg(feature = "_servers")]
 mod fallback;
 mod faults;
 mod first_hour;
@@ -16,19 +20,25 @@ mod migrations;
 mod min_hold;
 mod mixed_fleet;
 mod nested;
+#[cfg(feature = "_servers")]
 mod page;
 mod portable;
+#[cfg(feature = "_servers")]
 mod read_only;
+#[cfg(feature = "_servers")]
 mod redlock;
 mod released_bebb3f0;
 mod released_f572e2c;
+#[cfg(feature = "_servers")]
 mod rivals;
 mod run;
 mod serve;
+#[cfg(feature = "_servers")]
 mod server;
 mod service_manager;
 mod sharing;
 mod signals;
+#[cfg(feature = "_servers")]
 mod stores;
 mod support;
 mod terminal;

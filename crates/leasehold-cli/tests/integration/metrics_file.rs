@@ -107,6 +107,7 @@ fn a_lost_lock_is_told() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_store_that_is_away_and_a_mistake_are_told_too() {
     let place = Place::new();
     let mut server = Server::start(&place, &[]);

@@ -206,6 +206,7 @@ fn what_was_held_by_a_run_that_is_gone_is_acquired_anew() {
 
 /// A run of `f572e2c` looks for the FNV-1a hash of the URL as it is spelled.
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn an_earlier_release_finds_the_lock_by_a_url_without_a_database() {
     let place = Place::new();
     let server = crate::support::server::Server::start(&place, &[]);

@@ -451,6 +451,7 @@ fn a_run_in_line_is_seen_by_the_others() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_durable_lock_is_not_granted_without_its_replica() {
     let place = Place::new();
     let server = crate::support::server::Server::start(&place, &[]);

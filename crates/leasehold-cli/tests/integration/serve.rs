@@ -85,6 +85,7 @@ fn each_lock_is_shown(url: &str, place: Place) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn holders_and_waiters_are_shown_as_they_are_on_redis() {
     let place = Place::new();
     let server = Server::start(&place, &[]);
@@ -92,6 +93,7 @@ fn holders_and_waiters_are_shown_as_they_are_on_redis() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn holders_and_waiters_are_shown_as_they_are_on_several_servers() {
     let place = Place::new();
     let servers = [0; 3].map(|_| Server::start(&place, &[]));
@@ -135,6 +137,7 @@ fn only_what_matches_is_shown_and_no_more_than_wanted() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_store_that_stands_still_is_told_and_not_waited_for() {
     let place = Place::new();
     let server = Server::start(&place, &[]);
@@ -167,6 +170,7 @@ fn a_store_that_stands_still_is_told_and_not_waited_for() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn it_starts_without_its_store_and_finds_it_later() {
     let place = Place::new();
     let mut server = Server::start(&place, &[]);
@@ -186,6 +190,7 @@ fn it_starts_without_its_store_and_finds_it_later() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_store_that_came_back_is_checked_again() {
     let place = Place::new();
     let mut server = Server::start(&place, &[]);
@@ -202,6 +207,7 @@ fn a_store_that_came_back_is_checked_again() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn nothing_but_looking_is_served_and_no_password_is_shown() {
     let place = Place::new();
     let server = Server::start(&place, &["--requirepass", "hunter2"]);
@@ -228,6 +234,7 @@ fn nothing_but_looking_is_served_and_no_password_is_shown() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_wrong_password_or_an_address_in_use_ends_it_at_once() {
     let place = Place::new();
     let server = Server::start(&place, &["--requirepass", "hunter2"]);

@@ -68,6 +68,7 @@ fn json(output: &Output) -> Value {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn readers_share_a_lock_and_a_run_without_shared_does_not() {
     on_each_store(|site| {
         let readers =
@@ -83,6 +84,7 @@ fn readers_share_a_lock_and_a_run_without_shared_does_not() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn as_many_hold_as_there_are_permits_and_a_resize_changes_that() {
     on_each_store(|site| {
         let mut holders = vec![
@@ -123,6 +125,7 @@ fn as_many_hold_as_there_are_permits_and_a_resize_changes_that() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_resize_fails_while_permits_wait_behind_a_mutex() {
     on_each_store(|site| {
         let mut runs = vec![site.hold("mutex", &["a"])];
@@ -139,6 +142,7 @@ fn a_resize_fails_while_permits_wait_behind_a_mutex() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_run_that_is_killed_during_the_wait_for_its_last_lock_releases_the_others() {
     on_each_store(|site| {
         let holder = vec![site.hold("holder", &["c"])];
@@ -176,6 +180,7 @@ fn parallel_inner_runs_warn_if_the_outer_permits_would_not_admit_them() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_command_holds_several_locks_and_inner_runs_join_each() {
     on_each_store(|site| {
         let script = "echo $LEASEHOLD_NAME $LEASEHOLD_TOKEN; echo \"$LEASEHOLD_HELD\"; \
@@ -208,6 +213,7 @@ fn connections(server: &Server) -> u64 {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_thousand_names_need_the_connections_of_two_and_less_than_2_gb() {
     let place = Place::new();
     let server = Server::start(&place, &[]);
@@ -236,6 +242,7 @@ fn a_thousand_names_need_the_connections_of_two_and_less_than_2_gb() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn the_keeper_of_a_killed_run_releases_all_locks_with_one_client() {
     let place = Place::new();
     let server = Server::start(&place, &[]);
@@ -259,6 +266,7 @@ fn the_keeper_of_a_killed_run_releases_all_locks_with_one_client() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_lock_that_is_not_granted_gives_the_others_back() {
     on_each_store(|site| {
         let holder = vec![site.hold("holder", &["b"])];
@@ -272,6 +280,7 @@ fn a_lock_that_is_not_granted_gives_the_others_back() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_command_ends_with_the_first_lock_that_is_lost() {
     on_each_store(|site| {
         let words = ["run", "a", "b", "--ttl", "3s", "--", "sh", "-c", "touch up; sleep 300"];
@@ -294,6 +303,7 @@ fn a_command_ends_with_the_first_lock_that_is_lost() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_lock_that_is_lost_during_the_wait_for_the_next_is_in_the_report() {
     on_each_store(|site| {
         let holder = vec![site.hold("holder", &["b"])];
@@ -354,6 +364,7 @@ fn mistakes_are_told_with_the_right_form() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn candidates_lead_one_after_the_other_and_again_after_a_loss() {
     on_each_store(|site| {
         let watch = site.start("watch", &["watch", "e", "--json"]);
@@ -396,6 +407,7 @@ fn candidates_lead_one_after_the_other_and_again_after_a_loss() {
 
 /// A wait for each lock in turn would take minutes.
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_frozen_store_does_not_keep_a_run_of_many_locks_alive() {
     for is_killed in [false, true] {
         let place = Place::new();

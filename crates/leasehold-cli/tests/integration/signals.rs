@@ -75,8 +75,8 @@ fn a_signal_reaches_the_grandchildren_in_the_commands_group() {
 #[test]
 fn the_command_may_take_its_time_after_a_signal() {
     let place = Place::new();
-    let script = "trap 'sleep 3; exit 4' TERM; touch up; while :; do sleep 0.05; done";
-    let mut run = place.start("run", &["run", "a", "--ttl", "1s", "--", "sh", "-c", script]);
+    let script = "trap 'sleep 4; exit 4' TERM; touch up; while :; do sleep 0.05; done";
+    let mut run = place.start("run", &["run", "a", "--ttl", "3s", "--", "sh", "-c", script]);
     until_exists(&place.path("up"));
     run.signal("TERM");
     assert_eq!(run.end().code(), Some(4), "{}", place.read("run.err"));
@@ -135,8 +135,8 @@ fn an_ignored_hangup_stays_ignored() {
 #[test]
 fn signals_to_the_keeper_do_not_keep_it_from_its_duty() {
     let place = Place::new();
-    let script = "trap '' TERM INT HUP; touch up; sleep 2; exit 8";
-    let mut run = place.start("run", &["run", "a", "--ttl", "1s", "--", "sh", "-c", script]);
+    let script = "trap '' TERM INT HUP; touch up; sleep 4; exit 8";
+    let mut run = place.start("run", &["run", "a", "--ttl", "3s", "--", "sh", "-c", script]);
     until_exists(&place.path("up"));
     for signal in ["TERM", "INT", "HUP", "USR1", "ALRM", "PIPE", "CHLD"] {
         crate::support::send(run.only_child(), signal);

@@ -247,6 +247,7 @@ fn show_a_lock(place: &Place, url: &str) -> Terminal {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn several_servers_show_the_same() {
     let place = Place::new();
     let servers = [0; 3].map(|_| Server::start(&place, &[]));
@@ -261,11 +262,13 @@ fn shows_the_same(url: &str) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn postgres_shows_the_same() {
     shows_the_same(&leasehold_testkit::postgres::PostgresServer::start().url());
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn mysql_shows_the_same() {
     let server = leasehold_testkit::mysql::MysqlServer::start();
     server.query("CREATE DATABASE app");
@@ -273,16 +276,19 @@ fn mysql_shows_the_same() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn etcd_shows_the_same() {
     shows_the_same(&leasehold_testkit::etcd::EtcdServer::start().url());
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn zookeeper_shows_the_same() {
     shows_the_same(&leasehold_testkit::zookeeper::ZookeeperServer::start().url());
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn redis_shows_the_same_and_keeps_nothing_of_it() {
     let place = Place::new();
     let server = Server::start(&place, &[]);
@@ -434,6 +440,7 @@ fn a_terminal_that_does_not_know_its_size_is_taken_for_one_of_80_by_24() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_store_that_was_killed_is_told_and_looked_at_again_when_it_is_back() {
     let place = Place::new();
     let mut server = Server::start(&place, &["--appendonly", "yes", "--appendfsync", "always"]);
@@ -474,6 +481,7 @@ fn a_store_that_was_killed_is_told_and_looked_at_again_when_it_is_back() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_store_that_is_down_from_the_start_is_waited_for_and_no_password_is_shown() {
     let place = Place::new();
     let mut server = Server::start(&place, &["--requirepass", "sesame"]);
@@ -490,6 +498,7 @@ fn a_store_that_is_down_from_the_start_is_waited_for_and_no_password_is_shown() 
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_mistake_is_told_on_the_screen_that_stays() {
     let place = Place::new();
     let server = Server::start(&place, &["--requirepass", "sesame"]);

@@ -27,22 +27,22 @@ for_each_suite!(put_to_every_suite! { memory, });
 #[cfg(feature = "sqlite")]
 for_each_suite!(put_to_every_suite! { sqlite, });
 
-#[cfg(feature = "redis")]
+#[cfg(all(feature = "redis", feature = "_servers"))]
 for_each_suite!(put_to_every_suite! { redis, });
-#[cfg(feature = "postgres")]
+#[cfg(all(feature = "postgres", feature = "_servers"))]
 for_each_suite!(put_to_every_suite! { postgres, });
-#[cfg(feature = "mysql")]
+#[cfg(all(feature = "mysql", feature = "_servers"))]
 for_each_suite!(put_to_every_suite! { mysql, });
-#[cfg(feature = "etcd")]
+#[cfg(all(feature = "etcd", feature = "_servers"))]
 for_each_suite!(put_to_every_suite! { etcd, });
-#[cfg(feature = "zookeeper")]
+#[cfg(all(feature = "zookeeper", feature = "_servers"))]
 for_each_suite!(put_to_every_suite! { zookeeper, });
-#[cfg(feature = "objects")]
+#[cfg(all(feature = "objects", feature = "_servers"))]
 for_each_suite!(put_to_every_suite! { objects, });
-#[cfg(feature = "kubernetes")]
+#[cfg(all(feature = "kubernetes", feature = "_servers"))]
 for_each_suite!(put_to_every_suite! { kubernetes, });
 
-#[cfg(feature = "redis")]
+#[cfg(all(feature = "redis", feature = "_servers"))]
 for_each_suite!(put_to_every_suite! { redlock, });
 
 for_each_suite!(put_to_every_suite! { fallback, });
@@ -51,26 +51,27 @@ const ENGINES_UNDER_TEST: &[(&str, &[&str])] = &[
     ("memory", memory::SUITES_PUT_TO_IT),
     #[cfg(feature = "sqlite")]
     ("sqlite", sqlite::SUITES_PUT_TO_IT),
-    #[cfg(feature = "redis")]
+    #[cfg(all(feature = "redis", feature = "_servers"))]
     ("redis", redis::SUITES_PUT_TO_IT),
-    #[cfg(feature = "postgres")]
+    #[cfg(all(feature = "postgres", feature = "_servers"))]
     ("postgres", postgres::SUITES_PUT_TO_IT),
-    #[cfg(feature = "mysql")]
+    #[cfg(all(feature = "mysql", feature = "_servers"))]
     ("mysql", mysql::SUITES_PUT_TO_IT),
-    #[cfg(feature = "etcd")]
+    #[cfg(all(feature = "etcd", feature = "_servers"))]
     ("etcd", etcd::SUITES_PUT_TO_IT),
-    #[cfg(feature = "zookeeper")]
+    #[cfg(all(feature = "zookeeper", feature = "_servers"))]
     ("zookeeper", zookeeper::SUITES_PUT_TO_IT),
-    #[cfg(feature = "objects")]
+    #[cfg(all(feature = "objects", feature = "_servers"))]
     ("objects", objects::SUITES_PUT_TO_IT),
-    #[cfg(feature = "kubernetes")]
+    #[cfg(all(feature = "kubernetes", feature = "_servers"))]
     ("kubernetes", kubernetes::SUITES_PUT_TO_IT),
-    #[cfg(feature = "redis")]
+    #[cfg(all(feature = "redis", feature = "_servers"))]
     ("redlock", redlock::SUITES_PUT_TO_IT),
     ("fallback", fallback::SUITES_PUT_TO_IT),
 ];
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn every_engine_runs_every_suite() {
     for engine in engines::COMPILED {
         let (_, put) = ENGINES_UNDER_TEST
@@ -120,13 +121,13 @@ mod follows_by_notification {
 
     engines!(
         memory,
-        #[cfg(feature = "redis")]
+        #[cfg(all(feature = "redis", feature = "_servers"))]
         redis,
-        #[cfg(feature = "etcd")]
+        #[cfg(all(feature = "etcd", feature = "_servers"))]
         etcd,
-        #[cfg(feature = "zookeeper")]
+        #[cfg(all(feature = "zookeeper", feature = "_servers"))]
         zookeeper,
-        #[cfg(feature = "kubernetes")]
+        #[cfg(all(feature = "kubernetes", feature = "_servers"))]
         kubernetes
     );
 }

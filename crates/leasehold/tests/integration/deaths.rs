@@ -128,6 +128,7 @@ fn holders_die(url: &str) {
 
 #[cfg(feature = "redis")]
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn the_next_is_granted_soon_after_a_holders_death_on_redis() {
     let server = crate::support::redis::RedisServer::start();
     holders_die(&server.url());
@@ -135,6 +136,7 @@ fn the_next_is_granted_soon_after_a_holders_death_on_redis() {
 
 #[cfg(feature = "redis")]
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn of_a_client_that_was_killed_alone_nothing_stays_on_redis_but_the_counter() {
     let server = crate::support::redis::RedisServer::start();
     let keys = |done: &dyn Fn(&[String]) -> bool| {
@@ -182,6 +184,7 @@ fn a_waiter_dies(url: &str, count: impl Fn() -> u64) {
 
 #[cfg(feature = "redis")]
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_dead_waiter_at_the_head_costs_three_beats_and_no_hot_loop_on_redis() {
     let server = crate::support::redis::RedisServer::start();
     let count = || {

@@ -100,11 +100,13 @@ fn down() -> Option<Error> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn locks_move_to_the_database_when_redis_dies_and_back_when_it_is_well() {
     move_to_the_database_and_back(&PostgresServer::start().url()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn locks_move_to_mysql_too() {
     let server = MysqlServer::start();
     server.query("CREATE DATABASE app");
@@ -159,6 +161,7 @@ async fn a_hold_that_was_renewed_ends_before_the_other_store_is_used() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_redis_that_answers_but_is_full_counts_as_down() {
     let (redis, database) = (RedisServer::start(), PostgresServer::start());
     let client = connect(&redis.url(), &database.url()).await;
@@ -175,6 +178,7 @@ async fn a_redis_that_answers_but_is_full_counts_as_down() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_process_that_ends_after_redis_died_does_not_keep_the_others_from_the_database() {
     let (mut redis, database) = (RedisServer::start(), PostgresServer::start());
     let holder = connect_for_long(&redis.url(), &database.url()).await;
@@ -198,6 +202,7 @@ async fn a_process_that_ends_after_redis_died_does_not_keep_the_others_from_the_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_process_without_a_lock_notices_that_redis_died() {
     let (mut redis, database) = (RedisServer::start(), PostgresServer::start());
     let idle = connect_for_long(&redis.url(), &database.url()).await;
@@ -226,6 +231,7 @@ async fn an_access_lease_is_given_up_again_if_the_database_did_not_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn short_processes_in_turns_with_and_without_redis_stay_in_one_store() {
     let (redis, database) = (RedisServer::start(), PostgresServer::start());
     let proxy = Proxy::to(redis.port());
@@ -285,6 +291,7 @@ async fn use_up_changes(database: &MemoryStore) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_process_that_is_cut_off_is_told_so_and_the_others_notice_nothing() {
     let (redis, database) = (RedisServer::start(), PostgresServer::start());
     let proxy = Proxy::to(redis.port());
@@ -331,6 +338,7 @@ async fn all_guards_report_a_loss_before_the_access_lease_ends_if_the_database_d
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn after_a_fail_over_of_the_database_no_store_is_used_before_all_old_access_leases_have_ended()
  {
     let (redis, mut database) = (RedisServer::start(), PostgresServer::start());
@@ -355,6 +363,7 @@ async fn after_a_fail_over_of_the_database_no_store_is_used_before_all_old_acces
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn stores_that_do_not_fit_are_refused() {
     let refused = async |first: &str, fallback: &str| {
         let error = Client::builder().fallback(fallback).connect(first).await.unwrap_err();
@@ -420,6 +429,7 @@ async fn the_unsafe_mode_goes_on_alone_and_warns_at_each_use() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn locks_of_sentinel_and_cluster_move_to_the_database_too() {
     let (mut deployment, mut cluster) = (Deployment::start(0), RedisCluster::start(0));
     for (url, servers) in

@@ -51,12 +51,14 @@ macro_rules! only_newer_holders_write {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn rows_of_postgres_refuse_a_late_holder() {
     let server = PostgresServer::start();
     only_newer_holders_write!(PgPool::connect(&server.url()).await.unwrap(), sql);
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn rows_of_mysql_refuse_a_late_holder() {
     // Without its strict mode, the server stores some wrong values instead of refusing them.
     let server = MysqlServer::start_with(&["--sql-mode="]);
@@ -76,6 +78,7 @@ fn rows_of_sqlite_refuse_a_late_holder() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_value_in_redis_refuses_a_late_holder() {
     let server = RedisServer::start();
     let mut connection = server.connection();

@@ -49,26 +49,27 @@ macro_rules! every_kind {
 every_kind! {
     fallback,
     memory,
-    #[cfg(feature = "etcd")]
+    #[cfg(all(feature = "etcd", feature = "_servers"))]
     etcd,
-    #[cfg(feature = "kubernetes")]
+    #[cfg(all(feature = "kubernetes", feature = "_servers"))]
     kubernetes,
-    #[cfg(feature = "mysql")]
+    #[cfg(all(feature = "mysql", feature = "_servers"))]
     mysql,
-    #[cfg(feature = "objects")]
+    #[cfg(all(feature = "objects", feature = "_servers"))]
     objects,
-    #[cfg(feature = "postgres")]
+    #[cfg(all(feature = "postgres", feature = "_servers"))]
     postgres,
-    #[cfg(feature = "redis")]
+    #[cfg(all(feature = "redis", feature = "_servers"))]
     redis,
     #[cfg(feature = "sqlite")]
     sqlite,
-    #[cfg(feature = "zookeeper")]
+    #[cfg(all(feature = "zookeeper", feature = "_servers"))]
     zookeeper,
 }
 
 #[cfg(feature = "redis")]
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn redlock_has_the_kinds_with_one_holder_and_refuses_the_others() {
     let store = crate::support::redlock::open();
     runtime().block_on(async {
@@ -260,6 +261,7 @@ async fn only_one_holds_alone(clients: [&Client; 2], ways: &[Alone]) {
 
 #[cfg(feature = "redis")]
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_reader_has_its_turn_among_mutexes_that_never_cease_on_redis() {
     let server = crate::support::redis::RedisServer::start();
     runtime().block_on(async {
@@ -294,6 +296,7 @@ fn a_reader_has_its_turn_among_mutexes_that_never_cease_on_redis() {
 
 #[cfg(feature = "redis")]
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_new_leader_is_seen_soon_on_redis() {
     let server = crate::support::redis::RedisServer::start();
     runtime().block_on(async {
@@ -317,6 +320,7 @@ fn a_new_leader_is_seen_soon_on_redis() {
 
 #[cfg(feature = "redis")]
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn followers_learn_the_token_of_a_leader_that_had_waited_on_redis() {
     let server = crate::support::redis::RedisServer::start();
     runtime().block_on(async {
@@ -386,6 +390,7 @@ fn never_too_many_hold_in_thousands_of_cycles_in_memory() {
 
 #[cfg(feature = "redis")]
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn never_too_many_hold_in_thousands_of_cycles_on_redis() {
     thousands_of_cycles(&crate::support::redis::RedisServer::start().url());
 }
@@ -623,12 +628,14 @@ fn kill_holders(url: &str) {
 
 #[cfg(feature = "redis")]
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn readers_and_writers_take_turns_on_redis() {
     read_and_write(&crate::support::redis::RedisServer::start().url());
 }
 
 #[cfg(feature = "postgres")]
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn readers_and_writers_take_turns_on_postgres() {
     read_and_write(&crate::support::postgres::PostgresServer::start().url());
 }
@@ -641,12 +648,14 @@ fn readers_and_writers_take_turns_on_sqlite() {
 
 #[cfg(feature = "redis")]
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn never_more_hold_than_there_are_permits_while_processes_fail_on_redis() {
     share_permits_under_faults(&crate::support::redis::RedisServer::start().url());
 }
 
 #[cfg(feature = "redis")]
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn killed_holders_lose_no_permits_on_redis() {
     kill_holders(&crate::support::redis::RedisServer::start().url());
 }

@@ -1,45 +1,73 @@
 //! The integration tests of `leasehold`, as one binary. Each module is a group of `cargo xtask test`.
+#![cfg_attr(not(feature = "_servers"), allow(unused, reason = "only some tests are built"))]
 
+#[cfg(feature = "_servers")]
 mod amnesia;
+#[cfg(feature = "_servers")]
 mod chaos;
+#[cfg(feature = "_servers")]
 mod cluster;
 mod cohort;
 mod conformance;
 mod conformance_catches;
 mod connect;
+#[cfg(feature = "_servers")]
 mod cross_process;
 mod deaths;
+#[cfg(feature = "_servers")]
 mod durable;
+#[cfg(feature = "_servers")]
 mod etcd;
+#[cfg(feature = "_servers")]
 mod examples;
 mod fallback;
+#[cfg(feature = "_servers")]
 mod faults;
 mod fence;
+#[cfg(feature = "_servers")]
 mod figures;
 mod kinds;
+#[cfg(feature = "_servers")]
 mod kubernetes;
 mod library;
+#[cfg(feature = "_servers")]
 mod mysql;
 mod objects;
 mod permits;
+#[cfg(feature = "_servers")]
 mod postgres;
+#[cfg(feature = "_servers")]
 mod records;
+#[cfg(feature = "_servers")]
 mod redis;
+#[cfg(feature = "_servers")]
 mod redis_faults;
+#[cfg(feature = "_servers")]
 mod redis_list;
+#[cfg(feature = "_servers")]
 mod redis_queue;
+#[cfg(feature = "_servers")]
 mod redis_races;
+#[cfg(feature = "_servers")]
 mod redis_wire;
+#[cfg(feature = "_servers")]
 mod redlock;
+#[cfg(feature = "_servers")]
 mod redlock_speed;
 mod released_bebb3f0;
 mod released_f572e2c;
 mod resume;
+#[cfg(feature = "_servers")]
 mod sentinel;
 mod sqlite;
 mod support;
+#[cfg(feature = "_servers")]
 mod tls;
+#[cfg(feature = "_servers")]
 mod transactions;
+#[cfg(feature = "_servers")]
 mod trouble;
+#[cfg(feature = "_servers")]
 mod urls;
+#[cfg(feature = "_servers")]
 mod zookeeper;

@@ -14,6 +14,7 @@ async fn connect(server: &MinioServer) -> Client {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_refused_client_is_told_what_to_change() {
     let server = MinioServer::start();
     let url = server.url();
@@ -38,6 +39,7 @@ async fn a_refused_client_is_told_what_to_change() {
 
 /// Each program that logs in again writes new credentials into the same file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn credentials_that_end_and_are_renewed_keep_the_lock() {
     let server = MinioServer::start();
     let client = connect(&server).await;
@@ -56,6 +58,7 @@ async fn credentials_that_end_and_are_renewed_keep_the_lock() {
 
 /// Two clients could hold one lock there.
 #[tokio::test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_store_that_ignores_conditions_is_refused_by_the_first_client() {
     let server = MinioServer::start();
     let careless = answer_all("404 Not Found", "200 OK\r\nETag: \"1\"");
@@ -233,6 +236,7 @@ async fn list_fails_if_a_lock_cannot_be_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_store_that_asks_for_a_pause_keeps_its_locks() {
     let server = MinioServer::start();
     let proxy = Proxy::to(server.port());
@@ -258,6 +262,7 @@ async fn a_store_that_asks_for_a_pause_keeps_its_locks() {
 
 /// A client that looks once can take over, since the store's clock ends the lease.
 #[tokio::test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_dead_holders_lock_is_free_soon_for_a_client_that_looks_once() {
     let server = MinioServer::start();
     let dead = acquire(&connect(&server).await, "a").await.detach().await.unwrap();
@@ -275,6 +280,7 @@ async fn a_dead_holders_lock_is_free_soon_for_a_client_that_looks_once() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_dead_reader_expires_while_short_lived_clients_write() {
     let server = MinioServer::start();
     scenes::a_dead_reader_expires_while_short_lived_clients_write(&server.url()).await;
@@ -306,6 +312,7 @@ async fn a_proxy_that_changes_the_times_never_gives_two_holders_and_is_diagnosed
 
 /// By hand, or by a rule of the bucket.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_holder_whose_object_is_deleted_is_told_and_tokens_rise() {
     let server = MinioServer::start();
     let (early, late) = (connect(&server).await, connect(&server).await);
@@ -318,6 +325,7 @@ async fn a_holder_whose_object_is_deleted_is_told_and_tokens_rise() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn an_object_of_another_program_is_left_alone() {
     let server = MinioServer::start();
     let client = connect(&server).await;
@@ -331,6 +339,7 @@ async fn an_object_of_another_program_is_left_alone() {
 
 /// They have the same names. A list that goes on behind the last name would never end.
 #[tokio::test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn locks_of_a_prefix_below_and_copied_objects_are_not_listed() {
     let server = MinioServer::start();
     let client = connect(&server).await;
@@ -345,6 +354,7 @@ async fn locks_of_a_prefix_below_and_copied_objects_are_not_listed() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_lock_and_its_release_take_two_requests() {
     let server = MinioServer::start();
     let proxy = Proxy::to(server.port());
@@ -360,6 +370,7 @@ async fn a_lock_and_its_release_take_two_requests() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
     let server = MinioServer::start();
     let proxy = Proxy::to(server.port());
@@ -367,6 +378,7 @@ fn cut_connections_leave_no_lock_behind_and_no_two_holders() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
     let server = MinioServer::start();
     let proxy = Proxy::to(server.port());
@@ -374,6 +386,7 @@ fn a_holder_that_is_cut_off_knows_it_before_a_rival_holds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
     let server = MinioServer::start();
     let proxy = Proxy::to(server.port());
@@ -381,12 +394,14 @@ async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_hold_outlives_a_restart_of_the_server_and_its_waiter_is_served() {
     let mut server = MinioServer::start();
     scenes::outlive_a_restart(&server.url(), async || server.restart()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw() {
     let server = MinioServer::start();
     scenes::freeze(&server.url(), |signal| server.signal(signal)).await;

@@ -22,6 +22,7 @@ pub fn examine(place: &Place) -> BTreeSet<String> {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn mysql_settings_that_may_lose_locks_are_named_and_mended() {
     let (place, server) =
         (Place::new(), MysqlServer::start_with(&["--log-bin", "--sync-binlog=0"]));
@@ -38,6 +39,7 @@ fn mysql_settings_that_may_lose_locks_are_named_and_mended() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn postgres_settings_that_may_lose_locks_are_named() {
     let (place, server) = (Place::new(), PostgresServer::start());
     assert_eq!(report(&place, &server.url()).bad(), ["postgres.fsync"]);
@@ -61,6 +63,7 @@ fn a_server_that_never_answers_is_named() {
 
 /// Some hosted servers do not report their timeline.
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_database_that_cannot_tell_of_a_fail_over_is_told_and_serves_as_a_fall_back() {
     let (site, server) = (Site::new(&HEALTHY), PostgresServer::start());
     assert!(!report(&site.place, &server.url()).ids().contains("postgres.timeline"));

@@ -120,6 +120,7 @@ fn a_damaged_or_foreign_file_is_told() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_file_that_somebody_holds_up_is_told_in_time() {
     let place = Place::new();
     let holder = place.start("holder", &["run", "a", "--ttl", "1m", "--", "sleep", "60"]);

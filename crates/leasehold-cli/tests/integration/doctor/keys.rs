@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn keys_of_others_at_locks_names_are_told_and_removed() {
     let site = Site::new(&HEALTHY);
     site.server.query("RPUSH leasehold:list x");
@@ -59,6 +60,7 @@ fn keys_of_others_at_locks_names_are_told_and_removed() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn ten_thousand_keys_of_others_take_no_long_time() {
     let site = Site::new(&HEALTHY);
     site.server.query("EVAL \"for i = 1, 10000 do redis.call('SET', 'leasehold:' .. i, string.rep('x', 1000)) end\" 0");

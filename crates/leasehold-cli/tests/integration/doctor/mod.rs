@@ -112,6 +112,7 @@ fn paste(text: &str) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_healthy_server_is_one_line_and_nothing_is_left_on_it() {
     let site = Site::new(&HEALTHY);
     let output = site.doctor(&[]);
@@ -130,6 +131,7 @@ fn a_healthy_server_is_one_line_and_nothing_is_left_on_it() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_server_that_locks_were_used_on_is_healthy_and_its_locks_are_not_disturbed() {
     let site = Site::new(&HEALTHY);
     let mut hold = site.place.leasehold(&["run", "a", "--ttl", "5s", "--", "sleep", "8"]);
@@ -201,6 +203,7 @@ fn no_right_that_the_library_needs_is_forgotten_here() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn eviction_no_persistence_and_each_missing_right_are_named_and_mended() {
     let site = Site::new(&[
         "--maxmemory",
@@ -258,6 +261,7 @@ fn eviction_no_persistence_and_each_missing_right_are_named_and_mended() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn keys_that_are_refused_are_named_and_not_the_scripts_that_want_them() {
     let site = Site::new(&HEALTHY);
     site.server.query("ACL SETUSER app on >pw resetkeys &* +@all");
@@ -270,6 +274,7 @@ fn keys_that_are_refused_are_named_and_not_the_scripts_that_want_them() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn many_missing_rights_are_named_at_once_and_granted_by_one_line_each() {
     let site = Site::new(&HEALTHY);
     site.server.query("ACL SETUSER app on >pw ~leasehold:orders* resetchannels -@all +get");
@@ -294,6 +299,7 @@ fn many_missing_rights_are_named_at_once_and_granted_by_one_line_each() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn the_access_list_of_the_documentation_is_enough() {
     let site = Site::new(&HEALTHY);
     let rights = "+@read +@write +@scripting +@connection +@pubsub +time +info";
@@ -314,6 +320,7 @@ fn the_access_list_of_the_documentation_is_enough() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn every_volatile_policy_endangers_locks_too_and_without_a_limit_it_is_a_warning() {
     let site = Site::new(&HEALTHY);
     site.server.query("CONFIG SET maxmemory-policy volatile-ttl");
@@ -331,6 +338,7 @@ fn every_volatile_policy_endangers_locks_too_and_without_a_limit_it_is_a_warning
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn settings_that_slow_clients_down_are_warned_of_and_mended() {
     let site = Site::new(&HEALTHY);
     // Subscribed clients are exempt.
@@ -349,6 +357,7 @@ fn settings_that_slow_clients_down_are_warned_of_and_mended() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_server_out_of_memory_is_told() {
     let site = Site::new(&HEALTHY);
     site.server.query("CONFIG SET maxmemory 1mb");
@@ -363,6 +372,7 @@ fn a_server_out_of_memory_is_told() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_server_that_cannot_save_its_data_is_told() {
     let site = Site::new(&HEALTHY);
     fs::create_dir(site.place.path("dump.rdb")).unwrap();
@@ -384,6 +394,7 @@ fn a_server_that_cannot_save_its_data_is_told() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_sentinel_is_told() {
     let place = Place::new();
     fs::write(place.path("sentinel.conf"), "").unwrap();
@@ -403,6 +414,7 @@ fn a_sentinel_is_told() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_user_who_may_ask_for_nothing_else_is_examined_all_the_same() {
     let site = Site::new(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]);
     let hidden = "-info -config -acl -ping -scan -type -getrange -slowlog";
@@ -418,6 +430,7 @@ fn a_user_who_may_ask_for_nothing_else_is_examined_all_the_same() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn another_database_and_another_prefix_are_those_that_are_examined() {
     let site = Site::new(&HEALTHY);
     site.server.query("SELECT 3\r\nRPUSH app*:list x");
@@ -442,6 +455,7 @@ fn another_database_and_another_prefix_are_those_that_are_examined() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_replica_is_told_and_its_primary_says_what_a_fail_over_loses() {
     let site = Site::new(&HEALTHY);
     let other = Place::new();
@@ -483,6 +497,7 @@ fn a_replica_is_told_and_its_primary_says_what_a_fail_over_loses() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_node_of_a_cluster_is_told() {
     let site = Site::new(&["--cluster-enabled", "yes", "--appendonly", "yes"]);
     let report = site.report();
@@ -490,6 +505,7 @@ fn a_node_of_a_cluster_is_told() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn without_config_what_info_says_is_used_and_what_is_hidden_is_a_note() {
     let site = Site::new(&[
         "--maxmemory",
@@ -517,6 +533,7 @@ fn without_config_what_info_says_is_used_and_what_is_hidden_is_a_note() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn commands_that_were_renamed_are_told() {
     let site = Site::new(&[
         "--appendonly",
@@ -596,6 +613,7 @@ fn with_other_clock(
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_clock_that_is_off_is_told_and_one_that_jumps_is_a_danger() {
     use std::sync::atomic::{AtomicI64, Ordering};
     let site = Site::new(&HEALTHY);
@@ -632,6 +650,7 @@ fn a_clock_that_is_off_is_told_and_one_that_jumps_is_a_danger() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_replica_whose_clock_is_off_is_told() {
     use std::sync::atomic::{AtomicI64, Ordering};
     let (site, other) = (Site::new(&HEALTHY), Place::new());
@@ -656,6 +675,7 @@ fn a_replica_whose_clock_is_off_is_told() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_counter_that_is_no_counter_is_told_and_one_ahead_of_the_clock_too() {
     let site = Site::new(&HEALTHY);
     let far = 1u64 << 52;
@@ -671,6 +691,7 @@ fn a_counter_that_is_no_counter_is_told_and_one_ahead_of_the_clock_too() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn no_password_is_shown_and_a_wrong_one_is_77() {
     let site = Site::new(&["--requirepass", "right"]);
     let at = |user: &str| {
@@ -716,6 +737,7 @@ fn no_password_is_shown_and_a_wrong_one_is_77() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_certificate_that_is_not_trusted_is_told_and_one_that_is_serves() {
     let place = Place::new();
     let (key, cert) = (place.path("key.pem"), place.path("cert.pem"));
@@ -768,6 +790,7 @@ fn a_certificate_that_is_not_trusted_is_told_and_one_that_is_serves() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn every_id_is_in_the_documentation() {
     let docs = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operating.md"))
         .unwrap();

@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_command_that_held_the_server_up_is_named_without_its_arguments() {
     let site = Site::new(&HEALTHY);
     let busy = "local till = redis.call('TIME')[1] + 3 repeat until tonumber(redis.call('TIME')[1]) >= till";
@@ -21,6 +22,7 @@ fn a_command_that_held_the_server_up_is_named_without_its_arguments() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_server_that_is_stopped_or_gone_ends_the_doctor_within_seconds() {
     let mut site = Site::new(&HEALTHY);
     site.server.freeze();
@@ -44,6 +46,7 @@ fn a_server_that_is_stopped_or_gone_ends_the_doctor_within_seconds() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_server_that_stops_in_the_middle_ends_the_doctor_too() {
     let site = Site::new(&HEALTHY);
     site.server
@@ -69,6 +72,7 @@ fn a_server_that_stops_in_the_middle_ends_the_doctor_too() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_server_without_connections_left_is_told() {
     let site =
         Site::new(&["--appendonly", "yes", "--maxclients", "20", "--unixsocket", "redis.sock"]);
@@ -91,6 +95,7 @@ fn a_server_without_connections_left_is_told() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn readers_and_semaphores_are_locks_of_ours() {
     let site = Site::new(&HEALTHY);
     let words = ["run", "pool", "--permits", "1/5", "--ttl", "60s", "--", "sleep", "60"];

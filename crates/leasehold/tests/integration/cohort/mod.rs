@@ -38,6 +38,7 @@ macro_rules! scenes {
                 crate::cohort::play(crate::cohort::$scene(&database.url()));
             })*
         }
+        #[cfg(feature = "_servers")]
         mod redis {
             $(#[test]
             fn $scene() {
@@ -622,6 +623,7 @@ fn requests(server: &crate::support::redis::RedisServer) -> u64 {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_line_of_sixteen_asks_the_store_once_in_eight_hand_offs_at_most() {
     let server = crate::support::redis::RedisServer::start();
     play(async {
@@ -645,6 +647,7 @@ fn a_line_of_sixteen_asks_the_store_once_in_eight_hand_offs_at_most() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn tokens_rise_along_a_line_whose_store_loses_its_counter() {
     let mut server = crate::support::redis::RedisServer::start();
     let url = server.url();

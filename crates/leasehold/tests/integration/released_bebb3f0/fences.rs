@@ -37,6 +37,7 @@ fn in_sql() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn in_redis() {
     let server = RedisServer::start();
     let write = |token: u64| {

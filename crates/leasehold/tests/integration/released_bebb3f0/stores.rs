@@ -68,6 +68,7 @@ fn closed_port() -> (u16, TcpSocket) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn urls_of_redis_lead_to_the_same_lock() {
     let server = RedisServer::start();
     let holder = Client::connect(&at("redis://HOST/2", server.port())).await.unwrap();

@@ -155,6 +155,7 @@ async fn a_store_in_a_file() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn redis_with_options_that_no_url_has() {
     let server = RedisServer::start();
     let port = server.port();
