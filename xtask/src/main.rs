@@ -42,7 +42,7 @@ enum Chore {
     Page,
     /// Builds the Python package with the program inside, for any Linux of this processor.
     Wheel,
-    /// Builds the files of a release for Linux: archives, wheels, and an image's content.
+    /// Builds the files of a release for Linux: archives, wheels, jars, npm packages and an image's content.
     Dist,
     /// Checks the documents: links, the tests that they name, and their commands.
     Docs,

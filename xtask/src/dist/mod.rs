@@ -1,5 +1,6 @@
 //! `cargo xtask dist`: the files of a release for Linux, in `target/dist`.
 
+mod clients;
 mod licences;
 
 use crate::processes::succeed;
@@ -47,6 +48,8 @@ pub fn run(root: &Path) -> io::Result<bool> {
         fs::copy(program, image.join(image_name).join("leasehold"))?;
         write_sum(&image.join(image_name), "leasehold")?;
     }
+    let programs = PROCESSORS.map(|(processor, _)| (processor, program(root, processor)));
+    clients::pack(root, &programs, documents.path(), &folder)?;
     write_licences(root, &image)?;
     fs::write(image.join("Containerfile"), CONTAINERFILE)?;
     write_sum(&image, "Containerfile")?;

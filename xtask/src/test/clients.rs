@@ -1,11 +1,86 @@
 //! Runs the tests of the clients in other languages, with the program that was built.
 
+use super::packages;
 use super::report::Tally;
 use super::runner::GroupRun;
 use crate::{dist, processes, python, tree};
 use std::{env, io};
 
+/// A client whose own tools lint and test it.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Client {
+    /// The name of its group, and of its folder under `clients`.
+    pub name: &'static str,
+    /// The programs that it needs.
+    toolchain: &'static [&'static str],
+    /// Shell commands, which run in its folder.
+    steps: &'static [&'static str],
+    /// More of them for `--long`.
+    long_steps: &'static [&'static str],
+}
+
+pub const CLIENTS: [Client; 3] = [
+    Client {
+        name: "java",
+        toolchain: &["javac", "mvn"],
+        steps: &[
+            "mvn --batch-mode --no-transfer-progress verify",
+            "python3 ../check.py --driver -- java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC \
+             -XX:-UsePerfData -cp core/target/classes:core/target/test-classes dev.leasehold.Driver",
+        ],
+        long_steps: &["mvn --batch-mode --no-transfer-progress verify -Plong -Dquick"],
+    },
+    Client {
+        name: "node",
+        toolchain: &["node", "npm"],
+        steps: &["npm ci --no-audit --no-fund && npm run lint", "npm test"],
+        long_steps: &["npm run test:long"],
+    },
+    Client {
+        name: "go",
+        toolchain: &["go"],
+        steps: &[
+            "cd dev && ./lint",
+            "go test -count=1 -race -v ./...",
+            "cd dev && go test -count=1 -race -v ./...",
+        ],
+        long_steps: &[
+            "cd dev && ./lint long",
+            "cd dev && go test -count=1 -race -v -timeout 1h -tags long -run Long ./...",
+        ],
+    },
+];
+
+/// Maven runs too briefly for the optimizing compiler to pay off.
+const MAVEN_OPTIONS: &str = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC";
+
 impl GroupRun<'_> {
+    pub(super) fn run_client(&mut self, client: &Client) -> io::Result<()> {
+        if let Some(tool) = client.toolchain.iter().find(|tool| packages::find(tool).is_none()) {
+            self.skip("the client", &format!("{tool} is not installed"));
+            return Ok(());
+        }
+        let (root, long) = (self.setup.root, self.setup.long);
+        for step in client.steps.iter().chain(client.long_steps.iter().filter(|_| long)) {
+            let mut command = processes::heedful("sh".as_ref());
+            command.args(["-c", step]).current_dir(root.join("clients").join(client.name));
+            command
+                .env("LEASEHOLD_PROGRAM", tree::program(root))
+                .env("PYTHONDONTWRITEBYTECODE", "1");
+            command.env("MAVEN_OPTS", env::var("MAVEN_OPTS").unwrap_or(MAVEN_OPTIONS.into()));
+            let outcome = self.execute(&mut command)?;
+            let tally = Tally::of_client(&outcome.lines);
+            self.count(&outcome, Tally { skipped: 0, ..tally });
+            if tally.skipped > 0 {
+                self.skip(&format!("a part of `{step}`"), "its output has the reason");
+            }
+            if !outcome.success() {
+                self.remark(&format!("`{step}` failed"));
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn run_python(&mut self) -> io::Result<()> {
         let root = self.setup.root;
         let interpreter = python::environment(root)?.join("python");

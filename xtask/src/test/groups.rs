@@ -1,5 +1,6 @@
 //! The groups of tests: their names, and how they are run.
 
+use super::clients::{CLIENTS, Client};
 use super::packages::{OTHER_SERVERS, OtherServer};
 use std::collections::BTreeSet;
 use std::fs;
@@ -35,11 +36,14 @@ const BUSY: [&str; 7] =
 
 const MEASURING: [&str; 2] = ["figures", "redlock_speed"];
 
-const LONGEST: [&str; 14] = [
+const LONGEST: [&str; 17] = [
     CROWDS,
+    "java",
     "python",
     "conformance",
     "docs",
+    "go",
+    "node",
     "chaos",
     "rivals",
     "cross_process",
@@ -63,6 +67,8 @@ pub enum How {
     Completions,
     /// Runs the tests of the Python client.
     Python,
+    /// Lints and tests another client.
+    Client(&'static Client),
     /// Checks the documents.
     Docs,
     /// Installs the program and the libraries outside of the checkout.
@@ -117,6 +123,9 @@ pub const MIXED_FLEET: &str = "mixed_fleet";
 /// The simulated crowds, which take minutes.
 const CROWDS: &str = "crowds";
 
+/// The modules whose tests only `--long` runs.
+const LONG: [&str; 3] = [CROWDS, MIXED_FLEET, "migrations"];
+
 /// Returns every group.
 ///
 /// # Errors
@@ -126,7 +135,7 @@ pub fn all(root: &Path, long: bool) -> io::Result<Vec<Group>> {
     let binary = |name, target| modules(name, Selection { target, ..Selection::default() });
     let mut groups = vec![binary("units", None)];
     let tests = integration_modules(root)?;
-    let short = tests.iter().filter(|name| ![MIXED_FLEET, CROWDS].contains(&name.as_str()));
+    let short = tests.iter().filter(|name| !LONG.contains(&name.as_str()));
     groups.extend(short.map(|name| modules(name, Selection::of(&[name]))));
     groups.extend(SEPARATE.map(|name| binary(name, Some(name))));
     for other in OTHER_SERVERS {
@@ -141,11 +150,12 @@ pub fn all(root: &Path, long: bool) -> io::Result<Vec<Group>> {
     groups.push(Group { name: "doc-tests".into(), how: How::DocTests });
     groups.push(Group { name: "completions".into(), how: How::Completions });
     groups.push(Group { name: "python".into(), how: How::Python });
+    groups.extend(CLIENTS.iter().map(|it| Group { name: it.name.into(), how: How::Client(it) }));
     groups.push(Group { name: "docs".into(), how: How::Docs });
     groups.push(Group { name: "install".into(), how: How::Install });
     if long {
         groups.push(Group { name: "macos".into(), how: How::Macos });
-        groups.extend([CROWDS, MIXED_FLEET].map(|name| modules(name, Selection::of(&[name]))));
+        groups.extend(LONG.map(|name| modules(name, Selection::of(&[name]))));
     }
     Ok(groups)
 }
@@ -183,7 +193,7 @@ mod tests {
         let short = names(false);
         assert_eq!(short[..3], ["units", "big", "faults"]);
         assert!(short.contains(&"valkey-9".to_owned()) && !short.contains(&"support".to_owned()));
-        let long = ["macos", CROWDS, MIXED_FLEET].map(String::from);
+        let long = ["macos", CROWDS, MIXED_FLEET, "migrations"].map(String::from);
         assert_eq!(names(true), [&short[..], &long].concat());
     }
 

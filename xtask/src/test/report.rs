@@ -32,6 +32,39 @@ impl Tally {
         sum
     }
 
+    /// Counts the tests in the output of Maven, `node --test`, `go test -v` or the conformance suite.
+    pub fn of_client(lines: &[String]) -> Tally {
+        let mut sum = Tally::default();
+        for line in lines {
+            let after = |label| {
+                let rest = line.split_once(label).map_or("", |(_, rest)| rest);
+                rest.split([',', ' ']).next().and_then(|digits| digits.parse().ok()).unwrap_or(0)
+            };
+            // Surefire's lines for single classes have a time.
+            if line.contains("] Tests run: ") && !line.contains("Time elapsed") {
+                let (failed, skipped) =
+                    (after("Failures: ") + after("Errors: "), after("Skipped: "));
+                let passed = u64::saturating_sub(after("Tests run: "), failed + skipped);
+                sum.add(Tally { passed, failed, skipped });
+            } else if line.starts_with("# ") {
+                let failed = after("# fail ") + after("# cancelled ");
+                sum.add(Tally { passed: after("# pass "), failed, skipped: after("# skipped ") });
+            } else if line.starts_with("--- ") {
+                let is = |verdict| u64::from(line.starts_with(verdict));
+                sum.add(Tally {
+                    passed: is("--- PASS"),
+                    failed: is("--- FAIL"),
+                    skipped: is("--- SKIP"),
+                });
+            } else if line.starts_with(|c: char| c.is_ascii_digit()) && line.contains(" passed, ") {
+                // The suite skips only what a language does not have, such as `fork`.
+                let (passed, failed) = (before(line, " passed"), before(line, " failed"));
+                sum.add(Tally { passed, failed, skipped: 0 });
+            }
+        }
+        sum
+    }
+
     /// Reads the last line of the output of `pytest`.
     pub fn of_pytest(lines: &[String]) -> Tally {
         let is_last = |line: &&String| line.starts_with('=') && line.contains(" in ");
@@ -207,6 +240,21 @@ mod tests {
         assert_eq!(tally(some), Tally { passed: 12, failed: 3, skipped: 0 });
         assert_eq!(tally("== 1 passed in 0.01s =="), Tally { passed: 1, ..Tally::default() });
         assert_eq!(tally("Killed"), Tally::default());
+    }
+
+    #[test]
+    fn the_summaries_of_the_clients_tools_are_read() {
+        let tally = |text: &str| {
+            let tally = Tally::of_client(&text.lines().map(String::from).collect::<Vec<_>>());
+            [tally.passed, tally.failed, tally.skipped]
+        };
+
+        let class = "[INFO] Tests run: 2, Failures: 0, Errors: 0, Skipped: 0, Time elapsed: 1 s";
+        let module = "[ERROR] Tests run: 10, Failures: 1, Errors: 2, Skipped: 3";
+        assert_eq!(tally(&format!("{class}\n{module}")), [4, 3, 3]);
+        assert_eq!(tally("# Subtest: a\n# tests 9\n# pass 6\n# fail 1\n# skipped 2"), [6, 1, 2]);
+        assert_eq!(tally("--- PASS: TestA\n    --- PASS: TestA/b\n--- FAIL: TestB"), [1, 1, 0]);
+        assert_eq!(tally("102 passed, 1 failed, 6 skipped"), [102, 1, 0]);
     }
 
     #[test]

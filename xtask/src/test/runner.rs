@@ -56,6 +56,7 @@ impl GroupRun<'_> {
             How::Rust(selection) => return self.run_selection(selection),
             How::DocTests => return self.run_doc_tests(),
             How::Python => return self.run_python(),
+            How::Client(client) => return self.run_client(client),
             How::Completions => self.check_completions()?,
             How::Docs => docs::check_all(root, place)?,
             How::Install => install::check_all(root, place, self.setup.long)?,

@@ -1,0 +1,42 @@
+//! The packages of the Java and Node.js clients, with the program inside.
+
+use crate::processes::succeed;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{fs, io};
+
+/// Writes a Maven repository to `maven` and the npm tarballs to `npm`, both in `folder`. `programs` has
+/// the program of each processor, and `documents` the licences.
+pub fn pack(
+    root: &Path,
+    programs: &[(&str, PathBuf)],
+    documents: &Path,
+    folder: &Path,
+) -> io::Result<()> {
+    let (maven, npm) = (folder.join("maven"), folder.join("npm"));
+    for earlier in [&maven, &npm].into_iter().filter(|folder| folder.exists()) {
+        fs::remove_dir_all(earlier)?;
+    }
+    let binaries = tempfile::tempdir()?;
+    for licence in ["LICENSE-APACHE", "LICENSE-MIT", super::LICENCES] {
+        fs::copy(documents.join(licence), binaries.path().join(licence))?;
+    }
+    let mut tarballs = Command::new("npm");
+    tarballs.args(["run", "dist", "--"]).arg(npm);
+    for (processor, program) in programs {
+        let platform = binaries.path().join(format!("linux-{processor}"));
+        fs::create_dir(&platform)?;
+        fs::copy(program, platform.join("leasehold"))?;
+        tarballs.arg(format!("linux-{processor}={}", program.display()));
+    }
+
+    let mut jars = Command::new("mvn");
+    jars.args(["--batch-mode", "--no-transfer-progress", "deploy", "-Dquick"]);
+    jars.arg(format!("-Ddist={}", maven.display()));
+    jars.arg(format!("-Dleasehold.binaries={}", binaries.path().display()));
+    succeed(jars.current_dir(root.join("clients/java")))?;
+
+    let node = root.join("clients/node");
+    succeed(Command::new("npm").args(["ci", "--no-audit", "--no-fund"]).current_dir(&node))?;
+    succeed(tarballs.current_dir(node))
+}
