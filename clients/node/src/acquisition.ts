@@ -1,6 +1,5 @@
 // One wait for a lock. It survives stale grants and restarts of the agent.
 
-import { clearTimeout, setTimeout } from "node:timers";
 import { now } from "./clock.js";
 import type { Connection } from "./connection.js";
 import { LostError } from "./errors.js";
@@ -8,6 +7,7 @@ import { Hold, LEAST_LEFT } from "./hold.js";
 import { fieldsOf, type LockOptions } from "./options.js";
 import { encode, errorOf, warnOf, type Message } from "./protocol.js";
 import type { Session } from "./session.js";
+import { clearTimeout, setTimeout } from "./timers.js";
 
 /** The locks that an `acquire` asks for. */
 export interface Target {

@@ -1,9 +1,9 @@
 // One multiplexed connection to an agent.
 
-import { clearInterval, setInterval } from "node:timers";
 import { open, type Receiver, type Transport } from "./agent.js";
 import type { Settings } from "./options.js";
 import { decode, encode, warnOf, type Message } from "./protocol.js";
+import { clearInterval, nextTick, setInterval } from "./timers.js";
 
 /** After so many seconds of silence, the agent gets a request that needs no store. */
 const PING_AFTER = 2;
@@ -49,11 +49,11 @@ export class Connection implements Receiver {
     const id = ++this.#lastId;
     const failure = this.#failure;
     if (failure) {
-      queueMicrotask(() => onAnswer(failure));
+      nextTick(() => onAnswer(failure));
       return id;
     }
     this.#calls.set(id, onAnswer);
-    if (!this.#output) process.nextTick(this.#flush); // one write for all requests of this turn
+    if (!this.#output) nextTick(this.#flush); // one write for all requests of this turn
     this.#output += `{"id":${id},${fields}}\n`;
     return id;
   }

@@ -1,12 +1,12 @@
 // One grant of a lock: its deadline, its refreshes, and its release or loss.
 
-import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 import { onAbort } from "./abort.js";
 import { now } from "./clock.js";
 import type { Connection, Subscriber } from "./connection.js";
 import { LostError, type LossReason } from "./errors.js";
 import { duration } from "./options.js";
 import { errorOf, tooOld, type Message } from "./protocol.js";
+import { clearTimeout, setImmediate, setTimeout } from "./timers.js";
 
 /** A lock that was granted. It is renewed until it is released or lost, or the process exits. */
 export interface Held extends AsyncDisposable {

@@ -1,6 +1,6 @@
 // The options of a client and of a lock, and their validation.
 
-import { resolve } from "node:path";
+import { basename, resolve } from "node:path";
 import { inspect } from "node:util";
 import { InvalidRequestError } from "./errors.js";
 
@@ -80,6 +80,8 @@ export function settingsOf(url: unknown, options: ConnectOptions): Settings {
     socket: socket && resolve(socket),
     program: binary?.includes("/") ? resolve(binary) : binary,
     hello: {
+      pid: process.pid,
+      program: basename(process.argv[1] ?? "") || "node",
       url: store && absolute(store),
       label: label === undefined ? undefined : text("label", label),
       ...(second === "none" ? { no_fallback: true } : { fallback: second }),

@@ -52,7 +52,7 @@ test("a busy lock gives BusyError after the timeout, or null from tryAcquire", a
   const held = await rival.acquire("busy");
 
   await assert.rejects(locks.acquire("busy", { timeout: 0 }), BusyError);
-  await assert.rejects(locks.using("busy", { timeout: 20.5 }, assert.fail), { lock: "busy" });
+  await assert.rejects(locks.using("busy", { timeout: 2000.5 }, assert.fail), { lock: "busy" });
   assert.equal(await locks.lock("busy", { timeout: Infinity }).tryAcquire(), null);
   const patient = locks.tryAcquire("busy", { timeout: 60_000 });
   await queued(rival, "busy");
@@ -205,6 +205,7 @@ test("inspect shows the holder's process, label and token", async () => {
     );
 
     assert.deepEqual([holder.pid, holder.label, holder.token], [process.pid, "ours", lock.token]);
+    assert.equal(holder.program, "locks.test.mjs");
     assert(holder.leaseLeft > 0 && holder.leaseLeft <= 30_000);
   });
 });
@@ -309,6 +310,20 @@ test("bad input is refused with its cause, and harms no other lock", async () =>
   }
   await held.release();
 });
+
+test("locks work under fake timers", () =>
+  runAlone(async ({ connect }) => {
+    const { mock } = await import("node:test");
+    mock.timers.enable();
+    mock.method(process, "nextTick", () => {});
+
+    await connect("memory:").using("a", (lock) => {
+      mock.timers.tick(5000);
+      lock.check();
+    });
+
+    mock.reset();
+  }));
 
 test("a relative SQLite path is resolved when connect is called", async () => {
   const folder = join(newFolder(), "a b?#%");
