@@ -130,7 +130,7 @@ func (a *acquisition) verdict(ctx context.Context, replies <-chan *answer) *answ
 			if reply.Busy || reply.err != nil {
 				return reply
 			}
-			return &answer{err: a.busy()} // granted, but too late
+			// A grant came too late, which does not show that others held the lock.
 		case <-time.After(verdictWait):
 		}
 	}
@@ -149,7 +149,7 @@ func (a *acquisition) accept(ctx context.Context, hold *Hold, sent time.Duration
 		}
 		deadline = sent + fromMillis(reply.ForMillis)
 	}
-	if hold.start(grant, deadline, a.request.MaxHold) {
+	if hold.start(grant, deadline, a.earliestMaxEnd(sent)) {
 		if log := a.client.log(); log.Enabled(ctx, slog.LevelDebug) {
 			log.DebugContext(ctx, "leasehold: acquired", "lock", hold.name, "token", grant.Token, "waited", now()-a.began)
 		}
@@ -160,6 +160,15 @@ func (a *acquisition) accept(ctx context.Context, hold *Hold, sent time.Duration
 		return nil, nil
 	}
 	return nil, &LostError{hold.name, ReasonExpired, "each grant expired before it could be used; is WithMaxHold too short?"}
+}
+
+// earliestMaxEnd returns the time from which an expiry is put down to WithMaxHold. It affects only the
+// reason of a loss. The grant came after the request, and is assumed to be at most 2 s old.
+func (a *acquisition) earliestMaxEnd(sent time.Duration) time.Duration {
+	if a.request.MaxHold == nil {
+		return never
+	}
+	return max(sent-leastLeft, now()-2*time.Second) + fromMillis(*a.request.MaxHold)
 }
 
 // backOff sleeps before another agent is tried, or returns err if there is no point in that.

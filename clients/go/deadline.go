@@ -7,12 +7,10 @@ const (
 	grace = 200 * time.Millisecond
 	// shortestInterval spaces the checks as a deadline that does not move comes closer.
 	shortestInterval = 10 * time.Millisecond
-	// maxHoldTolerance is how close to the end of WithMaxHold a deadline counts as that end.
-	maxHoldTolerance = 250 * time.Millisecond
 )
 
 // start begins a hold whose grant has arrived, and reports whether it has time left.
-func (h *Hold) start(grant *answer, deadline time.Duration, maxHoldMillis *int64) bool {
+func (h *Hold) start(grant *answer, deadline, maxEnd time.Duration) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	t := now()
@@ -20,10 +18,7 @@ func (h *Hold) start(grant *answer, deadline time.Duration, maxHoldMillis *int64
 	if h.state != waiting || deadline <= t || isClosed(h.conn.ended) {
 		return false
 	}
-	if maxHoldMillis != nil {
-		h.maxEnd = t + fromMillis(*maxHoldMillis)
-	}
-	h.grant, h.state = grant, held
+	h.grant, h.state, h.maxEnd = grant, held, maxEnd
 	h.setDeadline(deadline, t)
 	return true
 }
@@ -87,9 +82,10 @@ func (h *Hold) onCheck(sent time.Duration, reply *answer) {
 		return // a check that failed stays unanswered, so the hold expires at its deadline
 	}
 	h.isChecking = false
-	// The deadline counts from the request, so a delayed answer cannot extend it.
-	t, deadline := now(), sent+fromMillis(reply.ForMillis)
-	if deadline <= t || t >= max(h.deadline, h.graceEnd) {
+	// The deadline counts from the request, so a delayed answer cannot extend it. A delayed request
+	// does not shorten it either, since the earlier promise still holds.
+	t, deadline := now(), max(sent+fromMillis(reply.ForMillis), h.deadline)
+	if reply.ForMillis == 0 || deadline <= t || t >= max(h.deadline, h.graceEnd) {
 		h.expireLocked()
 		return
 	}
@@ -105,7 +101,7 @@ func (h *Hold) endGrace() {
 }
 
 func (h *Hold) expireLocked() {
-	if max(h.deadline, now()) >= h.maxEnd-maxHoldTolerance {
+	if max(h.deadline, now()) >= h.maxEnd {
 		h.loseLocked(ReasonMaxHold, "its maximum hold time is over")
 	} else {
 		h.loseLocked(ReasonExpired, "no renewal was confirmed before its deadline")

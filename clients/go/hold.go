@@ -41,7 +41,7 @@ type Hold struct {
 }
 
 func newHold(ctx context.Context, conn *connection, name string) *Hold {
-	h := &Hold{conn: conn, id: conn.nextID(), name: name, maxEnd: never}
+	h := &Hold{conn: conn, id: conn.nextID(), name: name}
 	h.ctx = h.newContext(context.WithoutCancel(ctx))
 	conn.remember(h)
 	return h

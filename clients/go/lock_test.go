@@ -119,6 +119,18 @@ func TestMaxHoldEndsTheHold(t *testing.T) {
 	wantLoss(t, granted(t)(client.Lock(ctx, "a", leasehold.WithMaxHold(2*time.Second))), leasehold.ReasonMaxHold)
 }
 
+func TestMaxHoldThatIsTooShortToUseFails(t *testing.T) {
+	ctx, client, _ := twoClients(t)
+
+	hold, err := client.Lock(ctx, "a", leasehold.WithMaxHold(1))
+
+	if err == nil { // its millisecond sufficed
+		wantLoss(t, hold, leasehold.ReasonMaxHold)
+	} else {
+		wantError(t, err, leasehold.ErrLost)
+	}
+}
+
 func TestMinHoldKeepsAReleasedLockInCooldown(t *testing.T) {
 	ctx, client, rival := twoClients(t)
 	byOption := granted(t)(client.Lock(ctx, "a", leasehold.WithTTL(time.Hour), leasehold.WithMinHold(time.Hour)))
