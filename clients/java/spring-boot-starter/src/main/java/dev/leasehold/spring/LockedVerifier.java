@@ -76,11 +76,7 @@ final class LockedVerifier implements BeanPostProcessor, SmartInitializingSingle
 
   private Set<Method> verifyClass(Class<?> beanClass) {
     Class<?> type = ClassUtils.getUserClass(beanClass);
-    if (!AnnotationUtils.isCandidateClass(type, Locked.class)) {
-      return Set.of();
-    }
-    Set<Method> locked =
-        MethodIntrospector.selectMethods(type, (MethodFilter) LockedMethod::isAnnotated);
+    Set<Method> locked = lockedMethods(type);
     for (Method method : locked) {
       beans.getBean(LockedAdvisor.class).settings(method);
     }
@@ -88,6 +84,17 @@ final class LockedVerifier implements BeanPostProcessor, SmartInitializingSingle
       verifyCallers(type, method, locked);
     }
     return locked;
+  }
+
+  private static Set<Method> lockedMethods(Class<?> type) {
+    try {
+      return AnnotationUtils.isCandidateClass(type, Locked.class)
+          ? MethodIntrospector.selectMethods(type, (MethodFilter) LockedMethod::isAnnotated)
+          : Set.of();
+    } catch (IllegalStateException | LinkageError unresolvable) {
+      // The class of a lazy bean may refer to a library that the application does not have.
+      return Set.of();
+    }
   }
 
   private void verifyCallers(Class<?> type, Method callee, Set<Method> locked) {

@@ -6,6 +6,8 @@ import static org.junit.jupiter.params.provider.Arguments.arguments;
 
 import dev.leasehold.InvalidRequestException;
 import jakarta.annotation.PostConstruct;
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.Proxy;
 import java.util.List;
 import java.util.concurrent.Future;
 import java.util.stream.Stream;
@@ -226,6 +228,32 @@ class StartUpTest {
             "spring.aop.auto=false",
             "spring.main.lazy-initialization=true")) {
       assertThat(app.getBean(Named.class).name()).isEqualTo("a");
+    }
+  }
+
+  interface Repository {
+    @Locked("row:#{#id}")
+    String lockName(long id);
+  }
+
+  static class GeneratedBean {
+    @Bean
+    static Repository repository() {
+      InvocationHandler handler =
+          (proxy, method, arguments) ->
+              method.getDeclaringClass() == Object.class
+                  ? method.invoke("repository", arguments)
+                  : CurrentLock.hold().name();
+      Class<?>[] interfaces = {Repository.class};
+      return (Repository)
+          Proxy.newProxyInstance(Repository.class.getClassLoader(), interfaces, handler);
+    }
+  }
+
+  @Test
+  void itWorksOnABeanThatIsGeneratedFromAnInterface() {
+    try (ConfigurableApplicationContext app = Apps.minimal(GeneratedBean.class)) {
+      assertThat(app.getBean(Repository.class).lockName(7)).isEqualTo("row:7");
     }
   }
 
