@@ -301,5 +301,12 @@
         </plugins>
       </build>
     </profile>
+
+    <profile>
+      <id>bench</id>
+      <modules>
+        <module>bench</module>
+      </modules>
+    </profile>
   </profiles>
 </project>
