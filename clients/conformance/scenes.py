@@ -1,4 +1,4 @@
-"""The list of scenes, by rule. docs/agent.md has the rules, and `controls.py` the broken clients.
+"""The list of scenes, by rule of docs/internals/protocol.md. `controls.py` has the broken clients.
 
 A verdict follows from the order of events or from timestamps. A pause in a scene only gives a
 broken client time to show its bug: if the machine is slow, a correct client still passes.

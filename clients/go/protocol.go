@@ -14,7 +14,7 @@ const (
 	longestRequest = 1<<20 - 64
 )
 
-// A request is a message to the agent, without its id. docs/agent.md describes the protocol.
+// A request is a message to the agent, without its id. docs/internals/protocol.md describes the protocol.
 type request struct {
 	Do         string   `json:"do"`
 	Hold       uint64   `json:"hold,omitempty"`

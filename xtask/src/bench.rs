@@ -52,7 +52,7 @@ fn arguments(options: &BenchOptions) -> Vec<String> {
         arguments.extend(["--only".into(), pattern.clone()]);
     }
     if !options.quick && options.only.is_empty() && options.rest.is_empty() {
-        arguments.extend(["--write".into(), "docs".into()]);
+        arguments.extend(["--write".into(), "docs/reference".into()]);
     }
     arguments.extend(options.rest.iter().cloned());
     arguments
@@ -68,7 +68,7 @@ mod tests {
         let quick = BenchOptions { quick: true, ..full.clone() };
         let part = BenchOptions { only: vec!["latency".into()], ..full.clone() };
 
-        assert_eq!(arguments(&full), ["--write", "docs"]);
+        assert_eq!(arguments(&full), ["--write", "docs/reference"]);
         assert_eq!(arguments(&quick), ["--quick"]);
         assert_eq!(arguments(&part), ["--only", "latency"]);
     }

@@ -17,7 +17,7 @@ import (
 	"github.com/gomodule/redigo/redis"
 )
 
-const page = "../../../docs/go.md"
+const page = "../../../docs/clients/go.md"
 
 func goBlocks(t *testing.T, path string) (blocks []string) {
 	for _, match := range regexp.MustCompile("(?s)\n```go\n(.*?)```").FindAllStringSubmatch(read(t, path), -1) {

@@ -1,4 +1,4 @@
-// The agent's messages, which docs/agent.md describes.
+// The agent's messages, which docs/internals/protocol.md describes.
 
 import type { WireLock } from "./claims.js";
 import * as errors from "./errors.js";

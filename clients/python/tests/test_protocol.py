@@ -1,4 +1,4 @@
-"""The messages of `docs/agent.md`, as a client in another language would send them."""
+"""The messages of `docs/internals/protocol.md`, as a client in another language sends them."""
 
 from __future__ import annotations
 

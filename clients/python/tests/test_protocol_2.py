@@ -286,7 +286,7 @@ def test_a_forked_child_does_not_keep_the_lock_of_a_killed_client(
 
 
 def test_the_documented_shapes_have_every_field(two: Pipes, name: str) -> None:
-    page = (Path(__file__).parents[3] / "docs/agent.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/internals/protocol.md").read_text()
     answers = [
         two.ask(id=2, do="acquire", names=[name]),
         lock := two.ask(id=3, do="inspect", name=name)["lock"],

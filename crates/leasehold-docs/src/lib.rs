@@ -8,32 +8,32 @@
 #[doc = include_str!("../../../README.md")]
 pub mod readme {}
 
-/// `docs/rust.md`
+/// `docs/clients/rust.md`
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/rust.md")]
+#[doc = include_str!("../../../docs/clients/rust.md")]
 pub mod rust {}
 
-/// `docs/choosing.md`
+/// `docs/getting-started/choosing.md`
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/choosing.md")]
+#[doc = include_str!("../../../docs/getting-started/choosing.md")]
 pub mod choosing {}
 
-/// `docs/transactions.md`
+/// `docs/guides/transactions.md`
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/transactions.md")]
+#[doc = include_str!("../../../docs/guides/transactions.md")]
 pub mod transactions {}
 
-/// `docs/fencing.md`
+/// `docs/guides/fencing.md`
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/fencing.md")]
+#[doc = include_str!("../../../docs/guides/fencing.md")]
 pub mod fencing {}
 
-/// `docs/operating.md`
+/// `docs/operations/operating.md`
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/operating.md")]
+#[doc = include_str!("../../../docs/operations/operating.md")]
 pub mod operating {}
 
-/// `docs/fallback.md`
+/// `docs/stores/fallback.md`
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/fallback.md")]
+#[doc = include_str!("../../../docs/stores/fallback.md")]
 pub mod fallback {}

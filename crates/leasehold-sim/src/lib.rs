@@ -1,7 +1,7 @@
 //! A deterministic simulator of the client, the driver and the record engine that ship.
 //!
 //! [`generate`] makes a [`Scene`] from a seed, and [`run`] plays it in virtual time and checks the
-//! guarantees. See `docs/simulator.md`.
+//! guarantees. See `docs/internals/simulator.md`.
 
 mod check;
 mod controls;

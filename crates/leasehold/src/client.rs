@@ -380,7 +380,7 @@ impl ClientBuilder {
     /// Names a PostgreSQL or MySQL database that serves while Redis is down. **It must always be
     /// up: Redis makes locks faster, not more available.**
     ///
-    /// All clients must name the same two stores. Default: no fall-back. `docs/fallback.md`
+    /// All clients must name the same two stores. Default: no fall-back. `docs/stores/fallback.md`
     /// describes each outage.
     ///
     /// # Guarantees

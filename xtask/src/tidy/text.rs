@@ -34,7 +34,7 @@ pub fn check(file: &TextFile) -> Vec<Violation> {
         }
         let mut words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
         if let Some(word) = words.find(|word| is_code && UNFINISHED.contains(word)) {
-            report(number, &format!("`{word}`"), "do it, or list it in docs/roadmap.md");
+            report(number, &format!("`{word}`"), "do it, or list it in the roadmap");
         }
     }
     let first = file.text.lines().next().unwrap_or_default();

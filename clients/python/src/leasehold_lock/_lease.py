@@ -3,7 +3,7 @@
     WAITING ─ grant ─▶ HELD ─ release ─▶ RELEASING ─ answer ─▶ RELEASED
        └────────────────┴────── lose ───────┴─────────────────▶ LOST
 
-RELEASED and LOST are final. The rules that comments cite are those of `docs/agent.md`.
+RELEASED and LOST are final. The rules that comments cite are those of `docs/internals/protocol.md`.
 """
 
 from __future__ import annotations

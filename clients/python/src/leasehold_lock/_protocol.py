@@ -1,4 +1,4 @@
-"""The agent's messages: one JSON object a line. `docs/agent.md` describes them."""
+"""The agent's messages: one JSON object a line. `docs/internals/protocol.md` describes them."""
 
 from __future__ import annotations
 

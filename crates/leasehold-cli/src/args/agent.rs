@@ -24,7 +24,7 @@ pub struct Agent {
 
 const AGENT: &str = "\
 The agent holds locks for programs in other languages, such as Python. It reads requests and writes \
-answers as lines of JSON; docs/agent.md describes them. Without --socket it serves
+answers as lines of JSON; docs/internals/protocol.md describes them. Without --socket it serves
 
   the socket that is its standard input, if that listens: all who connect, as the same user. It \
 ends with the last connection;

@@ -20,7 +20,7 @@ pub struct Doctor {
 
 const DOCTOR: &str = "\
 Finds settings of a store and of this host that endanger locks. If there are none, it prints one \
-line. Each finding shows the observation, its effect on locks and waiters (docs/guarantees.md), and \
+line. Each finding shows the observation, its effect on locks and waiters (docs/reference/guarantees.md), and \
 the remedy: commands that an administrator of the store can paste into a shell.
 
 What it does to the store: it reads; it writes only under names that begin with leasehold-doctor: \
@@ -40,4 +40,4 @@ Examples:
 
 JSON: {\"store\", \"checks\": [{\"id\", \"severity\", \"title\", \"seen\", \"means\", \"do\"}], \"worst\", \"exit_code\"}
 \"severity\" and \"worst\" are \"ok\", \"note\", \"warning\" or \"danger\"; \"means\" and \"do\" are null where there \
-is nothing to say. What an \"id\" stands for does not change; docs/operating.md lists them.";
+is nothing to say. What an \"id\" stands for does not change; docs/operations/operating.md lists them.";

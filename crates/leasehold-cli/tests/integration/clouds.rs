@@ -131,7 +131,7 @@ fn with_programs(names: &[&str]) -> Place {
 #[test]
 fn the_recipes_for_ci_do_what_they_say() {
     let server = MinioServer::start();
-    let document = include_str!("../../../../docs/recipes-ci.md");
+    let document = include_str!("../../../../docs/guides/recipes-ci.md");
     for beginning in ["        run: ", "    - "] {
         let commands = document.lines().filter_map(|line| line.strip_prefix(beginning));
         let script = commands.map(|command| format!("({command})\n")).collect::<String>();
@@ -159,7 +159,7 @@ fn command_of(document: &str, kind: &str) -> (String, Vec<String>) {
 #[test]
 fn the_manifests_do_what_they_say() {
     let (server, bucket) = (KubeServer::start(), MinioServer::start());
-    let document = include_str!("../../../../docs/kubernetes.md");
+    let document = include_str!("../../../../docs/stores/kubernetes.md");
     for (kind, program, url) in
         [("Deployment", "worker", server.url()), ("CronJob", "report", bucket.url())]
     {

@@ -151,7 +151,7 @@ fn a_frozen_store_leaves_no_tree() {
     assert_eq!(holder.end().code(), Some(70), "{}", place.read("holder.err"));
 }
 
-/// The figure in docs/operating.md, at several times after a renewal.
+/// The figure in docs/operations/operating.md, at several times after a renewal.
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_command_survives_an_outage_of_half_a_ttl_less_its_grace() {

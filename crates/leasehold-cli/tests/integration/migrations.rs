@@ -27,7 +27,7 @@ fn shell(place: &Place, script: &str) -> Command {
 /// Starts two instances of a service by the recipe's line, with `script` as its migration. Returns
 /// their output.
 fn start_instances(place: &Place, url: &str, script: &str) -> String {
-    let recipes = include_str!("../../../../docs/recipes.md");
+    let recipes = include_str!("../../../../docs/guides/recipes.md");
     let line = recipes.lines().find(|line| line.starts_with("leasehold run migrate")).unwrap();
     let line = line.replacen("leasehold", env!("CARGO_BIN_EXE_leasehold"), 1);
     for (name, text) in [("migrate.sh", script), ("server", "echo serving")] {

@@ -367,7 +367,7 @@ fn wrong_options_are_told_and_no_other_file_is_replaced() {
 
 #[test]
 fn the_board_and_the_alerts_use_documented_metrics() {
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operations");
     let read = |name: &str| fs::read_to_string(docs.join(name)).unwrap();
     let pages = fs::read_dir(&docs).unwrap().map(|entry| entry.unwrap().path());
     let pages = pages.filter(|path| path.extension().is_some_and(|ending| ending == "md"));

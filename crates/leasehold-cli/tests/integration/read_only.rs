@@ -159,8 +159,8 @@ fn objects() {
 #[test]
 fn kubernetes() {
     let server = leasehold_testkit::kubernetes::KubeServer::start();
-    let manifest =
-        include_str!("../../../../docs/kubernetes.yml").replace(", create, patch, delete", "");
+    let manifest = include_str!("../../../../docs/stores/kubernetes.yml")
+        .replace(", create, patch, delete", "");
     server.apply("default", &manifest);
     let reader = server.url_at(server.port(), &server.token_of("default", "leasehold"));
     let leases = || server.leases("default", ["GET", "", ""]).matches("\"name\"").count();

@@ -148,8 +148,8 @@ fn signals_to_the_keeper_do_not_keep_it_from_its_duty() {
 #[test]
 fn a_cancelled_step_of_each_github_recipe_signals_its_command_and_frees_the_lock() {
     let recipes = [
-        include_str!("../../../../docs/recipes.md"),
-        include_str!("../../../../docs/recipes-ci.md"),
+        include_str!("../../../../docs/guides/recipes.md"),
+        include_str!("../../../../docs/guides/recipes-ci.md"),
     ];
     let steps = recipes.iter().flat_map(|text| text.lines());
     let steps: Vec<&str> = steps.filter_map(|line| line.strip_prefix("        run: ")).collect();

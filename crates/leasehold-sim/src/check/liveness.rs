@@ -149,7 +149,7 @@ impl Checker<'_> {
         None
     }
 
-    /// The cost of a waiter, as `docs/guarantees.md` states it.
+    /// The cost of a waiter, as `docs/reference/guarantees.md` states it.
     fn sent_too_much(&self, attempt: &Attempt) -> Breach {
         let (wait, host) = (self.wait(attempt)?, attempt.job.host);
         let is_active = |it: &&Attempt| {

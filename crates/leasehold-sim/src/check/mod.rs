@@ -1,4 +1,4 @@
-//! The promises of `docs/guarantees.md`, as checks of a run.
+//! The promises of `docs/reference/guarantees.md`, as checks of a run.
 
 pub(crate) mod liveness;
 pub(crate) mod safety;

@@ -148,7 +148,7 @@ impl Guard {
     /// # Errors
     /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) if the store is no SQL database.
     ///
-    /// `docs/transactions.md` has examples for PostgreSQL, MySQL and SQLite.
+    /// `docs/guides/transactions.md` has examples for PostgreSQL, MySQL and SQLite.
     pub fn transaction_check(&self) -> Result<TransactionCheck, Error> {
         let engine = self.hold.driver().engine();
         let Some(sql) = engine.transaction_check() else {

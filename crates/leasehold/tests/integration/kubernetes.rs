@@ -46,7 +46,7 @@ async fn a_diagnosis_gives_the_commands_for_rights_that_are_missing() {
 #[tokio::test]
 async fn the_manifest_gives_the_rights_that_are_needed() {
     let space = Namespace::create();
-    space.server.apply(&space.name, include_str!("../../../../docs/kubernetes.yml"));
+    space.server.apply(&space.name, include_str!("../../../../docs/stores/kubernetes.yml"));
     let url = space.url_as(&space.server.token_of(&space.name, "leasehold"));
     scenes::until("the rights do not arrive", async || Client::connect(&url).await.is_ok()).await;
     let (one, two) = (Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap());

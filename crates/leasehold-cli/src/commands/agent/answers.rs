@@ -1,4 +1,4 @@
-//! The answers and notifications of the agent's protocol, which `docs/agent.md` describes.
+//! The answers and notifications of the agent's protocol (`docs/internals/protocol.md`).
 
 use crate::output::view::{LockView, millis};
 use leasehold::{ClaimId, Error, ErrorKind, Token};

@@ -1,4 +1,4 @@
-//! `leasehold agent`: holds locks for programs in any language. `docs/agent.md` has its messages.
+//! `leasehold agent`: holds locks for programs in any language (`docs/internals/protocol.md`).
 
 mod answers;
 mod capacities;

@@ -1,4 +1,4 @@
-//! The requests of the agent's protocol, which `docs/agent.md` describes.
+//! The requests of the agent's protocol, which `docs/internals/protocol.md` describes.
 
 use crate::args::options::{DEFAULT_TTL, LockOptions, Permits, Share};
 use crate::lease::lock::lock;

@@ -667,8 +667,11 @@ fn a_certificate_that_is_not_trusted_is_told_and_one_that_is_serves() {
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn every_id_is_in_the_documentation() {
-    let docs = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operating.md"))
-        .unwrap();
+    let docs = fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/operations/operating.md"
+    ))
+    .unwrap();
     let site = Site::new(&HEALTHY);
     let mut ids = site.report().ids();
     site.place.output(&["run", "a", "--", "true"]);

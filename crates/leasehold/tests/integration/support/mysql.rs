@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 /// The statements by which an administrator creates a user, with the rights from the documentation.
 fn statements(database: &str) -> String {
-    let rights = include_str!("../../../../../docs/mysql.md")
+    let rights = include_str!("../../../../../docs/stores/mysql.md")
         .split("```sql\n")
         .nth(1)
         .unwrap()

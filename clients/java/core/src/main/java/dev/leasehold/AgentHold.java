@@ -12,7 +12,7 @@ import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
 
-/** The state of one {@code acquire} request, which keeps the rules in docs/agent.md. */
+/** The state of one {@code acquire} request, which follows docs/internals/protocol.md. */
 final class AgentHold implements Hold {
   static final String LEASE_IS_OVER = "its lease is over";
 

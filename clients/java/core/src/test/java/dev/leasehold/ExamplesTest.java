@@ -71,7 +71,7 @@ class ExamplesTest extends Fixture {
 
   @Test
   void theCodeOfTheDocumentsRuns() throws Exception {
-    List<String> blocks = new ArrayList<>(blocks("docs/java.md"));
+    List<String> blocks = new ArrayList<>(blocks("docs/clients/java.md"));
     blocks.add(blocks("README.md").get(0));
     String body = String.join("", blocks.stream().map(block -> "{\n" + block + "}\n").toList());
     Path source = directory.resolve("Snippet.java");

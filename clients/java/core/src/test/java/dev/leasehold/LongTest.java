@@ -85,12 +85,12 @@ class LongTest extends Fixture {
             .normalize();
     Matcher dependency =
         Pattern.compile("(?s)<dependency>.*?</dependency>")
-            .matcher(Files.readString(REPOSITORY.resolve("docs/java.md")));
+            .matcher(Files.readString(REPOSITORY.resolve("docs/clients/java.md")));
     assertThat(dependency.find()).isTrue();
     Files.writeString(
         project.resolve("pom.xml"), PROJECT.formatted(buildJars().toUri(), dependency.group()));
     String quickStart =
-        ExamplesTest.blocks("docs/java.md")
+        ExamplesTest.blocks("docs/clients/java.md")
             .get(0)
             .replace("redis://localhost", Redis.shared().url());
     Files.writeString(

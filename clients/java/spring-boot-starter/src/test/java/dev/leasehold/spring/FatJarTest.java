@@ -112,7 +112,7 @@ class FatJarTest {
 
   private static Path createProject(String version) throws IOException {
     Path project = directory.resolve("shop-" + version);
-    String dependency = ManualTest.snippets("spring.md", "xml").get(0);
+    String dependency = ManualTest.snippets("clients/spring.md", "xml").get(0);
     assertThat(dependency).contains(System.getProperty("leasehold.version"));
     String pom = Files.readString(Path.of("src/test/resources/shop-pom.xml"));
     write(
@@ -120,10 +120,10 @@ class FatJarTest {
         pom.replace("SPRING_BOOT", version).replace("<!-- STARTER -->", dependency));
     write(
         project.resolve("src/main/java/shop/Shop.java"),
-        ManualTest.snippets("spring.md", "java").get(0));
+        ManualTest.snippets("clients/spring.md", "java").get(0));
     write(
         project.resolve("src/main/resources/application.properties"),
-        ManualTest.snippets("spring.md", "properties").get(0));
+        ManualTest.snippets("clients/spring.md", "properties").get(0));
     return project;
   }
 

@@ -48,8 +48,8 @@ class ManualTest {
   @Test
   void theSnippetsCompile(@TempDir Path directory) throws IOException {
     String code =
-        String.join("", snippets("spring.md", "java"))
-            + String.join("", snippets("migrating.md", "java"));
+        String.join("", snippets("clients/spring.md", "java"))
+            + String.join("", snippets("guides/migrating.md", "java"));
     Path source = directory.resolve("Shop.java");
     Files.writeString(source, code.replaceFirst("package shop;\n", "$0" + IMPORTS));
     ByteArrayOutputStream errors = new ByteArrayOutputStream();

@@ -1,0 +1,136 @@
+# Alerts for Leasehold, for Prometheus: load it by `rule_files`. What each metric means is in operating.md, under "Metrics".
+# The thresholds are a beginning: a lock that is meant to be held for an hour wants another one.
+groups:
+  # What applications say that use the library with its metrics adapter.
+  - name: leasehold-clients
+    rules:
+      - alert: LeaseholdLockLost
+        expr: sum by (job, instance, cause) (increase(leasehold_losses_total{cause!="ended"}[5m])) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} lost locks ({{ $labels.cause }})"
+          description: "A lease ended without a release, so that two may have been at work. See docs/operations/on-call.md, 'Why was it lost?'."
+      - alert: LeaseholdHoldOutlivedItsLimit
+        expr: sum by (job, instance) (increase(leasehold_losses_total{cause="ended"}[15m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} held locks until max_hold, or a fixed lease, ran out"
+          description: "Its work takes longer than its lock lasts. Raise max_hold or the ttl, or find out why it is slow."
+      - alert: LeaseholdNearMaxHold
+        expr: sum by (job, instance) (increase(leasehold_near_max_hold_total[15m])) > 0
+        labels:
+          severity: info
+        annotations:
+          summary: "{{ $labels.instance }} holds locks for more than 80 % of their max_hold"
+      - alert: LeaseholdInDoubt
+        expr: sum by (job, instance) (increase(leasehold_in_doubt_total[5m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} could not renew locks for two thirds of their lease"
+          description: "The store, the network or the process is too slow. With a third of the lease more, these locks are lost. See docs/operations/on-call.md, 'The store went away'."
+      - alert: LeaseholdStoreUnavailable
+        expr: sum by (job, instance) (increase(leasehold_failures_total{cause="unavailable"}[5m])) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot acquire locks: the store does not answer"
+          description: "Locks that are held are lost unless it comes back in time. See docs/operations/on-call.md, 'The store went away'."
+      - alert: LeaseholdAcquireSlow
+        expr: |
+          histogram_quantile(0.99, sum by (job, le) (rate(leasehold_acquire_seconds_bucket{outcome="granted"}[10m]))) > 5
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "1 % of the acquires of {{ $labels.job }} wait for more than 5 s"
+      - alert: LeaseholdReleaseSlow
+        expr: |
+          histogram_quantile(0.99, sum by (job, le) (rate(leasehold_release_seconds_bucket[10m]))) > 0.5
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The store takes more than 0.5 s to answer 1 % of the releases of {{ $labels.job }}"
+      - alert: LeaseholdManyRefused
+        expr: |
+          sum by (job) (rate(leasehold_failures_total{cause=~"held|timeout"}[15m]))
+            / sum by (job) (rate(leasehold_attempts_total[15m])) > 0.5
+        for: 15m
+        labels:
+          severity: info
+        annotations:
+          summary: "More than half of the attempts of {{ $labels.job }} find their lock held until they give up"
+
+  # What `leasehold serve` says of a store.
+  - name: leasehold-store
+    rules:
+      - alert: LeaseholdStoreDown
+        expr: leasehold_store_up == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The store that {{ $labels.instance }} looks into does not answer"
+          description: "See docs/operations/on-call.md, 'The store went away'."
+      - alert: LeaseholdServeDown
+        expr: absent(leasehold_store_up)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "`leasehold serve` is not scraped, so alerts about the store are silent"
+          description: "Start it, or correct its address in Prometheus."
+      - alert: LeaseholdQueueLong
+        expr: leasehold_resource_waiters > 50
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} clients wait for the lock {{ $labels.resource }}"
+          description: "See docs/operations/on-call.md, 'Which process has the lock?'."
+      - alert: LeaseholdHeldLong
+        expr: leasehold_resource_hold_seconds > 3600 and on (instance, resource) leasehold_resource_waiters > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The lock {{ $labels.resource }} has been held for {{ $value | humanizeDuration }}, and others wait"
+          description: "`leasehold inspect` says who holds it. See docs/operations/on-call.md, 'Which process has the lock?'."
+
+  # What `leasehold run --metrics-file` says of a job.
+  - name: leasehold-jobs
+    rules:
+      - alert: LeaseholdJobLostItsLock
+        # For an hour, since the next run writes the file anew.
+        expr: max_over_time(leasehold_run_lost[1h]) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "A run of {{ $labels.name }} on {{ $labels.instance }} lost its lock"
+          description: "Its command was ended. See docs/operations/on-call.md, 'Why was it lost?'."
+      - alert: LeaseholdJobFailed
+        expr: leasehold_run_success == 0 and on (instance, name) leasehold_run_refused == 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "The last run of {{ $labels.name }} on {{ $labels.instance }} failed"
+          description: "leasehold_run_exit_code has its exit code. See docs/operations/on-call.md, 'An error, and what it wants'."
+      - alert: LeaseholdJobRefusedAllDay
+        # A run that is refused replaces the file of the one that was granted, so the past is asked.
+        expr: max by (name) (max_over_time(leasehold_run_granted[1d])) == 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.name }} was granted its lock on no host for a day: does an old run hang?"
+          description: "`leasehold inspect` says who holds it. See docs/operations/on-call.md, 'Which process has the lock?'."
+      - alert: LeaseholdJobNotRun
+        expr: max by (name) (leasehold_run_timestamp_seconds) < time() - 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.name }} was started on no host for a day"
