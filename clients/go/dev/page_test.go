@@ -34,7 +34,8 @@ func TestEachSnippetOfTheDocumentsIsCompiled(t *testing.T) {
 	compiled := squeeze(read(t, "snippets_test.go"))
 
 	// The first block of the page is a whole program, which outside_test.go runs.
-	for _, block := range append(goBlocks(t, page)[1:], goBlocks(t, "../../../README.md")...) {
+	blocks := append(goBlocks(t, page)[1:], goBlocks(t, "../../../README.md")...)
+	for _, block := range append(blocks, goBlocks(t, "../../../docs/getting-started/quick-start.md")...) {
 		if !strings.Contains(compiled, squeeze(block)) {
 			t.Errorf("snippets_test.go lacks this block:\n%s", block)
 		}

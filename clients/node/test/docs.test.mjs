@@ -23,7 +23,12 @@ const withContext = (code) => `
   ${code.replaceAll("redis://localhost", url)}
   process.stdout.write("", () => process.exit()); // ioredis would keep the process alive`;
 
-for (const page of ["../../docs/clients/node.md", "../../README.md", "README.md"]) {
+for (const page of [
+  "../../docs/clients/node.md",
+  "../../docs/getting-started/quick-start.md",
+  "../../README.md",
+  "README.md",
+]) {
   const text = fs.readFileSync(join(PACKAGE, page), "utf8");
   const snippets = [...text.matchAll(/^```(js|ts)\n(.*?)^```/gms)];
   assert(snippets.length > 0, `${page} has no snippet`);

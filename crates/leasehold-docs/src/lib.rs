@@ -8,6 +8,11 @@
 #[doc = include_str!("../../../README.md")]
 pub mod readme {}
 
+/// `docs/getting-started/quick-start.md`
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/getting-started/quick-start.md")]
+pub mod quick_start {}
+
 /// `docs/clients/rust.md`
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/clients/rust.md")]

@@ -73,6 +73,7 @@ class ExamplesTest extends Fixture {
   void theCodeOfTheDocumentsRuns() throws Exception {
     List<String> blocks = new ArrayList<>(blocks("docs/clients/java.md"));
     blocks.add(blocks("README.md").get(0));
+    blocks.add(blocks("docs/getting-started/quick-start.md").get(0));
     String body = String.join("", blocks.stream().map(block -> "{\n" + block + "}\n").toList());
     Path source = directory.resolve("Snippet.java");
     Files.writeString(
