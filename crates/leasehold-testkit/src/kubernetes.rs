@@ -51,6 +51,7 @@ pub struct KubeServer {
     etcd: EtcdServer,
     port: u16,
     folder: Folder,
+    more: Vec<String>,
 }
 
 /// Who may do what, by the name of the user, which is its token too.
@@ -59,13 +60,18 @@ const USERS: &str = "admin,admin,admin,\"system:masters\"\napp,app,app\n";
 impl KubeServer {
     /// Starts a server and waits until it answers.
     pub fn start() -> KubeServer {
+        KubeServer::start_with(Vec::new())
+    }
+
+    /// Starts a server with more command-line options.
+    pub fn start_with(more: Vec<String>) -> KubeServer {
         let port = free_port();
         let (etcd, folder) = (EtcdServer::start(), Folder::new());
         std::fs::write(folder.join("tokens"), USERS).unwrap();
         let key = folder.join("key").display().to_string();
         let made = Command::new("openssl").args(["genrsa", "-out", &key, "2048"]).output().unwrap();
         assert!(made.status.success(), "{made:?}");
-        let mut server = KubeServer { process: None, etcd, port, folder };
+        let mut server = KubeServer { process: None, etcd, port, folder, more };
         server.restart();
         server
     }
@@ -90,8 +96,10 @@ impl KubeServer {
         ];
         let options: Vec<String> =
             options.iter().map(|(name, value)| format!("--{name}={value}")).collect();
-        let command: Vec<&str> =
-            ["kube-apiserver"].into_iter().chain(options.iter().map(String::as_str)).collect();
+        let command: Vec<&str> = ["kube-apiserver"]
+            .into_iter()
+            .chain(options.iter().chain(&self.more).map(String::as_str))
+            .collect();
         let log = self.folder.join("log");
         self.process = Some(Process::start(&log, &command));
         wait_until("server did not start: kube-apiserver", || {

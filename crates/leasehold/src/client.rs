@@ -2,15 +2,17 @@
 
 use crate::driver::{self, Driver, DriverParts, Inbox, Observers};
 use crate::engine::{ClaimState, ClientInfo, Context, Engine, Inspection};
-use crate::engines::{self, fallback::Fallback};
+use crate::engines::{self, FallbackOptions, fallback::Fallback};
 use crate::error::Error;
 use crate::lock::claimed::Claimed;
 use crate::lock::kinds::{Election, Lock, LockSet, RwLock};
 use crate::lock::session::ClientSession;
 use crate::observers::observer::Observer;
 use crate::outcome::Released;
+use crate::url::{CredentialSource, Credentials, Provider, Scheme, Url, clean_url};
 use crate::world::World;
 use leasehold_core::{ClaimId, ReleaseMode, ResourceName, Timing, Want};
+use std::error::Error as StdError;
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
@@ -22,12 +24,17 @@ const CALL_LIMIT: Duration = Duration::from_secs(2);
 /// How long a list may take in all, while the store goes on answering.
 const LIST_LIMIT: Duration = Duration::from_secs(60);
 
+/// The limit of [`ClientBuilder::label`] and [`ClientBuilder::program`], in bytes.
+const LONGEST_LABEL: usize = 4096;
+
 /// One connection to a store. Clones share it; it closes with the last clone, handle or guard.
 ///
 /// Dropping the last of them waits up to 200 ms for the replies to releases in flight.
 #[derive(Clone, Debug)]
 pub struct Client {
     session: Arc<ClientSession>,
+    /// About TLS opt-outs in the URLs.
+    url_warnings: Arc<[String]>,
 }
 
 impl Client {
@@ -199,10 +206,10 @@ impl Client {
     }
 
     /// What endangers locks in this store, as found when the client connected: a setting of the
-    /// server, or several sets of locks. With a fallback, those of its database.
-    /// `leasehold doctor` finds more.
+    /// server, several sets of locks, or a certificate that is not verified. With a fallback, also
+    /// those of its database. `leasehold doctor` finds more.
     pub fn warnings(&self) -> Vec<String> {
-        self.session.driver().engine().warnings()
+        self.url_warnings.iter().cloned().chain(self.session.driver().engine().warnings()).collect()
     }
 
     /// A warning about the lock `name`, if its name has a surprising effect in this store: in
@@ -332,11 +339,12 @@ pub struct ClientBuilder {
     observers: Vec<Arc<dyn Observer>>,
     fallback: Option<Fallback>,
     read_only: bool,
+    credentials: Option<Provider>,
 }
 
 impl ClientBuilder {
     /// Sets the label that `list` and `inspect` show for this client, beside host, process and
-    /// program.
+    /// program. At most 4,096 bytes.
     pub fn label(mut self, label: impl Into<Option<String>>) -> ClientBuilder {
         self.label = label.into();
         self
@@ -401,6 +409,33 @@ impl ClientBuilder {
         self
     }
 
+    /// Supplies the password for each new connection to Redis, PostgreSQL, MySQL, etcd or
+    /// ZooKeeper, in place of the one in the URL. Use it for rotated passwords and IAM tokens.
+    /// Other stores and a fallback database ignore it.
+    ///
+    /// `provider` runs on a thread of its own, one call at a time, and may block. The first
+    /// connection waits up to 10 s for it, and fails if it fails. A later connection waits 500 ms,
+    /// and otherwise tries the last credentials. Once the client has connected, refused credentials
+    /// count as an outage for 30 s, so that waiters outlast a rotation.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example() -> Result<(), leasehold::Error> {
+    /// use leasehold::{Client, Credentials};
+    ///
+    /// let token = || Ok(Credentials::password(std::fs::read_to_string("/run/token")?.trim()));
+    /// let client = Client::builder().credentials(token).connect("rediss://app@cache").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn credentials<P>(mut self, provider: P) -> ClientBuilder
+    where
+        P: Fn() -> Result<Credentials, Box<dyn StdError + Send + Sync>> + Send + Sync + 'static,
+    {
+        self.credentials = Some(Arc::new(provider));
+        self
+    }
+
     /// Connects to the store that `url` names; see [`Client::connect`].
     ///
     /// # Errors
@@ -409,16 +444,31 @@ impl ClientBuilder {
     /// # Cancel safety
     /// Dropping the future closes its connections and leaves nothing in the store.
     pub async fn connect(mut self, url: &str) -> Result<Client, Error> {
-        let url = url.to_owned();
-        if let Some(fallback) = self.fallback.take() {
-            let how = (fallback, self.timing);
-            return self
-                .connect_with(|context| async move {
-                    engines::open_with_fallback(&url, how, context).await
-                })
-                .await;
+        let url = &clean_url(url)?;
+        let has_password = Url::parse(url).scheme().is_some_and(Scheme::has_password);
+        let provider = self.credentials.take().filter(|_| has_password);
+        let (fallback, timing) = (self.fallback.take(), self.timing);
+        let mut url_warnings = Vec::from_iter(Url::parse(url).tls_warning());
+        if let Some(Fallback::Store(database)) = &fallback {
+            url_warnings.extend(Url::parse(&clean_url(database)?).tls_warning());
         }
-        self.connect_with(|context| async move { engines::open(&url, context).await }).await
+        let open = |context: Context| async move {
+            let source = match provider {
+                Some(provider) => CredentialSource::start(provider, &context.world).await?,
+                None => CredentialSource::default(),
+            };
+            let credentials = source.clone();
+            let engine = match fallback {
+                Some(fallback) => {
+                    let options = FallbackOptions { fallback, timing, credentials };
+                    engines::open_both(url, options, context).await
+                }
+                None => engines::open_as(url, credentials, context).await,
+            };
+            source.connected();
+            engine
+        };
+        Ok(Client { url_warnings: url_warnings.into(), ..self.connect_with(open).await? })
     }
 
     /// Connects by an engine of your own, or by one of ours with options that a URL cannot carry.
@@ -437,6 +487,18 @@ impl ClientBuilder {
             return Err(Error::config(
                 "a fall-back needs the URL of the first store: use ClientBuilder::connect",
             ));
+        }
+        if self.credentials.is_some() {
+            let why =
+                "a credential provider needs the URL of the store: use ClientBuilder::connect";
+            return Err(Error::config(why));
+        }
+        for (what, text) in [("label", &self.label), ("program name", &self.program)] {
+            if let Some(length) = text.as_ref().map(String::len).filter(|it| *it > LONGEST_LABEL) {
+                let why =
+                    format!("a client's {what} has at most {LONGEST_LABEL} bytes, got {length}");
+                return Err(Error::config(why));
+            }
         }
         let refused = |error| {
             Error::unavailable("the operating system grants no more threads or files")
@@ -461,7 +523,10 @@ impl ClientBuilder {
         let (timing, observers) = (self.timing, Observers::new(self.observers));
         let driver =
             Driver::start(DriverParts { engine, world, client, timing, observers }, &inbox);
-        Ok(Client { session: ClientSession::new(driver, self.read_only) })
+        Ok(Client {
+            session: ClientSession::new(driver, self.read_only),
+            url_warnings: Arc::default(),
+        })
     }
 }
 

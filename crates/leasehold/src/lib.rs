@@ -97,3 +97,4 @@ pub use lock::kinds::{Election, GuardSet, LeaderChanges, Lock, LockSet, Mutex, R
 pub use lock::session::Owner;
 pub use observers::observer::{Observed, Observer, What};
 pub use outcome::{Failure, GuardState, LostWhy, Released};
+pub use url::Credentials;

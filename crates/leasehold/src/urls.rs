@@ -91,7 +91,7 @@ mod tests {
         ("postgresql://h/app?encoding=unicode&pool=5&prepared_statements=false", Ok("h:5432/app")),
         ("postgres://app:pw@h/app?pool_max_conns=10", Ok("h:5432/app")),
         ("postgres://app:pw@h/app?ssl=true", Ok("h:5432/app")),
-        ("postgres://app:pw@h/app?ssl=prefer", Err("a certificate is always checked")),
+        ("postgres://app:pw@h/app?ssl=prefer", Err("the option ssl is on or off")),
         ("postgres://app:pw@h/app?SSLMode=Require", Ok("h:5432/app")),
         ("postgres://app:p@s/s@h/app", Ok("h:5432/app")),
         ("postgresql+psycopg://u:p@/app?host=a:1&host=b:2", Ok("a:1/app, b:2/app")),
@@ -108,7 +108,9 @@ mod tests {
             "postgres://app:pw@h/app?connect_timeout=5s",
             Err("the option connect_timeout of the URL"),
         ),
-        ("jdbc:postgresql://h/app", Err("leave out jdbc:")),
+        ("jdbc:postgresql://h/app?user=app&password=pw&currentSchema=x", Ok("h:5432/app")),
+        ("jdbc:mysql://h/app?user=app&password=pw&useSSL=false", Ok("h:3306/app")),
+        ("jdbc:sqlserver://h;password=pw", Err("this JDBC URL is not supported")),
         // Aiven, PlanetScale, TiDB and ClearDB.
         (
             "mysql://avnadmin:pw@mysql-1.aivencloud.com:12691/defaultdb?ssl-mode=REQUIRED",
@@ -119,7 +121,7 @@ mod tests {
             Ok("aws.connect.psdb.cloud:3306/app"),
         ),
         ("mysql://u:pw@h/app?ssl={\"rejectUnauthorized\":true}", Ok("h:3306/app")),
-        ("mysql://u:pw@h/app?ssl={\"rejectUnauthorized\":false}", Err("is always checked")),
+        ("mysql://u:pw@h/app?ssl={\"rejectUnauthorized\":false}", Ok("h:3306/app")),
         (
             "mysql://x.root:pw@gateway01.tidbcloud.com:4000/test",
             Ok("gateway01.tidbcloud.com:4000/test"),
@@ -134,8 +136,8 @@ mod tests {
         ("mysql+pymysql://u:p@/app?unix_socket=/cloudsql/a:b:c", Ok("/cloudsql/a:b:c/app")),
         ("mysql+pymysql://u:p@h/app?ssl_ca=/no/ca.pem", Err("the option ssl-ca needs TLS")),
         ("mysql://u:pw@h/app?tls=true&parseTime=true&loc=Local", Ok("h:3306/app")),
-        ("mysql://u:pw@h/app?tls=skip-verify", Err("the option tls is on or off")),
-        ("u:pw@tcp(h:3306)/app?parseTime=true", Err("mysql://USER:PASSWORD@HOST")),
+        ("mysql://u:pw@h/app?tls=skip-verify", Ok("h:3306/app")),
+        ("u:pw@tcp(h:3306)/app?parseTime=true", Ok("h:3306/app")),
         ("mysql://u:pw@h/app?useUnicode=true&serverTimezone=UTC", Ok("h:3306/app")),
         ("mysql://u:pw@h/app?ssl-mode=PREFERRED", Err("ssl-mode=PREFERRED protects nothing")),
         ("mysql://u:pw@writer,reader/app", Err("the one that takes the writes")),
@@ -162,6 +164,8 @@ mod tests {
         ),
         ("redis://default:pw@redis.railway.internal", Ok("redis.railway.internal:6379/0")),
         // Valkey, redis-py, ioredis, go-redis, Celery and Lettuce.
+        ("redis://h/1?password=pw", Ok("h:6379/1")),
+        ("rediss+cluster://a#insecure", Ok("a:6379 (tls)/0")),
         ("valkey://h/1", Ok("h:6379/1")),
         ("redis://h?db=2&protocol=3&decode_responses=True", Ok("h:6379/2")),
         ("redis://h:7000/4?family=6", Ok("h:7000/4")),
@@ -201,7 +205,7 @@ mod tests {
         ("DATABASE_URL=postgres://app:pw@h/app", Err("the name of a variable")),
         ("Server=h;Database=app;Uid=app;Pwd=pw;", Err("mysql://")),
         ("redis-cli --tls -u redis://default:pw@h:6379", Err("is a command")),
-        ("host=h port=5432 dbname=app user=app password=pw", Err("postgres://USER:PASSWORD@HOST")),
+        ("host=h port=5432 dbname=app user=app password=pw", Ok("h:5432/app")),
         ("Host=h;Database=app;Username=app", Err("postgres://USER:PASSWORD@HOST")),
         ("x.redis.cache.windows.net:6380,password=pw=,ssl=True", Err("rediss://:PASSWORD@HOST")),
         // The programs of the clouds, Terraform, Hadoop, fsspec and MinIO.

@@ -97,7 +97,7 @@ pub struct StoreArgs {
     #[arg(long, value_name = "URL", conflicts_with = "url_file")]
     pub url: Option<String>,
     /// Read the store's URL from the first line of a file, so that its password stays off the
-    /// command line
+    /// command line; a rotated password is read again for each new connection
     #[arg(long, value_name = "FILE")]
     pub url_file: Option<PathBuf>,
     /// A database that serves while Redis is down, and must always be up [default:

@@ -17,9 +17,10 @@ use leasehold::diagnose::{Finding, diagnose, diagnose_read_only};
 /// The reason why nothing could be checked.
 pub fn checks(store: &Store, read_only: bool) -> Result<Vec<Finding>, Fault> {
     let runtime = runtime().map_err(refused)?;
+    let url = store.current_url();
     let mut findings = match read_only {
-        true => runtime.block_on(diagnose_read_only(store.url(), store.fallback()))?,
-        false => runtime.block_on(diagnose(store.url(), store.fallback()))?,
+        true => runtime.block_on(diagnose_read_only(&url, store.fallback()))?,
+        false => runtime.block_on(diagnose(&url, store.fallback()))?,
     };
     findings.extend(host::checks());
     Ok(findings)

@@ -20,7 +20,6 @@ use std::error::Error as _;
 use std::future::{Future, pending};
 use std::io::{self, ErrorKind as IoKind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{sleep, timeout};
@@ -182,12 +181,8 @@ impl<'a> LockClient<'a> {
 
     /// Warns once of what endangers locks in the store. `elect` connects again for each term.
     fn warn_of_settings(&self, client: &Client) {
-        static IS_TOLD: AtomicBool = AtomicBool::new(false);
-        if let Some(warning) = client.warnings().first()
-            && !self.request.quiet
-            && !IS_TOLD.swap(true, Ordering::Relaxed)
-        {
-            print_message(format_args!("warning: {}: {warning}", self.store.title()));
+        if !self.request.quiet {
+            client.warnings().iter().for_each(|warning| self.store.warn_once(warning));
         }
     }
 

@@ -3,17 +3,17 @@
 pub mod client;
 pub mod outages;
 pub mod revoke;
+mod url_file;
 
 use crate::args::options::StoreOptions;
 use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
 use leasehold::engines::sqlite::default_path;
 use leasehold::url::{Scheme, Url, clean_url};
-use leasehold::{Client, ClientBuilder, Error, Fallback, Observed, Observer, What};
+use leasehold::{Client, ClientBuilder, Credentials, Error, Fallback, Observed, Observer, What};
 use std::fs;
-use std::io::{BufRead, BufReader};
-use std::path::{self, Path};
-use std::sync::Arc;
+use std::path::{self, Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// A store by its URL. Its `Debug` shows no secret.
 #[derive(Clone, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
@@ -21,6 +21,8 @@ pub struct Store {
     url: String,
     /// The database that serves while the store is down, or [`LOCAL_UNSAFE`].
     fallback: Option<String>,
+    /// Has the URL with its current credentials.
+    url_file: Option<PathBuf>,
 }
 
 /// Stands for a fall-back's URL: without its store, the process continues alone.
@@ -45,6 +47,11 @@ impl Store {
             let why = "memory: locks nothing here, since it ends with this process; use sqlite:PATH or redis://HOST";
             return Err(Fault::usage(why));
         }
+        if !options.quiet {
+            let urls = std::iter::once(store.url()).chain(store.fallback());
+            urls.filter_map(|url| Url::parse(url).tls_warning())
+                .for_each(|it| store.warn_once(&it));
+        }
         Ok(store)
     }
 
@@ -60,13 +67,16 @@ impl Store {
         let fallback = fallback.map(|url| {
             if url.eq_ignore_ascii_case(LOCAL_UNSAFE) { LOCAL_UNSAFE.to_owned() } else { url }
         });
-        Ok(Store { fallback, ..Store::choose_first(options)? })
+        let store = Store::choose_first(options)?;
+        let has_password = store.scheme().is_some_and(Scheme::has_password);
+        let file = options.url_file.as_deref().filter(|_| options.url.is_none() && has_password);
+        Ok(Store { fallback, url_file: file.and_then(url_file::lasting_path), ..store })
     }
 
     fn choose_first(options: &StoreOptions) -> Result<Store, Fault> {
         let given = match (&options.url, &options.url_file) {
             (Some(url), _) => Some(clean_url(url)?),
-            (None, Some(file)) => Some(first_line(file)?),
+            (None, Some(file)) => Some(url_file::first_url(file)?),
             (None, None) => variable("LEASEHOLD_URL")?,
         };
         // `sqlite:` without a path means the default file.
@@ -101,7 +111,33 @@ impl Store {
 
     /// Returns the store at a URL that was chosen before.
     pub fn at(url: impl Into<String>) -> Store {
-        Store { url: url.into(), fallback: None }
+        Store { url: url.into(), fallback: None, url_file: None }
+    }
+
+    /// Returns the store without its fallback.
+    pub fn without_fallback(self) -> Store {
+        Store { fallback: None, ..self }
+    }
+
+    /// Prints a warning about the store, unless this process has printed it before.
+    pub fn warn_once(&self, warning: &str) {
+        static PRINTED: Mutex<Vec<String>> = Mutex::new(Vec::new());
+        let mut printed = PRINTED.lock().unwrap_or_else(PoisonError::into_inner);
+        if !printed.iter().any(|earlier| earlier == warning) {
+            printed.push(warning.to_owned());
+            print_message(format_args!("warning: {}: {warning}", self.title()));
+        }
+    }
+
+    /// Returns the URL with the credentials that `--url-file` has now.
+    pub fn current_url(&self) -> String {
+        let in_file = self.url_file.as_deref().map(|file| url_file::current_url(file, &self.url));
+        in_file.unwrap_or_else(|| self.url.clone())
+    }
+
+    /// Returns the credentials in a URL, if it differs from this store's in nothing else.
+    pub fn credentials_in(&self, url: &str) -> Option<Credentials> {
+        Url::parse(url).credentials_for(&Url::parse(&self.url))
     }
 
     /// Returns the URL of the database that serves while the store is down, if there is one.
@@ -163,7 +199,20 @@ impl Store {
     ///
     /// # Errors
     /// Errors of [`Client::connect`].
-    pub async fn connect_by(&self, builder: ClientBuilder) -> Result<Client, Error> {
+    pub async fn connect_by(&self, mut builder: ClientBuilder) -> Result<Client, Error> {
+        if self.url_file.is_some() {
+            let store = self.clone();
+            let current = move || store.credentials_in(&store.current_url());
+            builder = builder.credentials(move || Ok(current().ok_or("the URL has changed")?));
+        }
+        self.connect_as_built(builder).await
+    }
+
+    /// Connects with a builder that may have a credential provider of its own.
+    ///
+    /// # Errors
+    /// Errors of [`Client::connect`].
+    pub async fn connect_as_built(&self, builder: ClientBuilder) -> Result<Client, Error> {
         let builder = match self.fallback.as_deref() {
             None => builder,
             Some(LOCAL_UNSAFE) => {
@@ -231,18 +280,6 @@ fn variable(name: &str) -> Result<Option<String>, Fault> {
         )),
         _ => Err(Fault::usage(format!("{name} is empty; unset it to do without"))),
     }
-}
-
-fn first_line(file: &Path) -> Result<String, Fault> {
-    let wrong = |why: String| Fault::usage(format!("--url-file {}: {why}", file.display()));
-    let mut line = String::new();
-    let opened = fs::File::open(file).map_err(|error| wrong(error.to_string()))?;
-    BufReader::new(opened).read_line(&mut line).map_err(|error| wrong(error.to_string()))?;
-    let url = clean_url(&line).map_err(|error| wrong(error.to_string()))?;
-    if url.is_empty() {
-        return Err(wrong("its first line is empty".into()));
-    }
-    Ok(url)
 }
 
 /// Returns the URL that the user probably meant by hosts and ports: the usual port tells the store.

@@ -37,17 +37,22 @@ impl Outages {
 }
 
 fn still_trying(store: &str, error: &Error) -> String {
-    let no_connection = std::iter::successors(error.source(), |error| (*error).source())
-        .filter_map(|cause| cause.downcast_ref::<io::Error>())
-        .last();
-    let why = no_connection.map_or_else(|| error.to_string(), |cause| cause.to_string());
-    if why.contains("did not answer") {
+    let text = error.to_string();
+    if text.contains("did not answer") {
         return format!("{store} does not answer, still trying");
     }
-    // Other errors below ours are answers.
-    let has_answered = no_connection.is_none() && error.source().is_some();
-    let event = if has_answered { "does not serve" } else { "does not answer" };
-    format!("{store} {event}, still trying: {why}")
+    let causes = std::iter::successors(error.source(), |error| (*error).source());
+    let cause = causes.filter_map(|cause| cause.downcast_ref::<io::Error>()).last();
+    // The words of a server have no kind of their own.
+    let of_network = cause.filter(|cause| cause.kind() != io::ErrorKind::Other);
+    let is_cut_off = ["no connection", "was lost", "connection ended", "was closed"]
+        .iter()
+        .any(|words| text.contains(words));
+    match (text.contains("credentials") || text.contains("the token in"), of_network) {
+        (false, Some(cause)) => format!("{store} does not answer, still trying: {cause}"),
+        (false, None) if is_cut_off => format!("{store} does not answer, still trying: {error:?}"),
+        _ => format!("{store} does not serve, still trying: {error:?}"),
+    }
 }
 
 #[cfg(test)]
@@ -70,7 +75,12 @@ mod tests {
         let refuses = "Redis at h:1 does not serve, still trying";
         assert_eq!(told[0], silent);
         assert_eq!(told[1], format!("{silent}: connection refused"));
-        assert_eq!(told[2], format!("{silent}: redis: the server is loading its data"));
-        assert_eq!(told[3], format!("{refuses}: mysql: its read_only is on"));
+        assert_eq!(told[2], format!("{refuses}: redis: the server is loading its data"));
+        assert_eq!(
+            told[3],
+            format!("{refuses}: mysql: its read_only is on: Column 'a' cannot be null")
+        );
+        let sts = Error::unavailable("no credentials from sts: no connection to sts");
+        assert!(still_trying("the bucket b", &sts).contains("does not serve"));
     }
 }

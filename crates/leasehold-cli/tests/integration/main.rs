@@ -2,6 +2,8 @@
 #![cfg_attr(not(feature = "_servers"), allow(unused, reason = "only some tests are built"))]
 
 mod bench;
+#[cfg(feature = "objects")]
+mod cloud_credentials;
 #[cfg(all(feature = "kubernetes", feature = "objects"))]
 #[cfg(feature = "_servers")]
 mod clouds;
@@ -43,3 +45,5 @@ mod stores;
 mod support;
 mod terminal;
 mod top;
+#[cfg(feature = "_servers")]
+mod url_file;

@@ -76,6 +76,25 @@ async fn all(
     world: &World,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
+    let mut findings = of_stores(url, fallback, world, read_only).await?;
+    findings.extend([url].into_iter().chain(fallback).filter_map(tls_opt_out));
+    Ok(findings)
+}
+
+fn tls_opt_out(url: &str) -> Option<Finding> {
+    let url = Url::parse(url);
+    let seen = format!("{}: {}", url.title(), url.opt_out()?.1);
+    let finding =
+        Finding::warning("tls.verify", "the server's certificate is not fully verified", seen);
+    Some(finding.means(url.tls_warning()?))
+}
+
+async fn of_stores(
+    url: &str,
+    fallback: Option<&str>,
+    world: &World,
+    read_only: bool,
+) -> Result<Vec<Finding>, Error> {
     let Some(database) = fallback else { return store(url, world, read_only).await };
     // The database must be up, unlike the first store.
     let second = store(database, world, read_only).await?;

@@ -37,7 +37,7 @@ pub use crate::url::clean_url;
 
 use crate::engine::{Answer, Context, Engine};
 use crate::error::Error;
-use crate::url::{Scheme, Url};
+use crate::url::{CredentialSource, Scheme, Url};
 use fallback::{Config, Fallback, FallbackEngine, Parts};
 use leasehold_core::Timing;
 use std::sync::Arc;
@@ -74,6 +74,19 @@ pub const COMPILED: &[&str] = &[
 /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) for an engine that is not in this
 /// build, and the errors of the engine.
 pub(crate) async fn open(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
+    open_as(url, CredentialSource::default(), context).await
+}
+
+/// Like [`open`], with credentials that replace those of the URL.
+///
+/// # Errors
+/// Those of [`open`].
+#[allow(unused_variables, reason = "a build may have no store with a password")]
+pub(crate) async fn open_as(
+    url: &str,
+    credentials: CredentialSource,
+    context: Context,
+) -> Result<Arc<dyn Engine>, Error> {
     let url = &clean_url(url)?;
     let parsed = Url::parse(url);
     match parsed.scheme() {
@@ -82,18 +95,21 @@ pub(crate) async fn open(url: &str, context: Context) -> Result<Arc<dyn Engine>,
         Some(Scheme::Sqlite) => sqlite::SqliteEngine::open(url, context),
         #[cfg(feature = "redis")]
         Some(Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster) => {
-            Ok(redis::RedisEngine::connect(url, redis::RedisOptions::new(), context).await?)
+            let options = redis::RedisOptions::with_credentials(credentials);
+            Ok(redis::RedisEngine::connect(url, options, context).await?)
         }
         #[cfg(feature = "redis")]
-        Some(Scheme::Redlock) => Ok(redis::redlock::RedlockEngine::connect(url, context).await?),
+        Some(Scheme::Redlock) => {
+            Ok(redis::redlock::RedlockEngine::connect_as(url, credentials, context).await?)
+        }
         #[cfg(feature = "postgres")]
-        Some(Scheme::Postgres) => postgres::connect(url, context).await,
+        Some(Scheme::Postgres) => postgres::connect_as(url, credentials, context).await,
         #[cfg(feature = "mysql")]
-        Some(Scheme::MySql) => mysql::connect(url, context).await,
+        Some(Scheme::MySql) => mysql::connect_as(url, credentials, context).await,
         #[cfg(feature = "etcd")]
-        Some(Scheme::Etcd) => etcd::connect(url, context).await,
+        Some(Scheme::Etcd) => etcd::connect_as(url, credentials, context).await,
         #[cfg(feature = "zookeeper")]
-        Some(Scheme::ZooKeeper) => zookeeper::connect(url, context).await,
+        Some(Scheme::ZooKeeper) => zookeeper::connect_as(url, credentials, context).await,
         #[cfg(feature = "objects")]
         Some(Scheme::Objects) => objects::connect(url, context).await,
         #[cfg(feature = "kubernetes")]
@@ -120,6 +136,27 @@ pub async fn open_with_fallback(
     (fallback, timing): (Fallback, Timing),
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
+    let credentials = CredentialSource::default();
+    open_both(url, FallbackOptions { fallback, timing, credentials }, context).await
+}
+
+/// What a client with a fallback needs beside its URL.
+pub(crate) struct FallbackOptions {
+    pub(crate) fallback: Fallback,
+    pub(crate) timing: Timing,
+    /// Those of the first store.
+    pub(crate) credentials: CredentialSource,
+}
+
+/// Like [`open_with_fallback`], with credentials for the first store.
+///
+/// # Errors
+/// Those of [`open_with_fallback`].
+pub(crate) async fn open_both(
+    url: &str,
+    FallbackOptions { fallback, timing, credentials }: FallbackOptions,
+    context: Context,
+) -> Result<Arc<dyn Engine>, Error> {
     let fallback = match fallback {
         Fallback::Store(url) => Fallback::Store(clean_url(&url)?),
         alone => alone,
@@ -127,8 +164,8 @@ pub async fn open_with_fallback(
     let Config { first, first_name, second, spans, reach, alone } =
         Config::read(&clean_url(url)?, fallback)?;
     let open_first = Box::new(move |context| -> Answer<Arc<dyn Engine>> {
-        let first = first.clone();
-        Box::pin(async move { open(&first, context).await })
+        let (first, credentials) = (first.clone(), credentials.clone());
+        Box::pin(async move { open_as(&first, credentials, context).await })
     });
     let parts = Parts { first_name, open_first, timing, spans, reach, alone };
     FallbackEngine::connect(parts, context, |context| {
@@ -153,7 +190,6 @@ pub(crate) fn unknown(scheme: &str) -> Error {
         }
         "ecto" => "write postgres:// or mysql://; ",
         "file" | "sqlite3" => "for a lock file write sqlite:PATH; ",
-        "jdbc" => "leave out jdbc: at its start; ",
         "tcp" | "tls" => "for Redis write redis://HOST:PORT, or rediss:// with TLS; ",
         "sentinel" => "for sentinels write redis+sentinel://HOST,HOST/NAME; ",
         "unix" => "for a socket of Redis write redis+unix:///PATH; ",

@@ -96,6 +96,16 @@ pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> io::Error {
     io::Error::new(kind.unwrap_or(io::ErrorKind::Other), text)
 }
 
+/// An error and all its causes. `source` alone skips an error that an `io::Error` wraps.
+pub(crate) fn causes<'a>(
+    error: &'a (dyn Error + 'static),
+) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    successors(Some(error), |&cause| {
+        let wrapped = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        wrapped.map(|inner| inner as _).or_else(|| cause.source())
+    })
+}
+
 /// Returns the first success of several attempts. Each one starts once the one before has failed,
 /// or has taken 250 ms. `None` if there is no attempt.
 ///

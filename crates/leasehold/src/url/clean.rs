@@ -1,6 +1,8 @@
 //! Reads the URL of a store as it arrives from a secret, an `.env` file or a copied text.
 
-use super::parse::is_same_option;
+use super::foreign::{converted, refuse_split_password, with_login_first};
+use super::opt_out::{has_insecure_mark, is_redis_with_tls, opt_out, was_dropped};
+use super::parse::{LOGIN_OPTIONS, Url, is_same_option};
 use super::redact::with_options;
 use crate::error::Error;
 
@@ -116,6 +118,9 @@ const OPTIONS_OF_OTHERS: &[&str] = &[
     "zeroDateTimeBehavior",
 ];
 
+/// The limit of a URL, in bytes.
+const LONGEST: usize = 65_536;
+
 /// Returns the URL without what was left around it, so that two spellings of one URL never become
 /// two locks. Every URL of this crate is read through this function.
 ///
@@ -126,12 +131,13 @@ const OPTIONS_OF_OTHERS: &[&str] = &[
 ///
 /// The URL of another client is understood: `valkey://`, `zk://` and `k8s://` are `redis://`,
 /// `zookeeper://` and `kubernetes://`, the driver in `postgresql+asyncpg://` does not count, nor do options for pools and
-/// time limits, such as `connection_limit`. A password may have an `@` and a `/`.
+/// time limits, such as `connection_limit`. A password may have an `@` and a `/`. JDBC URLs,
+/// libpq's `host=… dbname=…` and Go's `USER:PASSWORD@tcp(HOST)/DATABASE` are converted.
 ///
 /// # Errors
 /// [`ErrorKind::Config`](crate::ErrorKind::Config) for a URL in quotes: the shell would have removed
-/// them, and a secret or docker's `--env-file` keeps them. Also for what consoles show beside a URL:
-/// a command, or a list of `host=`, `password=` and so on.
+/// them, and a secret or docker's `--env-file` keeps them. Also for what consoles show beside a URL,
+/// such as a command, and for more than 65,536 bytes.
 ///
 /// # Examples
 /// ```
@@ -142,7 +148,12 @@ const OPTIONS_OF_OTHERS: &[&str] = &[
 /// # Ok::<(), leasehold::Error>(())
 /// ```
 pub fn clean_url(url: &str) -> Result<String, Error> {
+    if url.len() > LONGEST {
+        return Err(Error::config(format!("the URL of the store has more than {LONGEST} bytes")));
+    }
     let url = url.trim_matches(is_blank);
+    let converted = converted(url)?;
+    let url = converted.as_deref().unwrap_or(url);
     let quotes = ['"', '\'', '`', '“', '”', '‘', '’', '„', '«', '»'];
     // A command line may end with a quote. Its own message names the URL in it.
     let ends_with_quote = url.ends_with(quotes) && !url.contains(char::is_whitespace);
@@ -155,11 +166,37 @@ pub fn clean_url(url: &str) -> Result<String, Error> {
     if let Some(advice) = form_of_others(&url) {
         return Err(Error::config(advice));
     }
-    let Some((scheme, rest)) = url.split_once(':') else { return Ok(url) };
+    let Some((scheme, rest)) = url.split_once(':') else {
+        return refuse_misplaced_password(&url).map(|()| url);
+    };
     let scheme = usual_scheme(&scheme.to_ascii_lowercase());
     let rest = with_joined_hosts(&with_escaped_login(&scheme, rest));
     let rest = without_options_of_others(&scheme, &rest);
-    Ok(format!("{scheme}:{rest}"))
+    let url = format!("{scheme}:{rest}");
+    refuse_split_password(&url)?;
+    refuse_misplaced_password(&url)?;
+    Ok(with_login_first(&url))
+}
+
+/// Refuses a password that would be taken for a host, a database or an unknown option, and shown.
+fn refuse_misplaced_password(text: &str) -> Result<(), Error> {
+    let url = Url::parse(text);
+    let name = |option: &str| option.split('=').next().unwrap_or_default().to_ascii_lowercase();
+    let place = format!("{}{}", url.head, url.place).to_ascii_lowercase();
+    // A password that ends with such a word has no separator before it.
+    let login = url.login.unwrap_or_default().to_ascii_lowercase();
+    let has = |name: &&str| {
+        place.contains(name)
+            || login.split([',', ';', '(', ' ']).skip(1).any(|it| it.starts_with(name))
+    };
+    let is_misplaced = ["password=", "pwd="].iter().any(has)
+        || url.options().any(|option| ["pass", "passwd", "pwd"].contains(&&*name(option)));
+    if is_misplaced && !url.is_local() {
+        return Err(Error::config(
+            "the URL has its password in an unknown place: write SCHEME://USER:PASSWORD@HOST, or ?password=PASSWORD",
+        ));
+    }
+    Ok(())
 }
 
 /// What to write for a text that names a server without a URL, as consoles show it. It may hold a
@@ -249,14 +286,29 @@ fn without_options_of_others(scheme: &str, rest: &str) -> String {
     let Some((place, options)) = rest.split_once('?').filter(|_| rest.starts_with("//")) else {
         return rest.to_owned();
     };
+    let name = |option: &str| option.split('=').next().unwrap_or_default().to_owned();
+    let is_login = |option| LOGIN_OPTIONS.iter().any(|it| is_same_option(it, &name(option)));
     // What has an `@` may be a password with a `?`.
+    if options.split('&').any(|option| option.contains('@') && !is_login(option)) {
+        return rest.to_owned();
+    }
+    let is_marked = is_redis_with_tls(scheme) && has_insecure_mark(options);
+    let may_have_tls = is_redis_with_tls(scheme)
+        || !["red", "sqlite", "memory"].iter().any(|plain| scheme.starts_with(plain));
     let is_of_others = |option: &&str| {
-        let name = option.split('=').next().unwrap_or_default();
-        let is_own = scheme.starts_with("postgres") && name == "connect_timeout";
-        let is_known = || OPTIONS_OF_OTHERS.iter().any(|other| is_same_option(other, name));
-        !options.contains('@') && !is_own && is_known()
+        let is_own = scheme.starts_with("postgres") && name(option) == "connect_timeout"
+            || may_have_tls && opt_out(option).is_some();
+        !is_own && OPTIONS_OF_OTHERS.iter().any(|other| is_same_option(other, &name(option)))
     };
-    let own: Vec<&str> = options.split('&').filter(|option| !is_of_others(option)).collect();
+    let mut own: Vec<&str> = options.split('&').filter(|option| !is_of_others(option)).collect();
+    // Earlier releases dropped a fragment with these options. It would swallow a fallback's prefix.
+    for option in own.iter_mut().filter(|option| was_dropped(option)) {
+        *option = option.split('#').next().unwrap_or_default();
+    }
+    if is_marked && !own.iter().any(|option| has_insecure_mark(option)) {
+        // The fragment was dropped with the option before it.
+        own.push("skip_verify=true");
+    }
     with_options(place, &own)
 }
 

@@ -2,7 +2,8 @@
 //!
 //! Different releases compare these texts, or their hashes, so they must never change.
 
-use super::parse::Url;
+use super::opt_out::was_dropped;
+use super::parse::{Url, is_same_option};
 use super::redact::with_options;
 use super::scheme::Scheme;
 
@@ -44,7 +45,21 @@ impl Url<'_> {
         let authority = self.tail.split(['/', '?', '#']).next().unwrap_or_default();
         let at = authority.rfind('@').or_else(|| self.tail.rfind('@'));
         let url = self.split_at(at.filter(|_| self.has_slashes()));
-        format!("{}{}", self.head, url.without_secrets())
+        without_dropped(&format!("{}{}", self.head, url.without_secrets()))
+    }
+
+    /// Returns the name of a Redis store in the access record of its fallback. It has no white
+    /// space, which would end it there.
+    pub(crate) fn fallback_identity(&self) -> String {
+        let url = without_dropped(&format!("{}{}", self.head, self.tail));
+        let is_kept = |option: &&str| {
+            let name = option.split('=').next().unwrap_or_default();
+            !["user", "password", "ca", "cert", "key"].iter().any(|it| is_same_option(it, name))
+        };
+        let url = filtered(&url, is_kept);
+        let (head, rest) = url.split_at(if self.has_slashes() { self.head.len() } else { 0 });
+        let place = rest.rsplit('@').next().unwrap_or_default();
+        format!("{head}{place}").replace(char::is_whitespace, "%20")
     }
 
     /// Returns the user if it selects the database, as in a PostgreSQL URL without a database.
@@ -53,6 +68,16 @@ impl Url<'_> {
         let user = self.option("user").or_else(|| self.login?.split([':', '@']).next());
         user.filter(|_| self.scheme() == Some(Scheme::Postgres) && !is_named)
     }
+}
+
+/// Removes the TLS opt-outs that released versions never saw.
+fn without_dropped(url: &str) -> String {
+    filtered(url, |option| !was_dropped(option))
+}
+
+fn filtered(url: &str, is_kept: impl Fn(&&str) -> bool) -> String {
+    let Some((place, options)) = url.split_once('?') else { return url.to_owned() };
+    with_options(place, &options.split('&').filter(is_kept).collect::<Vec<_>>())
 }
 
 #[cfg(test)]

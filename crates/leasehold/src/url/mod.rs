@@ -1,7 +1,10 @@
-//! Store URLs: cleaning, parsing, redaction and the identity of a store.
+//! Store URLs: cleaning, parsing, redaction, credentials and the identity of a store.
 
 mod clean;
+mod credentials;
+mod foreign;
 mod identity;
+pub(crate) mod opt_out;
 mod parse;
 mod redact;
 mod scheme;
@@ -20,6 +23,8 @@ mod scheme;
 pub(crate) mod settings;
 
 pub use clean::clean_url;
+pub use credentials::Credentials;
+pub(crate) use credentials::{CredentialSource, Provider};
 pub use parse::Url;
 pub(crate) use parse::is_same_option;
 pub(crate) use redact::with_options;

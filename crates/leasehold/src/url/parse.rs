@@ -3,8 +3,17 @@
 use super::scheme::Scheme;
 
 /// The options that hold a user or a password. Their values may contain an `@`.
-const LOGIN_OPTIONS: [&str; 5] =
-    ["user", "password", "sentinel_user", "sentinel_password", "sslpassword"];
+pub(super) const LOGIN_OPTIONS: [&str; 9] = [
+    "user",
+    "username",
+    "pass",
+    "passwd",
+    "pwd",
+    "password",
+    "sentinel_user",
+    "sentinel_password",
+    "sslpassword",
+];
 
 /// The parts of a store's URL, all still percent-encoded. `Debug` shows no password.
 ///
@@ -72,6 +81,12 @@ impl<'a> Url<'a> {
     /// Returns true for a store without a server, whose URL has no login.
     pub(super) fn is_local(&self) -> bool {
         matches!(self.scheme(), Some(Scheme::Memory | Scheme::Sqlite))
+    }
+
+    /// Returns the user and the password that stand before the hosts.
+    pub(crate) fn user_and_password(&self) -> Option<(&'a str, Option<&'a str>)> {
+        let login = self.login?;
+        Some(login.split_once(':').map_or((login, None), |(user, password)| (user, Some(password))))
     }
 
     /// Returns `HOST:PORT,HOST:PORT`, a bucket or a namespace. It may be empty.

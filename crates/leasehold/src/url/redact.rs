@@ -42,6 +42,10 @@ impl Url<'_> {
 
     /// Returns whether there is a login, and the text after it that is safe to show.
     fn public_part(&self) -> (bool, String) {
+        // A connection string of an unknown form may have its password anywhere.
+        if self.scheme().is_none() && !self.has_slashes() && self.scheme_name() != "simulated" {
+            return (false, "…".to_owned());
+        }
         let rest = self.without_secrets();
         // If the login is absent or has unescaped characters, any later `@` may end a password.
         let is_certain = self.is_local() || self.login.is_some_and(|it| !it.contains(['/', '?']));

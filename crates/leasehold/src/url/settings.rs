@@ -1,8 +1,10 @@
 //! The decoded settings in the URL of a database: login, hosts, options and TLS.
 
 use super::clean::clean_url;
+use super::opt_out::opt_out;
 use super::parse::{Url, is_same_option};
 use crate::error::Error;
+use crate::net::Verify;
 use percent_encoding::percent_decode_str;
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
@@ -11,8 +13,8 @@ use std::net::Ipv6Addr;
 #[derive(Default)]
 pub(crate) struct StoreUrl {
     scheme: String,
-    /// `USER:PASSWORD`, or `USER`.
-    user: Option<String>,
+    /// The user and the password.
+    login: Option<(String, Option<String>)>,
     /// `HOST:PORT,HOST:PORT`.
     pub(crate) hosts: String,
     /// With the slash that it begins with, or empty.
@@ -21,6 +23,11 @@ pub(crate) struct StoreUrl {
     options: BTreeMap<String, String>,
     /// All others, as `NAME=VALUE`.
     pub(crate) others: Vec<String>,
+    /// How much of the server's certificate is verified.
+    #[cfg_attr(not(feature = "tls"), allow(dead_code, reason = "only TLS verifies"))]
+    pub(crate) verify: Verify,
+    /// True if an opt-out also asks for TLS, as `tls=skip-verify` does.
+    implies_tls: bool,
 }
 
 /// The options that name files of certificates.
@@ -38,13 +45,21 @@ impl StoreUrl {
         let url = Url::with_options(&url, own);
         let mut split = StoreUrl {
             scheme: url.scheme_name().to_owned(),
-            user: url.login.map(str::to_owned),
+            login: url.user_and_password().map(|(user, it)| (user.into(), it.map(Into::into))),
+            verify: url.opt_out().map_or(Verify::All, |(verify, _)| verify),
             hosts: url.hosts().to_owned(),
             path: url.path().to_owned(),
             ..StoreUrl::default()
         };
         for option in url.options() {
             let (name, value) = option.split_once('=').unwrap_or((option, ""));
+            if opt_out(option).is_some() {
+                let is = |known| is_same_option(known, name);
+                // Prisma encrypts a connection to MySQL once `sslaccept` is there.
+                split.implies_tls |= ["tls", "ssl", "sslmode"].into_iter().any(is)
+                    || is("sslaccept") && url.scheme() == Some(super::Scheme::MySql);
+                continue;
+            }
             let Some(name) = own.iter().copied().find(|known| is_same_option(known, name)) else {
                 split.others.push(option.to_owned());
                 continue;
@@ -66,8 +81,7 @@ impl StoreUrl {
 
     /// The user's name and password, still encoded.
     pub(crate) fn login(&self) -> Option<(&str, Option<&str>)> {
-        let user = self.user.as_deref()?;
-        Some(user.split_once(':').map_or((user, None), |(name, password)| (name, Some(password))))
+        self.login.as_ref().map(|(user, password)| (&**user, password.as_deref()))
     }
 
     /// Refuses an option that the store does not know: it may be a mistyped one, and lead to other
@@ -99,7 +113,7 @@ impl StoreUrl {
         let value = self.get(name).map(|value| value.to_ascii_lowercase().replace(' ', ""));
         let encrypted = match value.as_deref() {
             None | Some("off" | "false" | "0" | "disable") => {
-                asked || self.scheme.ends_with("+tls")
+                asked || self.implies_tls || self.scheme.ends_with("+tls")
             }
             // PlanetScale shows the last one, for drivers of Node.js.
             Some(
@@ -107,7 +121,7 @@ impl StoreUrl {
             ) => true,
             Some(_) => {
                 return Err(Error::config(format!(
-                    "the option {name} is on or off, and a certificate is always checked: ?ca=FILE names its roots"
+                    "the option {name} is on or off: ?ca=FILE names the CA of the server's certificate"
                 )));
             }
         };
@@ -223,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn tls_is_asked_for_as_other_clients_do_and_never_without_a_check() {
+    fn tls_is_asked_for_as_other_clients_do() {
         let wants = |option: &str| {
             let url = StoreUrl::split(&format!("mysql://h/app?{option}"), &["tls", "ssl"]);
             url.unwrap().wants_tls(false)
@@ -232,10 +246,9 @@ mod tests {
             assert!(wants(option).unwrap(), "{option}");
         }
         assert!(!wants("ssl=false").unwrap() && !wants("tls=off").unwrap());
-        for option in ["tls=skip-verify", "ssl={\"rejectUnauthorized\":false}", "ssl=prefer"] {
-            let refused = wants(option).unwrap_err().to_string();
-            assert!(refused.contains("is always checked"), "{refused}");
-        }
+        assert!(wants("tls=skip-verify").unwrap());
+        assert!(wants("ssl={\"rejectUnauthorized\":false}").unwrap());
+        assert!(wants("ssl=prefer").unwrap_err().to_string().contains("is on or off"));
     }
 
     #[test]

@@ -12,6 +12,8 @@ mod conformance;
 mod conformance_catches;
 mod connect;
 #[cfg(feature = "_servers")]
+mod credentials;
+#[cfg(feature = "_servers")]
 mod cross_process;
 mod deaths;
 #[cfg(feature = "_servers")]
@@ -29,6 +31,8 @@ mod figures;
 mod kinds;
 #[cfg(feature = "_servers")]
 mod kubernetes;
+#[cfg(feature = "_servers")]
+mod kubernetes_config;
 mod library;
 #[cfg(feature = "_servers")]
 mod mysql;

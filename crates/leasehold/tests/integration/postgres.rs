@@ -32,7 +32,7 @@ async fn a_refused_client_is_told_what_to_change() {
         (
             as_user("app@"),
             ErrorKind::Permission,
-            "asks for a password: put it into the URL, or into PGPASSWORD",
+            "asks for a password: put it into the URL, or into PGPASSWORD, or into a ~/.pgpass with mode 600",
         ),
         (
             as_user("safe@"),

@@ -41,8 +41,8 @@ impl Certificates {
     }
 }
 
-/// Checks that a lock works at `url`, which names `localhost` and ends with the option `ca`, and
-/// that the client refuses a server that it cannot verify.
+/// Checks that a lock works at `url`, which names `localhost` and ends with the option `ca`, that
+/// the client refuses a server that it cannot verify, and that an opt-out goes only as far as it says.
 async fn serves_those_who_can_verify_it(url: &str) {
     let client = Client::connect(url).await.unwrap_or_else(|error| panic!("{url}: {error:?}"));
     acquire(&client, "a").await.release().await.unwrap();
@@ -55,6 +55,17 @@ async fn serves_those_who_can_verify_it(url: &str) {
             kind == ErrorKind::Config && message.contains("certificate"),
             "{url}: {kind:?}: {message}"
         );
+    }
+
+    let (kind, message) = refused(&format!("{without_authority}?ssl_check_hostname=false")).await;
+    assert!(kind == ErrorKind::Config && message.contains("certificate"), "{message}");
+    let unknown = without_authority.replace("localhost", "127.0.0.1");
+    for url in [
+        format!("{under_another_name}&ssl_check_hostname=false"),
+        format!("{unknown}?ssl_cert_reqs=none"),
+    ] {
+        let client = Client::connect(&url).await.unwrap_or_else(|error| panic!("{url}: {error:?}"));
+        assert!(client.warnings()[0].contains("is not verified"), "{url}");
     }
 }
 
@@ -84,6 +95,33 @@ async fn redis_over_tls() {
         certificates.path("ca.crt")
     ))
     .await;
+}
+
+#[tokio::test]
+async fn redis_with_a_self_signed_certificate_for_another_name_needs_an_opt_out() {
+    let certificates = Certificates::made_by(
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=other -keyout server.key -out server.crt && cp server.crt ca.crt",
+    );
+    let (_server, port) = redis(&certificates);
+    let (url, ca) = (format!("rediss://127.0.0.1:{port}/0"), certificates.path("ca.crt"));
+
+    for rest in [
+        "?ssl_cert_reqs=none",
+        "?skip_verify=true",
+        "#insecure",
+        &format!("?ca={ca}&ssl_check_hostname=false"),
+    ] {
+        let client = Client::connect(&format!("{url}{rest}")).await.unwrap();
+        acquire(&client, "a").await.release().await.unwrap();
+    }
+    for rest in ["?ssl_cert_reqs=required", "?ssl_check_hostname=false", &format!("?ca={ca}")] {
+        assert_eq!(refused(&format!("{url}{rest}")).await.0, ErrorKind::Config, "{rest}");
+    }
+    #[cfg(feature = "diagnose")]
+    {
+        let findings = leasehold::diagnose::diagnose(&format!("{url}#insecure"), None).await;
+        assert!(findings.unwrap().iter().any(|finding| finding.id == "tls.verify"));
+    }
 }
 
 #[tokio::test]

@@ -27,7 +27,9 @@ async fn of_redis() {
         "redis://127.0.0.1:PORT?db=2&protocol=3&decode_responses=True",
         "redis://localhost:PORT/2?family=4&connectTimeout=500",
         "REDIS://localhost:PORT?DB=2&max_idle_conns=5",
+        "redis://127.0.0.1:PORT/2?username=app&password=p@ss",
     ];
+    server.query::<()>(&["ACL", "SETUSER", "app", "on", ">p@ss", "~*", "&*", "+@all"]);
     all_lead_to_the_same_lock(server.port(), &urls).await;
 }
 
@@ -37,6 +39,10 @@ async fn of_postgres() {
     let server = leasehold_testkit::postgres::PostgresServer::start();
     server.query("CREATE ROLE app LOGIN SUPERUSER PASSWORD 'p/w?rd'");
     server.ask_for_password("app");
+    let passwords = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(passwords.path(), "127.0.0.1:*:postgres:app:p/w?rd\n").unwrap();
+    let by_file =
+        format!("postgres://app@127.0.0.1:PORT/postgres?passfile={}", passwords.path().display());
     let urls = [
         "postgres://postgres@127.0.0.1:PORT/postgres",
         "postgresql://127.0.0.1/postgres?port=PORT&connect_timeout=3",
@@ -46,6 +52,9 @@ async fn of_postgres() {
         "postgres://postgres@127.0.0.1:PORT/postgres?pgbouncer=true&connection_limit=1",
         "postgresql+psycopg://postgres@/postgres?host=127.0.0.1:PORT&host=localhost:PORT",
         "postgis://postgres@127.0.0.1:PORT/postgres/?ssl=false&SSLMode=Disable",
+        "jdbc:postgresql://127.0.0.1:PORT/postgres?user=app&password=p%2Fw%3Frd&currentSchema=x",
+        "host=127.0.0.1 port=PORT dbname=postgres user=app password='p/w?rd' sslmode=disable",
+        &by_file,
     ];
     all_lead_to_the_same_lock(server.port(), &urls).await;
 }
@@ -62,6 +71,8 @@ async fn of_mysql() {
         "mysql+pymysql://app:p/w?rd@127.0.0.1:PORT/app",
         "mariadb://root@localhost:PORT/app?ssl-mode=DISABLED",
         "mysql://root@localhost:PORT/app?client_found_rows=true&tls=false&loc=Local",
+        "jdbc:mysql://127.0.0.1:PORT/app?user=app&password=p/w?rd&useSSL=false",
+        "app:p/w?rd@tcp(127.0.0.1:PORT)/app?parseTime=true",
     ];
     all_lead_to_the_same_lock(server.port(), &urls).await;
 }

@@ -29,6 +29,13 @@ pub struct Greeting {
     pub default_store: bool,
 }
 
+/// The answer to `credentials`.
+#[derive(Debug, Serialize)]
+pub struct CredentialsAnswer {
+    /// True if the agent is about to connect, and wants fresh ones.
+    pub wanted: bool,
+}
+
 /// The answer to an `acquire` that was granted.
 #[derive(Debug, Serialize)]
 pub struct GrantAnswer<'a> {

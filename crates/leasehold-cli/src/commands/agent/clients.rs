@@ -54,12 +54,13 @@ impl StoreClients {
         }
         store.fallback = hello.fallback.clone().or(store.fallback);
         let store = Store::choose_any(&store).map_err(|fault| Error::config(fault.message))?;
-        let store = if hello.no_fallback { Store::at(store.url()) } else { store };
+        let store = if hello.no_fallback { store.without_fallback() } else { store };
         // The agent does not see the processes of some containers. Their own number is better than
         // none.
         let visible = pid.and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0);
         let (program, label) = (hello.program.clone(), hello.label.clone());
-        Ok(ClientKey { store, pid: visible.or(hello.pid), program, label })
+        let credentials = hello.credentials.clone();
+        Ok(ClientKey { store, pid: visible.or(hello.pid), program, label, credentials })
     }
 
     /// True if neither the client nor the agent's options or environment name a store.

@@ -1,11 +1,13 @@
 //! One process's connection to its store, which is opened when the store first answers.
 
 use super::capacities::CapacityNews;
+use super::credentials::SuppliedCredentials;
 use crate::store::Store;
 use leasehold::url::Scheme;
 use leasehold::{Client, Error, ErrorKind, Guard};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
@@ -25,6 +27,8 @@ pub struct ClientKey {
     pub program: Option<String>,
     /// The label that it shows.
     pub label: Option<String>,
+    /// The id under which the process supplies credentials, if it does.
+    pub credentials: Option<String>,
 }
 
 /// A library client. It reconnects by itself.
@@ -35,19 +39,25 @@ pub struct Connected {
     pub capacities: CapacityNews,
     /// True once the process was warned about the name of a lock.
     is_warned: Cell<bool>,
+    /// The warnings about the store, until the process has got them.
+    of_store: RefCell<Vec<String>>,
 }
 
 impl Connected {
-    /// Returns the first warning about the name of a lock, once for each process.
-    pub fn warning(&self, guards: &[Guard]) -> Option<String> {
-        let warning = guards.iter().find_map(|guard| self.client.lock_warning(guard.resource()))?;
-        (!self.is_warned.replace(true)).then_some(warning)
+    /// Returns the warnings about the store, and the first one about the name of a lock, once for
+    /// each process.
+    pub fn warnings(&self, guards: &[Guard]) -> Vec<String> {
+        let of_name = guards.iter().find_map(|guard| self.client.lock_warning(guard.resource()));
+        let mut warnings = self.of_store.take();
+        warnings.extend(of_name.filter(|_| !self.is_warned.replace(true)));
+        warnings
     }
 }
 
 /// The library client of one process, or the attempts to get one.
 pub struct StoreLink {
     key: ClientKey,
+    credentials: Arc<SuppliedCredentials>,
     connected: OnceCell<Connected>,
     /// The error of the last attempt.
     failure: RefCell<Option<Error>>,
@@ -61,6 +71,7 @@ impl StoreLink {
     pub fn new(key: ClientKey) -> StoreLink {
         StoreLink {
             key,
+            credentials: Arc::default(),
             connected: OnceCell::new(),
             failure: RefCell::default(),
             is_connecting: Cell::new(false),
@@ -72,6 +83,15 @@ impl StoreLink {
     /// Returns the process and its store.
     pub fn key(&self) -> &ClientKey {
         &self.key
+    }
+
+    /// Returns the credentials that the process supplies.
+    ///
+    /// # Errors
+    /// Config, if its `hello` has not announced any.
+    pub fn credentials(&self) -> Result<&SuppliedCredentials, Error> {
+        let unannounced = || Error::config("hello must have the field credentials first");
+        self.key.credentials.as_ref().map(|_| &*self.credentials).ok_or_else(unannounced)
     }
 
     /// Returns the client if it is connected.
@@ -119,11 +139,18 @@ impl StoreLink {
     }
 
     async fn connect(self: Rc<StoreLink>) {
-        let ClientKey { store, pid, program, label } = &self.key;
+        let ClientKey { store, pid, program, label, credentials } = &self.key;
         let client = Client::builder().label(label.clone()).pid(*pid).program(program.clone());
         let (client, capacities) = CapacityNews::of(client);
-        match store.connect_by(client).await {
+        let connected = if credentials.is_some() {
+            let supplied = Arc::clone(&self.credentials);
+            store.connect_as_built(client.credentials(move || supplied.current())).await
+        } else {
+            store.connect_by(client).await
+        };
+        match connected {
             Ok(client) => drop(self.connected.set(Connected {
+                of_store: RefCell::new(client.warnings()),
                 client,
                 capacities,
                 is_warned: Cell::new(false),

@@ -4,6 +4,7 @@ mod answers;
 mod capacities;
 mod claims;
 mod clients;
+mod credentials;
 mod hold;
 mod host;
 mod lines;

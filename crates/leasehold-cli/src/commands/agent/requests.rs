@@ -2,7 +2,9 @@
 
 use crate::args::options::{DEFAULT_TTL, LockOptions, Permits, Share};
 use crate::lease::lock::lock;
-use leasehold::{Client, Error, Lock, LockSet, Renewal};
+use crate::store::Store;
+use leasehold::url::clean_url;
+use leasehold::{Client, Credentials, Error, Lock, LockSet, Renewal};
 use serde::Deserialize;
 use serde::de::value::StrDeserializer;
 use serde::de::{self, Deserializer, IgnoredAny, MapAccess, Visitor};
@@ -40,6 +42,8 @@ pub enum AgentRequest {
     Revoke(OfName),
     /// Changes how many permits a semaphore has while it is in use.
     Resize(ResizeOrder),
+    /// Supplies the credentials for the next connections to the store.
+    Credentials(Box<CredentialsOrder>),
 }
 
 /// The first request of a connection.
@@ -61,6 +65,8 @@ pub struct Hello {
     pub program: Option<String>,
     /// The client's process, as it sees itself.
     pub pid: Option<u32>,
+    /// A random id, if the client supplies credentials. Its connections with one id share them.
+    pub credentials: Option<String>,
 }
 
 /// The lock that a client wants.
@@ -136,6 +142,44 @@ pub struct ResizeOrder {
     pub permits: u32,
 }
 
+/// A `credentials`. Its `Debug` shows no secret.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct CredentialsOrder {
+    user: Option<String>,
+    password: Option<String>,
+    /// The store's URL with new credentials, instead of `user` and `password`.
+    url: Option<String>,
+    /// True if the answer is to wait until the agent wants fresh credentials.
+    pub wait: bool,
+}
+
+impl CredentialsOrder {
+    /// Returns the credentials for `store`; `None` if the client has no new ones.
+    ///
+    /// # Errors
+    /// Fields that contradict each other, and the URL of another store.
+    pub fn credentials(self, store: &Store) -> Result<Option<Credentials>, Error> {
+        match (self.url, self.user, self.password) {
+            (None, Some(user), Some(password)) => {
+                Ok(Some(Credentials::password(password).user(user)))
+            }
+            (None, None, password) => Ok(password.map(Credentials::password)),
+            (Some(url), None, None) => {
+                let why = "the URL differs from that of hello in more than its credentials";
+                store.credentials_in(&clean_url(&url)?).map(Some).ok_or_else(|| Error::config(why))
+            }
+            _ => Err(Error::config("credentials has a password with an optional user, or a url")),
+        }
+    }
+}
+
+impl fmt::Debug for CredentialsOrder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CredentialsOrder").finish_non_exhaustive()
+    }
+}
+
 /// A line that is no valid request.
 #[derive(Debug)]
 pub struct Unreadable {
@@ -182,6 +226,7 @@ enum AgentVerb {
     Watch,
     Revoke,
     Resize,
+    Credentials,
 }
 
 /// The fields of `acquire`. Version 1 lacks the last one.
@@ -203,6 +248,7 @@ impl AgentVerb {
             (AgentVerb::List, _) => &[],
             (AgentVerb::Inspect | AgentVerb::Watch | AgentVerb::Revoke, _) => &["name"],
             (AgentVerb::Resize, _) => &["name", "permits"],
+            (AgentVerb::Credentials, _) => &["user", "password", "url", "wait"],
         })
     }
 }
@@ -249,6 +295,7 @@ impl<'a> RequestHead<'a> {
             AgentVerb::Inspect => AgentRequest::Inspect(serde_json::from_slice(line)?),
             AgentVerb::Watch => AgentRequest::Watch(serde_json::from_slice(line)?),
             AgentVerb::Revoke => AgentRequest::Revoke(serde_json::from_slice(line)?),
+            AgentVerb::Credentials => AgentRequest::Credentials(serde_json::from_slice(line)?),
             AgentVerb::Resize => AgentRequest::Resize(serde_json::from_slice(line)?),
         })
     }

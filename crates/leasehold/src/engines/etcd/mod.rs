@@ -22,6 +22,7 @@ use crate::engines::record::leases::{self, Keep, Leases};
 use crate::engines::record::link::Link;
 use crate::engines::record::store::{Change, Claims, Notification, RecordStore, Stored, Write};
 use crate::error::Error;
+use crate::url::CredentialSource;
 use crate::url::settings::StoreUrl;
 use crate::world::World;
 use futures_util::future::{join_all, try_join_all};
@@ -32,7 +33,7 @@ use messages::{
     Operate, PutRequest, RangeRequest, RangeResponse, RequestOp, RevokeRequest, RevokeResponse,
     TxnRequest, TxnResponse,
 };
-use opener::EtcdOpener;
+use opener::{EtcdOpener, WatchedInbox};
 use session::{Session, explain};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,9 +53,21 @@ use tonic::Status;
 /// # Cancel safety
 /// If the future is dropped, nothing stays behind.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
+    connect_as(url, CredentialSource::default(), context).await
+}
+
+/// Like [`connect`], with credentials that replace those of the URL.
+///
+/// # Errors
+/// Those of [`connect`].
+pub(crate) async fn connect_as(
+    url: &str,
+    credentials: CredentialSource,
+    context: Context,
+) -> Result<Arc<dyn Engine>, Error> {
     let claims = Claims::new(context.events.clone());
     let failed = |error: Error| error.on(Etcd::NAME);
-    let (opener, prefix) = read(url, &context, &claims).map_err(failed)?;
+    let (opener, prefix) = read(url, credentials, &context, &claims).map_err(failed)?;
     let link = Link::new(Arc::new(opener), &context.world, claims.clone());
     link.session().await.map_err(failed)?;
     let world = context.world.clone();
@@ -66,17 +79,24 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
 }
 
 /// Reads a URL. Also returns the prefix of all keys.
-fn read(url: &str, context: &Context, claims: &Claims) -> Result<(EtcdOpener, String), Error> {
+fn read(
+    url: &str,
+    credentials: CredentialSource,
+    context: &Context,
+    claims: &Claims,
+) -> Result<(EtcdOpener, String), Error> {
     let own = StoreUrl::split(url, &["prefix", "tls", "ca", "cert", "key"])?;
     let prefix = own.get("prefix").unwrap_or("leasehold/").to_owned();
     let inbox = inbox(&prefix, context.client);
-    Ok((EtcdOpener::new(&own, inbox, claims.clone(), &context.world)?, prefix))
+    let inbox = WatchedInbox { key: inbox, claims: claims.clone() };
+    Ok((EtcdOpener::new(&own, credentials, inbox, &context.world)?, prefix))
 }
 
 /// Where a URL leads, without a connection.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error> {
-    let (opener, prefix) = read(url, context, &Claims::new(context.events.clone()))?;
+    let (opener, prefix) =
+        read(url, CredentialSource::default(), context, &Claims::new(context.events.clone()))?;
     Ok(format!("{} {prefix}", crate::engines::record::link::Opener::place(&opener)))
 }
 

@@ -8,6 +8,7 @@ use crate::engines::record::servers::{Servers, host_and_port};
 use crate::engines::record::store::Claims;
 use crate::error::Error;
 use crate::net::dial;
+use crate::url::CredentialSource;
 use crate::url::settings::StoreUrl;
 use crate::world::World;
 #[cfg(feature = "_simulation")]
@@ -30,18 +31,24 @@ pub(super) struct EtcdOpener {
     world: World,
 }
 
+/// The key that each connection watches, and the claims that get its notifications.
+pub(super) struct WatchedInbox {
+    pub(super) key: String,
+    pub(super) claims: Claims,
+}
+
 impl EtcdOpener {
-    /// Reads a URL. Each connection watches the key `inbox` and tells `claims`.
+    /// Reads a URL.
     ///
     /// # Errors
     /// Config, for what the URL says.
     pub(super) fn new(
         own: &StoreUrl,
-        inbox: String,
-        claims: Claims,
+        credentials: CredentialSource,
+        WatchedInbox { key: inbox, claims }: WatchedInbox,
         world: &World,
     ) -> Result<EtcdOpener, Error> {
-        let servers = Servers::read(own, 2379)
+        let servers = Servers::read(own, 2379, credentials)
             .filter(|servers| servers.path.is_empty())
             .ok_or_else(unreadable)?;
         own.refuse_others("prefix, tls, ca, cert and key")?;
@@ -116,7 +123,9 @@ impl EtcdOpener {
         let watching = pool.call("/etcdserverpb.Watch/Watch", self.inbox.clone().into()).await;
         let stream = watching.ok().and_then(|response| response.stream);
         let mut stream = stream.ok_or_else(|| Error::unavailable("the connection was refused"))?;
-        let session = Session::new(EtcdChannel::Simulated(pool), None).await.map_err(explain)?;
+        let session = Session::new(EtcdChannel::Simulated(pool), self.servers.login.clone())
+            .await
+            .map_err(explain)?;
         let claims = self.claims.clone();
         let work = Box::pin(async move {
             while let Some(message) = stream.recv().await {
@@ -143,7 +152,8 @@ impl Opener for EtcdOpener {
         if let Some(pool) = SimulatedPool::new() {
             return self.open_simulated(pool).await;
         }
-        self.servers.first(&self.world, |which| self.open_server(&self.servers.hosts[which])).await
+        let open = |which: usize| self.open_server(&self.servers.hosts[which]);
+        self.servers.login.source.judge(self.servers.first(&self.world, open).await)
     }
 
     fn place(&self) -> String {
@@ -170,26 +180,17 @@ fn unreadable() -> Error {
 
 #[cfg(feature = "tls")]
 fn with_tls(own: &StoreUrl) -> Result<Encrypt, Error> {
+    use crate::net::tls::{read, verifier};
     use tonic::transport::{ClientTlsConfig, Identity};
-    let read = |path: &str| {
-        std::fs::read(path).map_err(|error| {
-            Error::config(format!("the file {path} cannot be read")).caused_by(error)
-        })
-    };
-    let verifier = own.get("ca").map(crate::net::tls::file_verifier).transpose()?;
-    let mut config = match verifier {
-        Some(_) => ClientTlsConfig::new(),
-        None => ClientTlsConfig::new().with_native_roots(),
-    };
+    let verifier = verifier(own.get("ca").into(), own.verify, None)?;
+    let mut config = ClientTlsConfig::new();
     if let Some((certificate, key)) = own.get("cert").zip(own.get("key")) {
-        config = config.identity(Identity::from_pem(read(certificate)?, read(key)?));
+        let (certificate, key) = (read("certificates", certificate)?, read("private key", key)?);
+        config = config.identity(Identity::from_pem(certificate, key));
     }
     Ok(Box::new(move |endpoint, name| {
         let config = config.clone().domain_name(name);
-        let encrypted = match &verifier {
-            Some(verifier) => endpoint.tls_config_with_verifier(config, Arc::clone(verifier)),
-            None => endpoint.tls_config(config),
-        };
+        let encrypted = endpoint.tls_config_with_verifier(config, Arc::clone(&verifier));
         encrypted.map_err(|error| {
             Error::config("the client's certificate cannot be used").caused_by(error)
         })

@@ -3,7 +3,8 @@
 use super::messages::{
     AuthenticateRequest, AuthenticateResponse, RangeRequest, WatchRequest, WatchResponse,
 };
-use crate::error::Error;
+use crate::engines::record::servers::Login;
+use crate::error::{Error, ErrorKind};
 use crate::net::dial;
 use futures_util::{StreamExt, stream};
 use prost::Message;
@@ -17,16 +18,13 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-/// The user's name and password.
-pub(super) type Login = (String, String);
-
 /// What proves to the server who sends a request.
 type AuthToken = Option<MetadataValue<Ascii>>;
 
 /// A connection to one server.
 pub(super) struct Session {
     channel: EtcdChannel,
-    login: Option<Login>,
+    login: Login,
     token: Mutex<AuthToken>,
     /// Cancelled when the connection has ended: open requests are answered then.
     ended: CancellationToken,
@@ -41,7 +39,7 @@ pub(super) enum EtcdChannel {
 
 impl Session {
     /// Logs in, if the URL has a user.
-    pub(super) async fn new(channel: EtcdChannel, login: Option<Login>) -> Result<Session, Status> {
+    pub(super) async fn new(channel: EtcdChannel, login: Login) -> Result<Session, Status> {
         let session =
             Session { channel, login, token: Mutex::default(), ended: CancellationToken::new() };
         *session.token.lock().await = session.log_in().await?;
@@ -54,7 +52,7 @@ impl Session {
     }
 
     async fn log_in(&self) -> Result<AuthToken, Status> {
-        let Some((name, password)) = self.login.clone() else { return Ok(None) };
+        let Some((name, password)) = self.login.current().await else { return Ok(None) };
         let request = Request::new(AuthenticateRequest { name, password });
         match self.send::<_, AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", request).await
         {
@@ -63,6 +61,21 @@ impl Session {
             Err(status) if status.message().contains("authentication is not enabled") => Ok(None),
             Err(status) => Err(status),
         }
+    }
+
+    /// A new password invalidates the token at once, perhaps before the provider has the password.
+    async fn log_in_again(&self) -> Result<AuthToken, Status> {
+        let token = self.log_in().await;
+        let judged = self.login.source.judge(token.clone().map_err(explain));
+        token.map_err(|status| {
+            let is_refusal = explain(status.clone()).kind() == ErrorKind::Permission;
+            let may_pass = judged.is_err_and(|error| error.kind() == ErrorKind::Unavailable);
+            if is_refusal && may_pass {
+                Status::failed_precondition(status.message())
+            } else {
+                status
+            }
+        })
     }
 
     /// Sends a request and waits for its reply. If the token has expired, nothing was executed:
@@ -74,12 +87,12 @@ impl Session {
     {
         let token = self.token.lock().await.clone();
         match self.send(method, signed(request.clone(), &token)).await {
-            Err(status) if self.login.is_some() && is_expired(&status) => {}
+            Err(status) if self.login.is_set() && is_expired(&status) => {}
             reply => return reply,
         }
         let mut current = self.token.lock().await;
         if *current == token {
-            *current = self.log_in().await?;
+            *current = self.log_in_again().await?;
         }
         let token = current.clone();
         drop(current);
@@ -140,7 +153,7 @@ impl Session {
         match events.message().await? {
             Some(WatchResponse { created: true, canceled: false, .. }) => Ok(events),
             // The server gives no reason that a client can tell apart.
-            _ if self.login.is_none() => Err(Status::invalid_argument("user name is empty")),
+            _ if !self.login.is_set() => Err(Status::invalid_argument("user name is empty")),
             _ => Err(Status::permission_denied("the watch was refused")),
         }
     }

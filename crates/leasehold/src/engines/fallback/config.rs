@@ -90,7 +90,7 @@ impl Config {
                 ));
             }
         };
-        let first_name = name.unwrap_or_else(|| without_secrets(url)).into();
+        let first_name = name.unwrap_or_else(|| Url::parse(url).fallback_identity()).into();
         let reach = if scheme == Some(Scheme::Memory) { Reach::Process } else { Reach::Network };
         Ok(Config { first, first_name, second, spans, reach, alone })
     }
@@ -111,18 +111,6 @@ fn with_own_keys(url: &str) -> String {
     let (url, prefix) = take_option(url, "prefix");
     let separator = if url.contains('?') { '&' } else { '?' };
     format!("{url}{separator}prefix={}{PREFIX}", prefix.as_deref().unwrap_or("leasehold:"))
-}
-
-/// The URL without user and password, and without white space, which would end it in the access
-/// record. Clients of different releases compare this text, so it must never change.
-fn without_secrets(url: &str) -> String {
-    let url = ["user", "password", "ca", "cert", "key"]
-        .iter()
-        .fold(url.to_owned(), |url, name| take_option(&url, name).0);
-    let (scheme, rest) = url.split_once("://").unwrap_or(("", &url));
-    let place = rest.rsplit_once('@').map_or(rest, |(_, place)| place);
-    let name = if scheme.is_empty() { place.to_owned() } else { format!("{scheme}://{place}") };
-    name.replace(char::is_whitespace, "%20")
 }
 
 #[cfg(test)]

@@ -1,14 +1,16 @@
 //! Requests to an API server, and what its refusals mean.
 
-use super::cluster::Cluster;
-use super::credentials::Credentials;
+use super::cluster::{Cluster, ClusterWarning};
+use super::credentials::{Proof, Secret, UserCredentials};
 use crate::error::Error;
 use crate::net::http::{self, Http};
+use crate::net::tls::{self, Pem, Verifier};
 use crate::world::World;
-use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
+use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use reqwest::{Method, Request, Response, StatusCode, Url};
 use serde_json::Value;
 use std::io;
+use std::sync::{Mutex, PoisonError};
 
 /// The API server of one namespace.
 pub(super) struct Api {
@@ -16,7 +18,14 @@ pub(super) struct Api {
     world: World,
     server: String,
     pub(super) namespace: String,
-    credentials: Credentials,
+    credentials: UserCredentials,
+    /// See [`Cluster`] for these three.
+    base: String,
+    verifier: Verifier,
+    headers: HeaderMap,
+    /// The plugin's certificate that the connections show.
+    certificate: Mutex<Option<Secret>>,
+    pub(super) warnings: Vec<ClusterWarning>,
 }
 
 /// What a request has brought.
@@ -35,9 +44,22 @@ impl Api {
     /// # Errors
     /// Config for settings that cannot be used.
     pub(super) fn new(cluster: Cluster, world: &World) -> Result<Api, Error> {
-        let Cluster { server, namespace, trust, credentials } = cluster;
-        let http = Http::new(trust, &server, world)?;
-        Ok(Api { http, world: world.clone(), server, namespace, credentials })
+        let Cluster { server, base, namespace, route, verifier, headers, credentials, warnings } =
+            cluster;
+        let (http, world, certificate) =
+            (Http::new(route, world)?, world.clone(), Mutex::default());
+        Ok(Api {
+            http,
+            world,
+            server,
+            namespace,
+            credentials,
+            base,
+            verifier,
+            headers,
+            certificate,
+            warnings,
+        })
     }
 
     /// The path of the leases, and `rest` behind it.
@@ -54,7 +76,7 @@ impl Api {
     ) -> Result<ApiReply, Error> {
         let response = self.open(method, path, body).await?;
         let status = response.status();
-        let lost = |error: reqwest::Error| http::unanswered(self.place(), &error);
+        let lost = |error: reqwest::Error| self.http.unanswered(self.place(), &error);
         let text = response.bytes().await.map_err(lost)?;
         let answer: Value = serde_json::from_slice(&text).unwrap_or_default();
         match status {
@@ -90,21 +112,25 @@ impl Api {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Response, Error> {
-        let token = self.credentials.token(&self.world).await?;
+        let Proof { authorization, certificate } = self.credentials.proof(&self.world).await?;
+        if let Some((certificate, key)) = certificate {
+            self.show(certificate, &key)?;
+        }
         // A patch changes what it names, and leaves the rest as it is.
         let kind = match method {
             Method::PATCH => "application/merge-patch+json",
             _ => "application/json",
         };
-        let url = Url::parse(&format!("{}{path}", self.server)).map_err(|error| {
+        let url = Url::parse(&format!("{}{path}", self.base)).map_err(|error| {
             Error::config("the address of the API server cannot be read").caused_by(error)
         })?;
         let mut request = Request::new(method, url);
         let headers = request.headers_mut();
+        headers.clone_from(&self.headers);
         headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
-        if let Some(token) = token {
+        if let Some(Secret(authorization)) = authorization {
             let unusable = |_| Error::permission("the token has characters that HTTP cannot carry");
-            let mut bearer = HeaderValue::try_from(format!("Bearer {token}")).map_err(unusable)?;
+            let mut bearer = HeaderValue::from_str(&authorization).map_err(unusable)?;
             bearer.set_sensitive(true);
             headers.insert(AUTHORIZATION, bearer);
         }
@@ -113,13 +139,25 @@ impl Api {
             *request.body_mut() = Some(body.to_string().into());
         }
         let sent = self.http.client()?.execute(request).await;
-        let response = sent.map_err(|error| http::unanswered(self.place(), &*error))?;
+        let response = sent.map_err(|error| self.http.unanswered(self.place(), &*error))?;
         self.http.note(response.status(), response.headers());
         Ok(response)
     }
 
+    /// Connects with the certificate that a plugin has printed, unless it is in use already.
+    fn show(&self, certificate: Secret, key: &Secret) -> Result<(), Error> {
+        let mut shown = self.certificate.lock().unwrap_or_else(PoisonError::into_inner);
+        if shown.as_ref() != Some(&certificate) {
+            let origin = "the output of the kubeconfig's plugin";
+            let own = [&certificate, key].map(|it| Pem { text: it.0.as_bytes(), origin });
+            self.http.set_trust(tls::client_config_of(self.verifier.clone(), Some(own.into()))?);
+            *shown = Some(certificate);
+        }
+        Ok(())
+    }
+
     /// The server without its scheme.
-    fn place(&self) -> &str {
+    pub(super) fn place(&self) -> &str {
         self.server.split_once("://").map_or(&*self.server, |(_, place)| place)
     }
 

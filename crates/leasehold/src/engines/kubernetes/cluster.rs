@@ -1,14 +1,17 @@
 //! Finds the cluster: by the service account of a pod, or by a kubeconfig.
 
-use super::credentials::{Credentials, Plugin};
+use super::credentials::UserCredentials;
+use super::kubeconfig::{ContextEntries, Kubeconfig};
 use crate::error::Error;
-use crate::net::http::Trust;
-use crate::net::tls::client_config_of;
-use crate::url::settings::StoreUrl;
-use base64::prelude::{BASE64_STANDARD, Engine};
+use crate::net::http::HttpRoute;
+use crate::net::tls::{self, Pem, Remedies, Roots, Verifier};
+use crate::net::{Verify, file};
+use crate::url::settings::{StoreUrl, place};
+use reqwest::Url;
+use reqwest::header::{HOST, HeaderMap, HeaderValue};
+use rustls::pki_types::ServerName;
+use std::env;
 use std::path::{Path, PathBuf};
-use std::{env, fs};
-use yaml_rust2::{Yaml, YamlLoader};
 
 /// What Kubernetes gives to each pod.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -20,6 +23,9 @@ pub(super) struct Address {
     pub(super) namespace: String,
     context: Option<String>,
     kubeconfig: Option<String>,
+    /// `None` if the URL does not choose between the pod's service account and the kubeconfig.
+    in_cluster: Option<bool>,
+    verify: Verify,
     /// `None` if the URL does not say: then they are hashed, with a warning.
     pub(super) lease_names: Option<LeaseNames>,
 }
@@ -34,28 +40,50 @@ pub(super) enum LeaseNames {
 }
 
 /// An API server, and who this client is to it.
-#[derive(Debug)]
 pub(super) struct Cluster {
     /// `https://HOST:PORT`, without a slash at its end.
     pub(super) server: String,
+    /// What the URL of each request begins with. Its host is the one that TLS asks for.
+    pub(super) base: String,
     pub(super) namespace: String,
-    pub(super) trust: Trust,
-    pub(super) credentials: Credentials,
+    pub(super) route: HttpRoute,
+    /// For a client certificate that a plugin prints.
+    pub(super) verifier: Verifier,
+    /// Those of each request.
+    pub(super) headers: HeaderMap,
+    pub(super) credentials: UserCredentials,
+    pub(super) warnings: Vec<ClusterWarning>,
 }
+
+/// A setting that endangers locks.
+#[derive(Clone, Debug)]
+#[cfg_attr(not(feature = "diagnose"), allow(dead_code, reason = "only findings have a title"))]
+pub(super) struct ClusterWarning {
+    /// That of the finding.
+    pub(super) id: &'static str,
+    pub(super) title: &'static str,
+    pub(super) text: String,
+}
+
+const REMEDIES: Remedies = Remedies {
+    roots: "set certificate-authority in the kubeconfig to the cluster's CA",
+    host: "set tls-server-name in the kubeconfig",
+    client: "set a valid client-certificate and client-key in the kubeconfig",
+};
 
 /// Reads a URL.
 ///
 /// # Errors
 /// Config, for a URL that cannot be read.
 pub(super) fn read(url: &str) -> Result<Address, Error> {
-    let own = StoreUrl::split(url, &["context", "kubeconfig", "lease_names"])?;
+    let own = StoreUrl::split(url, &["context", "kubeconfig", "in_cluster", "lease_names"])?;
     let is_label =
         own.hosts.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
     if !is_label || own.login().is_some() || !own.path.trim_matches('/').is_empty() {
         let why = "the URL names no namespace: write kubernetes://NAMESPACE; the server and the user are those of kubectl";
         return Err(Error::config(why));
     }
-    own.refuse_others("context, kubeconfig and lease_names")?;
+    own.refuse_others("context, kubeconfig, in_cluster and lease_names")?;
     let lease_names = match own.get("lease_names").map(str::to_ascii_lowercase).as_deref() {
         None => None,
         Some("hashed") => Some(LeaseNames::Hashed),
@@ -64,49 +92,107 @@ pub(super) fn read(url: &str) -> Result<Address, Error> {
     };
     let option = |name| own.get(name).map(str::to_owned);
     let (context, kubeconfig) = (option("context"), option("kubeconfig"));
-    Ok(Address { namespace: own.hosts.clone(), context, kubeconfig, lease_names })
+    let in_cluster = match own.get("in_cluster").map(str::to_ascii_lowercase).as_deref() {
+        None => None,
+        Some("true") if context.is_none() && kubeconfig.is_none() => Some(true),
+        Some("false") => Some(false),
+        Some(_) => {
+            let why = "the option in_cluster is false, or true without context and kubeconfig";
+            return Err(Error::config(why));
+        }
+    };
+    let (namespace, verify) = (own.hosts.clone(), own.verify);
+    Ok(Address { namespace, context, kubeconfig, in_cluster, verify, lease_names })
+}
+
+impl Address {
+    fn namespace_or(&self, other: &str) -> String {
+        if self.namespace.is_empty() { other.to_owned() } else { self.namespace.clone() }
+    }
 }
 
 impl Cluster {
-    /// Looks where kubectl looks.
+    /// Looks where kubectl looks, but in a pod prefers the service account to `~/.kube/config`:
+    /// earlier versions have their locks there.
     ///
     /// # Errors
     /// Config, if there is no cluster or a file cannot be used.
     pub(super) fn find(address: &Address) -> Result<Cluster, Error> {
         let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
+        Cluster::find_in(address, variable, Path::new(SERVICE_ACCOUNT))
+    }
+
+    fn find_in(
+        address: &Address,
+        variable: impl Fn(&str) -> Option<String>,
+        account: &Path,
+    ) -> Result<Cluster, Error> {
         let named = address.kubeconfig.clone().or_else(|| variable("KUBECONFIG"));
-        if named.is_none()
-            && address.context.is_none()
-            && let Some(host) = variable("KUBERNETES_SERVICE_HOST")
-            && let Some(port) = variable("KUBERNETES_SERVICE_PORT")
-        {
-            return in_pod(
-                address,
-                &crate::url::settings::place(&host, port.parse().unwrap_or(443)),
-            );
-        }
         let at_home = || variable("HOME").unwrap_or_default() + "/.kube/config";
         let paths = named.clone().unwrap_or_else(at_home);
         // Several files are one. Some may not exist.
         let files: Vec<PathBuf> = env::split_paths(&paths).filter(|file| file.exists()).collect();
-        if files.is_empty() {
-            return Err(Error::config(match named {
+        let pod = variable("KUBERNETES_SERVICE_HOST").zip(variable("KUBERNETES_SERVICE_PORT"));
+        let pod = pod.map(|(host, port)| place(&host, port.parse().unwrap_or(443)));
+        let has_account = account.join("token").exists() || files.is_empty();
+        let prefers_pod = named.is_none() && address.context.is_none() && has_account;
+        match (pod, address.in_cluster) {
+            (Some(pod), Some(true)) => in_pod(address, &pod, account),
+            (None, Some(true)) => {
+                Err(Error::config("in_cluster=true needs a pod, and this is none"))
+            }
+            (Some(pod), None) if prefers_pod => {
+                let mut cluster = in_pod(address, &pod, account)?;
+                cluster.warnings.extend(differs_from_kubectl(&cluster, address, &files));
+                Ok(cluster)
+            }
+            _ if files.is_empty() => Err(Error::config(match named {
                 Some(paths) => format!("there is no kubeconfig {paths}"),
                 None => {
                     "there is no cluster: run this in a pod, or name a kubeconfig by KUBECONFIG"
                         .to_owned()
                 }
-            }));
+            })),
+            _ => {
+                of_context(address, &Kubeconfig::read(&files)?.context(address.context.as_deref())?)
+            }
         }
-        Kubeconfig::read(&files)?.cluster(address)
+    }
+
+    /// A cluster without special settings.
+    fn new(
+        server: String,
+        verifier: Verifier,
+        credentials: UserCredentials,
+    ) -> Result<Cluster, Error> {
+        let trust = tls::client_config_of(verifier.clone(), None)?;
+        let route = HttpRoute { remedies: &REMEDIES, ..HttpRoute::new(trust, &server) };
+        let (base, namespace) = (server.clone(), String::new());
+        let (headers, warnings) = (HeaderMap::new(), Vec::new());
+        Ok(Cluster { server, base, namespace, route, verifier, headers, credentials, warnings })
+    }
+
+    /// Asks for this name in the TLS handshake, since gateways route by it. A proxy would connect to
+    /// that name, so behind one it is only verified.
+    fn ask_for(&mut self, name: &str) -> Option<()> {
+        let is_set = |name: &&str| env::var_os(name).is_some_and(|value| !value.is_empty());
+        let has_proxy = ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"].iter().any(is_set);
+        if self.route.proxy.is_some() || has_proxy && !self.route.is_local {
+            return None;
+        }
+        let mut url = Url::parse(&self.server).ok()?;
+        let (host, authority) = (url.host_str()?.to_owned(), url.authority().to_owned());
+        url.set_host(Some(name)).ok()?;
+        self.headers.insert(HOST, HeaderValue::try_from(authority).ok()?);
+        self.route.host = Some(host.trim_matches(['[', ']']).to_owned());
+        self.base = url.as_str().trim_end_matches('/').to_owned();
+        Some(())
     }
 }
 
-fn in_pod(address: &Address, place: &str) -> Result<Cluster, Error> {
-    let folder = Path::new(SERVICE_ACCOUNT);
+fn in_pod(address: &Address, place: &str, account: &Path) -> Result<Cluster, Error> {
     let read = |name: &str| {
-        let path = folder.join(name);
-        fs::read(&path).map_err(|error| {
+        file::read(account.join(name)).map_err(|error| {
             let why = "this pod has no service account: set automountServiceAccountToken";
             Error::config(why).caused_by(error)
         })
@@ -115,141 +201,90 @@ fn in_pod(address: &Address, place: &str) -> Result<Cluster, Error> {
         "" => String::from_utf8_lossy(&read("namespace")?).trim().to_owned(),
         namespace => namespace.to_owned(),
     };
-    let trust = client_config_of(Some(&read("ca.crt")?), None)?;
-    let credentials = Credentials::File(folder.join("token"));
-    Ok(Cluster { server: format!("https://{place}"), namespace, trust, credentials })
+    let roots = Pem { text: &read("ca.crt")?, origin: "the pod's ca.crt" };
+    let verifier = tls::verifier(Roots::Text(roots), address.verify, None)?;
+    let credentials = UserCredentials::in_file(account.join("token"))?;
+    Ok(Cluster { namespace, ..Cluster::new(format!("https://{place}"), verifier, credentials)? })
 }
 
-/// The files that kubectl reads, each with its folder.
-struct Kubeconfig(Vec<(PathBuf, Yaml)>);
-
-/// An entry, and the folder that its paths count from.
-type Entry<'a> = (&'a Path, &'a Yaml);
-
-impl Kubeconfig {
-    fn read(files: &[PathBuf]) -> Result<Kubeconfig, Error> {
-        let mut documents = Vec::new();
-        for file in files {
-            let unusable = |error: String| {
-                let why = format!("the kubeconfig {} cannot be read: {error}", file.display());
-                Error::config(why)
-            };
-            let text = fs::read_to_string(file).map_err(|error| unusable(error.to_string()))?;
-            let found =
-                YamlLoader::load_from_str(&text).map_err(|error| unusable(error.to_string()))?;
-            let folder = file.parent().unwrap_or(Path::new("")).to_owned();
-            documents.extend(found.into_iter().next().map(|document| (folder, document)));
-        }
-        Ok(Kubeconfig(documents))
-    }
-
-    /// The entry `kind` with this name: the first one counts.
-    fn entry(&self, kind: &str, name: &str) -> Result<Entry<'_>, Error> {
-        let found = self.0.iter().find_map(|(folder, document)| {
-            let mut entries = document[&*format!("{kind}s")].as_vec()?.iter();
-            let entry = entries.find(|entry| entry["name"].as_str() == Some(name))?;
-            Some((folder.as_path(), &entry[kind]))
-        });
-        found.ok_or_else(|| Error::config(format!("the kubeconfig has no {kind} {name:?}")))
-    }
-
-    fn cluster(&self, address: &Address) -> Result<Cluster, Error> {
-        let current = || {
-            let named =
-                |(_, document): &(_, Yaml)| document["current-context"].as_str().map(str::to_owned);
-            self.0.iter().find_map(named).filter(|name| !name.is_empty())
-        };
-        let context = address.context.clone().or_else(current).ok_or_else(|| {
-            Error::config("the kubeconfig has no current context: add ?context=, or run kubectl config use-context")
-        })?;
-        let (_, context) = self.entry("context", &context)?;
-        let cluster = self.entry("cluster", context["cluster"].as_str().unwrap_or_default())?;
-        let user = match context["user"].as_str() {
-            Some(user) => self.entry("user", user)?,
-            None => (Path::new(""), &Yaml::BadValue),
-        };
-        let namespace = match &*address.namespace {
-            "" => match context["namespace"].as_str() {
-                None | Some("") => "default",
-                Some(namespace) => namespace,
-            },
-            namespace => namespace,
-        };
-        for name in ["insecure-skip-tls-verify", "tls-server-name", "proxy-url"] {
-            if !matches!(cluster.1[name], Yaml::BadValue | Yaml::Null | Yaml::Boolean(false)) {
-                return Err(Error::unsupported(format!(
-                    "the kubeconfig has {name}, which is not supported here"
-                )));
-            }
-        }
-        let server = cluster.1["server"].as_str().unwrap_or_default().trim_end_matches('/');
-        let roots = content(cluster, "certificate-authority")?;
-        let own = content(user, "client-certificate")?.zip(content(user, "client-key")?);
-        let trust = match server.starts_with("http://") {
-            true => crate::net::http::trust(None, false)?,
-            false => client_config_of(roots.as_deref(), own)?,
-        };
-        let (server, namespace) = (server.to_owned(), namespace.to_owned());
-        Ok(Cluster { server, namespace, trust, credentials: credentials(user)? })
-    }
+/// Warns if kubectl, which prefers the files, works in another cluster or namespace than this pod.
+fn differs_from_kubectl(
+    pod: &Cluster,
+    address: &Address,
+    files: &[PathBuf],
+) -> Option<ClusterWarning> {
+    let kubeconfig = Kubeconfig::read(files).ok()?;
+    let context = kubeconfig.context(None).ok()?;
+    let (server, namespace) = (context.cluster.server(), address.namespace_or(context.namespace));
+    let url = Url::parse(&server).ok()?;
+    let is_same_server = Url::parse(&pod.server).is_ok_and(|own| own == url)
+        || url.host_str()?.starts_with("kubernetes.default");
+    (!is_same_server || namespace != pod.namespace).then(|| ClusterWarning {
+        id: "kubernetes.cluster",
+        title: "kubectl uses another cluster or namespace than the locks",
+        text: format!(
+            "the locks are in this pod's cluster ({}, namespace {}), but kubectl uses ~/.kube/config ({server}, namespace {namespace}): add ?in_cluster=true to the URL to keep them here, or ?in_cluster=false to follow kubectl",
+            pod.server, pod.namespace
+        ),
+    })
 }
 
-/// What an entry has as `NAME-data`, or in the file `NAME`.
-fn content((folder, entry): Entry<'_>, name: &str) -> Result<Option<Vec<u8>>, Error> {
-    let unusable = |error: &dyn std::fmt::Display| {
-        Error::config(format!("{name} of the kubeconfig cannot be read: {error}"))
-    };
-    if let Some(data) = entry[&*format!("{name}-data")].as_str() {
-        let data: String = data.split_whitespace().collect();
-        return BASE64_STANDARD.decode(data).map(Some).map_err(|error| unusable(&error));
+fn of_context(address: &Address, context: &ContextEntries<'_>) -> Result<Cluster, Error> {
+    let ContextEntries { namespace, cluster: entry, user } = *context;
+    let server = entry.server();
+    if Url::parse(&server).is_err() {
+        return Err(Error::config(
+            "the cluster of the kubeconfig has no server: set it to https://HOST:PORT",
+        ));
     }
-    let Some(file) = entry[name].as_str().filter(|file| !file.is_empty()) else { return Ok(None) };
-    fs::read(folder.join(file)).map(Some).map_err(|error| unusable(&error))
+    let name = entry.text("tls-server-name").map(|name| ServerName::try_from(name.to_owned()));
+    let name = name
+        .transpose()
+        .map_err(|_| Error::config("tls-server-name of the kubeconfig is no host name"))?;
+    let authority = entry.content("certificate-authority")?;
+    let roots = match &authority {
+        _ if server.starts_with("http://") => Roots::SystemIfAny,
+        Some(text) => Roots::Text(Pem { text, origin: "certificate-authority of the kubeconfig" }),
+        None => Roots::System,
+    };
+    let verify = if entry.is_insecure() { Verify::Nothing } else { address.verify };
+    let verifier = tls::verifier(roots, verify, name.clone())?;
+    let mut cluster = Cluster::new(server, verifier, context.credentials()?)?;
+    (cluster.namespace, cluster.headers) =
+        (address.namespace_or(namespace), context.impersonation()?);
+    cluster.route.proxy = entry.text("proxy-url").map(proxy).transpose()?;
+    if let Some((certificate, key)) =
+        user.content("client-certificate")?.zip(user.content("client-key")?)
+    {
+        let pem = |text| Pem { text, origin: "the kubeconfig" };
+        let own = Some((pem(&certificate), pem(&key)));
+        cluster.route.trust = tls::client_config_of(cluster.verifier.clone(), own)?;
+    }
+    if let Some(ServerName::DnsName(name)) = name {
+        cluster.ask_for(name.as_ref());
+    }
+    cluster.warnings.extend(entry.is_insecure().then(|| ClusterWarning {
+        id: "tls.verify",
+        title: "the server's certificate is not fully verified",
+        text: "the server's certificate is not verified (insecure-skip-tls-verify in the kubeconfig), so anyone on the network path can pose as the server and read the token".to_owned(),
+    }));
+    Ok(cluster)
 }
 
-fn credentials((folder, user): Entry<'_>) -> Result<Credentials, Error> {
-    if let Some(file) = user["tokenFile"].as_str() {
-        return Ok(Credentials::File(folder.join(file)));
-    }
-    if let Some(token) = user["token"].as_str() {
-        return Ok(Credentials::Token(token.into()));
-    }
-    let exec = &user["exec"];
-    let Some(command) = exec["command"].as_str() else {
-        return match &user["auth-provider"] {
-            Yaml::BadValue => Ok(Credentials::None),
-            _ => Err(Error::unsupported(
-                "the kubeconfig has an auth-provider, which kubectl has given up too: use an exec plugin",
-            )),
-        };
-    };
-    let texts = |list: &Yaml| -> Vec<String> {
-        list.as_vec()
-            .into_iter()
-            .flatten()
-            .filter_map(|text| Some(text.as_str()?.to_owned()))
-            .collect()
-    };
-    let variables = exec["env"].as_vec().into_iter().flatten().filter_map(|pair| {
-        Some((pair["name"].as_str()?.to_owned(), pair["value"].as_str()?.to_owned()))
-    });
-    // A command with a slash is a path that counts from the folder of the file.
-    let command = match command.contains('/') {
-        true => folder.join(command),
-        false => command.into(),
-    };
-    let version = exec["apiVersion"].as_str().unwrap_or_default().to_owned();
-    Ok(Credentials::Plugin(Plugin::new(
-        command,
-        texts(&exec["args"]),
-        variables.collect(),
-        version,
-    )))
+/// The error does not repeat the URL, since it may hold a password.
+fn proxy(url: &str) -> Result<Url, Error> {
+    let url = Url::parse(url).ok().filter(|url| ["http", "https"].contains(&url.scheme()));
+    url.ok_or_else(|| {
+        Error::unsupported(
+            "proxy-url of the kubeconfig must begin with http:// or https://: instead of SOCKS, forward a port and set tls-server-name",
+        )
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
 
     const FILE: &str = "
 apiVersion: v1
@@ -274,7 +309,8 @@ users:
         let folder = tempfile::tempdir().unwrap();
         let (file, other) = (folder.path().join("config"), folder.path().join("other"));
         fs::write(&file, FILE).unwrap();
-        let missing = "clusters: [{name: two, cluster: {server: 'http://b', insecure-skip-tls-verify: true}}]";
+        let missing =
+            "clusters: [{name: two, cluster: {server: 'http://b', proxy-url: 'socks5://p'}}]";
         fs::write(&other, missing).unwrap();
         let files = format!("{}:/no/file:{}", file.display(), other.display());
         Cluster::find(&Address { kubeconfig: Some(files), ..read(url)? })
@@ -284,15 +320,49 @@ users:
     fn a_kubeconfig_names_the_server_the_namespace_and_the_user() {
         let cluster = find("kubernetes:").unwrap();
         assert_eq!((&*cluster.server, &*cluster.namespace), ("http://127.0.0.1:8001", "apps"));
-        assert!(matches!(cluster.credentials, Credentials::Token(_)));
+        assert!(matches!(cluster.credentials, UserCredentials::Fixed(_)));
         assert_eq!(find("kubernetes://jobs").unwrap().namespace, "jobs");
         assert_eq!(find("kubernetes:?context=anywhere").unwrap().namespace, "default");
     }
 
     #[test]
+    fn a_pod_with_another_kubeconfig_keeps_its_locks_and_warns_unless_the_url_chooses() {
+        let folder = tempfile::tempdir().unwrap();
+        let (home, authority) =
+            (folder.path(), include_str!("../../net/tls/test_certificates.pem"));
+        fs::create_dir(home.join(".kube")).unwrap();
+        let files = [
+            (".kube/config", FILE),
+            ("ca.crt", authority),
+            ("namespace", "runners"),
+            ("token", "t"),
+        ];
+        files.iter().for_each(|(name, text)| fs::write(home.join(name), text).unwrap());
+        let variable = |name: &str| match name {
+            "HOME" => Some(home.display().to_string()),
+            "KUBERNETES_SERVICE_HOST" => Some("127.0.0.1".to_owned()),
+            "KUBERNETES_SERVICE_PORT" => Some("1".to_owned()),
+            _ => None,
+        };
+        let found = |url: &str| {
+            let cluster = Cluster::find_in(&read(url).unwrap(), variable, home).unwrap();
+            format!("{} {} {}", cluster.server, cluster.namespace, cluster.warnings.len())
+        };
+
+        assert_eq!(found("kubernetes:"), "https://127.0.0.1:1 runners 1");
+        assert_eq!(found("kubernetes:?in_cluster=true"), "https://127.0.0.1:1 runners 0");
+        assert_eq!(found("kubernetes:?in_cluster=false"), "http://127.0.0.1:8001 apps 0");
+        let same = FILE.replace("http://127.0.0.1:8001", "https://127.0.0.1:1");
+        fs::write(home.join(".kube/config"), same).unwrap();
+        assert_eq!(found("kubernetes://jobs"), "https://127.0.0.1:1 jobs 0");
+        fs::remove_file(home.join("token")).unwrap();
+        assert_eq!(found("kubernetes:"), "https://127.0.0.1:1 apps 0");
+    }
+
+    #[test]
     fn a_kubeconfig_that_does_not_exist_is_named() {
         let address = read("kubernetes:?kubeconfig=/no/file").unwrap();
-        let error = Cluster::find(&address).unwrap_err().to_string();
+        let error = Cluster::find(&address).err().unwrap().to_string();
         assert!(error.contains("no kubeconfig /no/file"), "{error}");
     }
 
@@ -300,11 +370,11 @@ users:
     fn what_a_kubeconfig_lacks_is_named() {
         for (url, words) in [
             ("kubernetes:?context=nowhere", "no context \"nowhere\""),
-            ("kubernetes:?context=there", "insecure-skip-tls-verify"),
+            ("kubernetes:?context=there", "proxy-url"),
             ("kubernetes://My_Space", "names no namespace"),
             ("kubernetes://a?contxt=b", "contxt"),
         ] {
-            let error = find(url).unwrap_err().to_string();
+            let error = find(url).err().unwrap().to_string();
             assert!(error.contains(words), "{error}");
         }
     }

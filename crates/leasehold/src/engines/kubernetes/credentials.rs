@@ -1,102 +1,121 @@
 //! Who a client is to an API server, for each request anew: tokens expire.
 
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
+use crate::net::file;
 use crate::world::World;
 use chrono::DateTime;
 use leasehold_core::Instant;
-use serde_json::{Value, json};
-use std::ffi::OsString;
+use serde_json::Value;
+use std::io;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, fs, io};
 use tokio::sync::{Mutex, oneshot};
 
-/// Where the token of a request comes from.
-#[derive(Debug)]
-pub(super) enum Credentials {
+/// Where the credentials of a request come from.
+pub(super) enum UserCredentials {
     /// The client has a certificate, or the server asks for no user.
     None,
-    Token(Secret),
+    /// The value of the header `Authorization`.
+    Fixed(Secret),
     /// Kubernetes writes a new token into it now and then.
     File(PathBuf),
-    Plugin(Plugin),
+    Plugin(Box<Plugin>),
 }
 
-/// A token that no message shows.
+/// A text that no message shows.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct Secret(String);
+pub(super) struct Secret(pub(super) Arc<str>);
 
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret")
+impl Secret {
+    pub(super) fn bearer(token: &str) -> Secret {
+        Secret(format!("Bearer {}", token.trim()).into())
     }
 }
 
-impl From<&str> for Secret {
-    fn from(token: &str) -> Secret {
-        Secret(token.trim().to_owned())
-    }
+/// The credentials of one request.
+#[derive(Clone, Default)]
+pub(super) struct Proof {
+    /// The value of the header `Authorization`.
+    pub(super) authorization: Option<Secret>,
+    /// A client certificate and its key, as a plugin has printed them.
+    pub(super) certificate: Option<(Secret, Secret)>,
 }
 
-impl Credentials {
-    /// The token to send, if there is one.
+impl UserCredentials {
+    /// The token in a file.
     ///
     /// # Errors
-    /// Unavailable, if a file or a program gives none at present.
-    pub(super) async fn token(&self, world: &World) -> Result<Option<String>, Error> {
-        match self {
-            Credentials::None => Ok(None),
-            Credentials::Token(Secret(token)) => Ok(Some(token.clone())),
-            Credentials::File(path) => {
-                let read = fs::read_to_string(path).map_err(|error| {
-                    let why = format!("the token in {} cannot be read", path.display());
-                    Error::unavailable(why).caused_by(error)
-                })?;
-                Ok(Some(read.trim().to_owned()))
-            }
-            Credentials::Plugin(plugin) => plugin.token(world).await.map(Some),
-        }
+    /// Config, if the file cannot be read.
+    pub(super) fn in_file(path: PathBuf) -> Result<UserCredentials, Error> {
+        token_in(&path, ErrorKind::Config)?;
+        Ok(UserCredentials::File(path))
     }
 
-    /// The server refuses the token. True if there may be a new one.
+    /// Returns the credentials to send.
+    ///
+    /// # Errors
+    /// Unavailable, if a file or a program gives none at present. Config and permission for a
+    /// program that has never worked, and will not by itself.
+    pub(super) async fn proof(&self, world: &World) -> Result<Proof, Error> {
+        let authorization = match self {
+            UserCredentials::None => None,
+            UserCredentials::Fixed(secret) => Some(secret.clone()),
+            UserCredentials::File(path) => Some(token_in(path, ErrorKind::Unavailable)?),
+            UserCredentials::Plugin(plugin) => return plugin.proof(world).await,
+        };
+        Ok(Proof { authorization, certificate: None })
+    }
+
+    /// The server refuses the credentials. True if there may be new ones.
     pub(super) async fn renew(&self) -> bool {
         match self {
-            Credentials::None | Credentials::Token(_) => false,
-            Credentials::File(_) => true,
-            Credentials::Plugin(plugin) => plugin.login.lock().await.last.take().is_some(),
+            UserCredentials::None | UserCredentials::Fixed(_) => false,
+            UserCredentials::File(_) => true,
+            UserCredentials::Plugin(plugin) => plugin.login.lock().await.last.take().is_some(),
         }
     }
 }
 
-/// A program that prints tokens, such as `aws eks get-token`.
-#[derive(Debug)]
+fn token_in(path: &std::path::Path, kind: ErrorKind) -> Result<Secret, Error> {
+    let token = file::read_text(path).map_err(|error| {
+        Error::new(kind, format!("the token in {} cannot be read", path.display())).caused_by(error)
+    })?;
+    Ok(Secret::bearer(&token))
+}
+
+/// A program that prints tokens or certificates, such as `aws eks get-token`.
 pub(super) struct Plugin {
     command: PathBuf,
     arguments: Vec<String>,
     variables: Vec<(String, String)>,
-    /// That of the objects which it reads and prints.
-    version: String,
+    /// How to install it, as the kubeconfig says.
+    pub(super) install_hint: Option<String>,
     login: Mutex<Login>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Login {
     last: Option<Printed>,
+    has_worked: bool,
     /// When the program was started, and where its output comes. It may need longer than the
     /// request that wanted the token: then a later one gets it.
     running: Option<(Instant, oneshot::Receiver<io::Result<Output>>)>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 struct Printed {
-    token: Secret,
+    proof: Proof,
     /// Microseconds since 1970 by the host's clock, as the program counts too.
     end: Option<u64>,
 }
 
 /// A token is replaced so many microseconds before its end.
 const EARLY: u64 = 30_000_000;
+
+/// How long a request waits for the program while the old token is still valid.
+const SHORT_PATIENCE: Duration = Duration::from_millis(300);
 
 /// How long a client waits for the program when it connects: a little less than for the server, so
 /// that the error names the one that is slow.
@@ -110,83 +129,139 @@ impl Plugin {
         command: PathBuf,
         arguments: Vec<String>,
         variables: Vec<(String, String)>,
-        version: String,
     ) -> Plugin {
-        Plugin { command, arguments, variables, version, login: Mutex::default() }
+        Plugin { command, arguments, variables, install_hint: None, login: Mutex::default() }
     }
 
-    async fn token(&self, world: &World) -> Result<String, Error> {
+    async fn proof(&self, world: &World) -> Result<Proof, Error> {
         let mut login = self.login.lock().await;
-        let is_valid =
-            |printed: &&Printed| printed.end.is_none_or(|end| world.wall_micros() + EARLY < end);
-        if let Some(printed) = login.last.as_ref().filter(is_valid) {
-            return Ok(printed.token.0.clone());
+        let lasting = |last: &Option<Printed>, span: u64| {
+            let lasts = |it: &&Printed| it.end.is_none_or(|end| world.wall_micros() + span < end);
+            last.as_ref().filter(lasts).map(|printed| printed.proof.clone())
+        };
+        if let Some(proof) = lasting(&login.last, EARLY) {
+            return Ok(proof);
         }
+        let is_valid = lasting(&login.last, 0).is_some();
+        match self.run(&mut login, is_valid, world).await {
+            Ok(printed) => {
+                login.has_worked = true;
+                Ok(login.last.insert(printed).proof.clone())
+            }
+            Err(error) if !login.has_worked => Err(error),
+            Err(error) => lasting(&login.last, 0).ok_or(Error::unavailable(error.to_string())),
+        }
+    }
+
+    async fn run(
+        &self,
+        login: &mut Login,
+        has_token: bool,
+        world: &World,
+    ) -> Result<Printed, Error> {
         let now = world.now();
         let running = login.running.take().filter(|(begun, _)| now.since(*begun) < LONGEST_RUN);
         let running = match running {
             Some(running) => running,
             None => (now, self.start()?),
         };
-        let (_, output) = login.running.insert(running);
-        let Some(output) = world.until(now + PATIENCE, output).await else {
-            return Err(self.failed("it has not ended yet"));
+        let (begun, output) = login.running.insert(running);
+        let until = if has_token { *begun + SHORT_PATIENCE } else { now + PATIENCE };
+        let Some(output) = world.until(until, output).await else {
+            return Err(self.failed(ErrorKind::Unavailable, "it has not ended yet"));
         };
         login.running = None;
-        let printed = self.read(output.unwrap_or_else(|error| Err(io::Error::other(error))))?;
-        login.last = Some(printed.clone());
-        Ok(printed.token.0)
+        self.read(output.unwrap_or_else(|error| Err(io::Error::other(error))))
     }
 
     /// Starts the program, which may take seconds, on a thread of its own.
     fn start(&self) -> Result<oneshot::Receiver<io::Result<Output>>, Error> {
-        let info = json!({
-            "apiVersion": self.version, "kind": "ExecCredential", "spec": { "interactive": false },
-        });
-        let mut command = Command::new(OsString::from(&self.command));
-        command
-            .args(&self.arguments)
-            .envs(self.variables.iter().cloned())
-            .env("KUBERNETES_EXEC_INFO", info.to_string())
-            .stdin(Stdio::null());
+        let mut command = Command::new(&self.command);
+        command.args(&self.arguments).envs(self.variables.iter().cloned()).stdin(Stdio::null());
         let (told, output) = oneshot::channel();
         // The client may have ended.
         World::thread("leasehold-login", move || drop(told.send(command.output())))
-            .map_err(|error| self.failed(&error.to_string()))?;
+            .map_err(|error| self.failed(ErrorKind::Unavailable, &error.to_string()))?;
         Ok(output)
     }
 
     fn read(&self, output: io::Result<Output>) -> Result<Printed, Error> {
-        let output = output.map_err(|error| self.failed(&error.to_string()))?;
-        if !output.status.success() {
-            let complaint = String::from_utf8_lossy(&output.stderr);
-            return Err(self.failed(complaint.trim().lines().last().unwrap_or("it failed")));
+        let output = output.map_err(|error| self.not_started(&error))?;
+        if output.status.success() {
+            let why = "it printed no ExecCredential with a token or a certificate";
+            return printed(&output.stdout).ok_or_else(|| self.failed(ErrorKind::Config, why));
         }
-        printed(&output.stdout).ok_or_else(|| self.failed("it printed none"))
+        let complaint = String::from_utf8_lossy(&output.stderr);
+        let has = |words: &&str| complaint.to_lowercase().contains(*words);
+        let kind = match output.status.code() {
+            // A shell's codes for a program that is missing or not executable.
+            Some(126 | 127) => ErrorKind::Config,
+            _ if NEEDS_LOGIN.iter().any(has) => ErrorKind::Permission,
+            _ => ErrorKind::Unavailable,
+        };
+        Err(self.failed(kind, complaint.trim().lines().last().unwrap_or("it failed")))
     }
 
-    fn failed(&self, why: &str) -> Error {
+    fn not_started(&self, error: &io::Error) -> Error {
+        let hint = self.install_hint.as_deref().unwrap_or("install it, or correct PATH");
+        let hint = hint.split_whitespace().collect::<Vec<_>>().join(" ");
+        match error.kind() {
+            io::ErrorKind::NotFound => {
+                self.failed(ErrorKind::Config, &format!("it is not installed: {hint}"))
+            }
+            io::ErrorKind::WouldBlock
+            | io::ErrorKind::OutOfMemory
+            | io::ErrorKind::ExecutableFileBusy => {
+                self.failed(ErrorKind::Unavailable, &error.to_string())
+            }
+            _ => self.failed(ErrorKind::Config, &format!("it cannot be run: {error}")),
+        }
+    }
+
+    fn failed(&self, kind: ErrorKind, why: &str) -> Error {
         let name = self.command.display();
-        Error::unavailable(format!("{name}, which the kubeconfig names, gives no token: {why}"))
+        Error::new(kind, format!("{name}, which the kubeconfig names, gives no token: {why}"))
     }
 }
 
+/// How the clouds' plugins complain if a person must act. Any other failure may pass.
+const NEEDS_LOGIN: [&str; 7] = [
+    "log in",
+    "az login",
+    "auth login",
+    "sso login",
+    "sso session",
+    "unable to locate credentials",
+    "could not be found",
+];
+
 fn printed(output: &[u8]) -> Option<Printed> {
     let credential: Value = serde_json::from_slice(output).ok()?;
-    let status = &credential["status"];
-    let token = Secret::from(status["token"].as_str()?);
-    let end = status["expirationTimestamp"].as_str();
-    let end = end.and_then(|end| DateTime::parse_from_rfc3339(end).ok());
-    Some(Printed { token, end: end.and_then(|end| u64::try_from(end.timestamp_micros()).ok()) })
+    let text = |name: &str| credential["status"][name].as_str().filter(|text| !text.is_empty());
+    let secret = |name: &str| Some(Secret(text(name)?.into()));
+    let proof = Proof {
+        authorization: text("token").map(Secret::bearer),
+        certificate: secret("clientCertificateData").zip(secret("clientKeyData")),
+    };
+    let end = text("expirationTimestamp").and_then(|end| DateTime::parse_from_rfc3339(end).ok());
+    let end = end.and_then(|end| u64::try_from(end.timestamp_micros()).ok());
+    (proof.authorization.is_some() || proof.certificate.is_some()).then_some(Printed { proof, end })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
+
+    impl Plugin {
+        async fn token(&self, world: &World) -> Result<String, Error> {
+            Ok(self.proof(world).await?.authorization.unwrap().0.replace("Bearer ", ""))
+        }
+    }
 
     fn plugin(script: &str) -> Plugin {
         let variables = vec![("ANSWER".to_owned(), "t7".to_owned())];
-        Plugin::new("sh".into(), vec!["-c".into(), script.into()], variables, "v1".into())
+        Plugin::new("sh".into(), vec!["-c".into(), script.into()], variables)
     }
 
     #[tokio::test]
@@ -224,6 +299,22 @@ mod tests {
         fs::write(&go, "").unwrap();
         assert_eq!(plugin.token(&world).await.unwrap(), "t7");
         assert_eq!(fs::read_to_string(&runs).unwrap().lines().count(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_token_is_used_until_it_expires_while_its_program_fails() {
+        let (world, plugin) = (World::with_thread("login").unwrap(), plugin("exit 127"));
+        let proof = Proof { authorization: Some(Secret::bearer("old")), certificate: None };
+        assert_eq!(plugin.token(&world).await.unwrap_err().kind(), ErrorKind::Config);
+        let expire_at = async |end| {
+            let last = Some(Printed { proof: proof.clone(), end: Some(end) });
+            *plugin.login.lock().await = Login { last, has_worked: true, running: None };
+        };
+
+        expire_at(world.wall_micros() + EARLY - 1).await;
+        assert_eq!(plugin.token(&world).await.unwrap(), "old");
+        expire_at(0).await;
+        assert_eq!(plugin.token(&world).await.unwrap_err().kind(), ErrorKind::Unavailable);
     }
 
     #[tokio::test]

@@ -33,6 +33,7 @@ pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, E
             None
         }
     };
+    findings.extend(api.warnings.iter().map(|it| Finding::warning(it.id, it.title, &it.text)));
     findings.insert(0, rights(&api, refused).await.map_err(failed)?);
     Ok(findings)
 }

@@ -12,6 +12,7 @@ mod cluster;
 mod credentials;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
+mod kubeconfig;
 mod lease;
 mod watch;
 
@@ -39,7 +40,7 @@ use std::time::Duration;
 use watch::Followed;
 
 /// Connects to the cluster that kubectl would use: `kubernetes://NAMESPACE`, also `?context=NAME`,
-/// `?kubeconfig=FILE` and `?lease_names=literal`. In a pod, its service account is enough.
+/// `?kubeconfig=FILE`, `?in_cluster=false` and `?lease_names=literal`. In a pod, its service account is enough.
 ///
 /// # Errors
 /// Config for the URL, the kubeconfig and a namespace that does not exist, permission for the user
@@ -64,7 +65,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     let (tried, read_only) = (Arc::clone(&shared), context.events.is_read_only());
     http::open(&context.world, || false, async move { check_access(&tried.api, read_only).await })
         .await
-        .map_err(failed)?;
+        .map_err(|error| failed(error.at(shared.api.place())))?;
     let claims = Claims::new(context.events.clone());
     Ok(RecordEngine::start(Kubernetes { shared }, &context, claims))
 }
@@ -313,6 +314,10 @@ impl RecordStore for Kubernetes {
 
     async fn change_pushed(&self) {
         self.shared.followed.changed.notified().await;
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.shared.api.warnings.iter().map(|warning| warning.text.clone()).collect()
     }
 
     fn lock_warning(&self, name: &ResourceName) -> Option<String> {

@@ -3,6 +3,7 @@
 use super::SCHEMA;
 use crate::engines::record::statements::pasteable;
 use crate::error::Error;
+use crate::url::CredentialSource;
 use crate::url::settings::{StoreUrl, decoded, host_and_port, place, unknown_option};
 use mysql_async::{Opts, OptsBuilder, UrlError};
 use percent_encoding::percent_decode_str;
@@ -13,6 +14,8 @@ pub(super) struct Target {
     pub(super) options: Opts,
     /// For messages.
     pub(super) place: String,
+    /// Replaces the user and the password for each new connection.
+    pub(super) credentials: CredentialSource,
     #[cfg(feature = "tls")]
     pub(super) url: StoreUrl,
 }
@@ -77,6 +80,7 @@ impl Target {
         Ok(Target {
             options,
             place,
+            credentials: CredentialSource::default(),
             #[cfg(feature = "tls")]
             url: own,
         })
@@ -84,6 +88,13 @@ impl Target {
 
     pub(super) fn database(&self) -> &str {
         self.options.db_name().unwrap_or_default()
+    }
+
+    /// Returns the driver's options with the credentials for a new connection.
+    pub(super) async fn with_current_login(&self) -> Opts {
+        let Some(fresh) = self.credentials.current().await else { return self.options.clone() };
+        let (user, password) = fresh.with_default(self.options.user());
+        OptsBuilder::from_opts(self.options.clone()).user(user).pass(password).into()
     }
 
     /// What an administrator runs so that `user` can have locks. The server writes it as `NAME@HOST`.
@@ -143,6 +154,7 @@ fn wants_tls(own: &StoreUrl) -> Result<bool, Error> {
 
 #[cfg(feature = "tls")]
 fn with_tls(builder: OptsBuilder, own: &StoreUrl) -> Result<OptsBuilder, Error> {
+    use crate::net::Verify;
     use mysql_async::{ClientIdentity, SslOpts};
     use std::path::PathBuf;
 
@@ -160,7 +172,12 @@ fn with_tls(builder: OptsBuilder, own: &StoreUrl) -> Result<OptsBuilder, Error> 
         .with_root_certs(roots)
         .with_client_identity(identity);
     let mode = own.get("ssl-mode").unwrap_or_default();
-    if mode.replace('-', "_").eq_ignore_ascii_case("VERIFY_CA") && own.roots().is_some() {
+    let any_host =
+        mode.replace('-', "_").eq_ignore_ascii_case("VERIFY_CA") && own.roots().is_some();
+    if own.verify == Verify::Nothing {
+        // The driver needs a root even if it verifies nothing.
+        tls = tls.with_danger_accept_invalid_certs(true).with_disable_built_in_roots(false);
+    } else if any_host || own.verify == Verify::Chain {
         // The driver looks for this word in the error for another name, and the error quotes the name.
         tls = tls
             .with_danger_skip_domain_validation(true)

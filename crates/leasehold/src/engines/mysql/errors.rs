@@ -3,6 +3,8 @@
 use super::config::Target;
 use crate::error::Error;
 use crate::net::dial;
+#[cfg(feature = "tls")]
+use crate::net::tls::Remedies;
 use mysql_async::{Error as MyError, ServerError};
 use std::error::Error as _;
 
@@ -142,7 +144,7 @@ fn is_of_tls(error: &MyError, cause: std::io::ErrorKind) -> bool {
 fn of_tls(error: &MyError, target: &Target) -> Error {
     let (roots, own) = (target.url.roots(), target.url.certificate());
     // The driver does not tell which file it cannot use.
-    if let Err(unusable) = crate::net::tls::client_config(roots.into(), own) {
+    if let Err(unusable) = crate::net::tls::client_config(roots.into(), target.url.verify, own) {
         return unusable;
     }
     let place = &target.place;
@@ -158,5 +160,6 @@ fn of_tls(error: &MyError, target: &Target) -> Error {
             "no TLS with {place}: its certificate must be of version 3, and signed by another one"
         ));
     }
-    crate::net::tls::refused_unless("ca=FILE&ssl-mode=VERIFY_CA", place, error)
+    let host = "accept any name with ca=FILE&ssl-mode=VERIFY_CA";
+    crate::net::tls::refused(&Remedies { host, ..Remedies::IN_URL }, place, error)
 }

@@ -13,6 +13,7 @@ use crate::engines::record::link::{Link, Opener, Work};
 use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
 use crate::error::Error;
 use crate::net::dial;
+use crate::url::CredentialSource;
 use crate::world::World;
 use config::Target;
 use leasehold_core::{Instant, ResourceName};
@@ -32,7 +33,20 @@ use std::sync::{Arc, OnceLock};
 /// # Cancel safety
 /// If the future is dropped, nothing stays behind.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
+    connect_as(url, CredentialSource::default(), context).await
+}
+
+/// Like [`connect`], with credentials that replace those of the URL.
+///
+/// # Errors
+/// Those of [`connect`].
+pub(crate) async fn connect_as(
+    url: &str,
+    credentials: CredentialSource,
+    context: Context,
+) -> Result<Arc<dyn Engine>, Error> {
     let target = Target::read(url).map_err(|error| error.on(Mysql::NAME))?;
+    let target = Target { credentials, ..target };
     let door = Arc::new(Door::new(target, &context.world, context.events.is_read_only()));
     let claims = Claims::new(context.events.clone());
     let store = Mysql {
@@ -256,7 +270,7 @@ impl Opener for Door {
     type Session = Session;
 
     async fn open(self: &Arc<Self>) -> Result<(Session, Work), Error> {
-        let (conn, set_up) = self.connect().await?;
+        let (conn, set_up) = self.target.credentials.judge(self.connect().await)?;
         Ok(Session::new(conn, set_up))
     }
 
@@ -273,7 +287,7 @@ impl Door {
     /// Connects to the first address of the host that answers and takes writes. Also returns what
     /// gives the user its rights.
     async fn connect(&self) -> Result<(Conn, String), Error> {
-        let Target { options, place, .. } = &self.target;
+        let (options, place) = (&self.target.with_current_login().await, &self.target.place);
         let unknown = |kind| Error::unavailable(dial::no_connection(place, kind));
         let addresses = dial::addresses(options.ip_or_hostname(), options.tcp_port()).await;
         let addresses = addresses.map_err(|error| unknown(error.kind()).caused_by(error))?;

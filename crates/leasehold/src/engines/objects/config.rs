@@ -1,17 +1,14 @@
-//! Reads the URL of a bucket, and finds the credentials for it.
+//! Reads the URL of a bucket.
 
-use super::profile::Profile;
-use super::transport::{Transport, explain};
+use super::clouds::Opening;
+use super::transport::Transport;
 use crate::error::Error;
-use crate::net::http::{self, Http};
+use crate::net::http::{self, Http, HttpRoute};
+use crate::url::Url;
 use crate::url::settings::{StoreUrl, decoded};
 use crate::world::World;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, S3ConditionalPut};
-use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::ObjectStore;
 use object_store::path::Path;
-use object_store::{ObjectStore, RetryConfig};
-use std::env;
 use std::sync::Arc;
 
 /// The options of a URL.
@@ -23,6 +20,7 @@ pub(super) struct Bucket {
     /// Has one object for each lock.
     pub(super) folder: Path,
     pub(super) http: Arc<Http>,
+    pub(super) warnings: Vec<String>,
 }
 
 /// What a URL says.
@@ -48,9 +46,9 @@ enum Cloud {
 /// Config, for a URL that cannot be read.
 pub(super) fn read(url: &str) -> Result<(Address, StoreUrl), Error> {
     let own = StoreUrl::split(url, &OPTIONS)?;
-    let cloud = match url.split(':').next() {
-        Some("s3") => Cloud::S3,
-        Some("gs") => Cloud::Google,
+    let cloud = match Url::parse(url).scheme_name() {
+        "s3" => Cloud::S3,
+        "gs" => Cloud::Google,
         _ => Cloud::Azure,
     };
     let form = match cloud {
@@ -74,6 +72,10 @@ pub(super) fn read(url: &str) -> Result<(Address, StoreUrl), Error> {
         true => endpoint.to_owned(),
         false => format!("https://{endpoint}"),
     });
+    let is_http = |url: reqwest::Url| ["http", "https"].contains(&url.scheme());
+    if endpoint.as_ref().is_some_and(|endpoint| !endpoint.parse().is_ok_and(is_http)) {
+        return Err(Error::config("the option endpoint is https://HOST:PORT or http://HOST:PORT"));
+    }
     let bucket = own.hosts.clone();
     let folder = format!("{}/leasehold", prefix.trim_matches('/')).trim_matches('/').to_owned();
     Ok((Address { cloud, bucket, folder, endpoint }, own))
@@ -91,117 +93,17 @@ impl Bucket {
                 .caused_by(error)
         })?;
         let is_encrypted = address.endpoint.as_ref().is_none_or(|url| !url.starts_with("http://"));
-        let trust = http::trust(own.get("ca"), is_encrypted)?;
-        let server = address.endpoint.as_deref().unwrap_or_default();
-        let http = Arc::new(Http::new(trust, server, world)?);
-        let transport = Transport(Arc::clone(&http));
-        let store: Arc<dyn ObjectStore> = match address.cloud {
-            Cloud::S3 => Arc::new(s3(&address, &own, transport)?.build().map_err(unusable)?),
-            Cloud::Google => Arc::new(google(&address, &own, transport).build().map_err(unusable)?),
-            Cloud::Azure => Arc::new(azure(&address, &own, transport)?.build().map_err(unusable)?),
+        let trust = http::trust(own.get("ca"), own.verify, is_encrypted)?;
+        let endpoint = address.endpoint.as_deref();
+        let http = Arc::new(Http::new(HttpRoute::new(trust, endpoint.unwrap_or_default()), world)?);
+        let opening = Opening { url: &own, endpoint, transport: Transport::new(Arc::clone(&http)) };
+        let (store, warnings) = match address.cloud {
+            Cloud::S3 => opening.s3()?,
+            Cloud::Google => opening.google()?,
+            Cloud::Azure => opening.azure()?,
         };
-        Ok(Bucket { store, folder, http })
+        Ok(Bucket { store, folder, http, warnings })
     }
-}
-
-/// The engine sends each request once: see the contract.
-fn no_retries() -> RetryConfig {
-    RetryConfig { max_retries: 0, ..RetryConfig::default() }
-}
-
-fn unusable(error: object_store::Error) -> Error {
-    let cause = explain(error);
-    match std::error::Error::source(&cause) {
-        // What the crate says about a setting.
-        Some(why) => Error::config(format!("the settings for this store cannot be used: {why}")),
-        None => cause,
-    }
-}
-
-fn variable(name: &str) -> Option<String> {
-    env::var(name).ok().filter(|value| !value.is_empty())
-}
-
-fn s3(address: &Address, own: &StoreUrl, transport: Transport) -> Result<AmazonS3Builder, Error> {
-    let mut builder = AmazonS3Builder::from_env()
-        .with_bucket_name(&address.bucket)
-        .with_conditional_put(S3ConditionalPut::ETagMatch)
-        .with_retry(no_retries())
-        .with_http_connector(transport);
-    if let Some(endpoint) = &address.endpoint {
-        builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
-    }
-    #[cfg(feature = "_simulation")]
-    if crate::world::simulation::current().is_some() {
-        return Ok(builder.with_skip_signature(true));
-    }
-    let profile = Profile::find(own.get("credentials"), own.get("profile"));
-    let has = |key| builder.get_config_value(&key).is_some();
-    let has_region = has(AmazonS3ConfigKey::Region) || has(AmazonS3ConfigKey::DefaultRegion);
-    let region = own.get("region").map(str::to_owned);
-    let region = region.or_else(|| profile.region().filter(|_| !has_region));
-    // The order of AWS's own programs: variables, a role of the pod, the files; then the host's role.
-    let has_others = has(AmazonS3ConfigKey::AccessKeyId)
-        || has(AmazonS3ConfigKey::WebIdentityTokenFile)
-        || has(AmazonS3ConfigKey::SkipSignature) && variable("AWS_SKIP_SIGNATURE").is_some();
-    let is_named = own.get("credentials").or(own.get("profile")).is_some();
-    if let Some(region) = region {
-        builder = builder.with_region(region);
-    }
-    if is_named || !has_others && (profile.credential().is_ok() || profile.needs_login()) {
-        profile.credential()?;
-        builder = builder.with_credentials(Arc::new(profile));
-    }
-    Ok(builder)
-}
-
-fn google(address: &Address, own: &StoreUrl, transport: Transport) -> GoogleCloudStorageBuilder {
-    let mut builder = GoogleCloudStorageBuilder::from_env()
-        .with_bucket_name(&address.bucket)
-        .with_retry(no_retries())
-        .with_http_connector(transport);
-    if let Some(endpoint) = &address.endpoint {
-        builder = builder.with_base_url(endpoint);
-    }
-    if let Some(file) = own.get("credentials") {
-        return builder.with_application_credentials(file);
-    }
-    // The variable of gcloud, for a login that lasts as long as one job.
-    match variable("CLOUDSDK_AUTH_ACCESS_TOKEN") {
-        Some(token) => builder.with_bearer_token(token),
-        None => builder,
-    }
-}
-
-fn azure(
-    address: &Address,
-    own: &StoreUrl,
-    transport: Transport,
-) -> Result<MicrosoftAzureBuilder, Error> {
-    let mut builder = MicrosoftAzureBuilder::from_env()
-        .with_container_name(&address.bucket)
-        .with_retry(no_retries())
-        .with_http_connector(transport);
-    // The variables of `az` have other names than those of the libraries.
-    let account =
-        own.get("account").map(str::to_owned).or_else(|| variable("AZURE_STORAGE_ACCOUNT"));
-    if let Some(account) = account {
-        builder = builder.with_account(account);
-    }
-    if let Some(key) = variable("AZURE_STORAGE_KEY") {
-        builder = builder.with_access_key(key);
-    }
-    if let Some(endpoint) = &address.endpoint {
-        builder = builder.with_endpoint(endpoint.clone());
-    }
-    if builder.get_config_value(&AzureConfigKey::AccountName).is_none() {
-        let why = "the URL names no account: add ?account=NAME, or set AZURE_STORAGE_ACCOUNT";
-        return Err(Error::config(why));
-    }
-    // A person has logged in with `az`; a host of Azure has a role instead.
-    let is_logged_in = variable("HOME")
-        .is_some_and(|home| std::path::Path::new(&home).join(".azure/azureProfile.json").exists());
-    Ok(if is_logged_in { builder.with_use_azure_cli(true) } else { builder })
 }
 
 #[cfg(test)]

@@ -38,5 +38,7 @@ pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, E
             )
             .remedy("timedatectl set-ntp true")
     };
-    Ok(vec![conditions, clock, proxy])
+    let title = "the AWS tools use another server than the locks";
+    let warnings = bucket.warnings.iter().map(|it| Finding::warning("objects.endpoint", title, it));
+    Ok([conditions, clock, proxy].into_iter().chain(warnings).collect())
 }

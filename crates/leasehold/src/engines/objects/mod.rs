@@ -9,9 +9,12 @@
 //! leases: see `Leases` and `StoreClock`.
 
 mod clock;
+mod clouds;
 mod config;
+mod credentials;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
+mod issuer;
 mod probe;
 mod profile;
 mod transport;
@@ -59,6 +62,10 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
         if read_only { probe.check_access().await } else { probe.result().await }
     })
     .await;
+    let etags = etags.map_err(|error| match error.kind() {
+        ErrorKind::Unavailable => error.at(&crate::url::Url::parse(url).title()),
+        _ => error,
+    });
     let objects = Objects::new(bucket, etags.map_err(failed)?, &context.world);
     let objects = Objects { read_only, ..objects };
     let claims = Claims::new(context.events.clone());
@@ -78,6 +85,7 @@ struct Objects {
     /// Has one object for each lock.
     folder: Path,
     http: Arc<Http>,
+    warnings: Vec<String>,
     etags: EtagForm,
     read_only: bool,
     world: World,
@@ -123,12 +131,17 @@ impl Bucket {
 }
 
 impl Objects {
-    fn new(Bucket { store, folder, http }: Bucket, etags: EtagForm, world: &World) -> Objects {
+    fn new(
+        Bucket { store, folder, http, warnings }: Bucket,
+        etags: EtagForm,
+        world: &World,
+    ) -> Objects {
         let (leases, versions) = (Leases::default(), Mutex::default());
         Objects {
             store,
             folder,
             http,
+            warnings,
             etags,
             read_only: false,
             world: world.clone(),
@@ -253,6 +266,10 @@ impl RecordStore for Objects {
 
     fn likely(&self, name: &ResourceName, stored: &Stored) -> Option<Stored> {
         self.leases.likely(name, stored, self.clock.times(&self.http, None))
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.warnings.clone()
     }
 
     fn limits_writes(&self) -> bool {

@@ -1,14 +1,15 @@
 //! The files in which the programs of AWS keep credentials and regions.
 
 use crate::error::Error;
+use crate::net::file;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 use std::collections::HashMap;
+use std::env;
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::{env, fs};
 
 /// The settings of one profile.
 #[derive(Clone, Debug)]
@@ -28,6 +29,7 @@ impl Profile {
         let or_at_home =
             |path: Option<String>, name| path.map_or_else(|| at_home(name), PathBuf::from);
         let named = name.map(str::to_owned).or_else(|| variable("AWS_PROFILE"));
+        let named = named.or_else(|| variable("AWS_DEFAULT_PROFILE"));
         let given = file.map(str::to_owned).or_else(|| variable("AWS_SHARED_CREDENTIALS_FILE"));
         Profile {
             credentials: or_at_home(given, ".aws/credentials"),
@@ -36,8 +38,36 @@ impl Profile {
         }
     }
 
-    pub(super) fn region(&self) -> Option<String> {
-        self.settings().remove("region")
+    pub(super) fn setting(&self, name: &str) -> Option<String> {
+        self.settings().remove(name)
+    }
+
+    /// Refuses a mistyped name, which would otherwise lead to the host's role.
+    ///
+    /// # Errors
+    /// Config, if neither file has this profile.
+    pub(super) fn check_exists(&self) -> Result<(), Error> {
+        if self.name == "default" || self.sections().next().is_some() {
+            return Ok(());
+        }
+        let files =
+            self.config.iter().chain([&self.credentials]).map(|it| it.display().to_string());
+        Err(Error::config(format!(
+            "there is no AWS profile {:?} in {}: correct AWS_PROFILE or ?profile=",
+            self.name,
+            files.collect::<Vec<_>>().join(" or ")
+        )))
+    }
+
+    /// True if it has a key, or a part of one.
+    pub(super) fn has_credentials(&self) -> bool {
+        self.setting("aws_access_key_id").is_some()
+    }
+
+    /// The token's file and the role, if it has these instead of a key.
+    pub(super) fn web_identity(&self) -> Option<(String, String)> {
+        let identity = self.setting("web_identity_token_file").zip(self.setting("role_arn"));
+        identity.filter(|_| !self.has_credentials())
     }
 
     /// The key and its secret.
@@ -51,7 +81,7 @@ impl Profile {
         let Some((key_id, secret_key)) = key else {
             let file = self.credentials.display();
             return Err(Error::permission(format!(
-                "the profile {:?} has no key in {file}: log in, and run eval \"$(aws configure export-credentials --format env)\"",
+                "the profile {0:?} has no key in {file}: log in, and run eval \"$(aws configure export-credentials --profile {0} --format env)\"",
                 self.name
             )));
         };
@@ -68,29 +98,35 @@ impl Profile {
 
     /// The settings in both files.
     fn settings(&self) -> HashMap<String, String> {
-        let read = |path: &Path| fs::read_to_string(path).unwrap_or_default();
+        self.sections().flatten().filter(|(_, value)| !value.is_empty()).collect()
+    }
+
+    /// The sections of this profile; later ones take precedence.
+    fn sections(&self) -> impl Iterator<Item = HashMap<String, String>> {
+        let read = |path: &Path| file::read_text(path).unwrap_or_default();
         let config = self.config.as_deref().map(read).unwrap_or_default();
-        let mut settings = section(&config, &format!("profile {}", self.name));
-        if self.name == "default" {
-            settings.extend(section(&config, "default"));
-        }
-        settings.extend(section(&read(&self.credentials), &self.name));
-        settings
+        let sections = [
+            section(&config, &format!("profile {}", self.name)),
+            section(&config, "default").filter(|_| self.name == "default"),
+            section(&read(&self.credentials), &self.name),
+        ];
+        sections.into_iter().flatten()
     }
 }
 
 /// The lines `NAME = VALUE` behind `[SECTION]`.
-fn section(text: &str, wanted: &str) -> HashMap<String, String> {
-    let mut is_wanted = false;
+fn section(text: &str, wanted: &str) -> Option<HashMap<String, String>> {
+    let (mut is_wanted, mut exists) = (false, false);
     let mut found = HashMap::new();
     for line in text.lines().map(str::trim) {
         if let Some(name) = line.strip_prefix('[').and_then(|line| line.split(']').next()) {
-            is_wanted = name.split_whitespace().eq(wanted.split_whitespace());
+            is_wanted = name.replace('"', "").split_whitespace().eq(wanted.split_whitespace());
+            exists |= is_wanted;
         } else if let Some((name, value)) = line.split_once('=').filter(|_| is_wanted) {
             found.insert(name.trim().to_lowercase(), value.trim().to_owned());
         }
     }
-    found
+    exists.then_some(found)
 }
 
 /// Reads the files again for each request: another program may have renewed the credentials.
@@ -112,6 +148,7 @@ impl CredentialProvider for Profile {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
 
     #[test]
     fn a_profile_has_the_settings_of_both_files() {
@@ -134,7 +171,7 @@ mod tests {
 
         let default = profile("default").credential().unwrap();
         assert_eq!((&*default.key_id, &*default.secret_key), ("A", "b/c="));
-        assert_eq!(profile("default").region().as_deref(), Some("eu-west-1"));
+        assert_eq!(profile("default").setting("region").as_deref(), Some("eu-west-1"));
         assert!(profile("ci").needs_login() && !profile("default").needs_login());
         let error = profile("ci").credential().unwrap_err().to_string();
         assert!(error.contains("\"ci\"") && error.contains("export-credentials"), "{error}");

@@ -1,5 +1,6 @@
 //! Carries the requests of the crate `object_store`, and says what a refusal means.
 
+use super::credentials::RenewalFailure;
 use crate::error::Error;
 use crate::net::dial;
 use crate::net::http::{self, Http};
@@ -18,7 +19,12 @@ use std::time::Duration;
 
 /// Sends requests over the connections of one client.
 #[derive(Clone, Debug)]
-pub(super) struct Transport(pub(super) Arc<Http>);
+pub(super) struct Transport {
+    pub(super) http: Arc<Http>,
+    pub(super) renewal: RenewalFailure,
+    /// True if the credentials are in variables, where nothing can renew them.
+    pub(super) has_fixed_credentials: bool,
+}
 
 impl HttpConnector for Transport {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
@@ -47,14 +53,18 @@ impl HttpService for Transport {
 const WRITE_INTERVAL: Duration = Duration::from_millis(1050);
 
 impl Transport {
+    pub(super) fn new(http: Arc<Http>) -> Transport {
+        Transport { http, renewal: RenewalFailure::default(), has_fixed_credentials: false }
+    }
+
     /// Sends a request. A write that is refused with 429 was not executed, and is sent once more:
     /// otherwise the release of a lock that was held for less than a second would always fail.
     async fn answer_within_rate(&self, request: HttpRequest) -> Result<HttpResponse, Error> {
         let repetition = (request.method() == Method::PUT).then(|| request.clone());
         match (self.answer(request).await, repetition) {
             (Err(error), Some(request)) if http::is_rate_limit(&error) => {
-                self.0.note_write_limit();
-                self.0.world().sleep(WRITE_INTERVAL).await;
+                self.http.note_write_limit();
+                self.http.world().sleep(WRITE_INTERVAL).await;
                 self.answer(request).await
             }
             (answer, _) => answer,
@@ -64,46 +74,40 @@ impl Transport {
     async fn answer(&self, request: HttpRequest) -> Result<HttpResponse, Error> {
         let place = request.uri().authority().map(ToString::to_string).unwrap_or_default();
         let has_body = request.method() != Method::GET;
-        let gives_credentials =
-            place.starts_with("169.254.") || place.starts_with("metadata.google.internal");
-        let response = match self.0.client()?.call(request).await {
-            Ok(response) => response,
-            Err(_) if gives_credentials => return Err(without_credentials(self.0.has_answered())),
-            Err(error) => return Err(http::unanswered(&place, &*error)),
-        };
+        // The request was signed by now, with credentials that are as old as this says.
+        let renewal_failure = self.renewal.get();
+        let response = self.http.client()?.call(request).await;
+        let response = response.map_err(|error| self.http.unanswered(&place, &*error))?;
         let status = response.status();
+        self.http.note(status, response.headers());
         if status.is_success() || status == StatusCode::NOT_MODIFIED {
-            // Some services that give credentials run on this host, and tell its time.
-            if !gives_credentials {
-                self.0.note(status, response.headers());
-            }
             return Ok(response);
         }
-        if gives_credentials {
-            return Err(without_credentials(self.0.has_answered()));
-        }
-        self.0.note(status, response.headers());
         let (parts, body) = response.into_parts();
-        let body = body.bytes().await.map_err(|error| http::unanswered(&place, &error))?;
+        let body = body.bytes().await.map_err(|error| self.http.unanswered(&place, &error))?;
         // Some servers close the connection a moment later, since they have not read the request.
         if has_body {
-            self.0.reconnect();
+            self.http.reconnect();
         }
-        match refusal(status, &String::from_utf8_lossy(&body)) {
+        let text = String::from_utf8_lossy(&body);
+        let is_refused = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+        if let Some(failure) = renewal_failure.filter(|_| is_refused || has_expired(&text)) {
+            return Err(failure);
+        }
+        if self.has_fixed_credentials && has_expired(&text) {
+            let why = "says that the credentials in the environment have expired: export new ones";
+            return Err(Error::permission(format!("{place} {why}")));
+        }
+        match refusal(status, &text) {
             Some(error) => Err(error.at(&place)),
             None => Ok(HttpResponse::from_parts(parts, body.into())),
         }
     }
 }
 
-/// The error of a host that gives no credentials. If it `had` some, it may give others soon.
-fn without_credentials(had: bool) -> Error {
-    if had {
-        return Error::unavailable("this host does not renew the credentials for the store");
-    }
-    Error::permission(
-        "there are no credentials for this store: log in with the cloud's own program, or set the variables that it reads, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-    )
+fn has_expired(body: &str) -> bool {
+    let codes = ["ExpiredToken", "token has expired", "Signature not valid in the specified time"];
+    codes.iter().any(|code| body.contains(code))
 }
 
 /// What an answer means that is no success. `None` if it says that an object is missing, or is
@@ -114,11 +118,7 @@ fn refusal(status: StatusCode, body: &str) -> Option<Error> {
         Error::config("the server has no bucket of this name")
     } else if has(&["RequestTimeTooSkewed", "Request is not yet valid"]) {
         Error::config("the server refuses every request, since the clock of this host is wrong")
-    } else if has(&[
-        "ExpiredToken",
-        "token has expired",
-        "Signature not valid in the specified time",
-    ]) {
+    } else if has_expired(body) {
         Error::unavailable("the server says that the credentials have expired: renew them")
     } else if has(&[
         "AuthorizationHeaderMalformed",
@@ -146,18 +146,18 @@ fn refusal(status: StatusCode, body: &str) -> Option<Error> {
             }
             _ => Error::unknown_answer(format!("the server answered with status {status}")),
         };
-        match reason(body) {
+        match between(body, "Message") {
             Some(reason) => error.caused_by(io::Error::other(reason)),
             None => error,
         }
     })
 }
 
-/// What the server says for people.
-fn reason(body: &str) -> Option<&str> {
-    let (_, rest) = body.split_once("<Message>")?;
-    let (reason, _) = rest.split_once("</Message>")?;
-    Some(reason.trim()).filter(|reason| !reason.is_empty())
+/// The text of an XML element.
+pub(super) fn between<'a>(body: &'a str, element: &str) -> Option<&'a str> {
+    let (_, rest) = body.split_once(&format!("<{element}>"))?;
+    let (text, _) = rest.split_once(&format!("</{element}>"))?;
+    Some(text.trim()).filter(|text| !text.is_empty())
 }
 
 /// The error of a store that cannot keep locks.
@@ -181,12 +181,6 @@ pub(super) fn explain(error: object_store::Error) -> Error {
 mod tests {
     use super::*;
     use crate::error::ErrorKind;
-
-    #[test]
-    fn a_host_that_gave_credentials_before_is_asked_again() {
-        assert_eq!(without_credentials(false).kind(), ErrorKind::Permission);
-        assert_eq!(without_credentials(true).kind(), ErrorKind::Unavailable);
-    }
 
     #[test]
     fn a_refusal_says_what_to_change() {

@@ -1,13 +1,16 @@
 //! What a `postgres:` URL says.
 
+use super::pgpass;
 use super::sql::Sql;
 #[cfg(feature = "tls")]
 use super::tls::Tls;
 use crate::error::Error;
 use crate::net::dial;
 use crate::url::settings::{StoreUrl, decoded, host_and_port, place};
+use crate::url::{CredentialSource, Credentials};
 use percent_encoding::percent_decode_str;
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio_postgres::Config;
 use tokio_postgres::config::{ChannelBinding, Host as PgHost, SslMode, SslNegotiation};
@@ -18,11 +21,16 @@ pub(super) struct Target {
     pub(super) sql: Sql,
     /// True if the option `lock_schema` names the schema, which no other program knows.
     pub(super) chooses_schema: bool,
+    /// Replaces the user and the password for each new connection.
+    pub(super) credentials: CredentialSource,
+    /// Has the password if nothing else does.
+    password_file: Option<PathBuf>,
     #[cfg(feature = "tls")]
     pub(super) tls: Option<Tls>,
 }
 
 /// One of the hosts that the URL names.
+#[derive(Clone)]
 pub(super) struct Host {
     /// For messages.
     pub(super) place: String,
@@ -38,6 +46,7 @@ const OPTIONS: &[&str] = &[
     "schema",
     "user",
     "password",
+    "passfile",
     "dbname",
     "host",
     "hostaddr",
@@ -82,13 +91,16 @@ impl Target {
         Target::read_with(url, |name| std::env::var(name).ok())
     }
 
-    /// The same with other variables of the environment. Only `PGUSER` and `PGPASSWORD` count: all
-    /// others of `psql` could lead to other locks than the URL.
+    /// The same with other variables of the environment. Only those for the user and the password
+    /// count: all others of `psql` could lead to other locks than the URL.
     fn read_with(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Target, Error> {
         let own = StoreUrl::split(url, OPTIONS)?;
         own.refuse_others("lock_schema, sslmode, ca, cert, key and most of those of psql")?;
         check_values(&own)?;
         let encrypted = own.wants_tls(wants_tls(own.get("sslmode"))?)?;
+        let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
+        let named = own.get("passfile").map(str::to_owned).or_else(|| variable("PGPASSFILE"));
+        let password_file = named.or_else(|| Some(variable("HOME")? + "/.pgpass")).map(Into::into);
         let mut common = common(&own, variable).ok_or_else(unreadable)?;
         secure(&mut common, &own, encrypted)?;
         let hosts = hosts(&own, &common).ok_or_else(unreadable)?;
@@ -106,9 +118,39 @@ impl Target {
             hosts,
             sql,
             chooses_schema: own.get("lock_schema").is_some(),
+            credentials: CredentialSource::default(),
+            password_file,
             #[cfg(feature = "tls")]
             tls,
         })
+    }
+
+    /// Returns the host with the credentials for a new connection.
+    pub(super) async fn with_current_login(&self, host: &Host) -> Host {
+        let (fresh, mut host) = (self.credentials.current().await, host.clone());
+        let own_user = host.plain.get_user().unwrap_or(DEFAULT).to_owned();
+        // Another user must not lead to another database.
+        let database = host.plain.get_dbname().unwrap_or(&own_user).to_owned();
+        let (user, password) =
+            fresh.map(|Credentials { user, password, .. }| (user, password)).unzip();
+        let user = user.flatten().filter(|user| !user.is_empty()).unwrap_or(own_user);
+        let in_file = || {
+            let name = match host.plain.get_hosts().first()? {
+                PgHost::Tcp(name) => name.as_str(),
+                PgHost::Unix(folder) => folder.to_str()?,
+            };
+            let port = host.plain.get_ports().first()?.to_string();
+            pgpass::password(self.password_file.as_ref()?, [name, &port, &database, &user])
+        };
+        let password = password.flatten().or_else(|| host.plain.get_password().map(Into::into));
+        let password = password.or_else(in_file);
+        for config in [&mut host.config, &mut host.plain] {
+            config.user(&user).dbname(&database);
+            if let Some(password) = &password {
+                config.password(password);
+            }
+        }
+        host
     }
 }
 
@@ -139,7 +181,6 @@ fn unreadable() -> Error {
 
 /// What all hosts share: the user, the database, and how a connection behaves.
 fn common(own: &StoreUrl, variable: impl Fn(&str) -> Option<String>) -> Option<Config> {
-    let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
     let (name, password) = own.login().unwrap_or_default();
     let name = own.get("user").map_or_else(|| decoded(name), |name| Some(name.to_owned()))?;
     let password = password.map(|password| percent_decode_str(password).collect::<Vec<u8>>());

@@ -5,6 +5,8 @@ use super::sql::Sql;
 use crate::error::Error;
 use crate::net::dial;
 #[cfg(feature = "tls")]
+use crate::net::tls::{self, Remedies};
+#[cfg(feature = "tls")]
 use std::io;
 use tokio_postgres::Error as PgError;
 use tokio_postgres::error::SqlState;
@@ -105,12 +107,14 @@ pub(super) fn of_connect(error: PgError, sql: &Sql, host: &Host) -> Error {
         Some(_) => return of_answer(place, error, sql),
         #[cfg(feature = "tls")]
         None if is_of_tls(&error, &cause) => {
-            return crate::net::tls::refused_unless("ca=FILE&sslmode=verify-ca", place, &error);
+            let host = "accept any name with ca=FILE&sslmode=verify-ca";
+            let roots = "name the file of its roots with ?ca=, or turn verification off with sslmode=no-verify";
+            return tls::refused(&Remedies { roots, host, ..Remedies::IN_URL }, place, &error);
         }
         // The driver names its kinds only in their texts.
         None => match error.to_string().as_str() {
             "invalid configuration" => Error::permission(format!(
-                "{place} asks for a password: put it into the URL, or into PGPASSWORD"
+                "{place} asks for a password: put it into the URL, or into PGPASSWORD, or into a ~/.pgpass with mode 600"
             )),
             "authentication error" => of_login(place, &cause.to_string()),
             _ => Error::unavailable(dial::no_connection(place, cause.kind())),

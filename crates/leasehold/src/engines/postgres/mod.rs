@@ -4,6 +4,7 @@ mod config;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
 mod errors;
+mod pgpass;
 mod sql;
 #[cfg(feature = "tls")]
 mod tls;
@@ -14,6 +15,7 @@ use crate::engines::record::link::{Link, Opener, Work};
 use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
+use crate::url::CredentialSource;
 use crate::world::World;
 use config::{Host, Target};
 use futures_util::StreamExt;
@@ -36,7 +38,7 @@ use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls, Row, State
 /// Connects to the database at `url`:
 /// `postgres://[user[:password]@]host[:port][,host…]/database[?schema=…]`, or `postgres+tls://…`
 /// (also `?ca=FILE`, `?cert=FILE&key=FILE`). A URL for `psql` works too, with the user and the
-/// password of `PGUSER` and `PGPASSWORD` if it has none.
+/// password of `PGUSER`, `PGPASSWORD` and `~/.pgpass` if it has none.
 ///
 /// # Errors
 /// Config for what the URL says and for missing tables that this user may not create, permission
@@ -46,7 +48,21 @@ use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls, Row, State
 /// # Cancel safety
 /// If the future is dropped, nothing stays behind.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
-    let target = Arc::new(Target::read(url).map_err(|error| error.on(Postgres::NAME))?);
+    connect_as(url, CredentialSource::default(), context).await
+}
+
+/// Like [`connect`], with credentials that replace those of the URL.
+///
+/// # Errors
+/// Those of [`connect`].
+pub(crate) async fn connect_as(
+    url: &str,
+    credentials: CredentialSource,
+    context: Context,
+) -> Result<Arc<dyn Engine>, Error> {
+    let mut target = Target::read(url).map_err(|error| error.on(Postgres::NAME))?;
+    target.credentials = credentials;
+    let target = Arc::new(target);
     let claims = Claims::new(context.events.clone());
     let notifies = Arc::new(AtomicBool::new(false));
     let door = |listens| {
@@ -285,7 +301,7 @@ impl Opener for Door {
     type Session = Session;
 
     async fn open(self: &Arc<Self>) -> Result<(Session, Work), Error> {
-        let (client, mut work) = self.find_primary().await?;
+        let (client, mut work) = self.target.credentials.judge(self.find_primary().await)?;
         let prepared = match select(pin!(self.prepare(client)), &mut work).await {
             Either::Left((prepared, _)) => prepared,
             Either::Right(_) => Err(closed()),
@@ -350,6 +366,7 @@ impl Door {
     /// Connects to one host, which must take writes.
     async fn connect(self: &Arc<Self>, host: &Host) -> Result<(Client, Work), Error> {
         let addresses = host.addresses().await?;
+        let host = &self.target.with_current_login(host).await;
         let connected = match self.connect_with(&host.config, &addresses).await {
             Err(error) if errors::refuses_settings(&error) => {
                 self.connect_with(&host.plain, &addresses).await

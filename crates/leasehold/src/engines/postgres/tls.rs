@@ -1,6 +1,7 @@
 //! TLS for the driver, by our own rustls.
 
 use crate::error::Error;
+use crate::net::Verify;
 use crate::net::tls::{Roots, X509, client_config};
 use crate::url::settings::StoreUrl;
 use rustls::crypto::ring::cipher_suite::{TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384};
@@ -44,10 +45,11 @@ impl Tls {
         let roots = match own.roots() {
             // As `psql` has it.
             Some("system") if own.get("ca").is_none() => Roots::System,
-            Some(file) if mode.eq_ignore_ascii_case("verify-ca") => Roots::FileForAnyHost(file),
             file => file.into(),
         };
-        let mut config = client_config(roots, own.certificate())?;
+        let any_host = matches!(roots, Roots::File(_)) && mode.eq_ignore_ascii_case("verify-ca");
+        let verify = own.verify.min(if any_host { Verify::Chain } else { Verify::All });
+        let mut config = client_config(roots, verify, own.certificate())?;
         if own.get("sslnegotiation") == Some("direct") {
             Arc::make_mut(&mut config).alpn_protocols = vec![b"postgresql".to_vec()];
         }

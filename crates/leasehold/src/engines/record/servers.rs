@@ -2,6 +2,7 @@
 
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
+use crate::url::CredentialSource;
 use crate::url::settings::{self, StoreUrl, decoded};
 use crate::world::World;
 use std::future::Future;
@@ -17,8 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 pub(crate) struct Servers {
     /// Each with its port.
     pub(crate) hosts: Vec<String>,
-    /// Name and password.
-    pub(crate) login: Option<(String, String)>,
+    pub(crate) login: Login,
     /// With the slash that it begins with, or empty.
     pub(crate) path: String,
     /// The server to begin with. One that was used, or that did not answer, is not tried again
@@ -26,13 +26,40 @@ pub(crate) struct Servers {
     next: AtomicUsize,
 }
 
+/// The user and the password of a URL, and the source that replaces them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Login {
+    user: Option<String>,
+    password: Option<String>,
+    pub(crate) source: CredentialSource,
+}
+
+impl Login {
+    /// Returns the user and the password to log in with now, if there is a user.
+    pub(crate) async fn current(&self) -> Option<(String, String)> {
+        let (user, password) = match self.source.current().await {
+            Some(fresh) => fresh.with_default(self.user.as_deref()),
+            None => (self.user.clone(), self.password.clone()),
+        };
+        user.zip(password)
+    }
+
+    /// True if the URL has a user, or there is a provider.
+    #[cfg(feature = "etcd")]
+    pub(crate) fn is_set(&self) -> bool {
+        self.user.is_some() || self.source.is_set()
+    }
+}
+
 impl Servers {
     /// Reads a URL. `None` if it has another form.
-    pub(crate) fn read(own: &StoreUrl, port: u16) -> Option<Servers> {
-        let login = match own.login() {
-            Some((name, password)) => Some((decoded(name)?, decoded(password?)?)),
-            None => None,
+    pub(crate) fn read(own: &StoreUrl, port: u16, source: CredentialSource) -> Option<Servers> {
+        let (user, password) = match own.login() {
+            Some((name, None)) if source.is_set() => (Some(decoded(name)?), None),
+            Some((name, password)) => (Some(decoded(name)?), Some(decoded(password?)?)),
+            None => (None, None),
         };
+        let login = Login { user, password, source };
         let with_port = |host: &str| {
             let (name, given) = settings::host_and_port(host)?;
             let name = if name.is_empty() { "localhost" } else { name };
@@ -89,10 +116,15 @@ mod tests {
 
     #[test]
     fn each_server_has_a_port_and_a_login_is_decoded() {
-        let read = |url: &str| Servers::read(&StoreUrl::split(url, &[]).unwrap(), 7);
+        let read = |url: &str| {
+            Servers::read(&StoreUrl::split(url, &[]).unwrap(), 7, CredentialSource::default())
+        };
         let servers = read("x://app:a%40b@h1,h2:8,[::1]/some/path/").unwrap();
         assert_eq!(servers.hosts, ["h1:7", "h2:8", "[::1]:7"]);
-        assert_eq!(servers.login, Some(("app".into(), "a@b".into())));
+        assert_eq!(
+            servers.login.user.zip(servers.login.password),
+            Some(("app".into(), "a@b".into()))
+        );
         assert_eq!(servers.path, "/some/path");
         assert_eq!(read("x://").unwrap().hosts, ["localhost:7"]);
         assert!(read("x://app@h").is_none() && read("x://app:hunter2").is_none());

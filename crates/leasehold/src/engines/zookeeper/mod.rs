@@ -19,6 +19,7 @@ use crate::engines::record::leases::{self, Leases, StoreTimes};
 use crate::engines::record::link::Link;
 use crate::engines::record::store::{Change, Claims, Notification, RecordStore, Stored, Write};
 use crate::error::Error;
+use crate::url::CredentialSource;
 use crate::url::settings::StoreUrl;
 use crate::world::World;
 use futures_util::future::{join, join_all};
@@ -41,8 +42,21 @@ use std::time::Duration;
 /// # Cancel safety
 /// If the future is dropped, nothing stays behind.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
+    connect_as(url, CredentialSource::default(), context).await
+}
+
+/// Like [`connect`], with credentials that replace those of the URL.
+///
+/// # Errors
+/// Those of [`connect`].
+pub(crate) async fn connect_as(
+    url: &str,
+    credentials: CredentialSource,
+    context: Context,
+) -> Result<Arc<dyn Engine>, Error> {
     let claims = Claims::new(context.events.clone());
-    let opener = read(url, &context, claims.clone()).map_err(|error| error.on(Zookeeper::NAME))?;
+    let opener = read(url, credentials, &context, claims.clone())
+        .map_err(|error| error.on(Zookeeper::NAME))?;
     let root = opener.root.clone();
     let link = Link::new(Arc::new(opener), &context.world, claims.clone());
     link.session().await.map_err(|error| error.on(Zookeeper::NAME))?;
@@ -57,15 +71,21 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     Ok(RecordEngine::start(store, &context, claims))
 }
 
-fn read(url: &str, context: &Context, claims: Claims) -> Result<ZookeeperOpener, Error> {
+fn read(
+    url: &str,
+    credentials: CredentialSource,
+    context: &Context,
+    claims: Claims,
+) -> Result<ZookeeperOpener, Error> {
     let own = StoreUrl::split(url, &["tls", "ca", "cert", "key"])?;
-    ZookeeperOpener::new(&own, context, claims)
+    ZookeeperOpener::new(&own, credentials, context, claims)
 }
 
 /// Where a URL leads, without a connection.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error> {
-    let opener = read(url, context, Claims::new(context.events.clone()))?;
+    let opener =
+        read(url, CredentialSource::default(), context, Claims::new(context.events.clone()))?;
     Ok(format!("{} {}", crate::engines::record::link::Opener::place(&opener), opener.root))
 }
 

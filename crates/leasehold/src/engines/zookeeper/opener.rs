@@ -9,6 +9,7 @@ use crate::engines::record::servers::{Servers, host_and_port};
 use crate::engines::record::store::Claims;
 use crate::error::Error;
 use crate::net::dial;
+use crate::url::CredentialSource;
 use crate::url::settings::StoreUrl;
 use crate::world::World;
 use futures_util::future::select;
@@ -24,6 +25,9 @@ use tokio::sync::Notify;
 
 /// After this long without a write, a client asks for the leader's time again.
 const CLOCK_LIFE: Duration = Duration::from_secs(10);
+
+/// A session logs in with at most so many passwords.
+const MOST_LOGINS: usize = 8;
 
 /// A session, and what the requests in it need.
 pub(super) struct Connection {
@@ -99,6 +103,8 @@ pub(super) struct ZookeeperOpener {
     claims: Claims,
     world: World,
     attempts: AtomicUsize,
+    /// Each `USER:PASSWORD` that this client has had, oldest first.
+    logins: Mutex<Vec<String>>,
 }
 
 impl ZookeeperOpener {
@@ -108,10 +114,11 @@ impl ZookeeperOpener {
     /// Config, for what the URL says.
     pub(super) fn new(
         own: &StoreUrl,
+        credentials: CredentialSource,
         context: &Context,
         claims: Claims,
     ) -> Result<ZookeeperOpener, Error> {
-        let servers = Servers::read(own, 2181).ok_or_else(|| {
+        let servers = Servers::read(own, 2181, credentials).ok_or_else(|| {
             Error::config("the URL cannot be read: write zookeeper://HOST:PORT,HOST:PORT/PATH or zookeeper://USER:PASSWORD@HOST, and @ : / ? # % of a password as %40 %3A %2F %3F %23 %25")
         })?;
         own.refuse_others("tls, ca, cert and key")?;
@@ -123,7 +130,7 @@ impl ZookeeperOpener {
         let encrypted = own.wants_tls(false)?;
         #[cfg(feature = "tls")]
         let tls = if encrypted {
-            Some(crate::net::tls::client_config(own.roots().into(), own.certificate())?)
+            Some(crate::net::tls::client_config(own.roots().into(), own.verify, own.certificate())?)
         } else {
             None
         };
@@ -142,6 +149,7 @@ impl ZookeeperOpener {
             claims,
             world: context.world.clone(),
             attempts: AtomicUsize::new(0),
+            logins: Mutex::default(),
         })
     }
 
@@ -219,9 +227,8 @@ impl ZookeeperOpener {
         let rights =
             |scheme: &str, id: &str| Message::default().int(1).int(31).bytes(scheme).bytes(id);
         let mut allowed = rights("world", "anyone");
-        if let Some((name, password)) = &self.servers.login {
-            let login =
-                Message::default().int(0).bytes("digest").bytes(format!("{name}:{password}"));
+        for login in self.logins().await {
+            let login = Message::default().int(0).bytes("digest").bytes(login);
             session.send(operation::LOG_IN, login).await?;
             allowed = rights("auth", "");
         }
@@ -251,6 +258,22 @@ impl ZookeeperOpener {
         Ok(Connection { session, rights: allowed, clock, inbox: Some(inbox) })
     }
 
+    /// Returns the current login and the earlier ones. The ACL of a node names the password that it
+    /// was created with, so a holder needs its old password after a rotation.
+    async fn logins(&self) -> Vec<String> {
+        let current = self.servers.login.current().await;
+        let current = current.map(|(name, password)| format!("{name}:{password}"));
+        let mut logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(current) = current.filter(|current| !logins.contains(current)) {
+            if logins.len() == MOST_LOGINS {
+                // The first one may have created the root.
+                logins.remove(1);
+            }
+            logins.push(current);
+        }
+        logins.clone()
+    }
+
     async fn create_root(&self, session: &Session, rights: &Message) -> Result<(), ZooKeeperError> {
         let ends =
             self.root.match_indices('/').skip(1).map(|(end, _)| end).chain([self.root.len()]);
@@ -270,7 +293,8 @@ impl Opener for ZookeeperOpener {
     type Session = Connection;
 
     async fn open(self: &Arc<Self>) -> Result<(Connection, Work), Error> {
-        self.servers.first(&self.world, |which| self.open_at(&self.servers.hosts[which])).await
+        let open = |which: usize| self.open_at(&self.servers.hosts[which]);
+        self.servers.login.source.judge(self.servers.first(&self.world, open).await)
     }
 
     fn place(&self) -> String {

@@ -3,8 +3,8 @@
 mod pool;
 
 use crate::error::Error;
-use crate::net::dial;
-use crate::net::tls::{self, Roots, client_config};
+use crate::net::tls::{self, Remedies, Roots, client_config};
+use crate::net::{Verify, dial};
 use crate::world::World;
 use chrono::DateTime;
 use leasehold_core::Instant;
@@ -15,7 +15,6 @@ use std::error::Error as StdError;
 use std::fmt;
 use std::future::Future;
 use std::io;
-use std::iter::successors;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -30,16 +29,35 @@ const OPENING: Duration = Duration::from_secs(10);
 /// The longest pause, also if the service asks for more: leases end.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
+/// How a service is reached.
+#[derive(Clone)]
+pub(crate) struct HttpRoute {
+    pub(crate) trust: Trust,
+    /// True for a service on this host.
+    pub(crate) is_local: bool,
+    /// Replaces the proxy that the environment names.
+    pub(crate) proxy: Option<Url>,
+    /// The host to connect to, whatever host a request names.
+    pub(crate) host: Option<String>,
+    pub(crate) remedies: &'static Remedies,
+}
+
+impl HttpRoute {
+    /// `server` is the URL of the service, or empty if that is in a cloud.
+    pub(crate) fn new(trust: Trust, server: &str) -> HttpRoute {
+        let (is_local, remedies) = (is_local(server), &Remedies::IN_URL);
+        HttpRoute { trust, is_local, proxy: None, host: None, remedies }
+    }
+}
+
 /// The connections to one service.
 pub(crate) struct Http {
-    trust: Trust,
-    /// True for a service on this host.
-    is_local: bool,
     world: World,
     state: Mutex<ServiceState>,
 }
 
 struct ServiceState {
+    route: HttpRoute,
     client: HttpPool,
     /// What the service's clock showed last, in seconds since 1970, and when the answer came.
     told: Option<(i64, Instant)>,
@@ -50,19 +68,19 @@ struct ServiceState {
 }
 
 impl Http {
-    /// Opens no connection yet. `server` is the URL of the service, or empty if that is in a cloud.
+    /// Opens no connection yet.
     ///
     /// # Errors
     /// Config, if the certificates cannot be used.
-    pub(crate) fn new(trust: Trust, server: &str, world: &World) -> Result<Http, Error> {
-        let is_local = is_local(server);
+    pub(crate) fn new(route: HttpRoute, world: &World) -> Result<Http, Error> {
         let state = ServiceState {
-            client: HttpPool::new(&trust, is_local)?,
+            client: HttpPool::new(&route)?,
+            route,
             told: None,
             pause_end: Instant::from_nanos(0),
             write_limit_end: Instant::from_nanos(0),
         };
-        Ok(Http { trust, is_local, world: world.clone(), state: Mutex::new(state) })
+        Ok(Http { world: world.clone(), state: Mutex::new(state) })
     }
 
     fn state(&self) -> MutexGuard<'_, ServiceState> {
@@ -83,6 +101,11 @@ impl Http {
             return Err(Error::unavailable(format!("the server {TOO_MANY_REQUESTS}")));
         }
         Ok(state.client.clone())
+    }
+
+    /// The client for a request to another service, which no pause concerns.
+    pub(crate) fn pool(&self) -> HttpPool {
+        self.state().client.clone()
     }
 
     /// Notes that a write was refused with 429. If the service asks for a pause with that, its limit
@@ -121,10 +144,43 @@ impl Http {
 
     /// Gives up the connections, which may be dead, for new ones.
     pub(crate) fn reconnect(&self) {
+        let mut state = self.state();
         // The same settings worked before.
-        if let Ok(client) = HttpPool::new(&self.trust, self.is_local) {
-            self.state().client = client;
+        if let Ok(client) = HttpPool::new(&state.route) {
+            state.client = client;
         }
+    }
+
+    /// Opens all further connections with other TLS settings.
+    pub(crate) fn set_trust(&self, trust: Trust) {
+        self.state().route.trust = trust;
+        self.reconnect();
+    }
+
+    /// The error of a request to `place` that got no answer.
+    pub(crate) fn unanswered(&self, place: &str, error: &(dyn StdError + 'static)) -> Error {
+        let in_http = dial::causes(error).find_map(|cause| cause.downcast_ref::<reqwest::Error>());
+        let is_connect = in_http.is_some_and(reqwest::Error::is_connect);
+        if tls::is_refusal(error, is_connect) {
+            let remedies = self.state().route.remedies;
+            let refused = tls::refused(remedies, place, error);
+            // The settings were right before, so the server may get its certificate back.
+            return if self.has_answered() {
+                Error::unavailable(format!("{refused:?}"))
+            } else {
+                refused
+            };
+        }
+        if !is_connect {
+            let cause = dial::root_cause(error);
+            let lost = Error::unavailable(format!("the connection to {place} was lost"));
+            return lost.caused_by(cause).maybe_done();
+        }
+        let cause = match dial::root_cause(error) {
+            _ if in_http.is_some_and(reqwest::Error::is_timeout) => io::ErrorKind::TimedOut.into(),
+            cause => cause,
+        };
+        Error::unavailable(dial::no_connection(place, cause.kind())).caused_by(cause)
     }
 
     /// The time by the last `Date` header, or a little less; by this host's clock if there was none.
@@ -175,9 +231,9 @@ fn is_local(server: &str) -> bool {
 /// # Errors
 /// Config for a file that cannot be used, and for a system without certificates if the service
 /// needs them.
-pub(crate) fn trust(ca: Option<&str>, encrypted: bool) -> Result<Trust, Error> {
+pub(crate) fn trust(ca: Option<&str>, verify: Verify, encrypted: bool) -> Result<Trust, Error> {
     let roots = if encrypted { ca.into() } else { ca.map_or(Roots::SystemIfAny, Roots::File) };
-    client_config(roots, None)
+    client_config(roots, verify, None)
 }
 
 /// True if the service has refused a request because there are too many.
@@ -197,24 +253,6 @@ pub(crate) fn throttled(status: StatusCode) -> Error {
 /// True if a request was certainly not executed, because there are too many.
 pub(crate) fn is_rate_limit(error: &Error) -> bool {
     !error.outcome_unknown() && error.to_string().ends_with(TOO_MANY_REQUESTS)
-}
-
-/// The error of a request to `place` that got no answer.
-pub(crate) fn unanswered(place: &str, error: &(dyn StdError + 'static)) -> Error {
-    let mut causes = successors(Some(error), |&cause| cause.source());
-    let in_http = causes.find_map(|cause| cause.downcast_ref::<reqwest::Error>());
-    if !in_http.is_some_and(reqwest::Error::is_connect) {
-        let cause = dial::root_cause(error);
-        return Error::unavailable("the connection was lost").caused_by(cause).maybe_done();
-    }
-    if tls::is_untrusted(error) {
-        return tls::refused(place, error);
-    }
-    let cause = match dial::root_cause(error) {
-        _ if in_http.is_some_and(reqwest::Error::is_timeout) => io::ErrorKind::TimedOut.into(),
-        cause => cause,
-    };
-    Error::unavailable(dial::no_connection(place, cause.kind())).caused_by(cause)
 }
 
 /// Runs the first requests of a client on the driver's thread, where its connections stay. They get
@@ -264,7 +302,11 @@ mod tests {
     }
 
     fn http() -> Http {
-        Http::new(trust(None, false).unwrap(), "", &World::with_thread("http").unwrap()).unwrap()
+        Http::new(
+            HttpRoute::new(trust(None, Verify::All, false).unwrap(), ""),
+            &World::with_thread("http").unwrap(),
+        )
+        .unwrap()
     }
 
     #[test]

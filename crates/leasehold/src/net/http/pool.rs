@@ -1,13 +1,15 @@
 //! The HTTP connections of one client.
 
-use super::Trust;
+use super::HttpRoute;
 use crate::error::Error;
+use crate::net::dial;
 #[cfg(feature = "_simulation")]
 use crate::world::simulation::{NetworkRequest, SimulatedPool};
 #[cfg(feature = "objects")]
 use object_store::client::{HttpRequest, HttpResponse, HttpService};
-use reqwest::Client;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::redirect::Policy;
+use reqwest::{Client, Proxy};
 use std::error::Error as StdError;
 use std::time::Duration;
 
@@ -33,14 +35,21 @@ impl HttpPool {
     ///
     /// # Errors
     /// Config, if the certificates cannot be used.
-    pub(crate) fn new(trust: &Trust, is_local: bool) -> Result<HttpPool, Error> {
+    pub(crate) fn new(route: &HttpRoute) -> Result<HttpPool, Error> {
         #[cfg(feature = "_simulation")]
         if let Some(pool) = SimulatedPool::new() {
             return Ok(HttpPool::Simulated(pool));
         }
+        let unusable =
+            |error| Error::config("the settings for HTTP cannot be used").caused_by(error);
         let builder = Client::builder();
-        // A proxy cannot reach this host by such a name, and `kubectl` uses none then.
-        let builder = if is_local { builder.no_proxy() } else { builder };
+        let builder = match (&route.proxy, &route.host) {
+            (Some(proxy), _) => builder.proxy(Proxy::all(proxy.clone()).map_err(unusable)?),
+            (None, Some(host)) => builder.no_proxy().dns_resolver(FixedHost(host.clone())),
+            // A proxy cannot reach this host by such a name, and `kubectl` uses none then.
+            (None, None) if route.is_local => builder.no_proxy(),
+            (None, None) => builder,
+        };
         let client = builder
             // A request that is given up then closes its connection, which may be dead.
             .http1_only()
@@ -49,10 +58,8 @@ impl HttpPool {
             .tcp_keepalive(CONNECTING)
             .pool_idle_timeout(IDLE)
             .user_agent(concat!("leasehold/", env!("CARGO_PKG_VERSION")))
-            .tls_backend_preconfigured((**trust).clone())
+            .tls_backend_preconfigured((*route.trust).clone())
             .build();
-        let unusable =
-            |error| Error::config("the settings for HTTP cannot be used").caused_by(error);
         client.map(HttpPool::Real).map_err(unusable)
     }
 
@@ -90,6 +97,16 @@ impl HttpPool {
                 Ok(head_of(response.status, response.headers).body(body)?.into())
             }
         }
+    }
+}
+
+/// Resolves every name to the addresses of one host.
+struct FixedHost(String);
+
+impl Resolve for FixedHost {
+    fn resolve(&self, _: Name) -> Resolving {
+        let host = self.0.clone();
+        Box::pin(async move { Ok(Box::new(dial::addresses(&host, 0).await?.into_iter()) as Addrs) })
     }
 }
 

@@ -1,4 +1,4 @@
-//! TLS to any store: rustls with the system's roots or one file of them, and nothing insecure.
+//! TLS to any store: rustls with the system's roots or one file of them.
 
 mod certificate;
 mod verifier;
@@ -6,33 +6,29 @@ mod verifier;
 pub(crate) use certificate::X509;
 
 use crate::error::Error;
-use crate::net::dial;
-#[cfg(feature = "etcd")]
+use crate::net::{Verify, dial, file};
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
+use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
 use std::error::Error as StdError;
 use std::io;
-use std::iter::successors;
-use std::path::Path;
 use std::sync::Arc;
-use verifier::FileVerifier;
+use verifier::CertificateVerifier;
 
 /// Whose certificates are trusted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Roots<'a> {
     /// Those of the system.
     System,
-    /// The same, or none: for a service that may do without TLS.
-    #[cfg(any(feature = "kubernetes", feature = "objects"))]
+    /// Those of the system, or none: for a service that may do without TLS.
     SystemIfAny,
     /// Those in this file.
     File(&'a str),
-    /// The same, and the certificate may be for another host.
-    FileForAnyHost(&'a str),
+    /// Those in this text.
+    Text(Pem<'a>),
 }
 
 impl<'a> From<Option<&'a str>> for Roots<'a> {
@@ -42,41 +38,55 @@ impl<'a> From<Option<&'a str>> for Roots<'a> {
     }
 }
 
-/// Trusts the certificates that `roots` vouch for. Shows the client certificate and key of `own`, if
-/// there are any.
+/// Certificates or a key as text.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pem<'a> {
+    pub(crate) text: &'a [u8],
+    /// Where it comes from, for messages.
+    pub(crate) origin: &'a str,
+}
+
+/// Decides which servers are trusted.
+pub(crate) type Verifier = Arc<dyn ServerCertVerifier>;
+
+/// Trusts the certificates that `roots` vouch for. Shows the client certificate and key in the
+/// files `own`, if there are any.
 ///
 /// # Errors
 /// Config, if there are no roots or a file cannot be used.
 pub(crate) fn client_config(
     roots: Roots<'_>,
+    verify: Verify,
     own: Option<(&str, &str)>,
 ) -> Result<Arc<ClientConfig>, Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = builder(&provider)?;
-    let builder = match roots {
-        Roots::System => builder.with_root_certificates(roots_of_system()?),
-        // Reading them would take longer than the rest of a simulated scene.
-        #[cfg(feature = "_simulation")]
-        Roots::SystemIfAny if crate::world::simulation::current().is_some() => {
-            builder.with_root_certificates(RootCertStore::empty())
-        }
-        #[cfg(any(feature = "kubernetes", feature = "objects"))]
-        Roots::SystemIfAny => builder
-            .with_root_certificates(roots_of_system().unwrap_or_else(|_| RootCertStore::empty())),
-        Roots::File(file) | Roots::FileForAnyHost(file) => {
-            let any_host = matches!(roots, Roots::FileForAnyHost(_));
-            let trusted = certificates(Path::new(file))?;
-            let verifier = FileVerifier::new(trusted, file, &provider, any_host)?;
-            builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
-        }
-    };
+    let verifier = verifier(roots, verify, None)?;
+    let Some((certificate, key)) = own else { return client_config_of(verifier, None) };
+    let texts = (read("certificates", certificate)?, read("private key", key)?);
+    let own = (Pem { text: &texts.0, origin: certificate }, Pem { text: &texts.1, origin: key });
+    client_config_of(verifier, Some(own))
+}
+
+/// Like [`client_config`], with the client certificate and its key as texts.
+///
+/// # Errors
+/// Config, if they cannot be used.
+pub(crate) fn client_config_of(
+    verifier: Verifier,
+    own: Option<(Pem<'_>, Pem<'_>)>,
+) -> Result<Arc<ClientConfig>, Error> {
+    let provider = Arc::new(default_provider());
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
+    let builder = builder.with_safe_default_protocol_versions().map_err(|error| {
+        Error::unsupported("this build has no TLS version to offer").caused_by(error)
+    })?;
+    let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
     let Some((certificate, key)) = own else { return Ok(Arc::new(builder.with_no_client_auth())) };
-    let chain = certificates(Path::new(certificate))?;
-    let key = PrivateKeyDer::from_pem_file(key).map_err(|error| {
-        Error::config(format!("the private key in {key} cannot be read")).caused_by(error)
+    let chain = certificates(certificate)?;
+    let key = PrivateKeyDer::from_pem_slice(key.text).map_err(|error| {
+        Error::config(format!("the private key in {} cannot be read", key.origin)).caused_by(error)
     })?;
     let unfit = |error: rustls::Error| {
-        Error::config(format!("the certificate in {certificate} does not fit its key"))
+        Error::config(format!("the certificate in {} does not fit its key", certificate.origin))
             .caused_by(error)
     };
     let key = provider.key_provider.load_private_key(key).map_err(unfit)?;
@@ -89,18 +99,46 @@ pub(crate) fn client_config(
     Ok(Arc::new(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own)))))
 }
 
+/// Verifies servers against `roots`, and against `name` instead of their host if there is one.
+///
+/// # Errors
+/// Config, if there are no roots or they cannot be used.
+pub(crate) fn verifier(
+    roots: Roots<'_>,
+    verify: Verify,
+    name: Option<ServerName<'static>>,
+) -> Result<Verifier, Error> {
+    let of_text =
+        |pem: Pem<'_>| CertificateVerifier::of_file(certificates(pem)?, pem.origin, verify);
+    let none = || CertificateVerifier::new(RootCertStore::empty(), verify);
+    let mut verifier = match roots {
+        _ if verify == Verify::Nothing => none(),
+        Roots::System => CertificateVerifier::new(roots_of_system()?, verify),
+        // Reading them would take longer than the rest of a simulated scene.
+        #[cfg(feature = "_simulation")]
+        Roots::SystemIfAny if crate::world::simulation::current().is_some() => none(),
+        Roots::SystemIfAny => {
+            roots_of_system().map_or_else(|_| none(), |it| CertificateVerifier::new(it, verify))
+        }
+        Roots::File(origin) => of_text(Pem { text: &read("certificates", origin)?, origin })?,
+        Roots::Text(pem) => of_text(pem)?,
+    };
+    verifier.name = name;
+    Ok(Arc::new(verifier))
+}
+
 /// The error for a connection that failed in the handshake. `None` if the network has failed. The URL
 /// of a server without TLS begins with `plain`.
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) fn failed(place: &str, plain: &str, error: &(dyn StdError + 'static)) -> Option<Error> {
     use io::ErrorKind::{ConnectionReset, InvalidData, UnexpectedEof};
 
-    let causes = successors(Some(error), |&error| error.source());
-    let mut kinds = causes.filter_map(|cause| Some(cause.downcast_ref::<io::Error>()?.kind()));
+    let mut kinds =
+        dial::causes(error).filter_map(|cause| Some(cause.downcast_ref::<io::Error>()?.kind()));
     let kind = kinds.find(|kind| matches!(kind, InvalidData | UnexpectedEof | ConnectionReset))?;
     if kind == InvalidData {
         // So the handshake reports a certificate that it does not trust.
-        return Some(refused(place, error));
+        return Some(refused(&Remedies::IN_URL, place, error));
     }
     // A proxy whose server restarts does the same, so waiting may help.
     Some(Error::unavailable(format!(
@@ -108,95 +146,63 @@ pub(crate) fn failed(place: &str, plain: &str, error: &(dyn StdError + 'static))
     )))
 }
 
-fn builder(
-    provider: &Arc<CryptoProvider>,
-) -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, Error> {
-    let builder = ClientConfig::builder_with_provider(Arc::clone(provider));
-    builder.with_safe_default_protocol_versions().map_err(|error| {
-        Error::unsupported("this build has no TLS version to offer").caused_by(error)
-    })
-}
-
-/// Like [`client_config`], from the content of the files. Trusts the certificates of `roots`, or
-/// those of the system.
-///
-/// # Errors
-/// Config for what cannot be used.
-#[cfg(feature = "kubernetes")]
-pub(crate) fn client_config_of(
-    roots: Option<&[u8]>,
-    own: Option<(Vec<u8>, Vec<u8>)>,
-) -> Result<Arc<ClientConfig>, Error> {
-    let unusable = |what: &'static str| move |error| Error::config(what).caused_by(error);
-    let trusted = match roots {
-        None => roots_of_system()?,
-        Some(pem) => {
-            let mut trusted = RootCertStore::empty();
-            let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-            let found = found.map_err(unusable("the certificate authority cannot be read"))?;
-            if trusted.add_parsable_certificates(found).0 == 0 {
-                return Err(Error::config("the certificate authority has no certificate"));
-            }
-            trusted
-        }
+/// True if TLS itself has ended a connection, and would do so again. With TLS 1.3, a server
+/// refuses a client's certificate only after the handshake.
+pub(crate) fn is_refusal(error: &(dyn StdError + 'static), in_handshake: bool) -> bool {
+    use AlertDescription::{
+        BadCertificate, CertificateExpired, CertificateRequired, CertificateUnknown, InternalError,
+        UnknownCA,
     };
-    let builder = builder(&Arc::new(rustls::crypto::ring::default_provider()))?
-        .with_root_certificates(trusted);
-    let Some((certificate, key)) = own else { return Ok(Arc::new(builder.with_no_client_auth())) };
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&certificate).collect();
-    let chain = chain.map_err(unusable("the client certificate cannot be read"))?;
-    let key = PrivateKeyDer::from_pem_slice(&key)
-        .map_err(unusable("the key of the client certificate cannot be read"))?;
-    let config = builder.with_client_auth_cert(chain, key).map_err(|error| {
-        Error::config("the client certificate does not fit its key").caused_by(error)
-    });
-    Ok(Arc::new(config?))
+    match cause_in_tls(error) {
+        Some(rustls::Error::AlertReceived(
+            BadCertificate | CertificateExpired | CertificateRequired | CertificateUnknown
+            | UnknownCA,
+        )) => true,
+        Some(rustls::Error::AlertReceived(InternalError)) | None => false,
+        Some(_) => in_handshake,
+    }
 }
 
-/// True if `error` comes from a TLS handshake, which reports a certificate that it does not trust
-/// as invalid data.
-#[cfg(any(feature = "kubernetes", feature = "objects"))]
-pub(crate) fn is_untrusted(error: &(dyn StdError + 'static)) -> bool {
-    let mut causes = successors(Some(error), |&error| error.source());
-    causes.any(|cause| {
-        cause
-            .downcast_ref::<io::Error>()
-            .is_some_and(|cause| cause.kind() == io::ErrorKind::InvalidData)
-    })
+/// What fixes a failed handshake with one kind of store.
+pub(crate) struct Remedies {
+    /// For a certificate that is not trusted.
+    pub(crate) roots: &'static str,
+    /// For a certificate of another host.
+    pub(crate) host: &'static str,
+    /// For a server that refuses the client.
+    pub(crate) client: &'static str,
 }
 
-/// The error for a handshake that failed, with what mends it. Waiting does not.
-pub(crate) fn refused(place: &str, cause: &(dyn StdError + 'static)) -> Error {
-    refused_unless("", place, cause)
+impl Remedies {
+    /// For stores whose URL has the settings.
+    pub(crate) const IN_URL: Remedies = Remedies {
+        roots: "name the file of its roots with ?ca=, or turn verification off with ?ssl_cert_reqs=none",
+        host: "accept any name with ssl_check_hostname=false",
+        client: "add ?cert=FILE&key=FILE",
+    };
 }
 
-/// The same for a store that accepts the certificate of any host if its URL has these options.
-pub(crate) fn refused_unless(
-    any_host: &str,
-    place: &str,
-    cause: &(dyn StdError + 'static),
-) -> Error {
+/// The error for a handshake that failed, with what fixes it. Waiting does not.
+pub(crate) fn refused(remedies: &Remedies, place: &str, cause: &(dyn StdError + 'static)) -> Error {
     use CertificateError::{
         Expired, ExpiredContext, NotValidForName, NotValidForNameContext, NotValidYet,
         NotValidYetContext,
     };
-    let other = "its certificate is for another host: write a name that the certificate has";
-    let other = match any_host {
-        "" => other.to_owned(),
-        options => format!("{other}, or accept any name with {options}"),
-    };
+    let Remedies { roots, host, client } = remedies;
     let why = match cause_in_tls(cause) {
         Some(rustls::Error::InvalidCertificate(why)) => match why {
-            NotValidForName | NotValidForNameContext { .. } => other.as_str(),
+            NotValidForName | NotValidForNameContext { .. } => format!(
+                "its certificate is for another host: write a name that the certificate has, or {host}"
+            ),
             Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. } => {
-                "its certificate is not valid today"
+                "its certificate is not valid today: renew it, or set this host's clock".to_owned()
             }
-            _ => "its certificate is not trusted: name the file of its roots with ?ca=",
+            _ => format!("its certificate is not trusted: {roots}"),
         },
         Some(rustls::Error::AlertReceived(_)) => {
-            "it refuses this client, which may lack a certificate: add ?cert=FILE&key=FILE"
+            format!("it refuses this client, which may lack a certificate: {client}")
         }
-        _ => "it does not speak TLS there",
+        _ => "it does not speak TLS there".to_owned(),
     };
     let error = Error::config(format!("no TLS with {place}: {why}"));
     // Of these, rustls has only the names of its types.
@@ -219,36 +225,28 @@ pub(crate) fn read_any(bytes: &[u8]) {
 
 /// What TLS says, in an error of the system or of a driver.
 fn cause_in_tls<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Error> {
-    successors(Some(error), |&error| error.source()).find_map(|cause| {
-        let inner = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        cause.downcast_ref::<rustls::Error>().or_else(|| inner?.downcast_ref::<rustls::Error>())
+    dial::causes(error).find_map(|cause| cause.downcast_ref())
+}
+
+/// Reads the file that has `what`.
+///
+/// # Errors
+/// Config.
+pub(crate) fn read(what: &str, path: &str) -> Result<Vec<u8>, Error> {
+    file::read(path).map_err(|error: io::Error| {
+        Error::config(format!("the {what} in {path} cannot be read")).caused_by(error)
     })
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let unreadable = |error| {
-        Error::config(format!("the certificates in {} cannot be read", path.display()))
-            .caused_by(error)
-    };
-    let found = CertificateDer::pem_file_iter(path)
-        .map_err(unreadable)?
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(unreadable)?;
+fn certificates(Pem { text, origin }: Pem<'_>) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
+    let found = found.map_err(|error| {
+        Error::config(format!("the certificates in {origin} cannot be read")).caused_by(error)
+    })?;
     if found.is_empty() {
-        return Err(Error::config(format!("there is no certificate in {}", path.display())));
+        return Err(Error::config(format!("there is no certificate in {origin}")));
     }
     Ok(found)
-}
-
-/// Judges servers by the certificates in `file`.
-///
-/// # Errors
-/// Config, if the file cannot be used.
-#[cfg(feature = "etcd")]
-pub(crate) fn file_verifier(file: &str) -> Result<Arc<dyn ServerCertVerifier>, Error> {
-    let provider = rustls::crypto::ring::default_provider();
-    let trusted = certificates(Path::new(file))?;
-    Ok(Arc::new(FileVerifier::new(trusted, file, &provider, false)?))
 }
 
 /// The certificates in `file` that may sign others, since the driver for MySQL knows no other kind.
@@ -258,7 +256,7 @@ pub(crate) fn file_verifier(file: &str) -> Result<Arc<dyn ServerCertVerifier>, E
 /// Config, if the file cannot be used.
 #[cfg(feature = "mysql")]
 pub(crate) fn signers(file: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let mut found = certificates(Path::new(file))?;
+    let mut found = certificates(Pem { text: &read("certificates", file)?, origin: file })?;
     found.retain(|certificate| {
         X509::read(certificate).is_some_and(|it| it.is_authority() || it.names_issuer(&it))
     });

@@ -2,11 +2,11 @@
 
 use super::certificate::X509;
 use crate::error::Error;
+use crate::net::Verify;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-};
+use rustls::crypto::ring::default_provider;
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
@@ -14,26 +14,32 @@ use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureSc
 /// Judges by WebPKI first. It also accepts a certificate that the file itself has, one of version 1
 /// that the file's authorities have signed, and a name that is only in the subject.
 #[derive(Debug)]
-pub(super) struct FileVerifier {
+pub(super) struct CertificateVerifier {
     trusted: Vec<CertificateDer<'static>>,
     /// Those of the file that may sign others.
     authorities: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
-    /// True if the certificate may be for another host.
-    any_name: bool,
+    verify: Verify,
+    /// The name that the certificate must have, if it is not the host's.
+    pub(super) name: Option<ServerName<'static>>,
 }
 
-impl FileVerifier {
+impl CertificateVerifier {
+    /// Trusts these authorities.
+    pub(super) fn new(authorities: RootCertStore, verify: Verify) -> CertificateVerifier {
+        let algorithms = default_provider().signature_verification_algorithms;
+        CertificateVerifier { trusted: Vec::new(), authorities, algorithms, verify, name: None }
+    }
+
     /// Trusts these certificates, which are those of `file`.
     ///
     /// # Errors
     /// Config, if one of them cannot be used.
-    pub(super) fn new(
+    pub(super) fn of_file(
         trusted: Vec<CertificateDer<'static>>,
         file: &str,
-        provider: &CryptoProvider,
-        any_name: bool,
-    ) -> Result<FileVerifier, Error> {
+        verify: Verify,
+    ) -> Result<CertificateVerifier, Error> {
         let mut authorities = RootCertStore::empty();
         for certificate in &trusted {
             let unusable = || Error::config(format!("a certificate in {file} cannot be used"));
@@ -43,8 +49,7 @@ impl FileVerifier {
                 added.map_err(|error| unusable().caused_by(error))?;
             }
         }
-        let algorithms = provider.signature_verification_algorithms;
-        Ok(FileVerifier { trusted, authorities, algorithms, any_name })
+        Ok(CertificateVerifier { trusted, ..CertificateVerifier::new(authorities, verify) })
     }
 
     /// True for a certificate that WebPKI refuses for its form, and that is trusted nevertheless.
@@ -113,7 +118,7 @@ impl FileVerifier {
     }
 }
 
-impl ServerCertVerifier for FileVerifier {
+impl ServerCertVerifier for CertificateVerifier {
     fn verify_server_cert(
         &self,
         shown: &CertificateDer<'_>,
@@ -122,6 +127,9 @@ impl ServerCertVerifier for FileVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        if self.verify == Verify::Nothing {
+            return Ok(ServerCertVerified::assertion());
+        }
         let verified = ParsedCertificate::try_from(shown).and_then(|parsed| {
             let (roots, algorithms) = (&self.authorities, self.algorithms.all);
             verify_server_cert_signed_by_trust_anchor(
@@ -137,7 +145,12 @@ impl ServerCertVerifier for FileVerifier {
         {
             return Err(error);
         }
-        if self.any_name || is_for(shown, host) {
+        let host = self.name.as_ref().unwrap_or(host);
+        if self.verify == Verify::All && self.trusted.is_empty() {
+            // A public authority vouches for alternative names only.
+            verify_server_name(&ParsedCertificate::try_from(shown)?, host)?;
+        }
+        if self.verify == Verify::Chain || is_for(shown, host) {
             return Ok(ServerCertVerified::assertion());
         }
         Err(CertificateError::NotValidForName.into())

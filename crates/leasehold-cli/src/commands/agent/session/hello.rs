@@ -42,7 +42,10 @@ async fn connect(
         return Err(Error::unsupported("hello must name a version of the messages, from 1 on"));
     }
     let store = clients.join(clients.key(hello, pid)?);
-    let error = if hello.version == 1 {
+    let error = if hello.credentials.is_some() {
+        // The credentials follow in a later request.
+        None
+    } else if hello.version == 1 {
         store.attempt().await.err()
     } else {
         let error = timeout(FIRST_LOOK, store.attempt()).await.ok().and_then(Result::err);

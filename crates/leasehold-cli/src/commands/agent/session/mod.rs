@@ -4,7 +4,8 @@ mod hello;
 mod supervisor;
 
 use super::answers::{
-    AsText, BusyAnswer, ChangeNotice, GrantAnswer, LossNotice, OtherCapacity, StoreAnswer, TimeLeft,
+    AsText, BusyAnswer, ChangeNotice, CredentialsAnswer, GrantAnswer, LossNotice, OtherCapacity,
+    StoreAnswer, TimeLeft,
 };
 use super::claims::{SessionClaim, SessionClaims};
 use super::clients::StoreClients;
@@ -12,7 +13,9 @@ use super::hold::{AgentHold, LossReason};
 use super::host::ClientProcess;
 use super::lines::{Outbox, RequestReader};
 use super::link::{Connected, StoreLink};
-use super::requests::{AcquireOrder, AgentRequest, CheckOrder, OfHold, OfName, ResizeOrder};
+use super::requests::{
+    AcquireOrder, AgentRequest, CheckOrder, CredentialsOrder, OfHold, OfName, ResizeOrder,
+};
 use crate::os::now;
 use crate::output::view::{LockView, millis};
 use futures_util::future::join_all;
@@ -25,7 +28,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, watch};
-use tokio::task::spawn_local;
+use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::sleep;
 
 /// How much of a wait is left at least once the store answers, so that its first request can too.
@@ -47,6 +50,8 @@ pub struct Session {
     /// When [`Session::supervise`] runs next, unless it is woken.
     wakes_at: Cell<Instant>,
     wake: Notify,
+    /// The task of the `credentials` request that waits. A later one replaces it.
+    supplier: Cell<Option<AbortHandle>>,
 }
 
 /// What a session needs of its agent.
@@ -77,6 +82,7 @@ impl Session {
                     () = session.read(&mut input) => supervisor.abort(),
                     _ = &mut supervisor => {}
                 }
+                session.supplier.take().inspect(AbortHandle::abort);
                 session.end().await;
                 clients.leave(session.store.key());
             }
@@ -91,7 +97,11 @@ impl Session {
     ) -> (Rc<Session>, UnboundedReceiver<(u64, LostWhy)>) {
         let (losses, lost) = unbounded_channel();
         let (claims, wakes_at, wake) = (RefCell::default(), Cell::new(Instant::FAR), Notify::new());
-        (Rc::new(Session { version, store, claims, outbox, losses, wakes_at, wake }), lost)
+        let supplier = Cell::new(None);
+        (
+            Rc::new(Session { version, store, claims, outbox, losses, wakes_at, wake, supplier }),
+            lost,
+        )
     }
 
     /// Performs the client's requests until it closes the connection.
@@ -117,6 +127,7 @@ impl Session {
             AgentRequest::Check(order) => self.check(id, &order, read_at),
             AgentRequest::Downgrade(OfHold { hold }) => self.downgrade(id, hold, read_at),
             AgentRequest::Release(OfHold { hold }) => self.release(id, hold, read_at),
+            AgentRequest::Credentials(order) => self.supply(id, *order),
             AgentRequest::List => self.call(id, async |client| {
                 Ok(StoreAnswer::Locks(client.list().await?.iter().map(LockView::from).collect()))
             }),
@@ -135,6 +146,30 @@ impl Session {
                 let task = spawn_local(Rc::clone(self).watch(id, name));
                 self.claims.borrow_mut().insert(id, SessionClaim::Watches(task.abort_handle()));
             }
+        }
+    }
+
+    /// Takes a client's credentials. With `wait`, answers only once fresh ones are wanted.
+    fn supply(self: &Rc<Session>, id: u64, order: CredentialsOrder) {
+        let waits = order.wait;
+        let wanted = self.store.credentials().and_then(|supplied| {
+            let (credentials, wanted) =
+                (order.credentials(&self.store.key().store)?, supplied.wanted());
+            supplied.supply(credentials);
+            Ok(wanted)
+        });
+        match wanted {
+            Ok(mut wanted) if waits => {
+                let session = Rc::downgrade(self);
+                let task = spawn_local(async move {
+                    if let (Ok(()), Some(session)) = (wanted.changed().await, session.upgrade()) {
+                        session.outbox.answer(id, CredentialsAnswer { wanted: true });
+                    }
+                });
+                self.supplier.replace(Some(task.abort_handle())).inspect(AbortHandle::abort);
+            }
+            Ok(_) => self.outbox.answer(id, CredentialsAnswer { wanted: false }),
+            Err(error) => self.outbox.fail(id, error),
         }
     }
 
@@ -205,7 +240,7 @@ impl Session {
                 .map(|guard| (guard.resource().as_str(), AsText(guard.token())))
                 .collect(),
             capacities: self.capacities(),
-            warnings: Vec::from_iter(self.store.connected().and_then(|it| it.warning(guards))),
+            warnings: self.store.connected().map(|it| it.warnings(guards)).unwrap_or_default(),
         };
         self.outbox.answer(id, answer);
         self.claims.borrow_mut().insert(id, SessionClaim::Holds(hold));

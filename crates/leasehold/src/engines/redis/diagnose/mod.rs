@@ -15,6 +15,7 @@ use super::NAME;
 use crate::engines::redis::transport::config::{RedisOptions, Target};
 use crate::error::Error;
 use crate::finding::{Finding, Severity};
+use crate::url::{Scheme, Url};
 use crate::world::World;
 use leasehold_core::ResourceName;
 use server::{Server, words};
@@ -32,13 +33,10 @@ pub(crate) async fn diagnose(
     world: &World,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let scheme = url.split(':').next().unwrap_or_default();
-    let checked = if scheme.ends_with("+sentinel") {
-        topology::sentinel(url, world, read_only).await
-    } else if scheme.ends_with("+cluster") {
-        topology::cluster(url, world, read_only).await
-    } else {
-        one(url, world, read_only).await
+    let checked = match Url::parse(url).scheme() {
+        Some(Scheme::RedisSentinel) => topology::sentinel(url, world, read_only).await,
+        Some(Scheme::RedisCluster) => topology::cluster(url, world, read_only).await,
+        _ => one(url, world, read_only).await,
     };
     checked.map_err(|error| error.on(NAME))
 }

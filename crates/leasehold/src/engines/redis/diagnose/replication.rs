@@ -4,6 +4,7 @@ use super::server::{Denial, Server};
 use crate::engines::redis::transport::handshake::check_version;
 use crate::finding::Finding;
 use crate::finding::text;
+use crate::url::{Url, with_options};
 
 /// How many seconds a replica may be silent. Each replica reports once a second.
 const LAG_MAX: u64 = 10;
@@ -65,29 +66,17 @@ fn role(server: &Server) -> Option<Finding> {
 fn at_primary(url: &str, host: &str, port: &str) -> String {
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     let bare = text::without_user(url);
-    let there = match bare.split_once("://") {
-        Some((scheme @ ("redis" | "rediss"), rest)) => {
-            format!(
-                "{scheme}://{host}:{port}{}",
-                rest.find(['/', '?']).map_or("", |at| &rest[at..])
-            )
-        }
+    let bare = Url::parse(&bare);
+    let mut options: Vec<&str> = bare.options().collect();
+    let (scheme, path) = match bare.scheme_name() {
+        scheme @ ("redis" | "rediss") => (scheme, bare.path().to_owned()),
         // The URL of a socket has its database as an option.
         _ => {
-            let options = bare
-                .split_once('?')
-                .map_or("", |(_, options)| options)
-                .split('&')
-                .filter(|option| !option.is_empty());
-            let (database, others): (Vec<&str>, Vec<&str>) =
-                options.partition(|option| option.starts_with("db="));
-            let database: String =
-                database.iter().map(|option| option.replace("db=", "/")).collect();
-            let others =
-                if others.is_empty() { String::new() } else { format!("?{}", others.join("&")) };
-            format!("redis://{host}:{port}{database}{others}")
+            let database = options.extract_if(.., |option| option.starts_with("db="));
+            ("redis", database.map(|option| option.replace("db=", "/")).collect())
         }
     };
+    let there = with_options(&format!("{scheme}://{host}:{port}{path}"), &options);
     let hint = if text::has_secret(url) {
         "    # put the user and the password of the present URL before the host"
     } else {

@@ -35,6 +35,14 @@ impl Config {
     /// # Errors
     /// Config errors, which never repeat a password.
     pub(super) fn read(url: &str) -> Result<Config, Error> {
+        Config::read_with(url, &RedisOptions::new())
+    }
+
+    /// Like [`Config::read`], with these options for each server.
+    ///
+    /// # Errors
+    /// Those of [`Config::read`].
+    pub(super) fn read_with(url: &str, options: &RedisOptions) -> Result<Config, Error> {
         let url = clean_url(url)?;
         let mut hosts = Hosts::read(&url, "redlocks")?;
         let max_ttl = hosts.take("max_ttl")?.map_or(Ok(MAX_TTL), duration)?;
@@ -42,7 +50,7 @@ impl Config {
             hosts.names.iter().map(|host| hosts.url_of(host, hosts.path)).collect();
         let targets = urls
             .iter()
-            .map(|url| Target::read(url, &RedisOptions::new()))
+            .map(|url| Target::read(url, options))
             .collect::<Result<Vec<Target>, Error>>()?;
         check_hosts(&hosts.names, &targets)?;
         Ok(Config { targets, urls, max_ttl })

@@ -21,7 +21,7 @@ pub use config::servers;
 use super::NewsInbox;
 use super::lock::locks::Locks;
 use super::lock::registry;
-use super::transport::config::Target;
+use super::transport::config::{RedisOptions, Target};
 use super::transport::node::{CONNECT, News, Node};
 use super::transport::servers::Servers;
 use crate::engine::{
@@ -29,6 +29,7 @@ use crate::engine::{
     Request,
 };
 use crate::error::{Error, ErrorKind};
+use crate::url::CredentialSource;
 use crate::world::World;
 use config::Config;
 use futures_util::future::join_all;
@@ -99,7 +100,20 @@ impl RedlockEngine {
     /// # Cancel safety
     /// If the future is dropped, nothing stays behind.
     pub async fn connect(url: &str, context: Context) -> Result<Arc<RedlockEngine>, Error> {
-        let config = Config::read(url).map_err(|error| error.on(NAME))?;
+        RedlockEngine::connect_as(url, CredentialSource::default(), context).await
+    }
+
+    /// Like [`RedlockEngine::connect`], with credentials that replace those of the URL.
+    ///
+    /// # Errors
+    /// Those of [`RedlockEngine::connect`].
+    pub(crate) async fn connect_as(
+        url: &str,
+        credentials: CredentialSource,
+        context: Context,
+    ) -> Result<Arc<RedlockEngine>, Error> {
+        let options = RedisOptions::with_credentials(credentials);
+        let config = Config::read_with(url, &options).map_err(|error| error.on(NAME))?;
         // Its drop ends the background work, also if this future is dropped.
         let engine = Arc::new(RedlockEngine { quorum: Quorum::new(config, &context) });
         let quorum = &engine.quorum;

@@ -3,7 +3,9 @@
 use super::sentinel::Sentinels;
 use super::socket::{Connector, Stream};
 use crate::error::Error;
-use crate::url::{Scheme, is_same_option};
+use crate::net::Verify;
+use crate::url::opt_out::{has_insecure_mark, opt_out};
+use crate::url::{CredentialSource, Scheme, is_same_option};
 use leasehold_wire::Space;
 use percent_encoding::percent_decode_str;
 use std::fmt;
@@ -27,12 +29,18 @@ pub struct RedisOptions {
     #[cfg(feature = "tls")]
     tls: Option<Arc<rustls::ClientConfig>>,
     connector: Option<Connector>,
+    /// Replaces the user and the password of the URL.
+    credentials: CredentialSource,
 }
 
 impl RedisOptions {
     /// Creates options that add nothing to the URL.
     pub fn new() -> RedisOptions {
         RedisOptions::default()
+    }
+
+    pub(crate) fn with_credentials(credentials: CredentialSource) -> RedisOptions {
+        RedisOptions { credentials, ..RedisOptions::default() }
     }
 
     /// Sets the prefix of all keys (default `leasehold:`). A `?prefix=` in the URL takes
@@ -143,6 +151,8 @@ pub(crate) struct Target {
     pub(crate) address: Address,
     pub(crate) user: Option<String>,
     pub(crate) password: Option<Secret>,
+    /// Replaces both for each new connection.
+    pub(crate) credentials: CredentialSource,
     pub(crate) db: u32,
     pub(crate) space: Space,
     /// True for a node of a Cluster.
@@ -164,7 +174,8 @@ impl Target {
     /// # Errors
     /// Config errors, which list the known schemes or options.
     pub(crate) fn read(url: &str, options: &RedisOptions) -> Result<Target, Error> {
-        if crate::url::Url::parse(url).scheme() == Some(Scheme::RedisSentinel) {
+        let parts = crate::url::Url::parse(url);
+        if parts.scheme() == Some(Scheme::RedisSentinel) {
             return Sentinels::read(url, options);
         }
         if Hosts::read(url, "").is_ok_and(|hosts| hosts.names.len() > 1) {
@@ -173,10 +184,11 @@ impl Target {
             ));
         }
         // Without them, all that follows would be a path, and shown.
-        let names_host = |rest: &str| !rest.is_empty() && !rest.starts_with(['/', '?']);
-        if url.starts_with("redis")
-            && !url.starts_with("redis+unix:")
-            && url.split_once(':').is_some_and(|(_, rest)| names_host(rest))
+        let names_host = !parts.hosts().is_empty() || parts.login.is_some();
+        if parts.scheme().is_some()
+            && parts.scheme_name() != "redis+unix"
+            && !parts.has_slashes()
+            && names_host
         {
             return Err(Error::config("the URL lacks its //: write redis://HOST:PORT"));
         }
@@ -204,17 +216,33 @@ impl Target {
             None => decoded(url.path().trim_matches('/'))?,
         };
         let (user, password) = credentials(&url, &query)?;
+        if user.is_some() && password.is_none() && !options.credentials.is_set() {
+            return Err(Error::config(
+                "the URL names a user but no password; a password alone is written redis://:PASSWORD@HOST",
+            ));
+        }
+        let verify = parts.opt_out().map_or(Verify::All, |(verify, _)| verify);
         let prefix = query.get("prefix").or_else(|| options.prefix.clone());
         let space = Space::new(prefix.as_deref().unwrap_or(Space::DEFAULT_PREFIX));
         Ok(Target {
-            address: address(&url, &query, options)?,
+            address: address(&url, &Query { verify, ..query }, options)?,
             user,
             password,
+            credentials: options.credentials.clone(),
             db: database(&db)?,
             space: space.map_err(|error| Error::config(error.to_string()))?,
             in_cluster: false,
             read_only: false,
         })
+    }
+
+    /// Returns the target with the credentials for a new connection.
+    pub(crate) async fn with_current_login(&self, is_sentinel: bool) -> Target {
+        let fresh = self.credentials.current().await;
+        let fresh = if is_sentinel { fresh.and_then(|it| Some(*it.of_sentinels?)) } else { fresh };
+        let Some(fresh) = fresh else { return self.clone() };
+        let (user, password) = fresh.with_default(self.user.as_deref());
+        Target { user, password: password.map(Secret), ..self.clone() }
     }
 }
 
@@ -246,12 +274,19 @@ impl<'a> Hosts<'a> {
             return Err(Error::config(format!("the URL has an @ behind its hosts: {ESCAPES}")));
         }
         let options = url.options().map(|option| option.split_once('=').unwrap_or((option, "")));
+        let mut options: Vec<_> = options.collect();
+        // The mark is no part of a primary's name. In Redlock's path it has always ended the URL.
+        let is_marked = has_insecure_mark(path) && secure != "redlocks";
+        let path = path.split('#').next().filter(|_| is_marked).unwrap_or(path);
+        if url.opt_out().is_some_and(|(verify, _)| verify == Verify::Nothing) {
+            options.insert(0, ("skip_verify", "true"));
+        }
         Ok(Hosts {
             scheme: if url.scheme_name() == secure { "rediss" } else { "redis" },
             login: url.login,
             names: hosts.split(',').collect(),
             path,
-            options: options.collect(),
+            options,
         })
     }
 
@@ -322,7 +357,7 @@ fn over_tls(
     let own = certificate.as_deref().zip(key.as_deref());
     let config = match &options.tls {
         Some(config) => config.clone(),
-        None => crate::net::tls::client_config(ca.as_deref().into(), own)?,
+        None => crate::net::tls::client_config(ca.as_deref().into(), query.verify, own)?,
     };
     Ok(Address::Tls(host, port, config))
 }
@@ -346,11 +381,6 @@ fn credentials(url: &Url, query: &Query) -> Result<(Option<String>, Option<Secre
         Some(password) => Some(decoded(password)?),
         None => query.get("password"),
     };
-    if user.is_some() && password.is_none() {
-        return Err(Error::config(
-            "the URL names a user but no password; a password alone is written redis://:PASSWORD@HOST",
-        ));
-    }
     Ok((user, password.map(Secret)))
 }
 
@@ -374,12 +404,19 @@ fn usual_name(written: &str) -> &str {
     }
 }
 
-struct Query(Vec<(String, String)>);
+struct Query {
+    pairs: Vec<(String, String)>,
+    #[cfg_attr(not(feature = "tls"), allow(dead_code, reason = "only TLS verifies"))]
+    verify: Verify,
+}
 
 impl Query {
     fn read(url: &Url, known: &[&str]) -> Result<Query, Error> {
         let mut pairs: Vec<(String, String)> = Vec::new();
         for (written, value) in url.query_pairs() {
+            if url.scheme() == "rediss" && opt_out(&format!("{written}={value}")).is_some() {
+                continue;
+            }
             let name = usual_name(&written);
             if name == "ssl" || name == "tls" {
                 return Err(Error::config(format!(
@@ -405,11 +442,11 @@ impl Query {
             }
             pairs.push((name.to_owned(), value.into_owned()));
         }
-        Ok(Query(pairs))
+        Ok(Query { pairs, verify: Verify::All })
     }
 
     fn get(&self, name: &str) -> Option<String> {
-        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone())
+        self.pairs.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone())
     }
 }
 

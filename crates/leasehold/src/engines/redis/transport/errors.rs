@@ -117,7 +117,11 @@ impl CommandError {
             // Only the TLS handshake finds data invalid here. Waiting does not mend a certificate.
             #[cfg(feature = "tls")]
             CommandError::Unopened(cause) if cause.kind() == io::ErrorKind::InvalidData => {
-                crate::net::tls::refused(place.trim_end_matches(" (tls)"), &*cause)
+                crate::net::tls::refused(
+                    &crate::net::tls::Remedies::IN_URL,
+                    place.trim_end_matches(" (tls)"),
+                    &*cause,
+                )
             }
             CommandError::Unopened(cause) => {
                 Error::unavailable(dial::no_connection(&place, cause.kind()))

@@ -51,13 +51,15 @@ pub(crate) async fn open(
         }
     });
     let (world, on_push) = (&watch.world, &on_push);
+    let target = &target.with_current_login(false).await;
     let attempt = |address| async move {
         let connection = attach(target, watch, on_push, address).await?;
         let hands = Hands { target, connection: &connection, world, deadline };
         let handshake = hands.finish(hands.shake(subscriber).await)?;
         Ok((connection, handshake))
     };
-    first(world, addresses(target).await?.into_iter().map(attempt).collect()).await
+    let opened = first(world, addresses(target).await?.into_iter().map(attempt).collect()).await;
+    target.credentials.judge(opened)
 }
 
 /// Connects and authenticates, but chooses no database, and prepares nothing for locks. Returns the
@@ -91,6 +93,7 @@ pub(crate) async fn open_sentinel(
     on_push: OnPush,
     deadline: Instant,
 ) -> Result<Arc<Connection>, Error> {
+    let target = &target.with_current_login(true).await;
     let (connection, hello) = introduce(target, watch, on_push, deadline).await?;
     let mode = hello.as_ref().and_then(|hello| hello_field(hello, "mode"));
     if mode.is_some_and(|mode| mode != "sentinel") {

@@ -213,7 +213,8 @@ impl Sentinel {
                 let announced = Arc::clone(&all.announced);
                 let on_push = Arc::new(move |_| announced.notify_one());
                 let opened = open_sentinel(&self.target, watch, on_push, deadline).await;
-                let opened = opened.map_err(|error| self.with_its_option(error))?;
+                let opened = opened.map_err(|error| self.with_its_option(error));
+                let opened = self.target.credentials.judge(opened)?;
                 *self.connection() = Some(Arc::clone(&opened));
                 opened
             }

@@ -1,0 +1,90 @@
+//! The file of `--url-file`, which is read again for each new connection: its password may change.
+
+use crate::output::fault::Fault;
+use crate::output::stderr::print_message;
+use leasehold::url::{Url, clean_url};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// What this process has read. It has one such file at most.
+static STATE: Mutex<UrlFileState> =
+    Mutex::new(UrlFileState { first: None, last_good: None, problem: None });
+
+struct UrlFileState {
+    first: Option<String>,
+    last_good: Option<String>,
+    /// What was reported last, so that each attempt to reconnect does not repeat it.
+    problem: Option<String>,
+}
+
+fn state() -> MutexGuard<'static, UrlFileState> {
+    STATE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns the URL that the file had when this process first read it. That one names the store.
+///
+/// # Errors
+/// Bad usage, if the file has no URL.
+pub fn first_url(file: &Path) -> Result<String, Fault> {
+    let mut state = state();
+    if let Some(url) = &state.first {
+        return Ok(url.clone());
+    }
+    let wrong = |why| Fault::usage(format!("--url-file {}: {why}", file.display()));
+    Ok(state.first.insert(first_line(file).map_err(wrong)?).clone())
+}
+
+/// Returns the path under which any process can read the file again; `None` for a pipe, and for a
+/// descriptor of this process.
+pub fn lasting_path(file: &Path) -> Option<PathBuf> {
+    let is_descriptor =
+        ["/dev/stdin", "/dev/fd", "/proc/self"].iter().any(|it| file.starts_with(it));
+    // Not the canonical path: Kubernetes updates a secret by replacing a symbolic link.
+    let path = std::path::absolute(file).ok().filter(|file| file.is_file() && !is_descriptor);
+    // The keeper gets the path as JSON.
+    path.filter(|path| path.to_str().is_some())
+}
+
+/// Returns the URL in the file if only its credentials differ from `first`. Otherwise warns, and
+/// returns the last such URL.
+pub fn current_url(file: &Path, first: &str) -> String {
+    let read = first_line(file).and_then(|url| {
+        match Url::parse(&url).credentials_for(&Url::parse(first)) {
+            Some(_) => Ok(url),
+            None => {
+                Err("it now names another store or other options, which need a restart".to_owned())
+            }
+        }
+    });
+    let mut state = state();
+    match read {
+        Ok(url) => (state.last_good, state.problem) = (Some(url), None),
+        Err(problem) if state.problem.as_ref() != Some(&problem) => {
+            let file = file.display();
+            print_message(format_args!(
+                "warning: --url-file {file}: {problem}; keeping the last good URL"
+            ));
+            state.problem = Some(problem);
+        }
+        Err(_) => {}
+    }
+    state.last_good.clone().unwrap_or_else(|| first.to_owned())
+}
+
+/// More than the longest URL, so that an endless line is refused for its length.
+const LONGEST_LINE: u64 = 1 << 17;
+
+fn first_line(file: &Path) -> Result<String, String> {
+    let mut line = Vec::new();
+    let opened = File::open(file).map_err(|error| error.to_string())?;
+    let read = BufReader::new(opened.take(LONGEST_LINE)).read_until(b'\n', &mut line);
+    read.map_err(|error| error.to_string())?;
+    let line = String::from_utf8(line).map_err(|_| "its first line is not UTF-8")?;
+    let url = clean_url(&line).map_err(|error| error.to_string())?;
+    if url.is_empty() {
+        return Err("its first line is empty".into());
+    }
+    Ok(url)
+}

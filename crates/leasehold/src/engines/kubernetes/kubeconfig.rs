@@ -1,0 +1,252 @@
+//! Reads the kubeconfig files that kubectl would merge.
+
+use super::credentials::{Plugin, Secret, UserCredentials};
+use crate::error::Error;
+use crate::net::file;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use yaml_rust2::{Yaml, YamlLoader};
+
+/// The files, each with its folder.
+pub(super) struct Kubeconfig(Vec<(PathBuf, Yaml)>);
+
+/// A context, a cluster or a user, and the folder that its paths count from.
+#[derive(Clone, Copy)]
+pub(super) struct Entry<'a> {
+    folder: &'a Path,
+    fields: &'a Yaml,
+}
+
+/// What one context names.
+pub(super) struct ContextEntries<'a> {
+    pub(super) namespace: &'a str,
+    pub(super) cluster: Entry<'a>,
+    pub(super) user: Entry<'a>,
+}
+
+impl Kubeconfig {
+    /// Reads the files in the order of their precedence.
+    ///
+    /// # Errors
+    /// Config, for a file that cannot be read.
+    pub(super) fn read(files: &[PathBuf]) -> Result<Kubeconfig, Error> {
+        let mut documents = Vec::new();
+        for file in files {
+            let unusable = |error: String| {
+                let why = format!("the kubeconfig {} cannot be read: {error}", file.display());
+                Error::config(why)
+            };
+            let text = file::read_text(file).map_err(|error| unusable(error.to_string()))?;
+            let found = YamlLoader::load_from_str(text.trim_start_matches('\u{feff}'));
+            let found = found.map_err(|error| unusable(error.to_string()))?;
+            let folder = file.parent().unwrap_or(Path::new("")).to_owned();
+            documents.extend(found.into_iter().next().map(|document| (folder, document)));
+        }
+        Ok(Kubeconfig(documents))
+    }
+
+    /// Returns the context with this name, or else the current one.
+    ///
+    /// # Errors
+    /// Config, if an entry is missing.
+    pub(super) fn context(&self, name: Option<&str>) -> Result<ContextEntries<'_>, Error> {
+        let mut files = self.0.iter().map(|(folder, fields)| Entry { folder, fields });
+        let name = name.or_else(|| files.find_map(|file| file.text("current-context")));
+        let name = name.ok_or_else(|| {
+            Error::config("the kubeconfig has no current context: add ?context=, or run kubectl config use-context")
+        })?;
+        let context = self.entry("context", name)?;
+        let cluster = self.entry("cluster", context.text("cluster").unwrap_or_default())?;
+        let user = match context.text("user") {
+            Some(user) => self.entry("user", user)?,
+            None => Entry { folder: Path::new(""), fields: &Yaml::BadValue },
+        };
+        Ok(ContextEntries {
+            namespace: context.text("namespace").unwrap_or("default"),
+            cluster,
+            user,
+        })
+    }
+
+    /// The entry `kind` with this name: the first one counts.
+    fn entry(&self, kind: &str, name: &str) -> Result<Entry<'_>, Error> {
+        let found = self.0.iter().find_map(|(folder, document)| {
+            let mut entries = document[&*format!("{kind}s")].as_vec()?.iter();
+            let entry = entries.find(|entry| entry["name"].as_str() == Some(name))?;
+            Some(Entry { folder, fields: &entry[kind] })
+        });
+        found.ok_or_else(|| Error::config(format!("the kubeconfig has no {kind} {name:?}")))
+    }
+}
+
+impl<'a> Entry<'a> {
+    /// A field. As for kubectl, an empty one is absent.
+    pub(super) fn text(self, name: &'a str) -> Option<&'a str> {
+        self.fields[name].as_str().filter(|text| !text.is_empty())
+    }
+
+    /// The address of a cluster, without a slash at its end.
+    pub(super) fn server(self) -> String {
+        let server = self.text("server").unwrap_or_default().trim_end_matches('/');
+        if server.contains("://") { server.to_owned() } else { format!("https://{server}") }
+    }
+
+    /// True for a cluster whose certificate is not to be verified.
+    pub(super) fn is_insecure(self) -> bool {
+        self.fields["insecure-skip-tls-verify"].as_bool() == Some(true)
+    }
+
+    /// What it has as `NAME-data`, or in the file `NAME`.
+    ///
+    /// # Errors
+    /// Config, if that cannot be read.
+    pub(super) fn content(self, name: &str) -> Result<Option<Vec<u8>>, Error> {
+        let unusable = |error: &dyn std::fmt::Display| {
+            Error::config(format!("{name} of the kubeconfig cannot be read: {error}"))
+        };
+        if let Some(data) = self.text(&format!("{name}-data")) {
+            let data: String = data.split_whitespace().collect();
+            return BASE64_STANDARD.decode(data).map(Some).map_err(|error| unusable(&error));
+        }
+        let content = self.text(name).map(|path| file::read(self.folder.join(path)));
+        content.transpose().map_err(|error| unusable(&error))
+    }
+}
+
+impl ContextEntries<'_> {
+    /// Returns the headers by which the user acts as another one.
+    ///
+    /// # Errors
+    /// Config, for a name that HTTP cannot carry.
+    pub(super) fn impersonation(&self) -> Result<HeaderMap, Error> {
+        let user = self.user.fields;
+        let mut fields = vec![
+            ("User".to_owned(), &user["as"]),
+            ("Uid".to_owned(), &user["as-uid"]),
+            ("Group".to_owned(), &user["as-groups"]),
+        ];
+        for (key, values) in user["as-user-extra"].as_hash().into_iter().flatten() {
+            let key = utf8_percent_encode(key.as_str().unwrap_or_default(), NON_ALPHANUMERIC);
+            fields.push((format!("Extra-{key}"), values));
+        }
+        let mut headers = HeaderMap::new();
+        for (name, values) in fields {
+            for value in texts(values).filter(|value| !value.is_empty()) {
+                let name = HeaderName::try_from(format!("Impersonate-{name}")).ok();
+                let (name, value) = name.zip(HeaderValue::try_from(value).ok()).ok_or_else(|| {
+                    Error::config("the user that the kubeconfig acts as has characters that HTTP cannot carry")
+                })?;
+                headers.append(name, value);
+            }
+        }
+        Ok(headers)
+    }
+
+    /// Returns where the user's credentials come from.
+    ///
+    /// # Errors
+    /// Config and unsupported, for those that cannot be used.
+    pub(super) fn credentials(&self) -> Result<UserCredentials, Error> {
+        let user = self.user;
+        let file = user.text("tokenFile").map(|file| user.folder.join(file));
+        if let Some(file) = file.filter(|file| file.exists() || user.text("token").is_none()) {
+            return UserCredentials::in_file(file);
+        }
+        if let Some(token) = user.text("token") {
+            return Ok(UserCredentials::Fixed(Secret::bearer(token)));
+        }
+        if let Some((name, password)) = user.text("username").zip(user.text("password")) {
+            let login = BASE64_STANDARD.encode(format!("{name}:{password}"));
+            return Ok(UserCredentials::Fixed(Secret(format!("Basic {login}").into())));
+        }
+        if let Some(command) = user.fields["exec"]["command"].as_str() {
+            return Ok(UserCredentials::Plugin(Box::new(self.plugin(command)?)));
+        }
+        match &user.fields["auth-provider"] {
+            Yaml::BadValue | Yaml::Null => Ok(UserCredentials::None),
+            _ => Err(Error::unsupported(
+                "the kubeconfig has an auth-provider, which is not supported: use an exec plugin",
+            )),
+        }
+    }
+
+    fn plugin(&self, command: &str) -> Result<Plugin, Error> {
+        let exec = Entry { fields: &self.user.fields["exec"], ..self.user };
+        if exec.text("interactiveMode") == Some("Always") {
+            return Err(Error::config(format!(
+                "{command}, which the kubeconfig names, needs a terminal: log in with kubectl, and set interactiveMode: IfAvailable"
+            )));
+        }
+        let mut info = json!({
+            "apiVersion": exec.text("apiVersion").unwrap_or_default(),
+            "kind": "ExecCredential",
+            "spec": { "interactive": false },
+        });
+        if exec.fields["provideClusterInfo"].as_bool() == Some(true) {
+            info["spec"]["cluster"] = self.cluster_info()?;
+        }
+        let pairs = exec.fields["env"].as_vec().into_iter().flatten();
+        let pairs =
+            pairs.filter_map(|it| texts(&it["name"]).next().zip(texts(&it["value"]).next()));
+        let variables = pairs.chain([("KUBERNETES_EXEC_INFO".to_owned(), info.to_string())]);
+        // A command with a slash is a path that counts from the folder of the file.
+        let command =
+            if command.contains('/') { exec.folder.join(command) } else { command.into() };
+        let mut plugin =
+            Plugin::new(command, texts(&exec.fields["args"]).collect(), variables.collect());
+        plugin.install_hint = exec.text("installHint").map(str::to_owned);
+        Ok(plugin)
+    }
+
+    /// What a plugin with `provideClusterInfo` learns about the cluster.
+    fn cluster_info(&self) -> Result<Value, Error> {
+        let cluster = self.cluster;
+        let mut info = json!({ "server": cluster.server() });
+        for name in
+            ["tls-server-name", "insecure-skip-tls-verify", "proxy-url", "disable-compression"]
+        {
+            if !cluster.fields[name].is_badvalue() {
+                info[name] = as_json(&cluster.fields[name]);
+            }
+        }
+        if let Some(roots) = cluster.content("certificate-authority")? {
+            info["certificate-authority-data"] = BASE64_STANDARD.encode(roots).into();
+        }
+        let mut extensions = cluster.fields["extensions"].as_vec().into_iter().flatten();
+        let own =
+            extensions.find(|it| it["name"].as_str() == Some("client.authentication.k8s.io/exec"));
+        info["config"] = own.map_or(Value::Null, |own| as_json(&own["extension"]));
+        Ok(info)
+    }
+}
+
+/// The texts of a list, or the one of a scalar. YAML reads an unquoted `1000` as a number.
+fn texts(yaml: &Yaml) -> impl Iterator<Item = String> {
+    let all = yaml.as_vec().map_or(std::slice::from_ref(yaml), Vec::as_slice);
+    all.iter().filter_map(|item| match as_json(item) {
+        Value::Null => None,
+        Value::String(text) => Some(text),
+        other => Some(other.to_string()),
+    })
+}
+
+fn as_json(yaml: &Yaml) -> Value {
+    match yaml {
+        Yaml::String(text) => text.as_str().into(),
+        Yaml::Integer(number) => (*number).into(),
+        Yaml::Real(_) => yaml.as_f64().into(),
+        Yaml::Boolean(flag) => (*flag).into(),
+        Yaml::Array(items) => Value::Array(items.iter().map(as_json).collect()),
+        Yaml::Hash(fields) => {
+            let mut object = json!({});
+            for (name, value) in fields {
+                object[name.as_str().unwrap_or_default()] = as_json(value);
+            }
+            object
+        }
+        _ => Value::Null,
+    }
+}

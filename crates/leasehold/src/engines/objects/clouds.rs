@@ -1,0 +1,329 @@
+//! Finds the credentials of each cloud where its own tools look for them.
+
+use super::credentials::{Renewing, Source};
+use super::issuer::Issuer;
+use super::profile::Profile;
+use super::transport::{Transport, explain};
+use crate::error::Error;
+use crate::net::file;
+use crate::url::settings::StoreUrl;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, S3ConditionalPut};
+use object_store::azure::{AzureConfigKey, AzureCredential, MicrosoftAzureBuilder};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::{ObjectStore, RetryConfig};
+use reqwest::header::HeaderValue;
+use serde_json::Value;
+use std::env;
+use std::path::Path;
+use std::str::FromStr;
+use std::sync::Arc;
+
+/// What is needed to open a bucket.
+pub(super) struct Opening<'a> {
+    /// Its hosts are the name of the bucket.
+    pub(super) url: &'a StoreUrl,
+    /// The server, unless it is that of the cloud.
+    pub(super) endpoint: Option<&'a str>,
+    pub(super) transport: Transport,
+}
+
+/// An open bucket, and warnings about its settings.
+pub(super) type Opened = (Arc<dyn ObjectStore>, Vec<String>);
+
+impl Opening<'_> {
+    /// Opens a bucket of S3.
+    ///
+    /// # Errors
+    /// Config for the settings of the host, permission without credentials.
+    pub(super) fn s3(mut self) -> Result<Opened, Error> {
+        use AmazonS3ConfigKey as Key;
+
+        let builder = settings("AWS_")
+            .fold(AmazonS3Builder::new(), |it, (key, value)| it.with_config(key, value));
+        let mut builder = builder
+            .with_bucket_name(&self.url.hosts)
+            .with_conditional_put(S3ConditionalPut::ETagMatch)
+            .with_retry(no_retries());
+        if let Some(endpoint) = self.endpoint {
+            builder = builder.with_config(Key::S3Endpoint, endpoint);
+        }
+        #[cfg(feature = "_simulation")]
+        if crate::world::simulation::current().is_some() {
+            let builder = builder.with_skip_signature(true).with_http_connector(self.transport);
+            return Ok((Arc::new(builder.build().map_err(unusable)?), Vec::new()));
+        }
+        let profile = Profile::find(self.url.get("credentials"), self.url.get("profile"));
+        let has = |key| builder.get_config_value(&key).is_some();
+        let has_endpoint = has(Key::Endpoint) || has(Key::S3Endpoint);
+        // Following it now would move the locks of earlier versions.
+        let warning = profile.setting("endpoint_url").filter(|_| !has_endpoint).map(|_| {
+            "the AWS profile has an endpoint_url, but the locks are in Amazon S3: to keep them at that endpoint, add ?endpoint= to the URL of every client".to_owned()
+        });
+        let has_region = has(Key::Region) || has(Key::DefaultRegion);
+        let region = self.url.get("region").map(str::to_owned);
+        if let Some(region) = region.or_else(|| profile.setting("region").filter(|_| !has_region)) {
+            builder = builder.with_region(region);
+        }
+        let builder = self.with_aws_credentials(builder, profile)?;
+        let store = builder.with_http_connector(self.transport).build().map_err(unusable)?;
+        Ok((Arc::new(store), Vec::from_iter(warning)))
+    }
+
+    /// In the order of AWS's own tools: variables, a web identity, the files, the container's role,
+    /// the host's role.
+    fn with_aws_credentials(
+        &mut self,
+        mut builder: AmazonS3Builder,
+        profile: Profile,
+    ) -> Result<AmazonS3Builder, Error> {
+        use AmazonS3ConfigKey as Key;
+
+        let has = |key| builder.get_config_value(&key).is_some();
+        let is_named = self.url.get("credentials").or(self.url.get("profile")).is_some();
+        // The variables stand in for a profile that needs a login, as its error asks.
+        let is_exported = profile.needs_login() && profile.credential().is_err();
+        if has(Key::AccessKeyId) && (!is_named || is_exported) {
+            self.transport.has_fixed_credentials = true;
+            return Ok(builder);
+        }
+        if !is_named && is_true("AWS_SKIP_SIGNATURE") {
+            return Ok(builder);
+        }
+        if !is_named && has(Key::WebIdentityTokenFile) {
+            if !has(Key::RoleArn) {
+                return Err(Error::config("AWS_WEB_IDENTITY_TOKEN_FILE needs AWS_ROLE_ARN too"));
+            }
+        } else if let Some((file, role)) = profile.web_identity() {
+            builder = builder
+                .with_config(Key::WebIdentityTokenFile, file)
+                .with_config(Key::RoleArn, role);
+        } else if is_named || profile.has_credentials() || profile.needs_login() {
+            profile.check_exists().and_then(|()| profile.credential())?;
+            return Ok(builder.with_credentials(Arc::new(profile)));
+        } else {
+            profile.check_exists()?;
+        }
+        let (builder, issuer) = aws_role(builder, self.issuer())?;
+        let source = builder.clone().with_http_connector(issuer).build().map_err(unusable)?;
+        Ok(builder.with_credentials(self.renewing(source.credentials())))
+    }
+
+    /// Opens a bucket of Google Cloud Storage.
+    ///
+    /// # Errors
+    /// Config for the settings of the host.
+    pub(super) fn google(mut self) -> Result<Opened, Error> {
+        use GoogleConfigKey as Key;
+
+        let named = self.url.get("credentials");
+        // Pipelines use these names for the address of an account, too.
+        let plain = variable("SERVICE_ACCOUNT").map(|file| (Key::ServiceAccount, file));
+        let is_meant = |(key, value): &(Key, String)| match key {
+            Key::ServiceAccount => named.is_none() && json(value)["private_key"].is_string(),
+            Key::ServiceAccountKey => named.is_none(),
+            _ => true,
+        };
+        let settings = plain.into_iter().chain(settings("GOOGLE_")).filter(is_meant);
+        let builder = settings
+            .fold(GoogleCloudStorageBuilder::new(), |it, (key, value)| it.with_config(key, value));
+        let mut builder = builder.with_bucket_name(&self.url.hosts).with_retry(no_retries());
+        if let Some(endpoint) = self.endpoint {
+            builder = builder.with_base_url(endpoint);
+        }
+        let has = |key| builder.get_config_value(&key).is_some();
+        let has_key = has(Key::ServiceAccount) || has(Key::ServiceAccountKey);
+        // The variable of gcloud, for a login that lasts as long as one job.
+        let token = variable("CLOUDSDK_AUTH_ACCESS_TOKEN").filter(|_| named.is_none());
+        if let Some(token) = token.or_else(|| variable("GOOGLE_BEARER_TOKEN")) {
+            self.transport.has_fixed_credentials = true;
+            builder = builder.with_bearer_token(token);
+        } else {
+            if let Some(file) = google_credentials(named).filter(|_| !has_key) {
+                builder = builder.with_application_credentials(supported(file)?);
+            }
+            let source = builder.clone().with_http_connector(self.issuer()).build();
+            builder =
+                builder.with_credentials(self.renewing(source.map_err(unusable)?.credentials()));
+        }
+        let store = builder.with_http_connector(self.transport).build().map_err(unusable)?;
+        Ok((Arc::new(store), Vec::new()))
+    }
+
+    /// Opens a container of Azure Blob Storage.
+    ///
+    /// # Errors
+    /// Config for the settings of the host.
+    pub(super) fn azure(self) -> Result<Opened, Error> {
+        use AzureConfigKey as Key;
+
+        let builder = settings("AZURE_")
+            .fold(MicrosoftAzureBuilder::new(), |it, (key, value)| it.with_config(key, value));
+        // The variables of `az` have other names than those of the libraries.
+        let account = self.url.get("account").map(str::to_owned);
+        let others = [
+            (Key::AccountName, account.or_else(|| variable("AZURE_STORAGE_ACCOUNT"))),
+            (Key::AccessKey, variable("AZURE_STORAGE_KEY")),
+            (Key::MsiEndpoint, variable("IDENTITY_ENDPOINT")),
+            (Key::Endpoint, self.endpoint.map(str::to_owned)),
+        ];
+        let others = others.into_iter().filter_map(|(key, value)| Some((key, value?)));
+        let builder = others.fold(builder, |it, (key, value)| it.with_config(key, value));
+        let builder = with_connection_string(builder);
+        let builder = builder.with_container_name(&self.url.hosts).with_retry(no_retries());
+        if builder.get_config_value(&Key::AccountName).is_none() {
+            let why = "the URL names no account: add ?account=NAME, or set AZURE_STORAGE_ACCOUNT";
+            return Err(Error::config(why));
+        }
+        let source = |builder: MicrosoftAzureBuilder| -> Result<Source<AzureCredential>, Error> {
+            let store = builder.with_http_connector(self.issuer()).build().map_err(unusable)?;
+            Ok(Arc::clone(store.credentials()))
+        };
+        let usual = source(builder.clone())?;
+        // Keys and service principals take precedence over `az`, and `az` over the host's identity.
+        let credentials = if is_logged_in_to_azure() {
+            let by_program = source(builder.clone().with_use_azure_cli(true))?;
+            Renewing::apart(vec![by_program, usual], self.transport.renewal.clone())?
+        } else {
+            self.renewing(&usual)
+        };
+        let builder = builder.with_credentials(credentials).with_http_connector(self.transport);
+        Ok((Arc::new(builder.build().map_err(unusable)?), Vec::new()))
+    }
+
+    fn issuer(&self) -> Issuer {
+        let http = Arc::clone(&self.transport.http);
+        Issuer { http, authorization: None, avoids_metadata: false }
+    }
+
+    fn renewing<T: Send + Sync + 'static>(&self, source: &Source<T>) -> Source<T> {
+        let Transport { http, renewal, .. } = &self.transport;
+        Renewing::beside(Arc::clone(source), renewal.clone(), http.world())
+    }
+}
+
+/// Adds the variables for the role of a container or a host that `object_store` does not read.
+fn aws_role(
+    mut builder: AmazonS3Builder,
+    mut issuer: Issuer,
+) -> Result<(AmazonS3Builder, Issuer), Error> {
+    use AmazonS3ConfigKey as Key;
+
+    let has = |key| builder.get_config_value(&key).is_some();
+    let is_container =
+        has(Key::ContainerCredentialsFullUri) || has(Key::ContainerCredentialsRelativeUri);
+    if is_container && !has(Key::ContainerAuthorizationTokenFile) && !has(Key::WebIdentityTokenFile)
+    {
+        let token = variable("AWS_CONTAINER_AUTHORIZATION_TOKEN").unwrap_or_default();
+        let mut token = HeaderValue::try_from(token.trim()).map_err(|_| {
+            Error::config("AWS_CONTAINER_AUTHORIZATION_TOKEN has characters that HTTP cannot carry")
+        })?;
+        token.set_sensitive(true);
+        // The crate uses the container's address only with a token in a file.
+        issuer.authorization = Some(token);
+        builder = builder.with_config(Key::ContainerAuthorizationTokenFile, "/dev/null");
+    }
+    if let Some(endpoint) = variable("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
+        builder = builder.with_metadata_endpoint(endpoint.trim_end_matches('/'));
+    }
+    issuer.avoids_metadata = is_true("AWS_EC2_METADATA_DISABLED");
+    Ok((builder, issuer))
+}
+
+/// The file with Google's application default credentials, if there is one.
+fn google_credentials(named: Option<&str>) -> Option<String> {
+    let of_gcloud = || {
+        let folder = variable("CLOUDSDK_CONFIG").into_iter();
+        let folders = folder.chain(variable("HOME").map(|home| home + "/.config/gcloud"));
+        let mut files = folders.map(|folder| folder + "/application_default_credentials.json");
+        files.find(|file| Path::new(file).exists())
+    };
+    named
+        .map(str::to_owned)
+        .or_else(|| variable("GOOGLE_APPLICATION_CREDENTIALS"))
+        .or_else(of_gcloud)
+}
+
+fn supported(file: String) -> Result<String, Error> {
+    match json(&file)["type"].as_str() {
+        None | Some("service_account" | "authorized_user") => Ok(file),
+        Some(kind) => Err(Error::config(format!(
+            "the credentials in {file} are of the type {kind}, which is not supported: run export CLOUDSDK_AUTH_ACCESS_TOKEN=$(gcloud auth print-access-token)"
+        ))),
+    }
+}
+
+/// Adds what `AZURE_STORAGE_CONNECTION_STRING` has. It never leads a URL with an account elsewhere.
+fn with_connection_string(mut builder: MicrosoftAzureBuilder) -> MicrosoftAzureBuilder {
+    use AzureConfigKey as Key;
+
+    let text = variable("AZURE_STORAGE_CONNECTION_STRING").unwrap_or_default();
+    let part =
+        |name: &str| text.split(';').find_map(|it| it.trim().strip_prefix(name)?.strip_prefix('='));
+    let account = builder.get_config_value(&Key::AccountName);
+    let Some(name) =
+        part("AccountName").filter(|name| account.as_ref().is_none_or(|it| it == name))
+    else {
+        return builder;
+    };
+    let by_suffix = part("EndpointSuffix").map(|suffix| format!("https://{name}.blob.{suffix}"));
+    let endpoint = part("BlobEndpoint").or(by_suffix.as_deref()).filter(|_| account.is_none());
+    for (key, value) in [
+        (Key::AccountName, Some(name)),
+        (Key::AccessKey, part("AccountKey")),
+        (Key::SasKey, part("SharedAccessSignature")),
+        (Key::Endpoint, endpoint),
+    ] {
+        if let Some(value) = value.filter(|_| builder.get_config_value(&key).is_none()) {
+            builder = builder.with_config(key, value);
+        }
+    }
+    builder
+}
+
+/// `az logout` leaves a profile with an empty list of subscriptions behind.
+fn is_logged_in_to_azure() -> bool {
+    let folder = variable("AZURE_CONFIG_DIR").or_else(|| Some(variable("HOME")? + "/.azure"));
+    let file = folder.map(|folder| folder + "/azureProfile.json");
+    file.filter(|file| Path::new(file).exists()).is_some_and(|file| {
+        json(&file)["subscriptions"].as_array().is_none_or(|all| !all.is_empty())
+    })
+}
+
+/// The content of a JSON file; null if there is none. A pipe stays unread for its real reader.
+fn json(path: &str) -> Value {
+    let text = Path::new(path).is_file().then(|| file::read_text(path).ok()).flatten();
+    serde_json::from_str(text.unwrap_or_default().trim_start_matches('\u{feff}'))
+        .unwrap_or_default()
+}
+
+/// An empty variable counts as unset: pipelines write one for each secret that is missing.
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn is_true(name: &str) -> bool {
+    let words = ["true", "1", "on", "yes", "y"];
+    variable(name).is_some_and(|value| words.contains(&&*value.to_ascii_lowercase()))
+}
+
+/// The variables with this prefix that `object_store` knows.
+fn settings<K: FromStr>(prefix: &str) -> impl Iterator<Item = (K, String)> {
+    env::vars_os().filter_map(move |(name, _)| {
+        let name = name.to_str().filter(|name| name.starts_with(prefix))?;
+        Some((name.to_ascii_lowercase().parse().ok()?, variable(name)?))
+    })
+}
+
+/// The engine sends each request once: see the contract.
+fn no_retries() -> RetryConfig {
+    RetryConfig { max_retries: 0, ..RetryConfig::default() }
+}
+
+fn unusable(error: object_store::Error) -> Error {
+    let cause = explain(error);
+    match std::error::Error::source(&cause) {
+        // What the crate says about a setting.
+        Some(why) => Error::config(format!("the settings for this store cannot be used: {why}")),
+        None => cause,
+    }
+}

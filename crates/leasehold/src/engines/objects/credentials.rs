@@ -1,0 +1,203 @@
+//! Renews cloud credentials beside the requests, and keeps the last ones while that fails.
+//!
+//! The crate `object_store` asks for new credentials some minutes before the old ones expire, and
+//! fails each request if it gets none.
+
+use crate::error::Error;
+use crate::net::dial;
+use crate::world::World;
+use leasehold_core::Instant;
+use object_store::CredentialProvider;
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How long a renewal may take: a little less than connecting, so that the error names it.
+const LONGEST_RENEWAL: Duration = Duration::from_secs(8);
+
+/// How long a renewal delays requests if the last credentials were good within [`RECENT`].
+const SHORT_DELAY: Duration = Duration::from_millis(300);
+
+/// How long it delays them otherwise, when those may have expired.
+const LONG_DELAY: Duration = Duration::from_secs(4);
+
+const RECENT: Duration = Duration::from_secs(60);
+
+/// The pause after a renewal that has failed.
+const PAUSE: Duration = Duration::from_secs(1);
+
+pub(super) type Source<T> = Arc<dyn CredentialProvider<Credential = T>>;
+
+/// Why the credentials in use may have expired, while their renewal fails or is late.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RenewalFailure(Arc<Mutex<Option<Error>>>);
+
+impl RenewalFailure {
+    pub(super) fn get(&self) -> Option<Error> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set(&self, failure: Option<Error>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = failure;
+    }
+}
+
+/// The credentials of one client.
+pub(super) struct Renewing<T>(Arc<Renewals<T>>);
+
+struct Renewals<T> {
+    world: World,
+    /// True if the thread of `world` serves only these renewals.
+    owns_world: bool,
+    failure: RenewalFailure,
+    state: Mutex<RenewalState<T>>,
+}
+
+struct RenewalState<T> {
+    /// In the order in which they are tried. Only the first one that has worked stays.
+    sources: Vec<Source<T>>,
+    /// The last credentials, and when their source returned them last.
+    last: Option<(Arc<T>, Instant)>,
+    /// When the last renewal began. The channel closes when it is over.
+    running: Option<(Instant, watch::Receiver<()>)>,
+    failed_at: Option<Instant>,
+}
+
+impl<T: Send + Sync + 'static> Renewing<T> {
+    /// Renews on the thread of `world`.
+    pub(super) fn beside(source: Source<T>, failure: RenewalFailure, world: &World) -> Source<T> {
+        Renewing::start(vec![source], failure, world.clone(), false)
+    }
+
+    /// Renews on a thread of its own, for sources that block while they run a program.
+    ///
+    /// # Errors
+    /// Unavailable, if the system refuses a thread.
+    pub(super) fn apart(
+        sources: Vec<Source<T>>,
+        failure: RenewalFailure,
+    ) -> Result<Source<T>, Error> {
+        let world = World::with_thread("leasehold-login")
+            .map_err(|error| Error::unavailable("the system refuses a thread").caused_by(error))?;
+        Ok(Renewing::start(sources, failure, world, true))
+    }
+
+    fn start(
+        sources: Vec<Source<T>>,
+        failure: RenewalFailure,
+        world: World,
+        owns_world: bool,
+    ) -> Source<T> {
+        let state =
+            Mutex::new(RenewalState { sources, last: None, running: None, failed_at: None });
+        Arc::new(Renewing(Arc::new(Renewals { world, owns_world, failure, state })))
+    }
+}
+
+impl<T> Drop for Renewing<T> {
+    fn drop(&mut self) {
+        if self.0.owns_world {
+            self.0.world.stop();
+        }
+    }
+}
+
+impl<T: Send + Sync + 'static> Renewals<T> {
+    fn state(&self) -> MutexGuard<'_, RenewalState<T>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn current(self: &Arc<Self>) -> Result<Arc<T>, Error> {
+        if let Some((until, mut running)) = self.renewal()
+            && self.world.until(until, running.changed()).await.is_none()
+            && self.failure.get().is_none()
+        {
+            self.failure.set(Some(late()));
+        }
+        let last = self.state().last.as_ref().map(|(last, _)| Arc::clone(last));
+        last.ok_or_else(|| self.failure.get().unwrap_or_else(late))
+    }
+
+    /// Returns the running renewal, or starts one, and until when requests wait for it.
+    fn renewal(self: &Arc<Self>) -> Option<(Instant, watch::Receiver<()>)> {
+        let (now, mut state) = (self.world.now(), self.state());
+        if state.failed_at.is_some_and(|at| now.since(at) < PAUSE) {
+            return None;
+        }
+        if state.running.as_ref().is_none_or(|(_, running)| running.has_changed().is_err()) {
+            let ((is_running, running), renewals) = (watch::channel(()), Arc::clone(self));
+            state.running = Some((now, running));
+            self.world.spawn(async move {
+                renewals.renew().await;
+                drop(is_running);
+            });
+        }
+        let delay = match &state.last {
+            None => LONGEST_RENEWAL,
+            Some((_, at)) if now.since(*at) < RECENT || state.failed_at.is_some() => SHORT_DELAY,
+            Some(_) => LONG_DELAY,
+        };
+        state.running.clone().map(|(begun, running)| (begun + delay, running))
+    }
+
+    async fn renew(&self) {
+        let (sources, mut first_error) = (self.state().sources.clone(), None);
+        for source in sources {
+            let renewed = World::within(LONGEST_RENEWAL, source.get_credential()).await;
+            let error = match renewed {
+                Some(Ok(credentials)) => {
+                    let mut state = self.state();
+                    state.last = Some((credentials, self.world.now()));
+                    (state.sources, state.failed_at) = (vec![source], None);
+                    return self.failure.set(None);
+                }
+                Some(Err(error)) => explain(&error, self.state().last.is_some()),
+                None => late(),
+            };
+            first_error.get_or_insert(error);
+        }
+        self.failure.set(first_error);
+        self.state().failed_at = Some(self.world.now());
+    }
+}
+
+fn late() -> Error {
+    Error::unavailable(
+        "no credentials for the store: the service that issues them is not responding",
+    )
+}
+
+/// An error that is not that of a request comes from a file or a program. If it `has_worked`
+/// before, it may do so again.
+fn explain(error: &object_store::Error, has_worked: bool) -> Error {
+    if let Some(own) = dial::causes(error).find_map(|cause| cause.downcast_ref::<Error>()) {
+        return own.clone();
+    }
+    let why =
+        format!("no credentials for the store: {}", dial::root_cause(error).to_string().trim());
+    if has_worked { Error::unavailable(why) } else { Error::permission(why) }
+}
+
+impl<T: Send + Sync + 'static> CredentialProvider for Renewing<T> {
+    type Credential = T;
+
+    fn get_credential<'a, 'b>(
+        &'a self,
+    ) -> Pin<Box<dyn Future<Output = object_store::Result<Arc<T>>> + Send + 'b>>
+    where
+        'a: 'b,
+        Self: 'b,
+    {
+        let failed = |error| object_store::Error::Generic { store: "", source: Box::new(error) };
+        Box::pin(async move { self.0.current().await.map_err(failed) })
+    }
+}
+
+impl<T> fmt::Debug for Renewing<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Renewing").finish_non_exhaustive()
+    }
+}

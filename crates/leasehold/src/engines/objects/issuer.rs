@@ -1,0 +1,138 @@
+//! Carries the requests for credentials: to STS, an OAuth endpoint or the host's metadata service.
+
+use super::transport::between;
+use crate::error::Error;
+use crate::net::http::{self, Http};
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+};
+use reqwest::StatusCode;
+use reqwest::header::{AUTHORIZATION, HeaderValue};
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+
+/// Sends requests to the service that issues credentials. Its clock and its rate limit are not
+/// those of the store.
+#[derive(Clone, Debug)]
+pub(super) struct Issuer {
+    /// The connections of the client.
+    pub(super) http: Arc<Http>,
+    /// Replaces the header `Authorization`; an empty value removes it.
+    pub(super) authorization: Option<HeaderValue>,
+    /// True if the host's metadata service must not be asked.
+    pub(super) avoids_metadata: bool,
+}
+
+impl HttpConnector for Issuer {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+impl HttpService for Issuer {
+    fn call<'a, 'b>(
+        &'a self,
+        request: HttpRequest,
+    ) -> Pin<Box<dyn Future<Output = Result<HttpResponse, HttpError>> + Send + 'b>>
+    where
+        'a: 'b,
+        Self: 'b,
+    {
+        let failed = |error| HttpError::new(HttpErrorKind::Unknown, error);
+        Box::pin(async move { self.answer(request).await.map_err(failed) })
+    }
+}
+
+impl Issuer {
+    async fn answer(&self, mut request: HttpRequest) -> Result<HttpResponse, Error> {
+        let place = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+        let paths = ["/latest/", "/computeMetadata/", "/metadata/identity/"];
+        let is_metadata = paths.iter().any(|path| request.uri().path().contains(path));
+        if is_metadata && self.avoids_metadata {
+            return Err(without_credentials(false));
+        }
+        match &self.authorization {
+            Some(token) if token.is_empty() => request.headers_mut().remove(AUTHORIZATION),
+            Some(token) => request.headers_mut().insert(AUTHORIZATION, token.clone()),
+            None => None,
+        };
+        let response = match self.http.pool().call(request).await {
+            Ok(response) => response,
+            Err(_) if is_metadata => return Err(without_credentials(self.http.has_answered())),
+            Err(error) => {
+                let error = self.http.unanswered(&place, &*error);
+                return Err(Error::new(
+                    error.kind(),
+                    format!("no credentials from {place}: {error:?}"),
+                ));
+            }
+        };
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
+        }
+        let body = response.into_body().bytes().await.unwrap_or_default();
+        let body = String::from_utf8_lossy(&body);
+        if is_metadata && !may_pass(status, &body) {
+            return Err(without_credentials(self.http.has_answered()));
+        }
+        Err(refusal(&place, status, &body))
+    }
+}
+
+/// The error of a host that gives no credentials. If it `had` some, it may give others soon.
+fn without_credentials(had: bool) -> Error {
+    if had {
+        return Error::unavailable("this host does not renew the credentials for the store");
+    }
+    Error::permission(
+        "there are no credentials for this store: log in with the cloud's own program, or set the variables that it reads, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+    )
+}
+
+/// True for a refusal that a later request may not get. STS sends these with status 400.
+fn may_pass(status: StatusCode, body: &str) -> bool {
+    let codes =
+        ["Throttl", "RequestLimitExceeded", "IDPCommunicationError", "temporarily_unavailable"];
+    http::is_throttled(status)
+        || status.is_server_error()
+        || [StatusCode::REQUEST_TIMEOUT, StatusCode::GONE].contains(&status)
+        || codes.iter().any(|code| body.contains(code))
+}
+
+fn refusal(place: &str, status: StatusCode, body: &str) -> Error {
+    let json: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
+    let code = between(body, "Code").or(json["error"].as_str()).or(json["code"].as_str());
+    let text = ["error_description", "message"].iter().find_map(|name| json[name].as_str());
+    let text = between(body, "Message").or(text).and_then(|text| text.lines().next());
+    let why: Vec<&str> = [code.or(Some(status.as_str())), text].into_iter().flatten().collect();
+    let event = format!("no credentials from {place} ({})", why.join(": "));
+    if may_pass(status, body) {
+        return Error::unavailable(event);
+    }
+    Error::permission(format!(
+        "{event}: check the role, its trust policy and the token, or log in again"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::ErrorKind;
+
+    #[test]
+    fn a_host_that_gave_credentials_before_is_asked_again() {
+        assert_eq!(without_credentials(false).kind(), ErrorKind::Permission);
+        assert_eq!(without_credentials(true).kind(), ErrorKind::Unavailable);
+    }
+
+    #[test]
+    fn the_refusal_of_an_oauth_endpoint_is_quoted() {
+        let body = r#"{"error":"invalid_client","error_description":"Wrong secret.\r\nTrace"}"#;
+        let error = refusal("login", StatusCode::UNAUTHORIZED, body);
+        assert_eq!(error.kind(), ErrorKind::Permission);
+        assert!(error.to_string().contains("login (invalid_client: Wrong secret.)"), "{error}");
+    }
+}

@@ -1,0 +1,336 @@
+//! A user and a password apart from their URL, and the source that renews them.
+
+use super::parse::{Url, is_same_option};
+use crate::error::{Error, ErrorKind};
+use crate::world::World;
+use leasehold_core::Instant;
+use percent_encoding::percent_decode_str;
+use std::error::Error as StdError;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use std::{fmt, io};
+use tokio::sync::{oneshot, watch};
+
+/// The user and the password for a new connection to a store. `Debug` shows neither.
+///
+/// See [`ClientBuilder::credentials`](crate::ClientBuilder::credentials).
+#[derive(Clone, PartialEq, Eq)]
+pub struct Credentials {
+    /// `None` keeps the user of the URL. Empty for the store's default user.
+    pub(crate) user: Option<String>,
+    pub(crate) password: Option<Vec<u8>>,
+    /// Those of Redis sentinels. `None` keeps those of the URL.
+    pub(crate) of_sentinels: Option<Box<Credentials>>,
+}
+
+impl Credentials {
+    /// A password or token, without percent-encoding, for the user that the URL names.
+    pub fn password(password: impl Into<String>) -> Credentials {
+        Credentials { user: None, password: Some(password.into().into()), of_sentinels: None }
+    }
+
+    /// Also replaces the user.
+    #[must_use]
+    pub fn user(self, user: impl Into<String>) -> Credentials {
+        Credentials { user: Some(user.into()), ..self }
+    }
+
+    /// Returns the user and the password as text, with `user` for a user that is kept.
+    #[cfg(any(feature = "etcd", feature = "mysql", feature = "redis", feature = "zookeeper"))]
+    pub(crate) fn with_default(&self, user: Option<&str>) -> (Option<String>, Option<String>) {
+        let user = self.user.as_deref().or(user).filter(|user| !user.is_empty());
+        let password = self.password.as_deref().map(String::from_utf8_lossy);
+        (user.map(str::to_owned), password.map(Into::into))
+    }
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials").finish_non_exhaustive()
+    }
+}
+
+impl Url<'_> {
+    /// Returns the credentials in this URL, provided that they are its only difference from
+    /// `original`. `None` if it names another store, or has other TLS settings or options.
+    ///
+    /// # Examples
+    /// ```
+    /// use leasehold::url::Url;
+    ///
+    /// let original = Url::parse("rediss://app:old@cache");
+    /// assert!(Url::parse("rediss://app:new@cache:6379").credentials_for(&original).is_some());
+    /// assert!(Url::parse("redis://app:new@cache").credentials_for(&original).is_none());
+    /// ```
+    pub fn credentials_for(&self, original: &Url<'_>) -> Option<Credentials> {
+        let is_same = self.settings() == original.settings()
+            && self.database_of_user() == original.database_of_user();
+        is_same.then(|| self.credentials())
+    }
+
+    /// Returns all but the credentials, in one spelling.
+    fn settings(&self) -> (String, Vec<String>) {
+        let rest = self.without_secrets();
+        let url = Url { tail: &rest, ..*self }.split_at(None);
+        // The identity would cut the text at an `@`.
+        let bare = format!("{}{}", self.head, url.place.replace('@', "%40"));
+        let mut options: Vec<String> = url.options().map(str::to_owned).collect();
+        options.sort();
+        (Url::parse(&bare).identity(), options)
+    }
+
+    fn credentials(&self) -> Credentials {
+        let option = |name: &str| {
+            let mut pairs = self.options().filter_map(|option| option.split_once('='));
+            let (_, value) = pairs.find(|(written, _)| is_same_option(written, name))?;
+            // Only the options of a Redis socket are decoded as a form is.
+            let space = if self.scheme_name() == "redis+unix" { " " } else { "+" };
+            Some(decoded(&value.replace('+', space)))
+        };
+        let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
+        let (user, password) = self.user_and_password().unwrap_or_default();
+        let of_sentinels = Credentials {
+            user: Some(text(option("sentinel_user").unwrap_or_default())),
+            password: option("sentinel_password"),
+            of_sentinels: None,
+        };
+        Credentials {
+            user: Some(text(option("user").unwrap_or_else(|| decoded(user)))),
+            password: password.map(decoded).or_else(|| option("password")),
+            of_sentinels: Some(Box::new(of_sentinels)),
+        }
+    }
+}
+
+fn decoded(text: &str) -> Vec<u8> {
+    percent_decode_str(text).collect()
+}
+
+/// The user's function.
+pub(crate) type Provider =
+    Arc<dyn Fn() -> Result<Credentials, Box<dyn StdError + Send + Sync>> + Send + Sync>;
+
+/// How long the first connection waits for the provider.
+const FIRST_PATIENCE: Duration = Duration::from_secs(10);
+
+/// How long a later one waits, since leases run meanwhile. A later attempt gets a slower result.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+/// Connections that are opened within this time share one call.
+const FRESH: Duration = Duration::from_millis(250);
+
+/// How long refused credentials count as an outage: a store may change a password before the
+/// provider has the new one.
+const GRACE: Duration = Duration::from_secs(30);
+
+/// Supplies the credentials for each new connection. By default, those of the URL apply.
+#[derive(Clone, Default)]
+pub(crate) struct CredentialSource(Option<Arc<ProviderCalls>>);
+
+struct ProviderCalls {
+    provider: Provider,
+    world: World,
+    state: Mutex<ProviderState>,
+}
+
+#[derive(Default)]
+struct ProviderState {
+    last: Option<Credentials>,
+    /// The error of the last call, if it failed.
+    failure: Option<Error>,
+    returned_at: Option<Instant>,
+    /// Closes when the last call has returned.
+    call: Option<watch::Receiver<()>>,
+    has_connected: bool,
+    refused_since: Option<Instant>,
+}
+
+impl CredentialSource {
+    /// Calls the provider for the first time.
+    ///
+    /// # Errors
+    /// Unavailable, if it fails or takes too long.
+    pub(crate) async fn start(provider: Provider, world: &World) -> Result<Self, Error> {
+        let calls =
+            Arc::new(ProviderCalls { provider, world: world.clone(), state: Mutex::default() });
+        if calls.refreshed(FIRST_PATIENCE).await.is_some() {
+            return Ok(CredentialSource(Some(calls)));
+        }
+        let slow = || Error::unavailable("the credential provider did not return within 10 s");
+        let failure = calls.state().failure.take();
+        Err(failure.unwrap_or_else(slow))
+    }
+
+    /// Notes that the client has connected.
+    pub(crate) fn connected(&self) {
+        self.0.iter().for_each(|calls| calls.state().has_connected = true);
+    }
+}
+
+#[cfg_attr(
+    not(any(
+        feature = "etcd",
+        feature = "mysql",
+        feature = "postgres",
+        feature = "redis",
+        feature = "zookeeper"
+    )),
+    allow(dead_code, reason = "the other stores have no password")
+)]
+impl CredentialSource {
+    /// True if there is a provider.
+    #[cfg(any(feature = "etcd", feature = "redis", feature = "zookeeper"))]
+    pub(crate) fn is_set(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Returns the credentials for a new connection; `None` if those of the URL apply.
+    pub(crate) async fn current(&self) -> Option<Credentials> {
+        self.0.as_ref()?.refreshed(PATIENCE).await
+    }
+
+    /// Notes the result of a login. A refusal becomes an outage while the grace period lasts.
+    ///
+    /// # Errors
+    /// Those of `login`.
+    pub(crate) fn judge<T>(&self, login: Result<T, Error>) -> Result<T, Error> {
+        let Some(calls) = &self.0 else { return login };
+        let (now, mut state) = (calls.world.now(), calls.state());
+        match login {
+            Err(error) if error.kind() == ErrorKind::Permission && state.has_connected => {
+                let is_early = now.since(*state.refused_since.get_or_insert(now)) < GRACE;
+                let kind = if is_early { ErrorKind::Unavailable } else { ErrorKind::Permission };
+                Err(match &state.failure {
+                    Some(failure) => Error::new(kind, format!("{error}, and {failure:?}")),
+                    None => Error::new(kind, format!("{error}: supply new credentials")),
+                })
+            }
+            Ok(session) => {
+                state.refused_since = None;
+                Ok(session)
+            }
+            failed => failed,
+        }
+    }
+}
+
+impl fmt::Debug for CredentialSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CredentialSource").finish_non_exhaustive()
+    }
+}
+
+impl ProviderCalls {
+    fn state(&self) -> MutexGuard<'_, ProviderState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the last good credentials, after waiting for a call for at most `patience`.
+    async fn refreshed(self: &Arc<Self>, patience: Duration) -> Option<Credentials> {
+        if let Some(mut call) = self.call() {
+            // The caller's runtime may have no timers.
+            let (timer, is_over) = oneshot::channel::<()>();
+            self.world.spawn(async move {
+                World::within(patience, call.changed()).await;
+                drop(timer);
+            });
+            let _ = is_over.await;
+        }
+        self.state().last.clone()
+    }
+
+    /// Returns the running call, or starts one. `None` if the last result is fresh.
+    fn call(self: &Arc<Self>) -> Option<watch::Receiver<()>> {
+        let mut state = self.state();
+        if state.returned_at.is_some_and(|at| self.world.now().since(at) < FRESH) {
+            return None;
+        }
+        if state.call.as_ref().is_none_or(|call| call.has_changed().is_err()) {
+            let ((running, call), calls) = (watch::channel(()), Arc::clone(self));
+            state.call = Some(call);
+            // User code never runs on the driver's thread.
+            let started = World::thread("leasehold-credentials", move || {
+                calls.ask();
+                drop(running);
+            });
+            state.failure = started.err().map(failed).or(state.failure.take());
+        }
+        state.call.clone()
+    }
+
+    fn ask(&self) {
+        let result = (self.provider)();
+        let mut state = self.state();
+        state.returned_at = Some(self.world.now());
+        match result {
+            Ok(credentials) => (state.last, state.failure) = (Some(credentials), None),
+            Err(error) => state.failure = Some(failed(io::Error::other(error))),
+        }
+    }
+}
+
+fn failed(cause: io::Error) -> Error {
+    Error::unavailable("the credential provider has failed").caused_by(cause)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc::channel;
+
+    #[test]
+    fn only_the_credentials_of_a_url_may_change() {
+        let password = |old: &str, new: &str| {
+            let fresh = Url::parse(new).credentials_for(&Url::parse(old))?;
+            Some(String::from_utf8(fresh.password.unwrap_or_default()).unwrap())
+        };
+        for (old, new, expected) in [
+            ("redis://u:a@h", "redis://v:b%40@h:6379/0", "b@"),
+            ("rediss://:a@h?ca=x&prefix=y", "rediss://:b@h?prefix=y&ca=x", "b"),
+            ("postgres://h/d?password=a@b", "postgres://h/d?password=c@d+", "c@d+"),
+            ("redis+unix:///s?password=a", "redis+unix:///s?password=b+c", "b c"),
+        ] {
+            assert_eq!(password(old, new).as_deref(), Some(expected), "{new}");
+        }
+        for (old, new) in [
+            ("redis://:a@h", "redis://:b@other"),
+            ("redis://:a@h", "redis://:b@h/1"),
+            ("redis://:a@h", "redis://:b@h?prefix=x"),
+            ("rediss://:a@h", "redis://:b@h"),
+            ("rediss://:a@h", "rediss://:b@h?ssl_cert_reqs=none"),
+            ("rediss://:a@h", "rediss://:b@h#insecure"),
+            ("postgres://h/d?sslmode=require", "postgres://h/d"),
+            ("postgres://one/d?password=a@b", "postgres://two/d?password=a@b"),
+            ("postgres://one:a@h", "postgres://two:b@h"),
+            ("redis://u:a@h", "redis://u:truncated"),
+        ] {
+            assert_eq!(password(old, new), None, "{new}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_provider_that_hangs_or_fails_leaves_the_last_credentials_in_use() {
+        let (answer, answers) = channel::<Result<&str, &str>>();
+        let answers = Mutex::new(answers);
+        let provider: Provider =
+            Arc::new(move || Ok(Credentials::password(answers.lock().unwrap().recv()??)));
+        let world = World::with_thread("credentials").unwrap();
+        answer.send(Ok("one")).unwrap();
+        let source = CredentialSource::start(provider, &world).await.unwrap();
+        let refusal = || source.judge::<()>(Err(Error::permission("refused"))).unwrap_err();
+        assert_eq!(refusal().kind(), ErrorKind::Permission);
+        source.connected();
+
+        tokio::time::sleep(FRESH).await;
+        assert_eq!(source.current().await, Some(Credentials::password("one")));
+        answer.send(Err("the vault is sealed")).unwrap();
+        while !refusal().to_string().contains("the vault is sealed") {
+            assert_eq!(source.current().await, Some(Credentials::password("one")));
+        }
+        assert_eq!(refusal().kind(), ErrorKind::Unavailable);
+        answer.send(Ok("two")).unwrap();
+        while source.current().await != Some(Credentials::password("two")) {
+            tokio::time::sleep(FRESH).await;
+        }
+    }
+}

@@ -1,0 +1,349 @@
+//! Converts the connection strings of applications to URLs: JDBC, libpq and Go's MySQL driver.
+//!
+//! Errors never repeat the text, since it may hold a password.
+
+use super::parse::{Url, is_same_option};
+use super::redact::with_options;
+use super::scheme::Scheme;
+use crate::error::Error;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+
+const IN_LOGIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const IN_OPTION: &AsciiSet = &IN_LOGIN.remove(b'/').remove(b',').remove(b':');
+
+/// Returns the URL for a connection string; `None` if the text is none.
+///
+/// # Errors
+/// Config, for a connection string that cannot be converted.
+pub(super) fn converted(text: &str) -> Result<Option<String>, Error> {
+    match text.split_once(':') {
+        Some((api, url)) if ["jdbc", "r2dbc"].contains(&&*api.to_ascii_lowercase()) => {
+            jdbc(url).map(Some)
+        }
+        _ if is_libpq(text) => libpq(text).map(Some),
+        _ => Ok(go_dsn(text)),
+    }
+}
+
+/// Moves `?user=` and `?password=` before the host, which is where these stores read them. A login
+/// that is there already takes precedence.
+pub(super) fn with_login_first(text: &str) -> String {
+    let url = Url::parse(text);
+    let is_redis = url.scheme().is_some_and(Scheme::is_redis);
+    let reads_options = url.scheme_name() == "redis+unix"
+        || !is_redis
+            && !matches!(url.scheme(), Some(Scheme::MySql | Scheme::Etcd | Scheme::ZooKeeper));
+    // Redis clients decode their options as a form.
+    if reads_options { text.to_owned() } else { moved_login(text, is_redis) }
+}
+
+fn moved_login(text: &str, plus_is_space: bool) -> String {
+    let (bare, mark) = text.strip_suffix("#insecure").map_or((text, ""), |it| (it, "#insecure"));
+    let url = Url::parse(bare);
+    let mut options: Vec<&str> = url.options().collect();
+    let mut take = |names: &[&str]| {
+        let is_it = |option: &&str| names.iter().any(|name| has_name(option, name));
+        let (_, value) = options.remove(options.iter().position(is_it)?).split_once('=')?;
+        let value = if plus_is_space { value.replace('+', " ") } else { value.to_owned() };
+        Some(encoded(&percent_decode_str(&value).collect::<Vec<u8>>(), IN_LOGIN))
+    };
+    let (user, password) = (take(&["user", "username"]), take(&["password"]));
+    if !url.has_slashes() || user.is_none() && password.is_none() {
+        return text.to_owned();
+    }
+    let (own_user, own_password) = url.user_and_password().unwrap_or_default();
+    let user = Some(own_user).filter(|user| !user.is_empty()).or(user.as_deref());
+    let login = login(user.unwrap_or_default(), own_password.or(password.as_deref()));
+    format!("{}{login}{}{mark}", url.head, with_options(url.place, &options))
+}
+
+/// Options of JDBC and Go drivers that concern only the application's own statements and pools.
+#[rustfmt::skip]
+const OF_DRIVERS: &[&str] = &[
+    "allowOldPasswords", "assumeMinServerVersion", "autosave", "cacheResultSetMetadata",
+    "cacheServerConfiguration", "characterSetResults", "checkConnLiveness", "columnsWithAlias",
+    "connectionCollation", "connectionTimeZone", "createDatabaseIfNotExist", "currentSchema",
+    "defaultFetchSize", "elideSetAutoCommits", "enabledTLSProtocols", "failOverReadOnly",
+    "hostRecheckSeconds", "loadBalanceHosts", "loggerLevel", "maintainTimeStats",
+    "maxAllowedPacket", "maxReconnects", "nullCatalogMeansCurrent", "nullNamePatternMatchesAll",
+    "permitMysqlScheme", "preferQueryMode", "preparedStatementCacheQueries", "rejectReadOnly",
+    "sessionVariables", "sql_mode", "stringtype", "targetServerType", "time_zone", "tinyInt1isBit",
+    "tlsVersions", "transaction_isolation", "useCursorFetch", "useJDBCCompliantTimezoneShift",
+    "useLegacyDatetimeCode", "useLocalSessionState", "x-migrations-table",
+];
+
+/// Translates the options of a driver. Keeps those that it does not know, for the store to name.
+fn of_driver(options: &str) -> Vec<&str> {
+    let is = |option: &str, name: &str, value: &str| {
+        has_name(option, name) && option.to_ascii_lowercase().ends_with(value)
+    };
+    let asks_for_tls = |option: &str| {
+        ["useSSL", "requireSSL", "ssl"].iter().any(|name| is(option, name, "=true"))
+            || option == "ssl"
+    };
+    let is_dropped = |option: &str| {
+        let mut names = OF_DRIVERS.iter().chain(&["useSSL", "requireSSL"]);
+        names.any(|name| has_name(option, name)) || is(option, "verifyServerCertificate", "=true")
+    };
+    let all = || options.split('&').filter(|option| !option.is_empty());
+    let kept = all().filter(|option| !is_dropped(option) && !asks_for_tls(option));
+    let kept = kept.map(|option| match is(option, "allowCleartextPasswords", "=true") {
+        true => "enable_cleartext_plugin=true",
+        false => option,
+    });
+    all().any(asks_for_tls).then_some("ssl=true").into_iter().chain(kept).collect()
+}
+
+/// Reads what follows `jdbc:`.
+fn jdbc(text: &str) -> Result<String, Error> {
+    let (scheme, rest) = text.split_once(':').unwrap_or_default();
+    let scheme = scheme.to_ascii_lowercase();
+    let rest = match (&*scheme, rest.starts_with("//")) {
+        ("postgresql" | "mysql" | "mariadb", true) => rest.to_owned(),
+        ("postgresql", false) => format!("//localhost/{}", rest.trim_start_matches('/')),
+        _ => {
+            return Err(Error::config(
+                "this JDBC URL is not supported: write jdbc:postgresql://HOST/DATABASE, jdbc:mysql://HOST/DATABASE or jdbc:mariadb://HOST/DATABASE",
+            ));
+        }
+    };
+    let url = format!("{scheme}:{rest}");
+    let url = match Url::parse(&url).query {
+        Some(options) => with_options(&url[..url.len() - options.len() - 1], &of_driver(options)),
+        None => url,
+    };
+    refuse_split_password(&url)?;
+    Ok(moved_login(&url, true))
+}
+
+/// Refuses `?password=a&b`, since the rest of the password would be shown as an unknown option.
+///
+/// # Errors
+/// Config.
+pub(super) fn refuse_split_password(url: &str) -> Result<(), Error> {
+    let options: Vec<&str> = Url::parse(url).options().collect();
+    let is_split = |pair: &[&str]| {
+        let name = pair[0].split('=').next().unwrap_or_default().to_ascii_lowercase();
+        name.ends_with("password") && !pair[1].contains('=') && pair[1] != "prefix"
+    };
+    if options.windows(2).any(is_split) {
+        let why =
+            "the URL has an option without a name: write ? and & of a password as %3F and %26";
+        return Err(Error::config(why));
+    }
+    Ok(())
+}
+
+/// Reads `USER:PASSWORD@tcp(HOST:PORT)/DATABASE?OPTIONS`, in which the password is not encoded.
+/// Behind `mysql://`, as migration tools write it, it is.
+fn go_dsn(text: &str) -> Option<String> {
+    let (is_encoded, dsn) = text.strip_prefix("mysql://").map_or((false, text), |dsn| (true, dsn));
+    let lower = dsn.to_ascii_lowercase();
+    let url = Url::parse(&lower);
+    let is_url = url.has_slashes() || url.scheme().is_some() && url.tail.starts_with('/');
+    let mut starts = dsn.rmatch_indices('@').map(|(at, _)| at + 1).chain([0]);
+    let (start, (network, address, rest)) = starts.find_map(|start| {
+        let is_default = start > 0 && !is_encoded && url.scheme().is_none() && !url.has_slashes();
+        let default = dsn[start..].strip_prefix('/').filter(|_| is_default);
+        Some((start, go_address(&dsn[start..]).or(default.map(|rest| ("tcp", "", rest)))?))
+    })?;
+    let written = &dsn[..start.saturating_sub(1)];
+    let (user, password) = written.split_once(':').map_or((written, None), |(a, b)| (a, Some(b)));
+    // A command or the assignment of a variable is no user.
+    if is_url || user.contains([' ', '=', '"', '\'']) {
+        return None;
+    }
+    let part = |text: &str| match is_encoded {
+        true => encoded(&percent_decode_str(text).collect::<Vec<u8>>(), IN_LOGIN),
+        false => encoded(text.as_bytes(), IN_LOGIN),
+    };
+    let login = login(&part(user), password.map(part).as_deref());
+    let (database, options) = rest.split_once('?').unwrap_or((rest, ""));
+    let socket = format!("socket={}", encoded(address.as_bytes(), IN_OPTION));
+    let mut options = of_driver(options);
+    options.extend((network == "unix").then_some(&*socket));
+    let host = if network == "unix" || address.is_empty() { "localhost" } else { address };
+    Some(with_options(&format!("mysql://{login}{host}/{database}"), &options))
+}
+
+/// Splits `NETWORK(ADDRESS)/REST`.
+fn go_address(text: &str) -> Option<(&str, &str, &str)> {
+    let (network, rest) = text.split_once('(')?;
+    let (address, rest) = rest.split_once(')')?;
+    let rest = if rest.is_empty() { rest } else { rest.strip_prefix('/')? };
+    let is_network = ["tcp", "tcp4", "tcp6", "unix"].contains(&network);
+    (is_network && !address.contains('@')).then_some((network, address, rest))
+}
+
+/// True for `KEYWORD=VALUE KEYWORD=VALUE`. Other platforms separate such pairs by semicolons.
+fn is_libpq(text: &str) -> bool {
+    const KEYWORDS: &str = "application_name connect_timeout dbname host hostaddr options passfile password port sslcert sslkey sslmode sslrootcert target_session_attrs user";
+    let Some((keyword, rest)) = text.split_once('=') else { return false };
+    let value = rest.split_whitespace().next().unwrap_or_default();
+    KEYWORDS.split(' ').any(|known| known == keyword.trim_end())
+        && (keyword.trim_end() == "password" || !value.contains(';'))
+}
+
+fn libpq(text: &str) -> Result<String, Error> {
+    let mut pairs = libpq_pairs(text).ok_or_else(|| {
+        Error::config(
+            "the connection string cannot be read: write KEYWORD=VALUE with spaces in between, and a value with a space in single quotes",
+        )
+    })?;
+    let mut take = |keyword: &str| {
+        let last = pairs.extract_if(.., |(name, _)| *name == keyword).last();
+        last.map(|(_, value)| value).filter(|value| !value.is_empty())
+    };
+    let [user, password, database] = ["user", "password", "dbname"]
+        .map(|keyword| take(keyword).map(|value| encoded(value.as_bytes(), IN_LOGIN)));
+    let (host, port) = (take("host"), take("port"));
+    let is_plain = |text: &&str| text.chars().all(|c| c.is_alphanumeric() || "-._".contains(c));
+    let place = match (host.as_deref().filter(is_plain), port.as_deref()) {
+        (Some(host), None) => host.to_owned(),
+        (Some(host), Some(port)) if port.parse::<u16>().is_ok() => format!("{host}:{port}"),
+        // Sockets, IPv6 addresses and lists stay options.
+        _ => {
+            pairs.extend(host.map(|host| ("host", host)));
+            pairs.extend(port.map(|port| ("port", port)));
+            String::new()
+        }
+    };
+    let option =
+        |(name, value): &(&str, String)| format!("{name}={}", encoded(value.as_bytes(), IN_OPTION));
+    let options: Vec<String> = pairs.iter().filter(|it| !it.1.is_empty()).map(option).collect();
+    let options: Vec<&str> = options.iter().map(String::as_str).collect();
+    let login = login(&user.unwrap_or_default(), password.as_deref());
+    let database = database.unwrap_or_default();
+    Ok(with_options(&format!("postgres://{login}{place}/{database}"), &options))
+}
+
+/// Splits keywords and values. A value may be in single quotes, and a backslash escapes a character.
+fn libpq_pairs(mut text: &str) -> Option<Vec<(&str, String)>> {
+    let mut pairs = Vec::new();
+    while !text.is_empty() {
+        let (keyword, rest) = text.split_once('=')?;
+        let (keyword, rest) = (keyword.trim_end(), rest.trim_start());
+        if keyword.is_empty() || !keyword.chars().all(|c| c.is_ascii_alphabetic() || c == '_') {
+            return None;
+        }
+        let is_quoted = rest.starts_with('\'');
+        let (mut chars, mut value) = (rest[usize::from(is_quoted)..].chars(), String::new());
+        loop {
+            match chars.next() {
+                Some('\\') => value.extend(chars.next()),
+                Some('\'') if is_quoted => break,
+                Some(c) if is_quoted || !c.is_whitespace() => value.push(c),
+                None if is_quoted => return None,
+                _ => break,
+            }
+        }
+        pairs.push((keyword, value));
+        text = chars.as_str().trim_start();
+    }
+    Some(pairs)
+}
+
+fn has_name(option: &str, name: &str) -> bool {
+    is_same_option(option.split('=').next().unwrap_or_default(), name)
+}
+
+fn encoded(bytes: &[u8], set: &'static AsciiSet) -> String {
+    percent_encode(bytes, set).to_string()
+}
+
+/// Returns `USER:PASSWORD@` from encoded parts, or nothing.
+fn login(user: &str, password: Option<&str>) -> String {
+    match (user, password) {
+        (_, Some(password)) => format!("{user}:{password}@"),
+        ("", None) => String::new(),
+        (_, None) => format!("{user}@"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::url::{Url, clean_url};
+
+    #[test]
+    fn a_connection_string_becomes_the_url_of_the_same_store() {
+        for (text, url) in [
+            (
+                "jdbc:postgresql://h:1/d?user=u&password=p%40&ssl",
+                "postgresql://u:p%40@h:1/d?ssl=true",
+            ),
+            (
+                "jdbc:postgresql://h/d?currentSchema=x&password=a+b&user=u@v",
+                "postgresql://u%40v:a%20b@h/d",
+            ),
+            ("jdbc:postgresql:d", "postgresql://localhost/d"),
+            (
+                "JDBC:mysql://h:1/d?user=u&password=a@b&useSSL=false&serverTimezone=UTC",
+                "mysql://u:a%40b@h:1/d",
+            ),
+            ("jdbc:mariadb://u:p@h/d?useSSL=true&requireSSL=true", "mariadb://u:p@h/d?ssl=true"),
+            ("mysql://h/d?user=u&password=a+b", "mysql://u:a%2Bb@h/d"),
+            ("redis://h:1/2?password=a@b&protocol=3", "redis://:a%40b@h:1/2"),
+            (
+                "rediss+cluster://a,b?username=u&password=p#insecure",
+                "rediss+cluster://u:p@a,b#insecure",
+            ),
+            ("redis://u@h?password=p&prefix=x", "redis://u:p@h?prefix=x"),
+            ("etcd://h:1?user=u&password=p", "etcd://u:p@h:1"),
+            (
+                "host=h port=1 dbname=d user=u password=p sslmode=require",
+                "postgres://u:p@h:1/d?sslmode=require",
+            ),
+            (
+                "dbname = d\n password='a \\'b' host=/run/pg TimeZone=UTC",
+                "postgres://:a%20%27b@/d?host=/run/pg",
+            ),
+            ("host=a,b port=1,2 user=u password=\"p\"", "postgres://u:%22p%22@/?host=a,b&port=1,2"),
+            (
+                "u:p@/:%?@tcp(h:1)/d?parseTime=true&loc=Asia/Tokyo&tls=true",
+                "mysql://u:p%40%2F%3A%25%3F@h:1/d?tls=true",
+            ),
+            ("mysql://u:p%40@tcp(h)/d", "mysql://u:p%40@h/d"),
+            (
+                "postgres:p@unix(/run/my.sock)/d",
+                "mysql://postgres:p@localhost/d?socket=/run/my.sock",
+            ),
+            ("u:p@/d", "mysql://u:p@localhost/d"),
+            ("redis://:a@tcp(b)/c@h", "redis://:a%40tcp(b)%2Fc@h"),
+        ] {
+            assert_eq!(clean_url(text).unwrap(), url);
+            assert_eq!(clean_url(url).unwrap(), url);
+        }
+    }
+
+    #[test]
+    fn no_connection_string_shows_its_password() {
+        let forms = [
+            "jdbc:postgresql://h:1/d?user=u&password=PW&ssl=true",
+            "jdbc:mysql://h:1/d?password=PW",
+            "jdbc:mysql://h/d;user=u;password=PW",
+            "jdbc:mysql://(host=h,password=PW)/d",
+            "jdbc:sqlserver://h;password=PW",
+            "jdbc:oracle:thin:u/PW@h",
+            "redis://h:1?password=PW&db=1",
+            "redis://h:1?pwd=PW",
+            "redis+sentinel://h:1/n?password=PW",
+            "pgsql:host=h;password=PW",
+            "host=h password=PW dbname=d",
+            "password='PW' host=h",
+            "service=x password=PW",
+            "u:PW@tcp(h:1)/d",
+            "u:PW@cloudsql(a:b)/d",
+            "mysql://u:PW@tcp(h:1)/d",
+        ];
+        for form in forms {
+            for inner in ["", "@", "/", "?", "#", ":", "&", " ", "'", ";", "@tcp(", "://", ")/"] {
+                let text = form.replace("PW", &format!("QQ{inner}QQ"));
+                let shown = match clean_url(&text) {
+                    Ok(url) => Url::parse(&url).redacted() + &Url::parse(&url).title(),
+                    Err(error) => format!("{error:?}"),
+                };
+                assert!(!shown.contains("QQ"), "{text} is shown as {shown}");
+            }
+        }
+    }
+}

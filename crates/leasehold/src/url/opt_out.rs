@@ -1,0 +1,123 @@
+//! The options by which a user turns off the verification of a server's certificate.
+
+use super::parse::{Url, is_same_option};
+use crate::net::Verify;
+
+const NO: &[&str] = &["false", "f", "0", "no", "n", "off"];
+const YES: &[&str] = &["true", "t", "1", "yes", "y", "on"];
+
+/// The opt-outs of other clients: name, values in lower case, and what is still verified. None of
+/// them is a default of its client.
+const OPT_OUTS: &[(&str, &[&str], Verify)] = &[
+    ("ssl_cert_reqs", &["none", "cert_none", "ssl.cert_none", "0"], Verify::Nothing),
+    ("ssl_check_hostname", NO, Verify::Chain),
+    ("skip_verify", YES, Verify::Nothing),
+    ("insecure_skip_verify", YES, Verify::Nothing),
+    ("insecure-skip-tls-verify", YES, Verify::Nothing),
+    ("rejectUnauthorized", NO, Verify::Nothing),
+    ("verifyPeer", &["none", "false"], Verify::Nothing),
+    ("verifyPeer", &["ca"], Verify::Chain),
+    ("verifyServerCertificate", NO, Verify::Nothing),
+    ("trustServerCertificate", YES, Verify::Nothing),
+    ("sslaccept", &["accept_invalid_certs"], Verify::Nothing),
+    ("sslfactory", &["org.postgresql.ssl.nonvalidatingfactory"], Verify::Nothing),
+    ("sslmode", &["no-verify"], Verify::Nothing),
+    ("ssl", &["no-verify", "{\"rejectunauthorized\":false}"], Verify::Nothing),
+    ("tls", &["skip-verify"], Verify::Nothing),
+];
+
+/// Earlier releases dropped these three from a URL, so they are no part of a store's identity.
+const ONCE_DROPPED: [&str; 3] = ["ssl_cert_reqs", "ssl_check_hostname", "skip_verify"];
+
+/// Returns what is still verified if `NAME=VALUE` is an opt-out.
+pub(crate) fn opt_out(option: &str) -> Option<Verify> {
+    let (name, value) = option.split('#').next()?.split_once('=')?;
+    let value = percent_encoding::percent_decode_str(value).decode_utf8_lossy();
+    let value = value.to_ascii_lowercase().replace(' ', "");
+    let is_it = |(known, values, _): &&(&str, &[&str], Verify)| {
+        is_same_option(known, name) && values.contains(&&*value)
+    };
+    OPT_OUTS.iter().find(is_it).map(|(.., verify)| *verify)
+}
+
+/// True for an option that earlier releases dropped.
+pub(super) fn was_dropped(option: &str) -> bool {
+    let name = option.split('=').next().unwrap_or_default();
+    ONCE_DROPPED.iter().any(|dropped| is_same_option(dropped, name))
+}
+
+/// True if a text has the fragment `#insecure`. A fallback appends its prefix to it.
+pub(crate) fn has_insecure_mark(text: &str) -> bool {
+    let rest = text.rsplit_once("#insecure").map(|(_, rest)| rest);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['?', '&']))
+}
+
+/// True for the schemes of Redis with TLS.
+pub(super) fn is_redis_with_tls(scheme: &str) -> bool {
+    scheme.starts_with("rediss") || scheme == "redlocks"
+}
+
+impl<'a> Url<'a> {
+    /// Returns the opt-out that goes furthest, as it is written.
+    pub(crate) fn opt_out(&self) -> Option<(Verify, &'a str)> {
+        let is_marked = is_redis_with_tls(self.scheme_name())
+            && [self.place].into_iter().chain(self.query).any(has_insecure_mark);
+        let options = self.options().filter_map(|option| Some((opt_out(option)?, option)));
+        let all = options.chain(is_marked.then_some((Verify::Nothing, "#insecure")));
+        all.filter(|_| !self.is_local()).min()
+    }
+
+    /// Returns a warning if the URL turns off the verification of the server's certificate.
+    pub fn tls_warning(&self) -> Option<String> {
+        let (verify, option) = self.opt_out()?;
+        Some(match verify {
+            Verify::Chain => format!(
+                "the name in the server's certificate is not verified ({option}), so any server with a certificate from the same authority can pose as this one"
+            ),
+            _ => format!(
+                "the server's certificate is not verified ({option}), so anyone on the network path can pose as the server and read the password; to verify it, name its CA with ?ca=FILE instead"
+            ),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::url::clean_url;
+
+    #[test]
+    fn only_a_written_opt_out_counts_and_only_as_far_as_it_goes() {
+        for (url, expected) in [
+            ("rediss://h?ssl_cert_reqs=CERT_NONE", Some(Verify::Nothing)),
+            ("rediss://h?ssl_check_hostname=False", Some(Verify::Chain)),
+            ("rediss://h?ssl_check_hostname=false&skip_verify=true", Some(Verify::Nothing)),
+            ("rediss://:p@h:1/#insecure", Some(Verify::Nothing)),
+            ("rediss://h/0#insecure?prefix=x", Some(Verify::Nothing)),
+            ("rediss://h?protocol=3#insecure", Some(Verify::Nothing)),
+            ("rediss://h?password=p#insecure", Some(Verify::Nothing)),
+            ("mysql://h/d?tls=skip-verify", Some(Verify::Nothing)),
+            ("rediss://h?ssl_cert_reqs=required&ssl_check_hostname=true", None),
+            ("rediss://h?ssl_cert_reqs=optional&skip_verify=false", None),
+            ("rediss://:p#insecure@h", None),
+            ("rediss://h#insecure=false", None),
+            ("redis://h?ssl_cert_reqs=none#insecure", None),
+            ("postgres://h/d?sslmode=require", None),
+        ] {
+            let clean = clean_url(url).unwrap();
+            assert_eq!(Url::parse(&clean).opt_out().map(|(verify, _)| verify), expected, "{url}");
+        }
+    }
+
+    #[test]
+    fn an_opt_out_leaves_the_identity_of_a_store_as_released_versions_have_it() {
+        for (url, identity) in [
+            ("rediss://:p@h?ssl_cert_reqs=none", "rediss://h:6379/0"),
+            ("rediss://h/1?skip_verify=true&prefix=x", "rediss://h:6379/1?prefix=x"),
+            ("rediss://h/1?protocol=3#insecure", "rediss://h:6379/1"),
+            ("rediss://h/1#insecure", "rediss://h:6379/1#insecure"),
+        ] {
+            assert_eq!(Url::parse(&clean_url(url).unwrap()).identity(), identity);
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! A password that is rotated while one client holds a lock and another waits for it.
+
+use crate::support::scenes::until;
+use leasehold::{Client, Credentials, ErrorKind, Released};
+use leasehold_testkit::proxy::Proxy;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// Needs percent-encoding in a URL, as an IAM token does.
+const NEW: &str = "new/?=%40";
+
+/// `rotate` changes the password of `url`'s user from `right` to [`NEW`], and ends all connections.
+/// The provider learns of it only later.
+async fn locks_outlast_a_rotation(url: &str, rotate: impl FnOnce()) {
+    let password = Arc::new(Mutex::new("right"));
+    let connect = async || {
+        let password = Arc::clone(&password);
+        let provider = move || Ok(Credentials::password(*password.lock().unwrap()));
+        Client::builder().credentials(provider).connect(url).await.unwrap()
+    };
+    let (holder, waiter) = (connect().await, connect().await);
+    let lock = |client: &Client| client.mutex("a").unwrap().ttl(Duration::from_secs(60));
+    let (guard, waiting) = (lock(&holder).acquire().await.unwrap(), lock(&waiter));
+    let waiting = tokio::spawn(async move { waiting.acquire().await });
+    let waiters = async || holder.inspect("a").await.map(|lock| lock.waiters.len());
+    until("the waiter queues", async || waiters().await == Ok(1)).await;
+
+    rotate();
+    tokio::time::sleep(Duration::from_millis(700)).await;
+    if let Err(error) = waiter.inspect("a").await {
+        assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
+    }
+    *password.lock().unwrap() = NEW;
+
+    until("the holder reconnects", async || waiters().await.is_ok()).await;
+    assert_eq!(guard.release().await.unwrap(), Released::Released);
+    waiting.await.unwrap().unwrap().release().await.unwrap();
+}
+
+#[cfg(feature = "redis")]
+mod redis {
+    use super::*;
+    use leasehold_testkit::redis::RedisServer;
+
+    fn server() -> RedisServer {
+        let server = RedisServer::start();
+        server.query::<()>(&["ACL", "SETUSER", "app", "on", ">right", "~*", "&*", "+@all"]);
+        server
+    }
+
+    fn rotate(server: &RedisServer) {
+        server.query::<()>(&["ACL", "SETUSER", "app", "resetpass", &format!(">{NEW}")]);
+        server.query::<()>(&["CLIENT", "KILL", "USER", "app"]);
+    }
+
+    #[tokio::test]
+    async fn locks_on_one_server_outlast_a_rotation() {
+        let server = server();
+        let url = format!("redis://app@127.0.0.1:{}", server.port());
+        locks_outlast_a_rotation(&url, || rotate(&server)).await;
+    }
+
+    #[tokio::test]
+    async fn locks_on_a_majority_outlast_a_rotation() {
+        let servers = [server(), server(), server()];
+        let hosts = servers.each_ref().map(|it| format!("127.0.0.1:{}", it.port())).join(",");
+        let url = format!("redlock://app@{hosts}");
+        locks_outlast_a_rotation(&url, || servers.iter().for_each(rotate)).await;
+    }
+
+    #[tokio::test]
+    async fn the_first_connection_fails_with_its_provider_or_a_wrong_password() {
+        let server = server();
+        let url = format!("redis://127.0.0.1:{}", server.port());
+
+        let failing = Client::builder().credentials(|| Err("the vault is sealed".into()));
+        let error = failing.connect(&url).await.unwrap_err();
+        assert!(format!("{error:?}").ends_with("the vault is sealed"), "{error:?}");
+        let wrong = Client::builder().credentials(|| Ok(Credentials::password("x").user("app")));
+        assert_eq!(wrong.connect(&url).await.unwrap_err().kind(), ErrorKind::Permission);
+    }
+}
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn locks_in_postgres_outlast_a_rotation() {
+    let server = leasehold_testkit::postgres::PostgresServer::start();
+    server.query("CREATE ROLE app LOGIN SUPERUSER PASSWORD 'right'");
+    // SCRAM takes a debug build seconds on a busy machine.
+    server.begin_rules_with("host all app 127.0.0.1/32 password");
+    let proxy = Proxy::to(server.port());
+    locks_outlast_a_rotation(
+        &format!("postgres://app@127.0.0.1:{}/postgres", proxy.port()),
+        || {
+            server.query(&format!("ALTER ROLE app PASSWORD '{NEW}'"));
+            proxy.cut();
+        },
+    )
+    .await;
+}
+
+#[cfg(feature = "mysql")]
+#[tokio::test]
+async fn locks_in_mysql_outlast_a_rotation() {
+    let server = leasehold_testkit::mysql::MysqlServer::start();
+    server.query("CREATE DATABASE app; CREATE USER app IDENTIFIED BY 'right'");
+    server.query("GRANT ALL ON app.* TO app");
+    let proxy = Proxy::to(server.port());
+    locks_outlast_a_rotation(&format!("mysql://app@127.0.0.1:{}/app", proxy.port()), || {
+        server.query(&format!("ALTER USER app IDENTIFIED BY '{NEW}'"));
+        proxy.cut();
+    })
+    .await;
+}
+
+/// etcd needs no new connection: it invalidates the user's tokens.
+#[cfg(feature = "etcd")]
+#[tokio::test]
+async fn locks_in_etcd_outlast_a_rotation() {
+    let server = leasehold_testkit::etcd::EtcdServer::start_with(&["--bcrypt-cost=4"]);
+    server.protect("leasehold/");
+    locks_outlast_a_rotation(&format!("etcd://app@127.0.0.1:{}", server.port()), || {
+        let script = format!(
+            "echo '{NEW}' | etcdctl --endpoints 127.0.0.1:{} --user root:secret user passwd app --interactive=false",
+            server.port()
+        );
+        let mut shell = std::process::Command::new("sh");
+        let output = shell.args(["-c", &script]).env("ETCDCTL_API", "3").output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    })
+    .await;
+}
+
+/// ZooKeeper has no users: the ACL of each node names a password.
+#[cfg(feature = "zookeeper")]
+#[tokio::test]
+async fn a_holder_in_zookeeper_keeps_access_to_its_nodes_after_a_rotation() {
+    let server = leasehold_testkit::zookeeper::ZookeeperServer::start();
+    let (proxy, password) = (Proxy::to(server.port()), Arc::new(Mutex::new("right")));
+    let (current, calls) = (Arc::clone(&password), Arc::new(Mutex::new(Vec::new())));
+    let supplied = Arc::clone(&calls);
+    let builder = Client::builder().credentials(move || {
+        let password = *current.lock().unwrap();
+        supplied.lock().unwrap().push(password);
+        Ok(Credentials::password(password))
+    });
+    let client = builder.connect(&format!("zookeeper://app@127.0.0.1:{}", proxy.port())).await;
+    let client = client.unwrap();
+    let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(60));
+    let guard = lock.acquire().await.unwrap();
+
+    *password.lock().unwrap() = NEW;
+    until("the new password is used", async || {
+        proxy.cut();
+        calls.lock().unwrap().contains(&NEW)
+    })
+    .await;
+
+    until("the holder reconnects", async || client.inspect("a").await.is_ok()).await;
+    assert_eq!(guard.release().await.unwrap(), Released::Released);
+}

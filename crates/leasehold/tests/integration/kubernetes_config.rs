@@ -1,0 +1,140 @@
+//! The forms of a kubeconfig that kubectl accepts, and its permanent mistakes, on a real API server.
+#![cfg(feature = "kubernetes")]
+
+use crate::support::scenes::{acquire, refused};
+use leasehold::{Client, ErrorKind};
+use leasehold_testkit::kubernetes::KubeServer;
+use leasehold_testkit::process::Folder;
+use std::io::{self, BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
+use std::process::Command;
+use std::{fs, thread};
+
+/// A CA, a server's certificate for `api.internal` alone, and a client's of version 1.
+const CERTIFICATES: &str = "
+    key='-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
+    sign='openssl x509 -req -days 2 -CA ca.crt -CAkey ca.key -CAcreateserial'
+    openssl req -x509 $key -days 2 -subj /CN=ca -keyout ca.key -out ca.crt
+    openssl req -x509 $key -days 2 -subj /CN=other -keyout other.key -out other.crt
+    echo subjectAltName=DNS:api.internal > ext
+    openssl req $key -subj /CN=api -keyout server.key | $sign -extfile ext -out server.crt
+    openssl req $key -subj /O=system:masters/CN=me -keyout me.key | $sign -out me.crt";
+
+const TRUSTED: &str = "certificate-authority: ca.crt, tls-server-name: api.internal";
+
+struct Scene {
+    folder: Folder,
+    server: KubeServer,
+}
+
+impl Scene {
+    fn start() -> Scene {
+        let folder = Folder::new();
+        let mut shell = Command::new("sh");
+        let made = shell.args(["-ec", CERTIFICATES]).current_dir(&*folder).output().unwrap();
+        assert!(made.status.success(), "{made:?}");
+        let option = |name: &str, file: &str| format!("--{name}={}", folder.join(file).display());
+        let server = KubeServer::start_with(vec![
+            option("client-ca-file", "ca.crt"),
+            option("tls-cert-file", "server.crt"),
+            option("tls-private-key-file", "server.key"),
+        ]);
+        Scene { folder, server }
+    }
+
+    /// Returns the URL of two files, of which the first has an empty current context.
+    fn url(&self, cluster: &str, user: &str) -> String {
+        let [first, second] = ["first", "second"].map(|name| self.folder.join(name));
+        fs::write(&first, "current-context: ''").unwrap();
+        let server = format!("server: 'https://127.0.0.1:{}'", self.server.port());
+        let text = format!(
+            "current-context: c\ncontexts: [{{name: c, context: {{cluster: c, user: u}}}}]\nclusters: [{{name: c, cluster: {{{server}, {cluster}}}}}]\nusers: [{{name: u, user: {{{user}}}}}]"
+        );
+        fs::write(&second, text).unwrap();
+        format!("kubernetes:?kubeconfig={}:{}", first.display(), second.display())
+    }
+
+    /// Returns a user whose plugin runs `script`, and then prints `status`.
+    fn plugin(&self, name: &str, script: &str, status: serde_json::Value) -> String {
+        let (file, printed) = (self.folder.join(name), serde_json::json!({ "status": status }));
+        fs::write(&file, format!("{script}\ncat <<'END'\n{printed}\nEND\n")).unwrap();
+        format!("exec: {{command: sh, args: [{}], provideClusterInfo: true}}", file.display())
+    }
+}
+
+/// Starts a proxy that leads every `CONNECT` to a port. Reports each one.
+fn proxy_to(port: u16) -> (u16, std::sync::mpsc::Receiver<String>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (own, (report, requests)) =
+        (listener.local_addr().unwrap().port(), std::sync::mpsc::channel());
+    thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let lines = BufReader::new(&client).lines().map_while(Result::ok);
+            let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+            let _ = report.send(head.join("\n"));
+            let mut server = TcpStream::connect(("127.0.0.1", port)).unwrap();
+            let _ = client.write_all(b"HTTP/1.1 200 OK\r\n\r\n");
+            let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+            thread::spawn(move || io::copy(&mut from, &mut to));
+            thread::spawn(move || io::copy(&mut client, &mut server));
+        }
+    });
+    (own, requests)
+}
+
+#[tokio::test]
+async fn a_kubeconfig_works_as_for_kubectl_or_fails_at_once_with_the_remedy() {
+    let scene = Scene::start();
+    let text = |file: &str| fs::read_to_string(scene.folder.join(file)).unwrap();
+    let own = serde_json::json!({ "clientCertificateData": text("me.crt"), "clientKeyData": text("me.key") });
+    let needs_info = "echo \"$KUBERNETES_EXEC_INFO\" | grep -q 'server\":\"https' || exit 127";
+    let (proxy, connects) = proxy_to(scene.server.port());
+    let by_proxy = format!("{TRUSTED}, proxy-url: 'http://127.0.0.1:{proxy}'");
+
+    for (cluster, user, warnings) in [
+        (TRUSTED, "client-certificate: me.crt, client-key: me.key, token: ''", 0),
+        (TRUSTED, &scene.plugin("certificate", "", own), 0),
+        (TRUSTED, &scene.plugin("info", needs_info, serde_json::json!({ "token": "admin" })), 0),
+        (
+            TRUSTED,
+            "token: admin, as: someone, as-groups: ['system:masters'], as-user-extra: {a/b: [c]}",
+            0,
+        ),
+        (&by_proxy, "token: admin", 0),
+        ("insecure-skip-tls-verify: true", "token: admin", 1),
+    ] {
+        let client = Client::connect(&scene.url(cluster, user)).await;
+        let client = client.unwrap_or_else(|error| panic!("{cluster}; {user}: {error:?}"));
+        acquire(&client, "a").await.release().await.unwrap();
+        assert_eq!(client.warnings().len(), warnings, "{cluster}");
+    }
+    assert!(connects.try_recv().unwrap().starts_with("CONNECT 127.0.0.1:"));
+
+    let untrusted = "certificate-authority: other.crt, tls-server-name: api.internal";
+    for (cluster, user, kind, words) in [
+        (TRUSTED, "token: admin, as: nobody", ErrorKind::Permission, "may not do that"),
+        (untrusted, "token: admin", ErrorKind::Config, "set certificate-authority"),
+        ("certificate-authority: ca.crt", "token: admin", ErrorKind::Config, "set tls-server-name"),
+        (
+            TRUSTED,
+            "exec: {command: no-such-plugin, installHint: ask us}",
+            ErrorKind::Config,
+            "ask us",
+        ),
+        (TRUSTED, "exec: {command: 'true'}", ErrorKind::Config, "printed no ExecCredential"),
+        (TRUSTED, "tokenFile: missing", ErrorKind::Config, "missing cannot be read"),
+    ] {
+        let (found, message) = refused(&scene.url(cluster, user)).await;
+        assert!(found == kind && message.contains(words), "{cluster}; {user}: {message}");
+    }
+    let bucket = scene.folder.join("aws");
+    fs::write(&bucket, "[default]\naws_access_key_id=k\naws_secret_access_key=s").unwrap();
+    if cfg!(feature = "objects") {
+        let (port, bucket, ca) =
+            (scene.server.port(), bucket.display(), scene.folder.join("other.crt"));
+        let url =
+            format!("s3://b?endpoint=127.0.0.1:{port}&credentials={bucket}&ca={}", ca.display());
+        let (kind, message) = refused(&url).await;
+        assert!(kind == ErrorKind::Config && message.contains("is not trusted"), "{message}");
+    }
+}
