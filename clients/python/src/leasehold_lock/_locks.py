@@ -10,6 +10,7 @@ from urllib.parse import quote
 from . import _flows as flows
 from ._agent import Agent
 from ._claims import LockInfo
+from ._credentials import CredentialProvider
 from ._election import Election
 from ._errors import InvalidRequest
 from ._lock import Lock, Scope
@@ -22,8 +23,10 @@ from ._threads import run
 class Locks:
     """The locks of one store. Threads, event loops and forked children may share it."""
 
-    def __init__(self, agent: Agent, hello: Message) -> None:
-        self._pool = Pool(agent, hello)
+    def __init__(
+        self, agent: Agent, hello: Message, credentials: CredentialProvider | None = None
+    ) -> None:
+        self._pool = Pool(agent, hello, credentials)
         self._scope = Scope(self._pool)
 
     def lock(self, name: str, **terms: Unpack[Terms]) -> Lock:
@@ -102,7 +105,7 @@ class Locks:
         self.close()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _again, (self._pool.agent.path, self._pool.hello)
+        return _again, (self._pool.agent.path, self._pool.hello, self._pool.credentials)
 
     def _ask(self, verb: str, message: Message) -> Message:
         return run(flows.ask(self._pool, self._pool.for_thread, verb, message))
@@ -114,6 +117,7 @@ def connect(
     fallback: str | None = None,
     label: str | None = None,
     agent: str | None = None,
+    credentials: CredentialProvider | None = None,
 ) -> Locks:
     """Return the locks in the store that `url` names, such as redis://HOST.
 
@@ -122,6 +126,10 @@ def connect(
     list` shows `label` to others. `agent` is the socket of an agent that several processes share;
     default: LEASEHOLD_AGENT, or else an agent of this process. Nothing is connected before the
     first lock.
+
+    `credentials` returns a password, or `(user, password)`, that replaces the URL's. A background
+    thread calls it for each new connection to the store: use it for rotated passwords and IAM
+    tokens.
     """
     url = url or os.environ.get("LEASEHOLD_URL") or url
     if url == "":
@@ -133,11 +141,14 @@ def connect(
     return _again(
         agent and os.path.abspath(agent),
         {key: value for key, value in hello.items() if value},
+        credentials,
     )
 
 
-def _again(path: str | None, hello: Message) -> Locks:
-    return Locks(Agent(path) if path else own_agent, hello)
+def _again(
+    path: str | None, hello: Message, credentials: CredentialProvider | None = None
+) -> Locks:
+    return Locks(Agent(path) if path else own_agent, hello, credentials)
 
 
 def _whole(url: str) -> str:

@@ -15,6 +15,7 @@ from . import _agent
 from ._agent import Agent, new_mutex
 from ._claims import LockInfo
 from ._connection import Connection
+from ._credentials import CredentialProvider, Supplier
 from ._errors import LockError
 from ._protocol import NEWEST_VERSION, Message, log
 from ._tasks import LoopConnection
@@ -35,8 +36,10 @@ class Lookup:
 class Pool:
     """The connections to one store, through one agent. They are opened when first needed."""
 
-    def __init__(self, agent: Agent, hello: Message) -> None:
-        self.agent, self.hello = agent, hello
+    def __init__(
+        self, agent: Agent, hello: Message, credentials: CredentialProvider | None = None
+    ) -> None:
+        self.agent, self.hello, self.credentials = agent, hello, credentials
         self.has_seen_store = False
         """Whether the store has ever answered."""
         self.is_dropped = False
@@ -44,7 +47,7 @@ class Pool:
         _pools.add(self)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _again, (self.agent.path, self.hello)
+        return _again, (self.agent.path, self.hello, self.credentials)
 
     def _reset(self) -> None:
         self._mutex = new_mutex()
@@ -53,6 +56,11 @@ class Pool:
         self._shared: ThreadConnection | None = None
         self.loops: dict[asyncio.AbstractEventLoop, LoopConnection] = {}
         self.lookups: dict[str, Lookup] = {}
+        self._supplier: Supplier | None = None
+        self._supplier_id: Message = {}
+        if self.credentials:
+            self._supplier = Supplier(self.credentials, self._connect)
+            self._supplier_id = {"credentials": os.urandom(16).hex()}
 
     def for_thread(self) -> Connection:
         """Return a connection for a blocking request. Pass it to `give_back` afterwards."""
@@ -96,6 +104,8 @@ class Pool:
             connection = LoopConnection(self.agent, self._greeting(), _on_hello)
             _connections.add(connection)
             self.loops[loop] = connection
+            if self._supplier:
+                self._supplier.serve(connection)
             # Afterwards, since the agent exits with its last connection.
             for old, unused in list(self.loops.items()):
                 if old.is_closed():
@@ -107,6 +117,12 @@ class Pool:
         """Return a new connection, which the caller closes."""
         if _pid != os.getpid():
             _after_fork()
+        connection = self._connect()
+        if self._supplier:
+            self._supplier.serve(connection)
+        return connection
+
+    def _connect(self) -> ThreadConnection:
         connection = ThreadConnection(self.agent, self._greeting(), _on_hello)
         _connections.add(connection)
         return connection
@@ -117,7 +133,8 @@ class Pool:
         program = "python" if name in ("", "-c", "-m") else name
         if not self.agent.path and "url" not in self.hello and not os.getenv("LEASEHOLD_URL"):
             warn_of_default_store()  # an agent of version 1 would not say so
-        return {**self.hello, "version": NEWEST_VERSION, "pid": os.getpid(), "program": program}
+        own = {"version": NEWEST_VERSION, "pid": os.getpid(), "program": program}
+        return {**self.hello, **self._supplier_id, **own}
 
     def give_back(self, connection: Connection) -> None:
         """Take a connection back after a request or a hold."""
@@ -157,8 +174,8 @@ class Pool:
                 connection.retire()
 
 
-def _again(path: str | None, hello: Message) -> Pool:
-    return Pool(Agent(path) if path else own_agent, hello)
+def _again(path: str | None, hello: Message, credentials: CredentialProvider | None = None) -> Pool:
+    return Pool(Agent(path) if path else own_agent, hello, credentials)
 
 
 def _on_hello(answer: Message) -> None:

@@ -39,7 +39,7 @@ def run(flow: Flow[T]) -> T:
         raise
 
 
-def _start_thread(work: Callable[[], None]) -> None:
+def start_thread(work: Callable[[], None]) -> None:
     """Start a thread, or under monkey patches a greenlet."""
     # Not `threading.Thread`, which fails if it is a greenlet that ends in a forked child.
     start = _thread.start_new_thread
@@ -67,7 +67,7 @@ class ThreadConnection(Connection):
         with self.mutex:
             if self.has_reader or self.ended:
                 return
-        _start_thread(self._serve)
+        start_thread(self._serve)
 
     def _serve(self) -> None:
         with self.mutex:

@@ -6,6 +6,7 @@ redis-py with the same name. `docs/clients/python.md` lists the differences.
 
 from __future__ import annotations
 
+import inspect
 import math
 import sys
 import time
@@ -19,6 +20,7 @@ from redis import exceptions
 from redis.connection import SSLConnection, UnixDomainSocketConnection
 
 from .. import connect
+from .._credentials import CredentialProvider
 from .._errors import InvalidRequest, Lost, PermissionDenied, Unavailable
 from .._flows import Acquisition
 from .._held import release
@@ -111,7 +113,8 @@ class Lock(_Base):
     def _acquire(self, key: tuple[str, str], terms: Terms) -> bool:
         name = key[1]
         request = {"name": name, **fields(terms)}
-        pool = _locks(key[0])._pool
+        provider = _options(self.redis).get("credential_provider")
+        pool = _locks(key[0], provider and provider.get_credentials)._pool
         # One connection for all: many programs never release their locks, and let them expire.
         acquisition = Acquisition(pool, pool.shared, name, request)
         try:
@@ -278,9 +281,16 @@ def _warn(what: str) -> None:
 
 
 @lru_cache  # the password of a credential provider changes, and thereby the URL
-def _locks(url: str) -> Locks:
+def _locks(url: str, credentials: CredentialProvider | None = None) -> Locks:
     # With a fall-back, the locks would have other keys than those of redis-py.
-    return connect(url, fallback="none")
+    return connect(url, fallback="none", credentials=credentials)
+
+
+def _options(client: Any) -> dict[str, Any]:
+    """Return the options with which a client of redis-py connects."""
+    owner = client.nodes_manager if hasattr(client, "nodes_manager") else client.connection_pool
+    options: dict[str, Any] = owner.connection_kwargs
+    return options
 
 
 def url_of(client: Any) -> str:
@@ -320,7 +330,21 @@ def _url(kind: str, hosts: list[str], options: dict[str, Any], path: str) -> str
     for key, option in _FILES.items():
         if has_tls and options.get(option):
             query += f"&{key}={quote(options[option])}"
+    query += _opt_out(options) if has_tls else ""
     return f"redis{'s' * has_tls}{kind}://{login}{','.join(hosts)}/{path}?{query}"
+
+
+def _opt_out(options: dict[str, Any]) -> str:
+    """Return the option for a TLS opt-out that the application wrote. A default is none."""
+    if options.get("ssl_cert_reqs", "required") in (None, 0, "none"):
+        return "&ssl_cert_reqs=none"
+    # `Redis()` passes on all its defaults, `from_url` none. Before redis-py 6, this one was false.
+    default = inspect.signature(SSLConnection).parameters.get("ssl_check_hostname")
+    is_written = "ssl_ocsp_context" not in options or (
+        default is not None and default.default is True
+    )
+    is_off = options.get("ssl_check_hostname") is False
+    return "&ssl_check_hostname=false" if is_off and is_written else ""
 
 
 def _login(prefix: str, options: dict[str, Any]) -> str:

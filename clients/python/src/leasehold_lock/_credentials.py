@@ -1,0 +1,77 @@
+"""Supplies the agent with fresh credentials whenever it connects to the store."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable
+from math import inf
+
+from ._agent import new_mutex
+from ._connection import LONGEST_SLEEP, Call, Connection
+from ._errors import LockError, NoAgent
+from ._protocol import Message, encode, log, now
+from ._threads import start_thread
+
+CredentialProvider = Callable[[], "str | tuple[str] | tuple[str, str]"]
+"""Returns a password or token, or a user and a password."""
+
+
+class Supplier:
+    """Calls a provider on a background thread, for as long as its pool has a connection."""
+
+    def __init__(self, provider: CredentialProvider, connect: Callable[[], Connection]) -> None:
+        self._provider, self._connect = provider, connect
+        self._mutex = new_mutex()
+        self._served: weakref.WeakSet[Connection] = weakref.WeakSet()
+        self._own: Connection | None = None
+        self._last_failure = ""
+
+    def serve(self, connection: Connection) -> None:
+        """See that the agent of this connection can get credentials."""
+        with self._mutex:
+            self._served.add(connection)
+            if self._own:
+                self._own.read()  # its agent may have exited
+            if self._own and not self._own.ended:
+                return
+            own = self._own = self._connect()
+        start_thread(lambda: self._supply(own))
+
+    def _supply(self, own: Connection) -> None:
+        try:
+            while not own.ended:
+                call = own.send(Call(own, inf), "credentials", self._fetch())
+                while not call.is_done:
+                    call.until = now() + LONGEST_SLEEP
+                    own.wait(call)
+                    self._close_if_unused(own)
+                call.result()
+        except LockError as error:
+            if not isinstance(error, NoAgent):
+                log.warning("the agent takes no credentials: %s", error)
+        finally:
+            own.close()
+
+    def _close_if_unused(self, own: Connection) -> None:
+        with self._mutex:
+            if all(connection.ended for connection in self._served):
+                own.close()
+
+    def _fetch(self) -> str:
+        """Return the fields of a request. Without a password, the agent keeps the last one."""
+        try:
+            fields = encode({**_fields(self._provider()), "wait": True})
+        except Exception as error:
+            if repr(error) != self._last_failure:
+                log.warning("the credential provider has failed", exc_info=True)
+            self._last_failure = repr(error)
+            return encode({"wait": True})
+        self._last_failure = ""
+        return fields
+
+
+def _fields(result: object) -> Message:
+    parts = list(result) if isinstance(result, tuple | list) else [result]
+    if len(parts) not in (1, 2) or not all(isinstance(part, str) for part in parts):
+        raise TypeError("a credential provider returns a password, or (user, password), as str")
+    return dict(zip(("password", "user"), reversed(parts), strict=False))
