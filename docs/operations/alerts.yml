@@ -10,7 +10,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} lost locks ({{ $labels.cause }})"
-          description: "A lease ended without a release, so that two may have been at work. See docs/operations/on-call.md, 'Why was it lost?'."
+          description: "A lock was lost without a release, so two holders may have overlapped. See docs/operations/on-call.md, 'Why a lock was lost'."
       - alert: LeaseholdHoldOutlivedItsLimit
         expr: sum by (job, instance) (increase(leasehold_losses_total{cause="ended"}[15m])) > 0
         labels:
@@ -30,7 +30,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} could not renew locks for two thirds of their lease"
-          description: "The store, the network or the process is too slow. With a third of the lease more, these locks are lost. See docs/operations/on-call.md, 'The store went away'."
+          description: "The store, the network or the process is too slow. With a third of the lease more, these locks are lost. See docs/operations/on-call.md, 'Store outages'."
       - alert: LeaseholdStoreUnavailable
         expr: sum by (job, instance) (increase(leasehold_failures_total{cause="unavailable"}[5m])) > 0
         for: 2m
@@ -38,7 +38,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} cannot acquire locks: the store does not answer"
-          description: "Locks that are held are lost unless it comes back in time. See docs/operations/on-call.md, 'The store went away'."
+          description: "Locks that are held are lost unless it comes back in time. See docs/operations/on-call.md, 'Store outages'."
       - alert: LeaseholdAcquireSlow
         expr: |
           histogram_quantile(0.99, sum by (job, le) (rate(leasehold_acquire_seconds_bucket{outcome="granted"}[10m]))) > 5
@@ -75,7 +75,7 @@ groups:
           severity: critical
         annotations:
           summary: "The store that {{ $labels.instance }} looks into does not answer"
-          description: "See docs/operations/on-call.md, 'The store went away'."
+          description: "See docs/operations/on-call.md, 'Store outages'."
       - alert: LeaseholdServeDown
         expr: absent(leasehold_store_up)
         for: 5m
@@ -91,7 +91,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value }} clients wait for the lock {{ $labels.resource }}"
-          description: "See docs/operations/on-call.md, 'Which process has the lock?'."
+          description: "See docs/operations/on-call.md, 'Find the lock holder'."
       - alert: LeaseholdHeldLong
         expr: leasehold_resource_hold_seconds > 3600 and on (instance, resource) leasehold_resource_waiters > 0
         for: 5m
@@ -99,7 +99,7 @@ groups:
           severity: warning
         annotations:
           summary: "The lock {{ $labels.resource }} has been held for {{ $value | humanizeDuration }}, and others wait"
-          description: "`leasehold inspect` says who holds it. See docs/operations/on-call.md, 'Which process has the lock?'."
+          description: "`leasehold inspect` shows the holder. See docs/operations/on-call.md, 'Find the lock holder'."
 
   # What `leasehold run --metrics-file` says of a job.
   - name: leasehold-jobs
@@ -111,14 +111,14 @@ groups:
           severity: critical
         annotations:
           summary: "A run of {{ $labels.name }} on {{ $labels.instance }} lost its lock"
-          description: "Its command was ended. See docs/operations/on-call.md, 'Why was it lost?'."
+          description: "Its command was terminated. See docs/operations/on-call.md, 'Why a lock was lost'."
       - alert: LeaseholdJobFailed
         expr: leasehold_run_success == 0 and on (instance, name) leasehold_run_refused == 0
         labels:
           severity: warning
         annotations:
           summary: "The last run of {{ $labels.name }} on {{ $labels.instance }} failed"
-          description: "leasehold_run_exit_code has its exit code. See docs/operations/on-call.md, 'An error, and what it wants'."
+          description: "leasehold_run_exit_code has its exit code. See docs/operations/on-call.md, 'Handling errors'."
       - alert: LeaseholdJobRefusedAllDay
         # A run that is refused replaces the file of the one that was granted, so the past is asked.
         expr: max by (name) (max_over_time(leasehold_run_granted[1d])) == 0
@@ -127,7 +127,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.name }} was granted its lock on no host for a day: does an old run hang?"
-          description: "`leasehold inspect` says who holds it. See docs/operations/on-call.md, 'Which process has the lock?'."
+          description: "`leasehold inspect` shows the holder. See docs/operations/on-call.md, 'Find the lock holder'."
       - alert: LeaseholdJobNotRun
         expr: max by (name) (leasehold_run_timestamp_seconds) < time() - 86400
         labels:
