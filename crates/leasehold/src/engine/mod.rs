@@ -160,7 +160,7 @@ pub(crate) fn cannot_decide(engine: &'static str) -> Answer<AccessReply> {
     Box::pin(std::future::ready(Err(Error::config(why).on(engine))))
 }
 
-/// The features and limits of an engine. Each field is a row of `docs/reference/guarantees.md`.
+/// The features and limits of an engine. `docs/internals/store-internals.md` lists them by store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Capabilities {
