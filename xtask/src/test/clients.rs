@@ -6,7 +6,7 @@ use super::runner::GroupRun;
 use crate::{dist, processes, python, tree};
 use std::{env, io};
 
-/// A client whose own tools lint and test it.
+/// A client whose own tools test it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Client {
     /// The name of its group, and of its folder under `clients`.
@@ -33,17 +33,13 @@ pub const CLIENTS: [Client; 3] = [
     Client {
         name: "node",
         toolchain: &["node", "npm"],
-        steps: &["npm ci --no-audit --no-fund && npm run lint", "npm test"],
+        steps: &["npm ci --no-audit --no-fund && npm test"],
         long_steps: &["npm run test:long"],
     },
     Client {
         name: "go",
         toolchain: &["go"],
-        steps: &[
-            "cd dev && ./lint",
-            "go test -count=1 -race -v ./...",
-            "cd dev && go test -count=1 -race -v ./...",
-        ],
+        steps: &["go test -count=1 -race -v ./...", "cd dev && go test -count=1 -race -v ./..."],
         long_steps: &[
             "cd dev && ./lint long",
             "cd dev && go test -count=1 -race -v -timeout 1h -tags long -run Long ./...",

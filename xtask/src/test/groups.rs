@@ -67,7 +67,7 @@ pub enum How {
     Completions,
     /// Runs the tests of the Python client.
     Python,
-    /// Lints and tests another client.
+    /// Runs the tests of another client.
     Client(&'static Client),
     /// Checks the documents.
     Docs,
