@@ -89,6 +89,11 @@ func (a *acquisition) attempt(ctx context.Context) (*Hold, error) {
 		if reply.isDisconnect {
 			return nil, a.backOff(ctx, reply.err, conn.lines.Load() > 0)
 		}
+		// A timeout shorter than a round trip to the store looks like an outage to the agent. The next
+		// attempt is non-blocking, and so gets the store's answer.
+		if reply.Error == "unavailable" && !a.endsWithContext && a.until-a.began < time.Second && sent < a.until && now() >= a.until {
+			return nil, nil
+		}
 		return nil, reply.err
 	}
 	a.client.noteStoreAnswer(reply)

@@ -65,9 +65,14 @@ func (e *Election) watch(ctx context.Context, yield func(*ClaimInfo, error) bool
 		latest <- change
 	}
 	conn.mu.Unlock()
-	defer conn.cancel(id)
+	// The agent never answers a watch that is cancelled before its first answer, so that is awaited.
+	first, answered := make(chan *answer, 1), make(chan struct{})
+	conn.send(id, body, call{due: now() + firstConnect, deliver: func(reply *answer) { first <- reply; close(answered) }})
+	defer func() {
+		go func() { <-answered; conn.cancel(id) }()
+	}()
 
-	reply := await(ctx, conn.request(id, body, now()+firstConnect))
+	reply := await(ctx, first)
 	for reply.err == nil && yield(leaderOf(reply.Lock.info()), nil) {
 		select {
 		case reply = <-latest:

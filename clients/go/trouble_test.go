@@ -142,7 +142,7 @@ func TestDoneIsClosedAfterASuspend(t *testing.T) {
 
 func TestFirstLockWaitsForTheStore(t *testing.T) {
 	t.Parallel()
-	url, isUp := gate(t)
+	url, isUp := gate(t, 0)
 	client := connect(t, url)
 	wantError(t, errorOf(client.TryLock(t.Context(), "a")), leasehold.ErrUnavailable)
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Limit)
@@ -157,7 +157,7 @@ func TestFirstLockWaitsForTheStore(t *testing.T) {
 
 func TestStoreThatNeverAnswersIsUnavailableAndNotBusy(t *testing.T) {
 	t.Parallel()
-	url, _ := gate(t)
+	url, _ := gate(t, 0)
 	client := connect(t, url)
 	withoutDeadline := lockLater(t.Context(), client, "a")
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
@@ -169,6 +169,17 @@ func TestStoreThatNeverAnswersIsUnavailableAndNotBusy(t *testing.T) {
 	wantError(t, err, leasehold.ErrUnavailable)
 	wantEqual(t, errors.Is(err, leasehold.ErrBusy), false)
 	wantError(t, receive(t, withoutDeadline), leasehold.ErrUnavailable)
+}
+
+func TestTimeoutShorterThanARoundTripIsNoOutage(t *testing.T) {
+	t.Parallel()
+	url, isUp := gate(t, 30*time.Millisecond)
+	isUp.Store(true)
+	ctx, client := t.Context(), connect(t, url)
+	granted(t)(client.Lock(ctx, "held"))
+
+	wantError(t, errorOf(client.Lock(ctx, "held", leasehold.WithTimeout(5*time.Millisecond))), leasehold.ErrBusy)
+	granted(t)(client.Lock(ctx, "free", leasehold.WithTimeout(5*time.Millisecond)))
 }
 
 func TestFirstWaitOutlastsTheLimitForASilentStore(t *testing.T) {
@@ -330,8 +341,9 @@ func untilExited(t *testing.T, agent *os.Process) {
 	testkit.Until(t, "the agent has exited", func() bool { return agent.Signal(syscall.Signal(0)) != nil })
 }
 
-// gate returns the URL of a Redis server that drops each connection until isUp is set.
-func gate(t *testing.T) (url string, isUp *atomic.Bool) {
+// gate returns the URL of a Redis server that drops each connection until isUp is set, and then
+// delays each reply.
+func gate(t *testing.T, delay time.Duration) (url string, isUp *atomic.Bool) {
 	server, listener := testkit.NewRedis(t), must(net.Listen("tcp", "127.0.0.1:0"))
 	t.Cleanup(func() { listener.Close() })
 	isUp = new(atomic.Bool)
@@ -342,7 +354,7 @@ func gate(t *testing.T) (url string, isUp *atomic.Bool) {
 		}
 		if store, err := net.Dial("tcp", server.Addr); err == nil {
 			defer store.Close()
-			go io.Copy(client, store)
+			go io.Copy(slowWriter{client, delay}, store)
 			io.Copy(store, client)
 		}
 	}
@@ -352,4 +364,14 @@ func gate(t *testing.T) (url string, isUp *atomic.Bool) {
 		}
 	}()
 	return "redis://" + listener.Addr().String(), isUp
+}
+
+type slowWriter struct {
+	to    io.Writer
+	delay time.Duration
+}
+
+func (w slowWriter) Write(p []byte) (int, error) {
+	time.Sleep(w.delay)
+	return w.to.Write(p)
 }
