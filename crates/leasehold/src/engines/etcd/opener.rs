@@ -182,7 +182,7 @@ fn unreadable() -> Error {
 fn with_tls(own: &StoreUrl) -> Result<Encrypt, Error> {
     use crate::net::tls::{read, verifier};
     use tonic::transport::{ClientTlsConfig, Identity};
-    let verifier = verifier(own.get("ca").into(), own.verify, None)?;
+    let verifier = verifier(own.roots().into(), own.verify, None)?;
     let mut config = ClientTlsConfig::new();
     if let Some((certificate, key)) = own.get("cert").zip(own.get("key")) {
         let (certificate, key) = (read("certificates", certificate)?, read("private key", key)?);
