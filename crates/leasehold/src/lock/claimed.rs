@@ -1,10 +1,9 @@
 //! A hold that outlives its client, by its claim's id.
 
-use crate::driver::{Resumed, lease_terms, plain_answer};
+use crate::driver::{PreparedLock, Resumed, WaitLimit, lease_terms, plain_answer};
 use crate::engine::{ClaimInfo, ClaimState, Operation, Request};
 use crate::error::Error;
 use crate::lock::guard::Guard;
-use crate::lock::kinds::Lock;
 use crate::lock::session::ClientSession;
 use crate::outcome::Released;
 use leasehold_core::{
@@ -73,12 +72,11 @@ impl Claimed {
             let why = "this client has a guard of that claim already";
             return Err(Error::config(why).about(&self.resource));
         }
-        let lock = Lock::new(&self.session, self.resource.as_str(), Want::ALL_OF_ONE)?.ttl(ttl);
-        let lock = lock.with(|spec| {
-            spec.policy.longest_renewal_interval = LONGEST_RENEWAL_INTERVAL;
-            spec.resumed = Some(resumed);
-        });
-        lock.try_acquire().await
+        let mut spec = self.session.spec(self.resource.clone(), Want::ALL_OF_ONE);
+        (spec.policy.ttl, spec.resumed) = (ttl, Some(resumed));
+        spec.policy.longest_renewal_interval = LONGEST_RENEWAL_INTERVAL;
+        let hold = self.session.acquire(&PreparedLock::new(spec), None, WaitLimit::Once).await?;
+        Ok(hold.map(Guard::of))
     }
 
     async fn renewed(&self, ttl: Duration) -> Result<Option<Resumed>, Error> {

@@ -74,6 +74,21 @@ impl ClientSession {
         &self.driver
     }
 
+    /// Returns a lock with the default options for this store.
+    pub(crate) fn spec(&self, resource: ResourceName, want: Want) -> LockSpec {
+        let mut policy = HoldPolicy::default();
+        policy.longest_beat = self.driver.engine().capabilities().longest_beat;
+        LockSpec {
+            resource,
+            want,
+            policy,
+            full_ttl: false,
+            shared: true,
+            label: None,
+            resumed: None,
+        }
+    }
+
     /// Refuses a write of a read-only client.
     pub(crate) fn check_writable(&self) -> Result<(), Error> {
         if self.read_only { Err(Error::config("this client is read-only")) } else { Ok(()) }

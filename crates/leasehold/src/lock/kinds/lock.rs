@@ -68,22 +68,12 @@ impl Lock {
             let why = "this store grants a lock to one holder at a time: it has mutexes and elections only";
             return Err(Error::unsupported(why).on(capabilities.name).about(&resource));
         }
-        let mut policy = HoldPolicy::default();
-        policy.longest_beat = capabilities.longest_beat;
-        let order = LockSpec {
-            resource,
-            want,
-            policy,
-            full_ttl: false,
-            shared: true,
-            label: None,
-            resumed: None,
-        };
-        let (session, order) = (Arc::clone(session), PreparedLock::new(order));
+        let order = PreparedLock::new(session.spec(resource, want));
+        let session = Arc::clone(session);
         Ok(Lock { session, order, owner: None, misfit: None })
     }
 
-    pub(in crate::lock) fn with(self, change: impl FnOnce(&mut LockSpec)) -> Lock {
+    fn with(self, change: impl FnOnce(&mut LockSpec)) -> Lock {
         Lock { order: self.order.with(change), ..self }
     }
 
