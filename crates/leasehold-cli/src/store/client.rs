@@ -4,7 +4,9 @@ use super::Store;
 use crate::args::options::StoreOptions;
 use crate::os::runtime;
 use crate::output::fault::{Fault, refused};
+use crate::output::stderr::print_message;
 use leasehold::Client;
+use leasehold::url::Scheme;
 use std::future::Future;
 use std::time::Duration;
 use tokio::task::LocalSet;
@@ -32,7 +34,15 @@ pub fn with_client<T, F>(options: &StoreOptions, ask: impl FnOnce(Client) -> F) 
 where
     F: Future<Output = Result<T, leasehold::Error>>,
 {
-    request(choose_store(options)?.connect(None), ask)
+    let store = choose_store(options)?;
+    request(store.connect(None), |client| {
+        // Only the client that creates an SQL table can warn of its place.
+        let is_sql = matches!(store.scheme(), Some(Scheme::MySql | Scheme::Postgres));
+        for warning in client.warnings().iter().filter(|_| is_sql && !options.quiet) {
+            print_message(format_args!("warning: {}: {warning}", store.title()));
+        }
+        ask(client)
+    })
 }
 
 /// Does the same with a read-only client.

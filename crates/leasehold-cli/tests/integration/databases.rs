@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 #[test]
 fn mysql_warns_when_it_creates_the_first_table_of_a_database_that_is_not_named_for_locks() {
     let (place, server) = (Place::new(), MysqlServer::start());
-    server.query("CREATE DATABASE app; CREATE DATABASE leasehold");
+    server.query("CREATE DATABASE app; CREATE DATABASE new; CREATE DATABASE leasehold");
     let run =
         |database| err(&place.output(&["run", "a", "--url", &server.url(database), "--", "true"]));
     let doctor = |database| out(&place.output(&["doctor", "--url", &server.url(database)]));
@@ -18,6 +18,11 @@ fn mysql_warns_when_it_creates_the_first_table_of_a_database_that_is_not_named_f
     let warning = run("app");
     assert!(warning.contains("in the empty database app: Flyway"), "{warning}");
     assert_eq!([run("app"), run("leasehold")], ["", ""]);
+
+    // The agent checks its URL, and exits since it has no client.
+    place.output(&["agent", "--url", &server.url("new")]);
+    let release = place.output(&["release", "a", "--force", "--url", &server.url("new")]);
+    assert!(err(&release).contains("in the empty database new"), "{release:?}");
 
     server.query("CREATE TABLE app.orders (id int)");
     assert!(doctor("app").contains("(mysql.database)"));

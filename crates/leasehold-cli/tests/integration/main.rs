@@ -18,6 +18,7 @@ mod first_hour;
 mod host;
 mod max_runtime;
 mod metrics_file;
+#[cfg(feature = "_servers")]
 mod migrations;
 mod min_hold;
 mod mixed_fleet;

@@ -107,7 +107,7 @@ async fn serve(args: Agent) -> Result<Code, Fault> {
 
 /// Finds a mistake in the URL now, not with the first client. A store that is down may come back.
 async fn check(store: &Store) -> Result<(), Fault> {
-    match timeout(FIRST_LOOK, store.connect(None)).await {
+    match timeout(FIRST_LOOK, store.connect_read_only()).await {
         Ok(Err(error)) if error.kind() == leasehold::ErrorKind::Config => Err(error.into()),
         _ => Ok(()),
     }
