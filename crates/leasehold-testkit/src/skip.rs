@@ -10,6 +10,7 @@ pub const MARK: &str = "test skipped: ";
 /// The test harness counts it as passed. `cargo xtask test` counts it as skipped, and in CI as failed.
 pub fn because(reason: &str) {
     let thread = std::thread::current();
+    let line = format!("{MARK}{}: {reason}\n", thread.name().unwrap_or("a test"));
     // The harness would capture `println!`.
-    writeln!(std::io::stdout(), "{MARK}{}: {reason}", thread.name().unwrap_or("a test")).unwrap();
+    std::io::stdout().write_all(line.as_bytes()).unwrap();
 }
