@@ -1,17 +1,22 @@
 // Listens to abort signals with one listener each: Node warns of a leak from the eleventh on.
 
-const callbacks = new WeakMap<AbortSignal, Set<(reason: unknown) => void>>();
+type Callback = (reason: unknown) => void;
+
+const callbacks = new WeakMap<AbortSignal, Set<Callback>>();
 
 /** Calls back when `signal` is aborted. Returns the function that stops listening. */
-export function onAbort(signal: AbortSignal, callback: (reason: unknown) => void): () => void {
-  const all = callbacks.get(signal) ?? listen(signal);
+export function onAbort(signal: AbortSignal, callback: Callback): () => void {
+  const all = callbacks.get(signal) ?? new Set();
+  callbacks.set(signal, all);
+  if (all.size === 0) signal.addEventListener("abort", dispatch);
   all.add(callback);
-  return () => all.delete(callback);
+  return () => {
+    all.delete(callback);
+    // Node never collects a signal from `AbortSignal.any` while it has a listener.
+    if (all.size === 0) signal.removeEventListener("abort", dispatch);
+  };
 }
 
-function listen(signal: AbortSignal): Set<(reason: unknown) => void> {
-  const all = new Set<(reason: unknown) => void>();
-  callbacks.set(signal, all);
-  signal.addEventListener("abort", () => all.forEach((it) => it(signal.reason)), { once: true });
-  return all;
+function dispatch(this: AbortSignal): void {
+  callbacks.get(this)?.forEach((callback) => callback(this.reason));
 }

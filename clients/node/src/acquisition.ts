@@ -21,6 +21,9 @@ export interface Target {
 /** How long a wait without a timeout tolerates a store that has never answered. */
 const FIRST_CONTACT = 10_000;
 
+/** A shorter timeout may be over before a healthy store has answered. */
+const SHORT_TIMEOUT = 1000;
+
 /** How many grants may expire unused, as with a `maxHold` of 1 ms. */
 const MOST_STALE = 10;
 
@@ -38,6 +41,7 @@ export class Acquisition {
   readonly #began = now();
   readonly #until: number;
   #attempts = 0;
+  #isNonBlocking = false;
   #stale = 0;
   #failures = 0;
   #failedStarts = 0;
@@ -66,6 +70,7 @@ export class Acquisition {
     const stopListening = this.#session.onCancel(this.#options.signal, this.#cancel);
     try {
       for (;;) {
+        this.#throwIfCancelled();
         const connection = this.#session.connection();
         const hold = new Hold(this.#target.name, connection);
         let answer: Message;
@@ -82,13 +87,14 @@ export class Acquisition {
         } finally {
           clearTimeout(this.#timer);
           connection.unref();
-          if (!isUsable) hold.abandon();
+          if (!isUsable) hold.abandon(Boolean(this.#options.minHold));
         }
         if (isUsable) {
           hold.supervise();
           return onGrant(hold, connection); // eslint-disable-line @typescript-eslint/return-await
         }
-        if (answer.error) await this.#recover(answer, connection);
+        if (this.#mayBeTooShort(answer, connection)) this.#isNonBlocking = true;
+        else if (answer.error) await this.#recover(answer, connection);
         else if (answer.token) this.#countStale(hold);
         else return onBusy();
       }
@@ -115,13 +121,14 @@ export class Acquisition {
     const { link } = this.#session;
     const { timeout = Infinity, maxHold = Infinity } = this.#options;
     const left = this.#attempts++ ? Math.max(this.#until - now(), 0) : timeout;
-    const wait = left < Infinity ? `,"wait_ms":${Math.ceil(left)}` : "";
+    const wait = left < Infinity ? `,"wait_ms":${this.#isNonBlocking ? 0 : Math.ceil(left)}` : "";
     if (!wait && !link.hasSeenStore) {
       this.#timer = setTimeout(() => void this.#probeStore(), FIRST_CONTACT).unref();
     }
     return this.#next((wake) => {
       hold.request(this.#fields + wait, maxHold, (answer) => {
-        link.hasSeenStore ||= !answer.error;
+        // The agent answers a cancelled wait with `busy`, even if the store is down.
+        link.hasSeenStore ||= !answer.error && !this.#cancelled;
         warnOf(answer);
         wake(answer);
       });
@@ -136,6 +143,16 @@ export class Acquisition {
     const answer = await link.probe;
     link.probe = undefined;
     if (answer.error === "unavailable") this.#cancel(errorOf(answer));
+  }
+
+  /**
+   * A timeout shorter than a round trip to the store looks like an outage to the agent. One
+   * non-blocking attempt follows, which gets the store's answer.
+   */
+  #mayBeTooShort(answer: Message, connection: Connection): boolean {
+    const { timeout = Infinity } = this.#options;
+    const isOutage = answer.error === "unavailable" && connection.version > 0;
+    return isOutage && !this.#isNonBlocking && timeout > 0 && timeout < SHORT_TIMEOUT;
   }
 
   #countStale(hold: Hold): void {
@@ -163,6 +180,5 @@ export class Acquisition {
     const pause = Math.max(Math.min(10 * 2 ** this.#failures, 1000, left), 1);
     await this.#next((wake) => (this.#timer = setTimeout(wake, pause, {})));
     clearTimeout(this.#timer);
-    this.#throwIfCancelled();
   }
 }

@@ -105,9 +105,12 @@ export class Hold implements Held, Subscriber {
   }
 
   /** Cancels the wait, or releases a grant that user code has not seen. */
-  abandon(): void {
-    if (!this.#released) this.#connection.release(this.#id);
-    this.#released ??= Promise.resolve();
+  abandon(hasMinHold: boolean): void {
+    if (this.#released) return;
+    this.#released = Promise.resolve();
+    // No work was done, so a cooldown would make every host skip the job.
+    if (hasMinHold) this.#tell('"do":"check","min_hold_ms":0');
+    this.#connection.release(this.#id);
   }
 
   get loss(): LostError | undefined {
@@ -224,13 +227,19 @@ export class Hold implements Held, Subscriber {
     });
   }
 
+  /** Sends a request whose answer does not matter. */
+  #tell(fields: string): void {
+    this.#connection.send(`${fields},"hold":${this.#id}`, () => undefined);
+  }
+
   #learn(sent: number, { for_ms = 0 }: Message): void {
     if (this.#isOver()) return;
     const at = now();
     this.#isAsking = false;
     this.#graceUntil = 0;
     this.#promised = for_ms;
-    this.#deadline = sent + for_ms;
+    // A request that was delayed does not shorten the deadline: the earlier promise still holds.
+    this.#deadline = Math.max(sent + for_ms, this.#deadline);
     this.#refreshAt = at + (this.#deadline - at) / 3;
     if (for_ms === 0) this.#expire();
     else if (this.#timer) this.#schedule();
@@ -265,6 +274,9 @@ export class Hold implements Held, Subscriber {
     if (this.#loss) return;
     this.#loss = new LostError(this.name, reason, why);
     clearTimeout(this.#timer);
+    // The work may still be running, so the lock is not released. The agent gives it up at the last
+    // deadline that it has promised, in case `release` is never called.
+    if (!this.#released) this.#tell('"do":"check","max_hold_ms":0');
     this.#controller?.abort(this.#loss);
   }
 }

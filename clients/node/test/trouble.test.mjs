@@ -1,7 +1,7 @@
 // Faults of the agent, the store and the process. The tests mostly wait, so they run together.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
+import { getEventListeners, once } from "node:events";
 import fs from "node:fs";
 import { connect as dial, createServer } from "node:net";
 import { join } from "node:path";
@@ -31,15 +31,15 @@ const rival = connect(url);
 const failing = script("echo 'unknown command' >&2; exit 2");
 const babbling = script("echo 'Welcome!'; exec cat > /dev/null");
 
-/** Returns a store that drops every connection until `isUp` is set. */
-async function storeThatIsDown() {
+/** Returns a store that drops every connection until `isUp` is set, and then delays each reply. */
+async function storeThatIsDown(delay = 0) {
   const store = { isUp: false, attempts: 0 };
   const gate = createServer((client) => {
     store.attempts++;
     if (!store.isUp) return client.destroy();
     const server = dial(port, "127.0.0.1");
     for (const end of [client, server]) end.unref().on("error", () => {});
-    client.pipe(server).pipe(client);
+    client.pipe(server).on("data", (reply) => setTimeout(() => client.write(reply), delay));
   });
   await once(gate.listen(0, "127.0.0.1").unref(), "listening");
   return Object.assign(store, { url: `redis://127.0.0.1:${gate.address().port}` });
@@ -147,6 +147,71 @@ describe("trouble", { concurrency: true }, () => {
 
     await assert.rejects(locks.acquire("never"), { name: "UnavailableError" });
   });
+
+  test("a cancelled wait does not count as an answer of the store", async () => {
+    const locks = connect((await storeThatIsDown()).url);
+    const cancelled = locks.acquire("never", { signal: AbortSignal.timeout(1) });
+    await assert.rejects(cancelled, { name: "TimeoutError" });
+    await assert.rejects(locks.list(), { name: "UnavailableError" });
+
+    const next = locks.acquire("never", { signal: AbortSignal.timeout(120_000) });
+
+    await assert.rejects(next, { name: "UnavailableError" });
+  });
+
+  test("a timeout shorter than a round trip is no outage", async () => {
+    const store = await storeThatIsDown(30);
+    const locks = connect(store.url);
+    await assert.rejects(locks.acquire("short", { timeout: 5 }), { name: "UnavailableError" });
+    store.isUp = true;
+    await locks.acquire("short", { timeout: 300_000 });
+
+    await assert.rejects(locks.acquire("short", { timeout: 5 }), { name: "BusyError" });
+    assert.equal(await locks.using("short-free", { timeout: 5 }, () => "granted"), "granted");
+  });
+
+  test("a grant that is cancelled before it is read starts no cooldown", () =>
+    runAlone(async ({ connect }, url) => {
+      const { execFileSync } = await import("node:child_process");
+      const locks = connect(url);
+      const controller = new AbortController();
+      const waiting = locks.acquire("unread", { minHold: 3_600_000, signal: controller.signal });
+      await new Promise((wake) => process.nextTick(wake));
+      const inspect = ["inspect", "--url", url, "--json", "unread"];
+      while (!/"live"/.test(execFileSync(process.env.LEASEHOLD_PROGRAM, inspect)));
+
+      controller.abort();
+
+      await assert.rejects(waiting, { name: "AbortError" });
+      await locks.using("unread", { timeout: 60_000 }, () => {});
+    }, url));
+
+  test("a finished wait leaves no listener on its signal", async () => {
+    const signal = AbortSignal.any([new AbortController().signal]);
+
+    await Promise.all([1, 2].map(() => rival.using("listener", { signal }, () => {})));
+
+    assert.deepEqual(getEventListeners(signal, "abort"), []);
+  });
+
+  test("a delayed check never shortens a deadline", async () => {
+    const answers = { hello: { version: 2 }, acquire: { token: "1", for_ms: 600_000 } };
+    const agent = await fakeAgent((request) => answers[request.do] ?? { for_ms: 1 });
+    const held = await connect(url, { agent }).acquire("a");
+
+    await held.refresh(300_000);
+  });
+
+  test("a lock that was reported as lost is freed without a release", () =>
+    runAlone(async ({ connect }, url) => {
+      const locks = connect(url);
+      const held = await locks.acquire("given-up", { ttl: 5000 });
+      while (held.left > 0) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 100);
+
+      assert.throws(() => held.check(), { reason: "expired" });
+
+      await locks.using("given-up", { timeout: 60_000 }, () => {});
+    }, url));
 
   test("a release returns while the store is frozen", async () => {
     const store = await startRedis();
