@@ -85,7 +85,7 @@ func (a *acquisition) attempt(ctx context.Context) (*Hold, error) {
 	hold := newHold(ctx, conn, a.request.names()[0])
 	reply := a.wait(ctx, conn.request(hold.id, body, max(a.until, sent+firstConnect)))
 	if reply.err != nil {
-		conn.cancel(hold.id)
+		a.abandon(hold)
 		if reply.isDisconnect {
 			return nil, a.backOff(ctx, reply.err, conn.lines.Load() > 0)
 		}
@@ -112,7 +112,7 @@ func (a *acquisition) wait(ctx context.Context, replies <-chan *answer) *answer 
 	for {
 		select {
 		case reply := <-replies:
-			return reply
+			return a.unlessLate(ctx, reply)
 		case <-a.client.closed:
 			return &answer{err: ErrClosed}
 		case <-ctx.Done():
@@ -132,14 +132,21 @@ func (a *acquisition) verdict(ctx context.Context, replies <-chan *answer) *answ
 	if a.endsWithContext && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		select {
 		case reply := <-replies:
-			if reply.Busy || reply.err != nil {
-				return reply
-			}
-			// A grant came too late, which does not show that others held the lock.
+			return a.unlessLate(ctx, reply)
 		case <-time.After(verdictWait):
 		}
 	}
 	return &answer{err: contextError(ctx)}
+}
+
+// unlessLate replaces a grant by the error of a context that is done. Such a grant shows neither that
+// others held the lock nor an outage.
+func (a *acquisition) unlessLate(ctx context.Context, reply *answer) *answer {
+	if reply.Busy || reply.err != nil || ctx.Err() == nil {
+		return reply
+	}
+	a.client.noteStoreAnswer(reply)
+	return &answer{err: ctx.Err()}
 }
 
 // accept hands a grant to the caller only if it has time left.
@@ -149,7 +156,7 @@ func (a *acquisition) accept(ctx context.Context, hold *Hold, sent time.Duration
 		conn, sent := hold.conn, now()
 		reply := await(ctx, conn.request(conn.nextID(), aboutHold("check", hold.id, ""), sent))
 		if reply.err != nil && !reply.isDisconnect {
-			conn.cancel(hold.id)
+			a.abandon(hold)
 			return nil, reply.err
 		}
 		deadline = sent + fromMillis(reply.ForMillis)
@@ -160,11 +167,22 @@ func (a *acquisition) accept(ctx context.Context, hold *Hold, sent time.Duration
 		}
 		return hold, nil
 	}
-	hold.conn.cancel(hold.id)
+	a.abandon(hold)
 	if a.stale++; a.stale < mostStale {
 		return nil, nil
 	}
 	return nil, &LostError{hold.name, ReasonExpired, "each grant expired before it could be used; is WithMaxHold too short?"}
+}
+
+// abandon withdraws a wait, or releases a grant that the caller has not seen.
+func (a *acquisition) abandon(hold *Hold) {
+	if a.request.MinHold == nil {
+		hold.conn.cancel(hold.id)
+		return
+	}
+	// No work was done, so a cooldown would make every host skip the job.
+	hold.conn.forget(hold.id)
+	hold.conn.notify(aboutHold("check", hold.id, `,"min_hold_ms":0`), aboutHold("release", hold.id, ""))
 }
 
 // earliestMaxEnd returns the time from which an expiry is put down to WithMaxHold. It affects only the

@@ -79,7 +79,7 @@ func absoluteURL(store string) (string, error) {
 //
 // ctx bounds only the wait. The lock is renewed until [Hold.Release], its loss, or the exit of this
 // process. If ctx is done first, the error matches ctx.Err(). After a deadline it also matches
-// [ErrBusy] or [ErrUnavailable]; Lock waits up to 100 ms past the deadline to learn which.
+// [ErrBusy] or [ErrUnavailable] if that was the cause; Lock waits up to 100 ms longer to learn it.
 func (c *Client) Lock(ctx context.Context, name string, opts ...Option) (*Hold, error) {
 	return c.acquire(ctx, request{Name: &name}, opts)
 }

@@ -97,6 +97,10 @@ func (c *connection) nextID() uint64 { return c.lastID.Add(1) }
 func (c *connection) send(id uint64, body []byte, pending call) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.sendLocked(id, body, pending)
+}
+
+func (c *connection) sendLocked(id uint64, body []byte, pending call) {
 	if c.err != nil {
 		if pending.deliver != nil {
 			go pending.deliver(&answer{err: c.err, isDisconnect: true})
@@ -119,8 +123,14 @@ func (c *connection) send(id uint64, body []byte, pending call) {
 	}
 }
 
-// notify sends a request whose answer does not matter.
-func (c *connection) notify(body []byte) { c.send(c.nextID(), body, call{}) }
+// notify sends requests whose answers do not matter.
+func (c *connection) notify(bodies ...[]byte) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, body := range bodies {
+		c.sendLocked(c.nextID(), body, call{})
+	}
+}
 
 // request sends a request whose answer is expected by due.
 func (c *connection) request(id uint64, body []byte, due time.Duration) <-chan *answer {
@@ -272,7 +282,7 @@ func (c *connection) forget(id uint64) {
 	delete(c.watches, id)
 }
 
-// cancel withdraws a wait or a watch, or releases a grant that no caller has seen.
+// cancel withdraws a wait or a watch, or releases a hold without waiting for the answer.
 func (c *connection) cancel(id uint64) {
 	c.forget(id)
 	c.notify(aboutHold("release", id, ""))

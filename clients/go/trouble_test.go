@@ -182,6 +182,33 @@ func TestTimeoutShorterThanARoundTripIsNoOutage(t *testing.T) {
 	granted(t)(client.Lock(ctx, "free", leasehold.WithTimeout(5*time.Millisecond)))
 }
 
+// An earlyContext reaches its deadline when it is cancelled.
+type earlyContext struct{ context.Context }
+
+func (earlyContext) Deadline() (time.Time, bool) { return time.Now().Add(time.Hour), true }
+
+func (c earlyContext) Err() error {
+	if c.Context.Err() != nil {
+		return context.DeadlineExceeded
+	}
+	return nil
+}
+
+func TestGrantAfterTheDeadlineIsNoOutageAndStartsNoCooldown(t *testing.T) {
+	ctx, client, rival := twoClients(t)
+	blocker := granted(t)(rival.Lock(ctx, "a"))
+	early, expire := context.WithCancel(ctx)
+	done := make(chan error, 1)
+	go func() { done <- errorOf(client.Lock(earlyContext{early}, "a", leasehold.WithMinHold(time.Hour))) }()
+	untilWaiters(t, rival, "a", 1)
+
+	expire()
+	wantError(t, blocker.Release(), nil)
+
+	wantEqual(t, receive(t, done), context.DeadlineExceeded)
+	granted(t)(rival.Lock(ctx, "a", leasehold.WithTimeout(testkit.Limit)))
+}
+
 func TestFirstWaitOutlastsTheLimitForASilentStore(t *testing.T) {
 	t.Parallel()
 	url := testkit.NewRedis(t).URL()
