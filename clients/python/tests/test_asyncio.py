@@ -16,7 +16,7 @@ import pytest
 import uvloop
 
 import leasehold_lock
-from conftest import LIMIT, Start
+from conftest import LIMIT, Start, eventually
 from leasehold_lock import AsyncHeld, Busy, InvalidRequest, Locks, Lost, Unavailable
 
 Runner = Callable[[Awaitable[None]], None]
@@ -104,6 +104,30 @@ def test_a_task_that_others_cancel_too_stays_cancelled(locks: Locks, name: str) 
         with pytest.raises(asyncio.CancelledError):
             await task
         assert await is_free(locks, name)
+
+    asyncio.run(main())
+
+
+def test_a_grant_that_a_cancelled_task_never_saw_starts_no_cooldown(
+    locks: Locks, name: str
+) -> None:
+    async def job() -> None:
+        async with locks.lock(name, min_hold=600):
+            pytest.fail("the cancelled job ran")
+
+    async def main() -> None:
+        with locks.lock(name):
+            task = asyncio.create_task(job())
+            while not (await asyncio.to_thread(locks.inspect, name)).waiters:
+                await asyncio.sleep(0.01)
+        # The loop is blocked until the store has granted the lock, so the task cannot see it.
+        eventually(lambda: locks.inspect(name).holders)
+        time.sleep(0.2)
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+        async with locks.lock(name, timeout=LIMIT):
+            pass
 
     asyncio.run(main())
 

@@ -133,6 +133,13 @@ class Connection:
                 self.calls.pop(request, None)
                 self.leases.pop(request, None)
 
+    def skip_cooldown(self, request: int) -> None:
+        """Make the release of a hold ignore its `min_hold`, and await no answer."""
+        if self.is_ours():
+            with self.mutex:
+                message = b'{"id":%d,"do":"check","hold":%d,"min_hold_ms":0}\n'
+                self._outbox += message % (next(self.ids), request)
+
     def flush(self) -> None:
         """Write as much as the socket takes. The caller has the mutex."""
         outbox, written = self._outbox, self._written

@@ -91,8 +91,11 @@ class Acquisition:
 
     def abandon(self) -> None:
         """End the wait, or the hold whose grant has not reached the caller."""
-        if self.hold:
-            self.hold.abandon()
+        if hold := self.hold:
+            if self._request.get("min_hold_ms") and not hold.is_closed:
+                # No work was done, so a cooldown would make every host skip the job.
+                hold.connection.skip_cooldown(hold.id)
+            hold.abandon()
 
     def _new_hold(self, connection: Connection) -> Hold:
         request = self._request
@@ -177,7 +180,7 @@ class Acquisition:
         yield from hold.refresh()
         if hold.state is HELD:
             return True
-        hold.abandon()
+        self.abandon()
         self._stale += 1
         if self._stale >= _MOST_STALE:
             raise hold.error()
