@@ -26,6 +26,10 @@ final class Watchdog {
   private final Connection connection;
   private final Thread thread = Threads.daemon("watchdog", this::run);
   private volatile long wakesAt;
+
+  /** An unpark alone is not enough: waiting for the lock of a hold during a sweep consumes it. */
+  private volatile boolean isWoken;
+
   private volatile boolean hasHeard;
   private volatile boolean endsWhenIdle;
   private long silence;
@@ -41,6 +45,7 @@ final class Watchdog {
   /** Makes sure that there is a sweep at {@code instant} or earlier. */
   void wakeBy(long instant) {
     if (instant < wakesAt) {
+      isWoken = true;
       LockSupport.unpark(thread);
     }
   }
@@ -69,16 +74,20 @@ final class Watchdog {
       long now = Clock.now();
       // Before the sweep, so that a hold that the sweep misses compares with this value.
       wakesAt = now + TICK;
+      isWoken = false;
       long next = now + TICK;
       for (AgentHold hold : connection.holds().values()) {
-        next = Math.min(next, hold.supervise(now));
+        // Not `now`: after a pause within the sweep, a hold would miss its one late check.
+        next = Math.min(next, hold.supervise(Clock.now()));
       }
       // A pause of this process is not the agent's silence.
       superviseAgent(now, Math.min(now - before, 2 * TICK));
       before = now;
       wakesAt = next;
       Thread.interrupted(); // a stray interrupt would end every sleep at once
-      LockSupport.parkNanos(next - Clock.now());
+      if (!isWoken) {
+        LockSupport.parkNanos(next - Clock.now());
+      }
     }
   }
 
