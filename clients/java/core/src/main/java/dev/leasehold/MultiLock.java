@@ -41,7 +41,7 @@ final class MultiLock extends AbstractLeaseLock {
       try {
         for (SingleLock lock : locks) {
           long left = until == Clock.NEVER ? until : Math.max(until - Clock.now(), 0);
-          if (!lock.enterWithoutLease(new Terms(left, 0, terms.isInterruptible()))) {
+          if (!lock.enterWithoutLease(new Terms(left, terms.lease(), terms.isInterruptible()))) {
             return false;
           }
           entered.add(lock);

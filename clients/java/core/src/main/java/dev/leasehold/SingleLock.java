@@ -55,9 +55,8 @@ final class SingleLock extends AbstractLeaseLock {
     if (entry == null) {
       return false;
     }
-    boolean isNew = entry.exclusive + entry.shared == 1;
-    return (isNew && lease(terms) != Clock.NEVER)
-        ? setLease(entry.hold, lease(terms))
+    return isRenewedNeedlessly(entry)
+        ? setLease(entry.hold, entry.longestLease())
         : lengthen(entry.hold, lease(terms));
   }
 
@@ -80,7 +79,7 @@ final class SingleLock extends AbstractLeaseLock {
       hold.get().setThread(Thread.currentThread(), true);
       entry = client.threadHolds.add(owner(), hold.get());
     }
-    add(entry, 1);
+    entry.enter(side, lease(terms));
     return true;
   }
 
@@ -101,6 +100,11 @@ final class SingleLock extends AbstractLeaseLock {
     if (end != null && end < entry.hold.leaseEnd()) {
       entry.hold.sendLease(Math.max(end - Clock.now(), 0)).join();
     }
+  }
+
+  /** Code that gave a lease may never unlock, so only a level without one keeps a hold renewed. */
+  private static boolean isRenewedNeedlessly(ThreadHold entry) {
+    return entry.hold.leaseEnd() == Clock.NEVER && entry.longestLease() != Clock.NEVER;
   }
 
   private LockOptions optionsFor(long timeout, long lease) {
@@ -139,16 +143,21 @@ final class SingleLock extends AbstractLeaseLock {
     if (entry == null || count(entry) == 0) {
       throw notHeld();
     }
-    add(entry, -1);
+    entry.leave(side);
     try {
       if (entry.exclusive + entry.shared == 0) {
         client.threadHolds.remove(entry);
         entry.hold.release();
-      } else if (side == Side.WRITE && entry.exclusive == 0) {
+        return;
+      }
+      if (side == Side.WRITE && entry.exclusive == 0) {
         entry.hold.downgrade();
       } else {
         entry.hold.check();
         restoreLease(entry);
+      }
+      if (isRenewedNeedlessly(entry)) {
+        entry.hold.sendLease(entry.longestLease()).join();
       }
     } catch (LockLostException loss) {
       IllegalMonitorStateException error = new IllegalMonitorStateException(loss.getMessage());
@@ -247,14 +256,5 @@ final class SingleLock extends AbstractLeaseLock {
 
   private int count(ThreadHold entry) {
     return side == Side.READ ? entry.shared : entry.exclusive;
-  }
-
-  private void add(ThreadHold entry, int change) {
-    int count = count(entry) + change;
-    if (side == Side.READ) {
-      entry.shared = count;
-    } else {
-      entry.exclusive = count;
-    }
   }
 }

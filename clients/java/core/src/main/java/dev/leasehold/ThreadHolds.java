@@ -1,8 +1,10 @@
 package dev.leasehold;
 
+import dev.leasehold.SingleLock.Side;
 import java.util.ArrayDeque;
 import java.util.Collection;
 import java.util.Deque;
+import java.util.Iterator;
 import java.util.Map;
 import java.util.Queue;
 import java.util.concurrent.ArrayBlockingQueue;
@@ -19,6 +21,9 @@ final class ThreadHolds {
 
   record Owner(String name, boolean isReadWrite, Thread thread) {}
 
+  /** A call that has locked and is not yet unlocked. Its lease may be {@link Clock#NEVER}. */
+  private record Level(Side side, long lease) {}
+
   /** One hold of one thread. Only that thread changes it. */
   static final class ThreadHold {
     final Owner owner;
@@ -32,9 +37,48 @@ final class ThreadHolds {
     /** A lost hold that the thread had not unlocked when it acquired this one. */
     @Nullable ThreadHold outer;
 
+    /** The outermost first. */
+    private final Deque<Level> levels = new ArrayDeque<>(1);
+
     ThreadHold(Owner owner, AgentHold hold) {
       this.owner = owner;
       this.hold = hold;
+    }
+
+    void enter(Side side, long lease) {
+      levels.addLast(new Level(side, lease));
+      count(side, 1);
+    }
+
+    /** Ends the innermost level of this side, which must have one. */
+    void leave(Side side) {
+      Iterator<Level> outwards = levels.descendingIterator();
+      while (outwards.next().side() != side) {
+        // The two sides of a read-write lock are unlocked in any order.
+      }
+      outwards.remove();
+      count(side, -1);
+    }
+
+    /** Returns the longest lease that a level asked for, or {@link Clock#NEVER}. */
+    long longestLease() {
+      long longest = 0;
+      for (Level level : levels) {
+        if (level.lease() == Clock.NEVER) {
+          return Clock.NEVER;
+        }
+        longest = Math.max(longest, level.lease());
+      }
+      return longest;
+    }
+
+    private void count(Side side, int change) {
+      int count = (side == Side.READ ? shared : exclusive) + change;
+      if (side == Side.READ) {
+        shared = count;
+      } else {
+        exclusive = count;
+      }
     }
   }
 

@@ -111,6 +111,72 @@ class LeaseLockTest extends Fixture {
   }
 
   @Test
+  void aLeaseRunsAgainAfterANestedEntryWithoutOne() throws Exception {
+    Leasehold locks = client();
+    LeaseLock mutex = locks.getLock(name);
+    LeaseReadWriteLock sides = locks.getReadWriteLock(name + "rw");
+    List<List<LeaseLock>> pairs =
+        List.of(
+            List.of(mutex, mutex),
+            List.of(mutex, locks.getMultiLock(mutex)),
+            List.of(locks.getMultiLock(mutex), mutex),
+            List.of(sides.readLock(), sides.readLock()),
+            List.of(sides.writeLock(), sides.writeLock()),
+            List.of(sides.writeLock(), sides.readLock()));
+
+    for (List<LeaseLock> pair : pairs) {
+      LeaseLock outer = pair.get(0);
+      LeaseLock inner = pair.get(1);
+      outer.lock(1, HOURS);
+      inner.lock();
+      inner.lock();
+      inner.unlock();
+      assertRenewed(outer);
+      inner.unlock();
+      assertLeaseOfAnHour(outer);
+      outer.unlock();
+
+      outer.lock();
+      inner.lock(1, HOURS);
+      inner.unlock();
+      assertRenewed(outer);
+      outer.unlock();
+    }
+  }
+
+  @Test
+  void aReadLockWithALeaseExpiresAfterItsRenewedWriteLock() throws Exception {
+    LeaseReadWriteLock lock = client().getReadWriteLock(name);
+    lock.writeLock().lock();
+    lock.readLock().lock(1, SECONDS);
+    assertRenewed(lock.writeLock());
+
+    lock.writeLock().unlock();
+
+    assertThat(client().getReadWriteLock(name).writeLock().tryLock(LIMIT, SECONDS)).isTrue();
+    assertThat(lock.readLock().isHeldByCurrentThread()).isFalse();
+  }
+
+  @Test
+  void aMultiLockThatNamesALockTwiceHasItsLease() throws Exception {
+    Leasehold locks = client();
+    LeaseLock twice = locks.getMultiLock(locks.getLock(name), locks.getLock(name));
+
+    twice.lock(1, HOURS);
+
+    assertLeaseOfAnHour(twice);
+    twice.unlock();
+  }
+
+  private static void assertRenewed(LeaseLock lock) {
+    assertThat(lock.remainTimeToLive()).isBetween(1L, 30_000L);
+  }
+
+  private static void assertLeaseOfAnHour(LeaseLock lock) {
+    assertThat(lock.remainTimeToLive()).isBetween(3_000_000L, 3_660_000L);
+  }
+
+  @Test
   void waitersAreServedInArrivalOrder() throws Exception {
     Leasehold locks = client();
     Hold first = locks.acquire(name);
