@@ -37,11 +37,13 @@ final class LockedCall {
 
   @Nullable Object run() throws Throwable {
     LeaseLock lock = locks.getLock(name, method.options);
+    // Code that calls lock() itself often skips the unlock after a loss, and a pooled thread then
+    // keeps that hold for ever. If it does unlock, it learns of the loss there.
     Optional<Hold> outer =
         CurrentLock.holds().stream()
             .filter(hold -> hold.name().equals(name))
             .findAny()
-            .or(lock::currentHold);
+            .or(() -> lock.isHeldByCurrentThread() ? lock.currentHold() : Optional.empty());
     if (outer.isPresent()) {
       return reenter(lock, outer.get());
     }

@@ -7,12 +7,14 @@ import dev.leasehold.Hold;
 import dev.leasehold.Leasehold;
 import dev.leasehold.LockBusyException;
 import dev.leasehold.LockLostException;
+import dev.leasehold.LockOptions;
 import dev.leasehold.LossReason;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.locks.Lock;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
@@ -136,6 +138,35 @@ class LockedTest {
           return null;
         });
     assertThat(isLocked("b")).isFalse();
+  }
+
+  @Test
+  void aLostHoldThatWasNeverUnlockedDoesNotFailLaterCallsOnItsThread() throws Exception {
+    Lock registered = new LeaseholdLockRegistry(locks, "", LockOptions.defaults()).obtain("stale");
+    locks.getLock("stale").lock();
+    long lost = locks.getLock("stale").getToken();
+    revoke("stale");
+
+    for (int i = 0; i < 2; i++) {
+      assertThat(service.run("stale", () -> CurrentLock.hold().token())).isGreaterThan(lost);
+      registered.lock();
+      registered.unlock();
+    }
+
+    assertThatThrownBy(locks.getLock("stale")::unlock).hasCauseInstanceOf(LockLostException.class);
+  }
+
+  @Test
+  void theRegistryReportsALossOnceWhenItsLockIsReentered() {
+    Lock lock = new LeaseholdLockRegistry(locks, "", LockOptions.defaults()).obtain("once");
+    lock.lock();
+    revoke("once");
+
+    assertThatThrownBy(lock::lock).isInstanceOf(LockLostException.class);
+    lock.lock();
+    lock.unlock();
+
+    assertThatThrownBy(lock::unlock).hasCauseInstanceOf(LockLostException.class);
   }
 
   @Test
