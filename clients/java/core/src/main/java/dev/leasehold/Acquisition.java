@@ -122,6 +122,7 @@ final class Acquisition {
     try {
       Optional<AgentHold> hold = deliver(result.join(), null);
       if (!future.complete(convert.apply(hold))) {
+        hold.ifPresent(AgentHold::dropMinHold);
         hold.ifPresent(AgentHold::releaseAsync);
       }
     } catch (CompletionException e) {
@@ -209,7 +210,10 @@ final class Acquisition {
   }
 
   private void onStoreAnswer(Message answer) {
-    client.onStoreAnswered();
+    // The agent answers a cancelled wait with "busy", even if the store is down.
+    if (!result.isDone()) {
+      client.onStoreAnswered();
+    }
     answer.list("warnings", String.class).forEach(Threads::warn);
     for (Message other : answer.list("capacities", Message.class)) {
       Threads.warn(

@@ -110,8 +110,16 @@ final class AgentHold implements Hold {
           state = State.OVER;
           isReleased = true;
           forget();
+          dropMinHold();
           connection.release(id, answer -> {});
         });
+  }
+
+  /** Precedes the release of an unused grant, whose cooldown would make every host skip a job. */
+  void dropMinHold() {
+    if (options.hasMinHold()) {
+      connection.send("\"do\":\"check\",\"min_hold_ms\":0,\"hold\":" + id, answer -> {});
+    }
   }
 
   void abandonIfWaiting() {
@@ -301,7 +309,8 @@ final class AgentHold implements Hold {
 
   private void setDeadline(long sent, Message answer) {
     long now = Clock.now();
-    deadline = sent + answer.number("for_ms") * Clock.MILLISECOND;
+    // A request that was delayed promises less than an earlier one, which still holds.
+    deadline = Math.max(deadline, sent + answer.number("for_ms") * Clock.MILLISECOND);
     checkAt = now + Math.max((deadline - now) / 3, SHORTEST_INTERVAL);
   }
 

@@ -153,6 +153,10 @@ public final class LockOptions {
     return values.ttl > 0;
   }
 
+  boolean hasMinHold() {
+    return values.minHold > 0;
+  }
+
   boolean hasLockDelay() {
     return values.lockDelay > 0;
   }

@@ -4,6 +4,7 @@ import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.List;
 import java.util.Optional;
+import java.util.function.Consumer;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
@@ -51,7 +52,7 @@ final class MultiLock extends AbstractLeaseLock {
           return true;
         }
       } finally {
-        unlockAll(entered);
+        unlockAll(entered, SingleLock::backOut);
       }
     }
     throw new LeaseholdException(
@@ -64,18 +65,19 @@ final class MultiLock extends AbstractLeaseLock {
       // Unlocking the others would release locks that the thread has entered separately.
       throw new IllegalMonitorStateException("this thread has not locked all of " + getName());
     }
-    List<RuntimeException> errors = unlockAll(locks);
+    List<RuntimeException> errors = unlockAll(locks, SingleLock::unlock);
     if (!errors.isEmpty()) {
       errors.subList(1, errors.size()).forEach(errors.get(0)::addSuppressed);
       throw errors.get(0);
     }
   }
 
-  private static List<RuntimeException> unlockAll(List<SingleLock> entered) {
+  private static List<RuntimeException> unlockAll(
+      List<SingleLock> entered, Consumer<SingleLock> unlock) {
     List<RuntimeException> errors = new ArrayList<>();
     for (int i = entered.size() - 1; i >= 0; i--) {
       try {
-        entered.get(i).unlock();
+        unlock.accept(entered.get(i));
       } catch (RuntimeException e) {
         errors.add(e);
       }

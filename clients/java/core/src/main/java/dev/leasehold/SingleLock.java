@@ -60,6 +60,15 @@ final class SingleLock extends AbstractLeaseLock {
         : lengthen(entry.hold, lease(terms));
   }
 
+  /** Unlocks for a multi-lock that did not get all its locks, without a cooldown. */
+  void backOut() {
+    ThreadHold entry = entry();
+    if (entry != null && entry.exclusive + entry.shared == 1) {
+      entry.hold.dropMinHold();
+    }
+    unlock();
+  }
+
   private long lease(Terms terms) {
     return terms.lease() > 0 ? terms.lease() : options.leaseNanos();
   }

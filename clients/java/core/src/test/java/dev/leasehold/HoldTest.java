@@ -51,6 +51,35 @@ class HoldTest extends Fixture {
   }
 
   @Test
+  void aGrantThatNoCodeUsedStartsNoCooldown() throws Exception {
+    Leasehold locks = client();
+    Leasehold rival = client();
+    LockOptions job = DEFAULTS.minHold(HOUR);
+    LockOptions patient = DEFAULTS.timeout(Duration.ofSeconds(LIMIT));
+
+    // As after an interrupt that races with the grant.
+    ((AgentHold) locks.acquire(name, job)).abandon();
+    rival.acquire(name, patient).release();
+
+    Hold second = rival.acquire(name + "b");
+    assertThat(locks.getMultiLock(locks.getLock(name, job), locks.getLock(second.name())).tryLock())
+        .isFalse();
+    Hold first = rival.acquire(name, patient);
+
+    CompletableFuture<Hold> waiter = locks.acquireAsync(name, job);
+    locks.addListener(
+        new LockListener() {
+          @Override
+          public void onAcquired(String name, Duration waited) {
+            waiter.cancel(false);
+          }
+        });
+    first.release();
+    until(waiter::isCancelled);
+    rival.acquire(name, patient).release();
+  }
+
+  @Test
   void aBlockedCallbackDelaysNoOtherLock() throws Exception {
     Leasehold locks = client();
     CompletableFuture<Boolean> never = new CompletableFuture<>();

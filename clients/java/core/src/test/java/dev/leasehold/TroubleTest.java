@@ -6,6 +6,8 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
 import java.io.IOException;
+import java.net.InetAddress;
+import java.net.ServerSocket;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -90,6 +92,32 @@ class TroubleTest extends Fixture {
     result(lossOf(hold));
     Child.signal("CONT", agent());
     assertThat(result(extension)).isInstanceOf(LockLostException.class);
+  }
+
+  @Test
+  void aDelayedCheckDoesNotShortenTheDeadline() throws Exception {
+    AgentHold hold = (AgentHold) tracedClient().acquire(name, DEFAULTS.ttl(Duration.ofHours(1)));
+    long earliest = Clock.now() + hold.left();
+    CompletableFuture<Message> answer = new CompletableFuture<>();
+
+    Child.signal("STOP", agent());
+    hold.sendCheck("", answer::complete);
+    Thread.sleep(1000);
+    Child.signal("CONT", agent());
+
+    result(answer);
+    assertThat(hold.left() + Clock.now()).isGreaterThanOrEqualTo(earliest);
+  }
+
+  @Test
+  void aCancelledWaitDoesNotCountAsAnAnswerOfTheStore() throws Exception {
+    ServerSocket silent = closing(new ServerSocket(0, 50, InetAddress.getLoopbackAddress()));
+    Leasehold locks = client("redis://127.0.0.1:" + silent.getLocalPort());
+
+    locks.acquireAsync(name).cancel(false);
+
+    assertThatThrownBy(() -> result(locks.acquireAsync(name)))
+        .hasCauseInstanceOf(UnavailableException.class);
   }
 
   @Test
