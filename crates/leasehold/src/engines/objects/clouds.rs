@@ -38,6 +38,7 @@ impl Opening<'_> {
     pub(super) fn s3(mut self) -> Result<Opened, Error> {
         use AmazonS3ConfigKey as Key;
 
+        check_settings::<Key>("AWS_")?;
         let builder = settings("AWS_")
             .fold(AmazonS3Builder::new(), |it, (key, value)| it.with_config(key, value));
         let mut builder = builder
@@ -90,6 +91,7 @@ impl Opening<'_> {
             return Ok(builder);
         }
         if !is_named && has(Key::WebIdentityTokenFile) {
+            profile.check_exists()?;
             if !has(Key::RoleArn) {
                 return Err(Error::config("AWS_WEB_IDENTITY_TOKEN_FILE needs AWS_ROLE_ARN too"));
             }
@@ -133,8 +135,8 @@ impl Opening<'_> {
         let has = |key| builder.get_config_value(&key).is_some();
         let has_key = has(Key::ServiceAccount) || has(Key::ServiceAccountKey);
         // The variable of gcloud, for a login that lasts as long as one job.
-        let token = variable("CLOUDSDK_AUTH_ACCESS_TOKEN").filter(|_| named.is_none());
-        if let Some(token) = token.or_else(|| variable("GOOGLE_BEARER_TOKEN")) {
+        let token = if named.is_none() { secret("CLOUDSDK_AUTH_ACCESS_TOKEN")? } else { None };
+        if let Some(token) = token.or(secret("GOOGLE_BEARER_TOKEN")?) {
             self.transport.has_fixed_credentials = true;
             builder = builder.with_bearer_token(token);
         } else {
@@ -156,13 +158,14 @@ impl Opening<'_> {
     pub(super) fn azure(self) -> Result<Opened, Error> {
         use AzureConfigKey as Key;
 
+        check_settings::<Key>("AZURE_")?;
         let builder = settings("AZURE_")
             .fold(MicrosoftAzureBuilder::new(), |it, (key, value)| it.with_config(key, value));
         // The variables of `az` have other names than those of the libraries.
         let account = self.url.get("account").map(str::to_owned);
         let others = [
             (Key::AccountName, account.or_else(|| variable("AZURE_STORAGE_ACCOUNT"))),
-            (Key::AccessKey, variable("AZURE_STORAGE_KEY")),
+            (Key::AccessKey, secret("AZURE_STORAGE_KEY")?),
             (Key::MsiEndpoint, variable("IDENTITY_ENDPOINT")),
             (Key::Endpoint, self.endpoint.map(str::to_owned)),
         ];
@@ -214,7 +217,7 @@ fn aws_role(
     if is_container && !has(Key::ContainerAuthorizationTokenFile) && !has(Key::WebIdentityTokenFile)
     {
         let token = variable("AWS_CONTAINER_AUTHORIZATION_TOKEN").unwrap_or_default();
-        let mut token = HeaderValue::try_from(token.trim()).map_err(|_| {
+        let mut token = HeaderValue::try_from(token).map_err(|_| {
             Error::config("AWS_CONTAINER_AUTHORIZATION_TOKEN has characters that HTTP cannot carry")
         })?;
         token.set_sensitive(true);
@@ -298,7 +301,34 @@ fn json(path: &str) -> Value {
 
 /// An empty variable counts as unset: pipelines write one for each secret that is missing.
 fn variable(name: &str) -> Option<String> {
-    env::var(name).ok().filter(|value| !value.is_empty())
+    trimmed(&env::var(name).ok()?)
+}
+
+/// A secret that comes from a file often ends with a newline.
+fn trimmed(value: &str) -> Option<String> {
+    Some(value.trim().to_owned()).filter(|value| !value.is_empty())
+}
+
+/// A variable that may become a header, for which `object_store` panics on a control character.
+fn secret(name: &str) -> Result<Option<String>, Error> {
+    variable(name).map(|value| printable(name, value)).transpose()
+}
+
+fn printable(name: &str, value: String) -> Result<String, Error> {
+    if value.contains(char::is_control) {
+        return Err(Error::config(format!(
+            "{name} contains a line break or another control character: set it to the value alone"
+        )));
+    }
+    Ok(value)
+}
+
+/// Refuses a control character in any of the [`settings`].
+fn check_settings<K: FromStr>(prefix: &str) -> Result<(), Error> {
+    let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    names
+        .filter(|name| name.starts_with(prefix) && name.to_ascii_lowercase().parse::<K>().is_ok())
+        .try_for_each(|name| secret(&name).map(drop))
 }
 
 fn is_true(name: &str) -> bool {
@@ -325,5 +355,20 @@ fn unusable(error: object_store::Error) -> Error {
         // What the crate says about a setting.
         Some(why) => Error::config(format!("the settings for this store cannot be used: {why}")),
         None => cause,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_loses_its_line_end_and_may_have_no_other_control_character() {
+        assert_eq!(printable("TOKEN", trimmed(" SEK\r\n").unwrap()).unwrap(), "SEK");
+        assert_eq!(trimmed("\n"), None);
+        for value in ["SEK\nRET", "SEK\u{1b}", "SEK\u{7f}"] {
+            let error = printable("TOKEN", trimmed(value).unwrap()).unwrap_err().to_string();
+            assert!(error.contains("TOKEN") && !error.contains("SEK"), "{error}");
+        }
     }
 }
