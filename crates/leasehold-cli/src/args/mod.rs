@@ -96,8 +96,9 @@ pub struct StoreArgs {
     /// The store: sqlite:PATH, redis://HOST, postgres://HOST/DB, … [default: $LEASEHOLD_URL]
     #[arg(long, value_name = "URL", conflicts_with = "url_file")]
     pub url: Option<String>,
-    /// Read the store's URL from the first line of a file, so that its password stays off the
-    /// command line; a rotated password is read again for each new connection
+    /// Read the store's URL from the first line of a file (a libpq string: from all lines), so that
+    /// its password stays off the command line; a rotated password is read again for each new
+    /// connection
     #[arg(long, value_name = "FILE")]
     pub url_file: Option<PathBuf>,
     /// A database that serves while Redis is down, and must always be up [default:
@@ -269,6 +270,10 @@ pub struct Release {
 }
 
 const RELEASE: &str = "\
+--claim frees the lock at once, even while a `run --claim` step still runs: that step learns of it \
+only at its next renewal, within 5 s. So release after all steps have ended, and use --force to stop \
+a running one.
+
 Examples:
   leasehold release build --claim $claim
   leasehold release build --force
