@@ -33,7 +33,7 @@ pub fn first_url(file: &Path) -> Result<String, Fault> {
         return Ok(url.clone());
     }
     let wrong = |why| Fault::usage(format!("--url-file {}: {why}", file.display()));
-    Ok(state.first.insert(first_line(file).map_err(wrong)?).clone())
+    Ok(state.first.insert(read_url(file).map_err(wrong)?).clone())
 }
 
 /// Returns the path under which any process can read the file again; `None` for a pipe, and for a
@@ -50,14 +50,13 @@ pub fn lasting_path(file: &Path) -> Option<PathBuf> {
 /// Returns the URL in the file if only its credentials differ from `first`. Otherwise warns, and
 /// returns the last such URL.
 pub fn current_url(file: &Path, first: &str) -> String {
-    let read = first_line(file).and_then(|url| {
-        match Url::parse(&url).credentials_for(&Url::parse(first)) {
+    let read =
+        read_url(file).and_then(|url| match Url::parse(&url).credentials_for(&Url::parse(first)) {
             Some(_) => Ok(url),
             None => {
                 Err("it now names another store or other options, which need a restart".to_owned())
             }
-        }
-    });
+        });
     let mut state = state();
     match read {
         Ok(url) => (state.last_good, state.problem) = (Some(url), None),
@@ -73,18 +72,47 @@ pub fn current_url(file: &Path, first: &str) -> String {
     state.last_good.clone().unwrap_or_else(|| first.to_owned())
 }
 
-/// More than the longest URL, so that an endless line is refused for its length.
-const LONGEST_LINE: u64 = 1 << 17;
+/// More than the longest URL, so that an endless file is refused for its length.
+const MOST_BYTES: u64 = 1 << 17;
 
-fn first_line(file: &Path) -> Result<String, String> {
-    let mut line = Vec::new();
+/// Reads the first line, or all lines of a libpq string: a later one may name the database.
+fn read_url(file: &Path) -> Result<String, String> {
+    let mut text = Vec::new();
     let opened = File::open(file).map_err(|error| error.to_string())?;
-    let read = BufReader::new(opened.take(LONGEST_LINE)).read_until(b'\n', &mut line);
-    read.map_err(|error| error.to_string())?;
-    let line = String::from_utf8(line).map_err(|_| "its first line is not UTF-8")?;
-    let url = clean_url(&line).map_err(|error| error.to_string())?;
+    let mut reader = BufReader::new(opened.take(MOST_BYTES));
+    reader.read_until(b'\n', &mut text).map_err(|error| error.to_string())?;
+    if starts_with_keyword(&String::from_utf8_lossy(&text)) {
+        reader.read_to_end(&mut text).map_err(|error| error.to_string())?;
+    }
+    let text = String::from_utf8(text).map_err(|_| "it is not UTF-8")?;
+    let url = clean_url(&text).map_err(|error| error.to_string())?;
     if url.is_empty() {
         return Err("its first line is empty".into());
     }
     Ok(url)
+}
+
+/// True for `KEYWORD=`, with which no URL begins.
+fn starts_with_keyword(line: &str) -> bool {
+    let Some((keyword, _)) = line.split_once('=') else { return false };
+    let keyword = keyword.trim_matches(|c: char| !c.is_ascii_graphic());
+    keyword.chars().all(|c| c.is_ascii_lowercase() || c == '_')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_libpq_string_is_read_whole_and_a_url_to_the_end_of_its_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (text, url) in [
+            ("host=h port=1 user=u\ndbname=app\n", "postgres://u@h:1/app"),
+            ("\u{feff}host = h\r\n\r\nport=1\r\ndbname=app", "postgres://h:1/app"),
+            ("postgres://h/d?user=u\ndbname=app\n", "postgres://h/d?user=u"),
+        ] {
+            std::fs::write(file.path(), text).unwrap();
+            assert_eq!(read_url(file.path()).unwrap(), url);
+        }
+    }
 }

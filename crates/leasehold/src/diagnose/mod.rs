@@ -84,9 +84,11 @@ async fn all(
 fn tls_opt_out(url: &str) -> Option<Finding> {
     let url = Url::parse(url);
     let seen = format!("{}: {}", url.title(), url.opt_out()?.1);
-    let finding =
-        Finding::warning("tls.verify", "the server's certificate is not fully verified", seen);
-    Some(finding.means(url.tls_warning()?))
+    let title = match url.missing_tls() {
+        Some(_) => "the connection is not encrypted",
+        None => "the server's certificate is not fully verified",
+    };
+    Some(Finding::warning("tls.verify", title, seen).means(url.tls_warning()?))
 }
 
 async fn of_stores(

@@ -1,122 +1,11 @@
 //! Reads the URL of a store as it arrives from a secret, an `.env` file or a copied text.
 
 use super::foreign::{converted, refuse_split_password, with_login_first};
-use super::opt_out::{has_insecure_mark, is_redis_with_tls, opt_out, was_dropped};
+use super::known::OPTIONS_OF_OTHERS;
+use super::opt_out::{demand, has_insecure_mark, is_redis_with_tls, opt_out, was_dropped};
 use super::parse::{LOGIN_OPTIONS, Url, is_same_option};
 use super::redact::with_options;
 use crate::error::Error;
-
-/// Options that other clients have for their pools, time limits and texts. They change neither the
-/// server nor its locks, and no store here ever had an option of that name, but for the
-/// `connect_timeout` of PostgreSQL. [`is_same_option`] finds their other spellings.
-const OPTIONS_OF_OTHERS: &[&str] = &[
-    "allowMultiQueries",
-    "allowNativePasswords",
-    "allowPublicKeyRetrieval",
-    "allowUsernameInURI",
-    "autoReconnect",
-    "binary_parameters",
-    "cachePrepStmts",
-    "characterEncoding",
-    "charset",
-    "checkout_timeout",
-    "client_encoding",
-    "clientFoundRows",
-    "client_name",
-    "collation",
-    "command_timeout",
-    "connection_limit",
-    "conn_max_idle_time",
-    "conn_max_lifetime",
-    "connect_timeout",
-    "context_timeout_enabled",
-    "dateStrings",
-    "decode_responses",
-    "default_query_exec_mode",
-    "defaultRowFetchSize",
-    "description_cache_capacity",
-    "dial_timeout",
-    "enableKeepAlive",
-    "enableOfflineQueue",
-    "enableReadyCheck",
-    "encoding",
-    "encoding_errors",
-    "fallback_application_name",
-    "family",
-    "gssencmode",
-    "gsslib",
-    "health_check_interval",
-    "idle_timeout",
-    "interpolateParams",
-    "keepalives_count",
-    "krbsrvname",
-    "lazyConnect",
-    "libraryName",
-    "loc",
-    "loginTimeout",
-    "max_active_conns",
-    "max_connections",
-    "max_idle_conns",
-    "max_retries",
-    "maxRetriesPerRequest",
-    "max_retry_backoff",
-    "min_idle_conns",
-    "min_retry_backoff",
-    "multipleStatements",
-    "multiStatements",
-    "parseTime",
-    "pgbouncer",
-    "pool",
-    "pool_fifo",
-    "pool_health_check_period",
-    "pool_max_conn_idle_time",
-    "pool_max_conn_lifetime",
-    "pool_max_conn_lifetime_jitter",
-    "pool_max_conns",
-    "pool_min_conns",
-    "pool_recycle",
-    "pool_size",
-    "pool_timeout",
-    "prepared_statement_cache_size",
-    "prepared_statements",
-    "prepareThreshold",
-    "prepStmtCacheSize",
-    "prepStmtCacheSqlLimit",
-    "protocol",
-    "queueLimit",
-    "read_timeout",
-    "reaping_frequency",
-    "reconnect",
-    "reconnect_attempts",
-    "retry_on_timeout",
-    "reWriteBatchedInserts",
-    "rewriteBatchedStatements",
-    "serverTimezone",
-    "serverVersion",
-    "single_use_connections",
-    "skip_verify",
-    "socket_connect_timeout",
-    "socket_keepalive",
-    "socket_timeout",
-    "ssl_cert_reqs",
-    "ssl_check_hostname",
-    "sslcompression",
-    "sslsni",
-    "statement_cache_capacity",
-    "statement_cache_mode",
-    "statement_cache_size",
-    "supa",
-    "tcpKeepAlive",
-    "timeout",
-    "timezone",
-    "useServerPrepStmts",
-    "use_unicode",
-    "visibility_timeout",
-    "waitForConnections",
-    "workaround",
-    "write_timeout",
-    "zeroDateTimeBehavior",
-];
 
 /// The limit of a URL, in bytes.
 const LONGEST: usize = 65_536;
@@ -295,9 +184,12 @@ fn without_options_of_others(scheme: &str, rest: &str) -> String {
     let is_marked = is_redis_with_tls(scheme) && has_insecure_mark(options);
     let may_have_tls = is_redis_with_tls(scheme)
         || !["red", "sqlite", "memory"].iter().any(|plain| scheme.starts_with(plain));
+    let has_opt_out = has_insecure_mark(place)
+        || is_marked
+        || options.split('&').any(|option| opt_out(option).is_some());
     let is_of_others = |option: &&str| {
         let is_own = scheme.starts_with("postgres") && name(option) == "connect_timeout"
-            || may_have_tls && opt_out(option).is_some();
+            || may_have_tls && has_opt_out && opt_out(option).or(demand(option)).is_some();
         !is_own && OPTIONS_OF_OTHERS.iter().any(|other| is_same_option(other, &name(option)))
     };
     let mut own: Vec<&str> = options.split('&').filter(|option| !is_of_others(option)).collect();

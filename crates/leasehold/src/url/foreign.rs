@@ -2,6 +2,7 @@
 //!
 //! Errors never repeat the text, since it may hold a password.
 
+use super::known::is_known_option;
 use super::parse::{Url, is_same_option};
 use super::redact::with_options;
 use super::scheme::Scheme;
@@ -20,7 +21,7 @@ pub(super) fn converted(text: &str) -> Result<Option<String>, Error> {
         Some((api, url)) if ["jdbc", "r2dbc"].contains(&&*api.to_ascii_lowercase()) => {
             jdbc(url).map(Some)
         }
-        _ if is_libpq(text) => libpq(text).map(Some),
+        _ if is_libpq(text) => libpq(text, |name| std::env::var(name).ok()).map(Some),
         _ => Ok(go_dsn(text)),
     }
 }
@@ -116,20 +117,23 @@ fn jdbc(text: &str) -> Result<String, Error> {
     Ok(moved_login(&url, true))
 }
 
-/// Refuses `?password=a&b`, since the rest of the password would be shown as an unknown option.
+/// Refuses `?password=a&b` and `?password=a&b=c`, since the rest of the password would be shown as an unknown option.
 ///
 /// # Errors
 /// Config.
 pub(super) fn refuse_split_password(url: &str) -> Result<(), Error> {
     let options: Vec<&str> = Url::parse(url).options().collect();
-    let is_split = |pair: &[&str]| {
+    for pair in options.windows(2) {
         let name = pair[0].split('=').next().unwrap_or_default().to_ascii_lowercase();
-        name.ends_with("password") && !pair[1].contains('=') && pair[1] != "prefix"
-    };
-    if options.windows(2).any(is_split) {
-        let why =
-            "the URL has an option without a name: write ? and & of a password as %3F and %26";
-        return Err(Error::config(why));
+        let what = match pair[1].split_once('=') {
+            _ if !name.ends_with("password") => continue,
+            None if pair[1] != "prefix" => "an option without a name",
+            Some((next, _)) if !is_known_option(next) => "an unknown option after its password",
+            _ => continue,
+        };
+        return Err(Error::config(format!(
+            "the URL has {what}: write ? and & of a password as %3F and %26"
+        )));
     }
     Ok(())
 }
@@ -184,12 +188,14 @@ fn is_libpq(text: &str) -> bool {
         && (keyword.trim_end() == "password" || !value.contains(';'))
 }
 
-fn libpq(text: &str) -> Result<String, Error> {
+fn libpq(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<String, Error> {
     let mut pairs = libpq_pairs(text).ok_or_else(|| {
         Error::config(
             "the connection string cannot be read: write KEYWORD=VALUE with spaces in between, and a value with a space in single quotes",
         )
     })?;
+    refuse_misplaced_secret(&pairs)?;
+    refuse_place_in_environment(&pairs, variable)?;
     let mut take = |keyword: &str| {
         let last = pairs.extract_if(.., |(name, _)| *name == keyword).last();
         last.map(|(_, value)| value).filter(|value| !value.is_empty())
@@ -215,6 +221,45 @@ fn libpq(text: &str) -> Result<String, Error> {
     let login = login(&user.unwrap_or_default(), password.as_deref());
     let database = database.unwrap_or_default();
     Ok(with_options(&format!("postgres://{login}{place}/{database}"), &options))
+}
+
+/// Refuses a password that would be shown as a database or as an unknown option.
+fn refuse_misplaced_secret(pairs: &[(&str, String)]) -> Result<(), Error> {
+    let is_nested = |(keyword, value): &(&str, String)| {
+        *keyword == "dbname" && (value.contains("://") || value.contains('='))
+    };
+    if pairs.iter().any(is_nested) {
+        return Err(Error::config(
+            "dbname of the connection string holds a URL or another connection string: write only that one, or dbname=DATABASE",
+        ));
+    }
+    if pairs.windows(2).any(|it| it[0].0.ends_with("password") && !is_known_option(it[1].0)) {
+        return Err(Error::config(
+            "the connection string has an unknown keyword after its password: write a password with a space in single quotes",
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses a string that libpq would complete from the environment. Locks never follow these
+/// variables, so they would be in another database than the application's.
+fn refuse_place_in_environment(
+    pairs: &[(&str, String)],
+    variable: impl Fn(&str) -> Option<String>,
+) -> Result<(), Error> {
+    let has = |keyword| pairs.iter().any(|(name, value)| *name == keyword && !value.is_empty());
+    for (name, keyword, is_written, default) in [
+        ("PGDATABASE", "dbname", has("dbname"), ""),
+        ("PGHOST", "host", has("host") || has("hostaddr"), "localhost"),
+        ("PGPORT", "port", has("port"), "5432"),
+    ] {
+        if !is_written && variable(name).is_some_and(|it| !it.is_empty() && it != default) {
+            return Err(Error::config(format!(
+                "{name} is set, but never selects the place of locks: add {keyword}= to the connection string"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Splits keywords and values. A value may be in single quotes, and a backslash escapes a character.
@@ -331,6 +376,8 @@ mod tests {
             "host=h password=PW dbname=d",
             "password='PW' host=h",
             "service=x password=PW",
+            "dbname=postgres://u:PW@h/d",
+            "host=h dbname='password=PW'",
             "u:PW@tcp(h:1)/d",
             "u:PW@cloudsql(a:b)/d",
             "mysql://u:PW@tcp(h:1)/d",
@@ -344,6 +391,34 @@ mod tests {
                 };
                 assert!(!shown.contains("QQ"), "{text} is shown as {shown}");
             }
+        }
+    }
+
+    #[test]
+    fn an_unknown_option_after_a_password_is_not_named() {
+        for text in [
+            "postgres://h/d?password=SEK&RET=1",
+            "mysql://h/d?user=u&password=SEK&RET=1",
+            "redis://h?password=SEK&RET=1",
+            "redis+sentinel://h/n?sentinel_password=SEK&RET=1",
+            "jdbc:postgresql://h/d?password=SEK&RET=1",
+            "host=h port=1 dbname=d password=SEK RET=x",
+        ] {
+            let error = clean_url(text).unwrap_err().to_string();
+            assert!(error.contains("after its password") && !error.contains("RET"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_libpq_string_must_name_what_the_environment_would_choose() {
+        let whole = "host=h port=1 dbname=d user=u";
+        for (name, pair) in [("PGDATABASE", "dbname=d"), ("PGHOST", "host=h"), ("PGPORT", "port=1")]
+        {
+            let variable = |asked: &str| (asked == name).then(|| "2".to_owned());
+            let partial = whole.replace(&format!("{pair} "), "");
+            assert!(super::libpq(&partial, variable).unwrap_err().to_string().contains(name));
+            assert!(super::libpq(&partial, |_| Some(String::new())).is_ok());
+            assert_eq!(super::libpq(whole, variable).unwrap(), "postgres://u@h:1/d");
         }
     }
 }

@@ -4,6 +4,7 @@ mod clean;
 mod credentials;
 mod foreign;
 mod identity;
+pub(crate) mod known;
 pub(crate) mod opt_out;
 mod parse;
 mod redact;

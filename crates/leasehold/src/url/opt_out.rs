@@ -1,14 +1,17 @@
 //! The options by which a user turns off the verification of a server's certificate.
 
 use super::parse::{Url, is_same_option};
+use super::scheme::Scheme;
 use crate::net::Verify;
 
 const NO: &[&str] = &["false", "f", "0", "no", "n", "off"];
 const YES: &[&str] = &["true", "t", "1", "yes", "y", "on"];
 
-/// The opt-outs of other clients: name, values in lower case, and what is still verified. None of
-/// them is a default of its client.
-const OPT_OUTS: &[(&str, &[&str], Verify)] = &[
+/// The name of an option, its values in lower case, and what they verify.
+type Setting = (&'static str, &'static [&'static str], Verify);
+
+/// The opt-outs of other clients. None of them is a default of its client.
+const OPT_OUTS: &[Setting] = &[
     ("ssl_cert_reqs", &["none", "cert_none", "ssl.cert_none", "0"], Verify::Nothing),
     ("ssl_check_hostname", NO, Verify::Chain),
     ("skip_verify", YES, Verify::Nothing),
@@ -26,18 +29,49 @@ const OPT_OUTS: &[(&str, &[&str], Verify)] = &[
     ("tls", &["skip-verify"], Verify::Nothing),
 ];
 
+/// Explicit demands to verify. Each cancels the opt-outs that would verify less.
+const DEMANDS: &[Setting] = &[
+    ("ssl_cert_reqs", &["required", "cert_required", "ssl.cert_required", "2"], Verify::Chain),
+    ("ssl_check_hostname", YES, Verify::All),
+    ("skip_verify", NO, Verify::Chain),
+    ("insecure_skip_verify", NO, Verify::Chain),
+    ("insecure-skip-tls-verify", NO, Verify::Chain),
+    ("rejectUnauthorized", YES, Verify::Chain),
+    ("verifyPeer", &["full", "true"], Verify::All),
+    ("verifyServerCertificate", YES, Verify::Chain),
+    ("trustServerCertificate", NO, Verify::Chain),
+    ("sslaccept", &["strict"], Verify::All),
+    ("sslmode", &["verify-ca", "verify_ca"], Verify::Chain),
+    ("sslmode", &["verify-full", "verify_identity", "verify-identity"], Verify::All),
+    ("ssl", &["verify-full", "{\"rejectunauthorized\":true}"], Verify::All),
+    ("tls", &["verify-full"], Verify::All),
+];
+
 /// Earlier releases dropped these three from a URL, so they are no part of a store's identity.
 const ONCE_DROPPED: [&str; 3] = ["ssl_cert_reqs", "ssl_check_hostname", "skip_verify"];
 
 /// Returns what is still verified if `NAME=VALUE` is an opt-out.
 pub(crate) fn opt_out(option: &str) -> Option<Verify> {
+    look_up(OPT_OUTS, option)
+}
+
+/// Returns what must be verified if `NAME=VALUE` demands verification.
+pub(crate) fn demand(option: &str) -> Option<Verify> {
+    look_up(DEMANDS, option)
+}
+
+/// True for the name of an option that can turn verification off.
+pub(super) fn is_about_verification(name: &str) -> bool {
+    OPT_OUTS.iter().any(|(known, ..)| is_same_option(known, name))
+}
+
+fn look_up(settings: &[Setting], option: &str) -> Option<Verify> {
     let (name, value) = option.split('#').next()?.split_once('=')?;
     let value = percent_encoding::percent_decode_str(value).decode_utf8_lossy();
     let value = value.to_ascii_lowercase().replace(' ', "");
-    let is_it = |(known, values, _): &&(&str, &[&str], Verify)| {
-        is_same_option(known, name) && values.contains(&&*value)
-    };
-    OPT_OUTS.iter().find(is_it).map(|(.., verify)| *verify)
+    let is_it =
+        |(known, values, _): &&Setting| is_same_option(known, name) && values.contains(&&*value);
+    settings.iter().find(is_it).map(|(.., verify)| *verify)
 }
 
 /// True for an option that earlier releases dropped.
@@ -58,18 +92,57 @@ pub(super) fn is_redis_with_tls(scheme: &str) -> bool {
 }
 
 impl<'a> Url<'a> {
-    /// Returns the opt-out that goes furthest, as it is written.
+    /// Returns the opt-out that goes furthest, as it is written, unless a demand cancels it.
     pub(crate) fn opt_out(&self) -> Option<(Verify, &'a str)> {
         let is_marked = is_redis_with_tls(self.scheme_name())
             && [self.place].into_iter().chain(self.query).any(has_insecure_mark);
         let options = self.options().filter_map(|option| Some((opt_out(option)?, option)));
         let all = options.chain(is_marked.then_some((Verify::Nothing, "#insecure")));
-        all.filter(|_| !self.is_local()).min()
+        let least = self.options().filter_map(demand).max().unwrap_or(Verify::Nothing);
+        all.filter(|(verify, _)| !self.is_local() && *verify >= least).min()
     }
 
-    /// Returns a warning if the URL turns off the verification of the server's certificate.
+    /// Returns how to turn TLS on, if the URL leaves it off.
+    pub(crate) fn missing_tls(&self) -> Option<&'static str> {
+        let (scheme, name) = (self.scheme()?, self.scheme_name());
+        let turns_on = |option: &str| {
+            let (name, value) = option.split_once('=').unwrap_or_default();
+            let is = |known| is_same_option(known, name);
+            let is_off = ["off", "false", "0", "disable", "disabled"];
+            (["tls", "ssl", "sslmode"].into_iter().any(is)
+                || scheme == Scheme::MySql && (is("sslaccept") || is("require_ssl")))
+                && !is_off.contains(&&*value.to_ascii_lowercase())
+        };
+        let is_http = |endpoint: &str| {
+            percent_encoding::percent_decode_str(endpoint)
+                .decode_utf8_lossy()
+                .starts_with("http://")
+        };
+        match scheme {
+            Scheme::Objects if self.option("endpoint").is_some_and(is_http) => {
+                Some("use an https:// endpoint")
+            }
+            _ if name.ends_with("+tls") || is_redis_with_tls(name) => None,
+            Scheme::Redlock => Some("write redlocks://"),
+            _ if scheme.is_redis() => Some("write rediss://"),
+            _ if self.options().any(turns_on) => None,
+            Scheme::Postgres => Some("write postgres+tls://"),
+            Scheme::MySql => Some("write mysql+tls://"),
+            Scheme::Etcd => Some("write etcd+tls://"),
+            Scheme::ZooKeeper => Some("write zookeeper+tls://"),
+            _ => None,
+        }
+    }
+
+    /// Returns a warning if the URL turns off the verification of the server's certificate, or
+    /// tries to on a connection without TLS.
     pub fn tls_warning(&self) -> Option<String> {
         let (verify, option) = self.opt_out()?;
+        if let Some(remedy) = self.missing_tls() {
+            return Some(format!(
+                "this connection is not encrypted, so {option} has no effect; {remedy}"
+            ));
+        }
         Some(match verify {
             Verify::Chain => format!(
                 "the name in the server's certificate is not verified ({option}), so any server with a certificate from the same authority can pose as this one"
@@ -103,6 +176,13 @@ mod tests {
             ("rediss://h#insecure=false", None),
             ("redis://h?ssl_cert_reqs=none#insecure", None),
             ("postgres://h/d?sslmode=require", None),
+            ("mysql://h/d?sslMode=VERIFY_IDENTITY&verifyServerCertificate=false", None),
+            ("postgres://h/d?sslmode=verify-full&sslaccept=accept_invalid_certs", None),
+            ("postgres://h/d?sslmode=verify-full&ssl_check_hostname=false", None),
+            ("postgres://h/d?sslmode=verify-ca&ssl_check_hostname=false", Some(Verify::Chain)),
+            ("rediss://h?ssl_cert_reqs=none&ssl_cert_reqs=required", None),
+            ("rediss://h?ssl_cert_reqs=required#insecure", None),
+            ("rediss://h?ssl_cert_reqs=required&ssl_check_hostname=false", Some(Verify::Chain)),
         ] {
             let clean = clean_url(url).unwrap();
             assert_eq!(Url::parse(&clean).opt_out().map(|(verify, _)| verify), expected, "{url}");
@@ -115,9 +195,31 @@ mod tests {
             ("rediss://:p@h?ssl_cert_reqs=none", "rediss://h:6379/0"),
             ("rediss://h/1?skip_verify=true&prefix=x", "rediss://h:6379/1?prefix=x"),
             ("rediss://h/1?protocol=3#insecure", "rediss://h:6379/1"),
+            ("rediss://h?ssl_cert_reqs=none&ssl_cert_reqs=required", "rediss://h:6379/0"),
             ("rediss://h/1#insecure", "rediss://h:6379/1#insecure"),
         ] {
             assert_eq!(Url::parse(&clean_url(url).unwrap()).identity(), identity);
+        }
+    }
+
+    #[test]
+    fn an_opt_out_without_tls_warns_that_nothing_is_encrypted() {
+        for (url, words) in [
+            ("postgresql://h/d?ssl_check_hostname=false", "write postgres+tls://"),
+            ("postgres://h/d?sslaccept=accept_invalid_certs", "write postgres+tls://"),
+            ("postgres://h/d?sslmode=disable&skip_verify=true", "write postgres+tls://"),
+            ("mysql://h/d?verifyServerCertificate=false", "write mysql+tls://"),
+            ("etcd://h?ssl_cert_reqs=none", "write etcd+tls://"),
+            ("s3://b?endpoint=http://h&skip_verify=true", "https://"),
+            ("s3://b?skip_verify=true", "is not verified"),
+            ("mysql://h/d?sslaccept=accept_invalid_certs", "is not verified"),
+            ("jdbc:mysql://h/d?useSSL=true&trustServerCertificate=true", "is not verified"),
+            ("postgres://h/d?sslmode=no-verify", "is not verified"),
+            ("postgres+tls://h/d?ssl_cert_reqs=none", "is not verified"),
+            ("rediss://h#insecure", "is not verified"),
+        ] {
+            let warning = Url::parse(&clean_url(url).unwrap()).tls_warning().unwrap();
+            assert!(warning.contains(words), "{url}: {warning}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The decoded settings in the URL of a database: login, hosts, options and TLS.
 
 use super::clean::clean_url;
-use super::opt_out::opt_out;
+use super::opt_out::{demand, opt_out, was_dropped};
 use super::parse::{Url, is_same_option};
 use crate::error::Error;
 use crate::net::Verify;
@@ -58,6 +58,9 @@ impl StoreUrl {
                 // Prisma encrypts a connection to MySQL once `sslaccept` is there.
                 split.implies_tls |= ["tls", "ssl", "sslmode"].into_iter().any(is)
                     || is("sslaccept") && url.scheme() == Some(super::Scheme::MySql);
+                continue;
+            }
+            if was_dropped(option) && demand(option).is_some() {
                 continue;
             }
             let Some(name) = own.iter().copied().find(|known| is_same_option(known, name)) else {

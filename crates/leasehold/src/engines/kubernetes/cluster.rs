@@ -247,7 +247,9 @@ fn of_context(address: &Address, context: &ContextEntries<'_>) -> Result<Cluster
         Some(text) => Roots::Text(Pem { text, origin: "certificate-authority of the kubeconfig" }),
         None => Roots::System,
     };
-    let verify = if entry.is_insecure() { Verify::Nothing } else { address.verify };
+    // kubectl refuses the two together. The authority is a demand to verify.
+    let is_insecure = entry.is_insecure() && authority.is_none();
+    let verify = if is_insecure { Verify::Nothing } else { address.verify };
     let verifier = tls::verifier(roots, verify, name.clone())?;
     let mut cluster = Cluster::new(server, verifier, context.credentials()?)?;
     (cluster.namespace, cluster.headers) =
@@ -263,7 +265,7 @@ fn of_context(address: &Address, context: &ContextEntries<'_>) -> Result<Cluster
     if let Some(ServerName::DnsName(name)) = name {
         cluster.ask_for(name.as_ref());
     }
-    cluster.warnings.extend(entry.is_insecure().then(|| ClusterWarning {
+    cluster.warnings.extend(is_insecure.then(|| ClusterWarning {
         id: "tls.verify",
         title: "the server's certificate is not fully verified",
         text: "the server's certificate is not verified (insecure-skip-tls-verify in the kubeconfig), so anyone on the network path can pose as the server and read the token".to_owned(),
@@ -376,6 +378,20 @@ users:
         ] {
             let error = find(url).err().unwrap().to_string();
             assert!(error.contains(words), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_certificate_authority_overrides_insecure_skip_tls_verify() {
+        let folder = tempfile::tempdir().unwrap();
+        let (file, authority) = (folder.path().join("config"), folder.path().join("ca.crt"));
+        fs::write(authority, include_str!("../../net/tls/test_certificates.pem")).unwrap();
+        for (more, warnings) in [("", 1), (", certificate-authority: ca.crt", 0)] {
+            let server = format!("'https://127.0.0.1:1', insecure-skip-tls-verify: true{more}");
+            fs::write(&file, FILE.replace("'http://127.0.0.1:8001/'", &server)).unwrap();
+            let kubeconfig = Some(file.display().to_string());
+            let cluster = Cluster::find(&Address { kubeconfig, ..Address::default() }).unwrap();
+            assert_eq!(cluster.warnings.len(), warnings, "{more}");
         }
     }
 }

@@ -240,4 +240,11 @@ mod tests {
         let sql = Target::read("mysql://u@h/app").unwrap().set_up("CORP\\joe@%", false);
         assert!(sql.ends_with(r" TO 'CORP\\joe'@'%';"), "{sql}");
     }
+
+    #[test]
+    fn every_option_may_follow_a_password() {
+        for name in OPTIONS {
+            assert!(crate::url::known::is_known_option(name), "{name}");
+        }
+    }
 }

@@ -416,4 +416,11 @@ mod tests {
             assert!(missing.contains("/nowhere"), "{missing}");
         }
     }
+
+    #[test]
+    fn every_option_may_follow_a_password() {
+        for name in OPTIONS {
+            assert!(crate::url::known::is_known_option(name), "{name}");
+        }
+    }
 }

@@ -4,7 +4,7 @@ use super::sentinel::Sentinels;
 use super::socket::{Connector, Stream};
 use crate::error::Error;
 use crate::net::Verify;
-use crate::url::opt_out::{has_insecure_mark, opt_out};
+use crate::url::opt_out::{demand, has_insecure_mark, opt_out};
 use crate::url::{CredentialSource, Scheme, is_same_option};
 use leasehold_wire::Space;
 use percent_encoding::percent_decode_str;
@@ -414,7 +414,8 @@ impl Query {
     fn read(url: &Url, known: &[&str]) -> Result<Query, Error> {
         let mut pairs: Vec<(String, String)> = Vec::new();
         for (written, value) in url.query_pairs() {
-            if url.scheme() == "rediss" && opt_out(&format!("{written}={value}")).is_some() {
+            let option = format!("{written}={value}");
+            if url.scheme() == "rediss" && opt_out(&option).or(demand(&option)).is_some() {
                 continue;
             }
             let name = usual_name(&written);
