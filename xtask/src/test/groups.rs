@@ -2,6 +2,7 @@
 
 use super::clients::{CLIENTS, Client};
 use super::packages::{OTHER_SERVERS, OtherServer};
+use super::schedule::Job;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -14,15 +15,16 @@ pub struct Group {
     pub how: How,
 }
 
-impl Group {
-    /// True if its tests keep all processors busy, so that no more of them than cores run at once.
-    pub fn is_busy(&self) -> bool {
-        BUSY.iter().chain(&MEASURING).any(|name| *name == self.name)
+impl Job for Group {
+    fn is_busy(&self) -> bool {
+        BUSY.iter().chain(&ALONE).any(|name| *name == self.name)
     }
+}
 
-    /// True if it compares speeds, and so needs the machine to itself.
-    pub fn measures(&self, long: bool) -> bool {
-        MEASURING.contains(&self.name.as_str()) || long && self.how == How::Python
+impl Group {
+    /// True if it needs the machine to itself.
+    pub fn runs_alone(&self, long: bool) -> bool {
+        ALONE.contains(&self.name.as_str()) || long && self.how == How::Python
     }
 
     /// The longest groups start first, so that none of them runs alone at the end.
@@ -31,12 +33,12 @@ impl Group {
     }
 }
 
-const BUSY: [&str; 7] =
-    ["chaos", "cross_process", "faults", "kinds", "page", "rivals", "simulation"];
+const BUSY: [&str; 6] = ["chaos", CROWDS, "cross_process", "kinds", "page", "simulation"];
 
-const MEASURING: [&str; 2] = ["figures", "redlock_speed"];
+/// These compare speeds, or start so many processes that other groups would lose their leases.
+const ALONE: [&str; 4] = ["faults", "figures", "redlock_speed", "rivals"];
 
-const LONGEST: [&str; 17] = [
+const LONGEST: [&str; 15] = [
     CROWDS,
     "java",
     "python",
@@ -45,9 +47,7 @@ const LONGEST: [&str; 17] = [
     "go",
     "node",
     "chaos",
-    "rivals",
     "cross_process",
-    "faults",
     "units",
     "kinds",
     "doctor",

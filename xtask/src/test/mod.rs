@@ -85,7 +85,7 @@ fn run_groups(setup: &Setup<'_>, mut groups: Vec<Group>, limits: Limits) -> Repo
     let (started, mut rows) = (Instant::now(), Vec::new());
     groups.sort_by_key(Group::start_order);
     let (alone, shared): (Vec<_>, Vec<_>) =
-        groups.into_iter().partition(|group| group.measures(setup.long));
+        groups.into_iter().partition(|group| group.runs_alone(setup.long));
     for (groups, limits) in [(shared, limits), (alone, Limits::ONE)] {
         let work = |group: &Group| runner::run(setup, group);
         schedule::run(&groups, limits, work, |group, result| {

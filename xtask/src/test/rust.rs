@@ -4,6 +4,7 @@ use super::binaries::Binary;
 use super::groups::{MIXED_FLEET, Selection};
 use super::report::{self, Tally};
 use super::runner::GroupRun;
+use super::schedule::Job;
 use super::{last_release, packages};
 use crate::{cargo, processes, tree};
 use std::process::Command;

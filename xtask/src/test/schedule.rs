@@ -33,19 +33,28 @@ impl Limits {
     }
 }
 
+/// Something to run.
+pub trait Job: Sync {
+    /// True if it keeps all processors busy. Two such jobs never run at once.
+    fn is_busy(&self) -> bool;
+}
+
 /// Starts the jobs in their order, and passes each result to `done` on this thread.
-pub fn run<J: Sync, R: Send>(
+pub fn run<J: Job, R: Send>(
     jobs: &[J],
     limits: Limits,
     work: impl Fn(&J) -> R + Sync,
     mut done: impl FnMut(&J, thread::Result<R>),
 ) {
     let (results, finished) = mpsc::channel();
-    let (mut waiting, mut running, mut has_room) = (jobs.iter(), 0, false);
+    let mut waiting: Vec<&J> = jobs.iter().collect();
+    let (mut running, mut has_room, mut has_busy) = (0, false, false);
     thread::scope(|scope| {
         loop {
             let may_start = running < limits.always || has_room && running < limits.most;
-            if may_start && let Some(job) = waiting.next() {
+            let next = waiting.iter().position(|job| !(has_busy && job.is_busy()));
+            if may_start && let Some(job) = next.map(|at| waiting.remove(at)) {
+                has_busy |= job.is_busy();
                 let (results, work) = (results.clone(), &work);
                 let caught = std::panic::AssertUnwindSafe(move || work(job));
                 scope.spawn(move || results.send((job, std::panic::catch_unwind(caught))).ok());
@@ -59,6 +68,7 @@ pub fn run<J: Sync, R: Send>(
             match finished.recv_timeout(OBSERVATION) {
                 Ok((job, result)) => {
                     running -= 1;
+                    has_busy &= !job.is_busy();
                     done(job, result);
                 }
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
@@ -97,8 +107,30 @@ impl Ticks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Barrier;
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+    use std::sync::{Barrier, Mutex};
+
+    impl Job for u32 {
+        fn is_busy(&self) -> bool {
+            *self >= 100
+        }
+    }
+
+    #[test]
+    fn a_busy_job_runs_beside_other_jobs_but_not_beside_a_busy_one() {
+        let (events, pair) = (Mutex::new(Vec::new()), Barrier::new(2));
+        let work = |job: &u32| {
+            events.lock().unwrap().push(*job);
+            // The first busy job ends only once the light one has started.
+            if *job != 101 {
+                pair.wait();
+            }
+        };
+
+        run(&[100, 101, 1], Limits { always: 2, most: 2 }, work, |_, result| result.unwrap());
+
+        assert_eq!(events.into_inner().unwrap().last(), Some(&101));
+    }
 
     #[test]
     fn every_job_runs_once_within_the_limits() {
