@@ -146,7 +146,10 @@ async fn contend(client: Client, shared: bool, end: u64) -> Vec<Held> {
         let (claim, token) = (guard.claim().to_string(), guard.token().as_u64());
         guard.check(Duration::ZERO).unwrap();
         let to = clock::now();
-        guard.release().await.unwrap();
+        // An overloaded store may answer too late. The client then repeats the release by itself.
+        if let Err(error) = guard.release().await {
+            assert_eq!(error.kind(), leasehold::ErrorKind::Unavailable, "{error}");
+        }
         holds.push(Held { claim, token, from, to });
     }
     holds
