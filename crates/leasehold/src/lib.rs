@@ -41,6 +41,10 @@
 //! processes of one host. `memory:` is always there. `conformance`: the suites that every engine
 //! passes. `metrics` and `tracing`: lock events for these two crates ([`observers`]). `diagnose`:
 //! dangers for locks in a store, as `leasehold doctor` prints them.
+#![cfg_attr(
+    all(test, not(feature = "_simulation")),
+    allow(unused, reason = "some unit tests need all engines")
+)]
 
 pub mod blocking;
 mod client;

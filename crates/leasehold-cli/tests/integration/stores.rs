@@ -163,7 +163,9 @@ fn warns_of_several_schemas(url: &str) {
     for (options, own) in [("?schema=public", "public"), ("", "leasehold")] {
         let told = told(options);
         let warning = format!("this URL's locks are in the schema {own}, and there are locks in");
-        assert_eq!((told.matches(&warning).count(), told.lines().count()), (1, 1), "{told}");
+        // The run that creates a table in `public` also warns about migration tools.
+        let lines = 1 + usize::from(own == "public");
+        assert_eq!((told.matches(&warning).count(), told.lines().count()), (1, lines), "{told}");
     }
     assert_eq!(told("?schema=public&lock_schema=leasehold"), "");
 }

@@ -33,6 +33,7 @@ async fn locks_outlast_a_rotation(url: &str, rotate: impl FnOnce()) {
     *password.lock().unwrap() = NEW;
 
     until("the holder reconnects", async || waiters().await.is_ok()).await;
+    until("the waiter reconnects", async || waiter.inspect("a").await.is_ok()).await;
     assert_eq!(guard.release().await.unwrap(), Released::Released);
     waiting.await.unwrap().unwrap().release().await.unwrap();
 }

@@ -335,6 +335,8 @@ async fn a_replica_is_unavailable_and_says_why() {
     let (claim, _) = client.hold("r").await;
     // This primary does not exist, so the server is a read-only replica from now on.
     server.query::<()>(&["REPLICAOF", "127.0.0.1", "1"]);
+    // A refused write of the registry closes the connection too, perhaps under this renewal.
+    assert_eq!(client.renew("r", claim).await.unwrap_err().kind(), ErrorKind::Unavailable);
     for error in [
         client.renew("r", claim).await.unwrap_err(),
         client.ask("s", client.fresh(), (1, true)).await.unwrap_err(),

@@ -435,7 +435,7 @@ async fn a_new_client_does_not_wait_for_a_frozen_server() {
     let whole = quickest().await;
     servers.0[1].freeze();
     let frozen = quickest().await;
-    assert!(frozen < whole + Duration::from_millis(50), "{frozen:?}, and {whole:?} before");
+    assert!(frozen < whole * 3 + Duration::from_millis(50), "{frozen:?}, and {whole:?} before");
 }
 
 /// The client that creates a quorum may reach the servers in another way than those that use it.

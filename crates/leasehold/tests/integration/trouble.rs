@@ -461,7 +461,7 @@ fn requests(server: &RedisServer) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_foreign_clients_key_without_expiry_is_waited_for_by_beats_alone() {
+async fn a_foreign_clients_key_without_expiry_is_polled_at_a_bounded_rate() {
     let server = RedisServer::start();
     server.query::<()>(&["SET", "leasehold:a", "somebody else", "NX"]);
     let client = join(&server.url()).await;
@@ -469,8 +469,8 @@ async fn a_foreign_clients_key_without_expiry_is_waited_for_by_beats_alone() {
     let (begun, before) = (Instant::now(), requests(&server));
     sleep(Duration::from_secs(4)).await;
     let made = requests(&server) - before;
-    // A beat each 0.4 to 0.5 s, the registry once per second, and the edges.
-    let most = begun.elapsed().as_secs_f64() * (1.0 / 0.4 + 1.0) + 3.0;
+    // A poll each 0.1 s, a heartbeat each 0.4 to 0.5 s, the registry once per second, and the edges.
+    let most = begun.elapsed().as_secs_f64() * (1.0 / 0.1 + 1.0 / 0.4 + 1.0) + 3.0;
     assert!(made as f64 <= most, "{made} requests in {:?}", begun.elapsed());
     let seen = client.inspect("a").await.unwrap();
     assert_eq!(seen.holders[0].foreign.as_deref(), Some("somebody else"));
