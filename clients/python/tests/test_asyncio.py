@@ -118,11 +118,10 @@ def test_a_grant_that_a_cancelled_task_never_saw_starts_no_cooldown(
     async def main() -> None:
         with locks.lock(name):
             task = asyncio.create_task(job())
-            while not (await asyncio.to_thread(locks.inspect, name)).waiters:
-                await asyncio.sleep(0.01)
+            await asyncio.to_thread(eventually, lambda: locks.inspect(name).waiters)
         # The loop is blocked until the store has granted the lock, so the task cannot see it.
         eventually(lambda: locks.inspect(name).holders)
-        time.sleep(0.2)
+        time.sleep(0.2)  # noqa: ASYNC251
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
