@@ -582,9 +582,17 @@ def test_a_relative_path_of_an_agent_outlives_a_change_of_the_directory(
         pass
 
 
+@pytest.mark.parametrize("delay", [0, 1], ids=["at once", "read with the grant"])
 def test_an_agent_that_is_too_old_is_an_error_that_says_what_to_do(
-    url: str, monkeypatch: pytest.MonkeyPatch
+    url: str, monkeypatch: pytest.MonkeyPatch, delay: float
 ) -> None:
+    read = leasehold_lock._connection.Connection.read
+
+    def read_late(connection: leasehold_lock._connection.Connection) -> None:
+        time.sleep(delay)
+        read(connection)
+
+    monkeypatch.setattr(leasehold_lock._connection.Connection, "read", read_late)
     monkeypatch.setattr(leasehold_lock._protocol, "VERSION", 99)
     with pytest.raises(NotImplementedError, match="upgrade the program"):
         leasehold_lock.connect(url).lock("a").__enter__()

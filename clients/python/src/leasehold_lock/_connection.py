@@ -268,7 +268,7 @@ class Connection:
             if (call := self.calls.get(message["watch"])) and call.events is not None:
                 call.events.append(message)
                 self._finish(call)
-        elif not self.version:
+        elif not (self.version or self.ended):  # a grant may follow a refused `hello`
             if error := protocol.error_of_hello(message):
                 self._end(error)
             else:
