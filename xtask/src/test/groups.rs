@@ -33,7 +33,8 @@ impl Group {
     }
 }
 
-const BUSY: [&str; 6] = ["chaos", CROWDS, "cross_process", "kinds", "page", "simulation"];
+const BUSY: [&str; 7] =
+    ["chaos", CROWDS, "cross_process", "kinds", "page", "redis_list", "simulation"];
 
 /// These compare speeds, or start so many processes that other groups would lose their leases.
 const ALONE: [&str; 4] = ["faults", "figures", "redlock_speed", "rivals"];

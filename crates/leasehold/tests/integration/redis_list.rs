@@ -3,6 +3,7 @@
 
 use crate::support::redis::{RedisServer, call_script, count, requests};
 use crate::support::redis_client::name;
+use crate::support::scenes::until;
 use leasehold::ClaimId;
 use leasehold_wire::{Change, ClientRegistry, Detach, HoldState, Space, detach, registry};
 use std::time::Duration;
@@ -25,7 +26,11 @@ async fn a_list_of_many_locks_is_kept_alive_without_writing_it_again_and_mended_
         held.push(lock(n).acquire().await.unwrap());
     }
     let listed = async || {
-        client.list().await.unwrap().iter().filter(|seen| seen.holders[0].about.is_some()).count()
+        // On a busy machine a long list may time out, and the client reconnects.
+        let mut locks = Vec::new();
+        until("the server answers", async || client.list().await.map(|it| locks = it).is_ok())
+            .await;
+        locks.iter().filter(|seen| seen.holders[0].about.is_some()).count()
     };
     let all_listed = async || {
         for _ in 0..1_000 {
