@@ -77,11 +77,11 @@ def anchors(document: Path) -> set[str]:
 
 
 def sidebar() -> list[object]:
-    """Return a section for each heading of the index, with the pages that start its table rows."""
+    """Return a section for each heading of the index, with the pages that start its list items."""
     nav: list[object] = [{"Overview": "README.md"}]
     for section in (DOCS / "README.md").read_text().split("\n## ")[1:]:
-        rows = re.findall(r"^\| \[(.+?)\]\(([\w/-]+\.md)\)", section, re.MULTILINE)
-        nav.append({section.partition("\n")[0]: [{title: path} for title, path in rows]})
+        pages = re.findall(r"^- \[(.+?)\]\(([\w/-]+\.md)\)", section, re.MULTILINE)
+        nav.append({section.partition("\n")[0]: [{title: path} for title, path in pages]})
     return nav
 
 
