@@ -34,11 +34,12 @@ class ProgramHook(BuildHookInterface[Any]):
             return
         else:
             program = build(Path(self.root, "../..").resolve())
-        build_data["shared_scripts"][str(program)] = "leasehold"
+        platform = os.environ.get("LEASEHOLD_WHEEL_PLATFORM") or this_platform()
+        suffix = ".exe" if platform.startswith("win") else ""
+        build_data["shared_scripts"][str(program)] = f"leasehold{suffix}"
         licences = program.with_name("LICENSES-OF-LIBRARIES.txt")
         if licences.exists():
             build_data["force_include"][str(licences)] = f"leasehold_lock/{licences.name}"
-        platform = os.environ.get("LEASEHOLD_WHEEL_PLATFORM") or this_platform()
         build_data["tag"] = f"py3-none-{platform}"
         build_data["pure_python"] = False
 

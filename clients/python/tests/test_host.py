@@ -12,6 +12,7 @@ import pytest
 
 import leasehold_lock
 from leasehold_lock import _agent
+from leasehold_lock._os import unix
 
 JOB = """
 import leasehold_lock
@@ -47,7 +48,7 @@ def test_a_connection_is_retried_where_a_full_backlog_refuses_it(
     path = str(tmp_path / "s")
     with socket.socket(socket.AF_UNIX) as agent:
         agent.bind(path)  # refuses connections until it listens
-        monkeypatch.setattr(_agent, "_BACKLOG_PAUSES", (0.0,))
+        monkeypatch.setattr(unix, "_BACKLOG_PAUSES", (0.0,))
         monkeypatch.setattr(time, "sleep", lambda _: agent.listen())
 
         connection, address = _agent.Agent(path).connect()

@@ -11,11 +11,8 @@ import errno
 import itertools
 import json
 import os
-import select
-import time
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from copy import copy
 from math import inf
 from typing import Any
@@ -24,6 +21,7 @@ from . import _protocol as protocol
 from ._agent import Agent, new_mutex
 from ._errors import LockError, NoAgent
 from ._lease import HELD, LOST, RELEASING, Lease
+from ._os import system
 from ._protocol import Message, log, now
 
 _HELLO = 1
@@ -106,7 +104,6 @@ class Connection:
         self._inbox: list[bytes] = []
         self._later: deque[Callable[[], object]] = deque()
         self.socket, self.address = agent.connect()
-        self.socket.setblocking(False)
 
     def send(self, call: Call, verb: str, fields: str, *, can_wait: bool = False) -> Call:
         """Send a request. With `can_wait`, it may leave together with later ones."""
@@ -178,19 +175,9 @@ class Connection:
     def _sleep(self, call: Call, seconds: float) -> None:
         """Wait until the background thread has read the answer."""
 
-    def poll(self, seconds: float, other: int = -1) -> None:
-        """Wait until the socket, or the descriptor `other`, is ready. Greenlets run meanwhile."""
-        own = self.socket.fileno()
-        if own < 0:
-            return
-        if hasattr(select, "poll"):
-            poll = select.poll()
-            poll.register(own, select.POLLIN | select.POLLOUT if self._outbox else select.POLLIN)
-            if other >= 0:
-                poll.register(other, select.POLLIN)
-            poll.poll(seconds * 1000)
-        else:
-            _select([own] if other < 0 else [own, other], [own] if self._outbox else [], seconds)
+    def poll(self, seconds: float, bell: system.Bell | None = None) -> None:
+        """Wait until the socket is ready, or the bell rings."""
+        self.socket.poll(seconds, bool(self._outbox), bell)
 
     def catch_up(self) -> None:
         """Read what has arrived, unless others see to that."""
@@ -361,20 +348,8 @@ class Connection:
             call.error = self.ended
             self._finish(call)
         self.calls.clear()
-        with suppress(OSError):
-            # Unlike `close`, this wakes other threads, and affects the copies of forked children.
-            self.socket.shutdown(_socket.SHUT_RDWR)
+        self.socket.hang_up()
         self._close_socket()
 
     def _close_socket(self) -> None:
         self.socket.close()
-
-
-def _select(readers: list[int], writers: list[int], seconds: float) -> None:
-    """Wait under eventlet, which removes `poll`, and allows one reader of a descriptor."""
-    try:
-        select.select(readers, writers, [], seconds)
-    except RuntimeError as error:
-        if "simultaneous" not in str(error):
-            raise
-        time.sleep(0.001)

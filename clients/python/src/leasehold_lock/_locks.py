@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable
 from typing import Any, Unpack
-from urllib.parse import quote
 
 from . import _flows as flows
 from ._agent import Agent
@@ -15,6 +14,7 @@ from ._election import Election
 from ._errors import InvalidRequest
 from ._lock import Lock, Scope
 from ._options import Terms
+from ._os import system
 from ._pool import Pool, own_agent, warn_of_default_store
 from ._protocol import Message
 from ._threads import run
@@ -154,6 +154,6 @@ def _again(
 def _whole(url: str) -> str:
     """Make the path of a URL whole: the agent may run in another directory."""
     scheme, _, path = url.strip().partition(":")
-    if scheme.lower() != "sqlite" or not path or path[0] in "/?:":
+    if scheme.lower() != "sqlite" or not path or path[0] in "?:":
         return url
-    return f"sqlite:{quote(os.getcwd())}/{path}"
+    return f"sqlite:{system.absolute_url_path(path)}"

@@ -11,12 +11,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from . import _agent
 from ._agent import Agent, new_mutex
 from ._claims import LockInfo
 from ._connection import Connection
 from ._credentials import CredentialProvider, Supplier
 from ._errors import LockError
+from ._os import system
 from ._protocol import NEWEST_VERSION, Message, log
 from ._tasks import LoopConnection
 from ._threads import ThreadConnection
@@ -210,7 +210,7 @@ def _after_fork() -> None:
         if _pid != os.getpid():
             for connection in list(_connections):
                 connection.disown()
-            _agent.close_inherited()
+            system.close_inherited()
             own_agent.after_fork()
             for pool in list(_pools):
                 pool._reset()
@@ -225,4 +225,4 @@ def _in_child() -> None:
 
 
 _forks = {_pid: new_mutex()}
-os.register_at_fork(after_in_child=_in_child)
+system.on_fork(_in_child)

@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import os
-import shutil
 import sys
 import sysconfig
 from pathlib import Path
 
 from ._errors import NoAgent
-
-HOW_TO_INSTALL = (
-    "the program `leasehold` is not installed: install leasehold-lock from its wheel, "
-    "which has it, put it into the PATH, or name it in LEASEHOLD_PROGRAM"
-)
+from ._os import system
+from ._os.shared import HOW_TO_INSTALL
 
 
 def find_program() -> str:
@@ -21,14 +17,12 @@ def find_program() -> str:
     named = os.environ.get("LEASEHOLD_PROGRAM")
     if named:
         return named
-    for folder in _folders():
-        program = Path(folder, "leasehold")
+    # Not `shutil.which`, which on Windows prefers a file in the current directory.
+    for folder in (*_folders(), *map(Path, filter(None, os.get_exec_path()))):
+        program = folder / system.PROGRAM
         if os.access(program, os.X_OK) and program.is_file():
-            return str(program)
-    found = shutil.which("leasehold")
-    if found is None:
-        raise NoAgent(HOW_TO_INSTALL)
-    return found
+            return str(program.absolute())
+    raise NoAgent(HOW_TO_INSTALL)
 
 
 def _folders() -> list[Path]:
@@ -38,4 +32,4 @@ def _folders() -> list[Path]:
         return [package]  # a PyInstaller bundle; the directories around it are not ours
     # With `pip install`, also with --user or --prefix, then with --target, then an editable one.
     packages = package.parent
-    return [packages / "../../../bin", packages / "bin", Path(sysconfig.get_path("scripts"))]
+    return [packages / system.SCRIPTS, packages / "bin", Path(sysconfig.get_path("scripts"))]

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import functools
 import json
 import logging
-import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from . import _errors as errors
+from ._os import system
 
 VERSION = 1
 """The oldest version of the protocol that this client accepts."""
@@ -30,9 +29,7 @@ _OF_RW_LOCK = 1 << 16
 
 log = logging.getLogger("leasehold_lock")
 
-now: Callable[[], float] = functools.partial(
-    time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-)
+now = system.now
 """Return the seconds of a clock that includes suspend, like the agent's."""
 
 _KINDS: Mapping[str, type[errors.LockError]] = {

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 from ._agent import Agent
 from ._connection import LONGEST_SLEEP, Call, Connection
+from ._os import system
 from ._protocol import Message, now
 from ._threads import Flow
 
@@ -49,14 +50,13 @@ class LoopConnection(Connection):
         super().__init__(agent, hello, on_hello)
         self.loop = asyncio.get_running_loop()
         self._thread = get_ident()
-        self._descriptor = self.socket.fileno()
         self._timer: asyncio.TimerHandle | None = None
         self._planned = inf
         self._is_batching = False
         # A loop has no hook for `close()`, but it drops its readers then.
         reader = self.read
         self._guard = weakref.ref(reader, self._end_waits)
-        self.loop.add_reader(self._descriptor, reader)
+        self._reader = system.LoopReader(self.loop, self.socket, reader)
 
     def is_current(self) -> bool:
         """Return whether the caller runs in the loop of this connection."""
@@ -110,11 +110,7 @@ class LoopConnection(Connection):
 
     def _await_room(self) -> None:
         if not self.ended:
-            self.loop.add_writer(self._descriptor, self._write)
-
-    def _write(self) -> None:
-        self.loop.remove_writer(self._descriptor)
-        self.read()
+            self._reader.await_room()
 
     def catch_up(self) -> None:
         """Read what has arrived, unless the loop does."""
@@ -168,8 +164,7 @@ class LoopConnection(Connection):
 
     def _unregister(self) -> None:
         if self.socket.fileno() >= 0 and not self.loop.is_closed():
-            self.loop.remove_reader(self._descriptor)
-            self.loop.remove_writer(self._descriptor)
+            self._reader.stop()
             if self._timer:
                 self._timer.cancel()
         self.socket.close()

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import _socket
 import _thread
 import sys
 import threading
 import time
 from collections.abc import Callable, Generator
-from contextlib import suppress
 from math import inf
 from typing import Any, TypeVar
 
 from ._agent import Agent
 from ._connection import LONGEST_SLEEP, Call, Connection
+from ._os import system
 from ._protocol import Message, now
 
 T = TypeVar("T")
@@ -59,7 +58,7 @@ class ThreadConnection(Connection):
 
     def __init__(self, agent: Agent, hello: Message, on_hello: Callable[[Message], None]) -> None:
         super().__init__(agent, hello, on_hello)
-        self._bell: _socket.socket | None = None
+        self._bell: system.Bell | None = None
         self._planned = inf
 
     def start_reader(self) -> None:
@@ -73,30 +72,26 @@ class ThreadConnection(Connection):
         with self.mutex:
             if self._bell or self.ended:
                 return  # two threads have started one at once
-            self._bell, ear = _socket.socketpair()
-            self._bell.setblocking(False)
-            ear.setblocking(False)
+            bell = self._bell = system.Bell()
             self.has_reader, self._planned = True, 0.0
         try:
             while not self.ended:
-                self._turn(ear)
+                self._turn(bell)
         finally:
             with self.mutex:
                 self.has_reader = False
-                self._bell.close()
                 self._bell = None
-            ear.close()
+                bell.close()
             self.close()
             self._close_socket()
 
-    def _turn(self, ear: _socket.socket) -> None:
+    def _turn(self, bell: system.Bell) -> None:
         left = self._planned - now()
         if left > 0:
-            self.poll(min(left, LONGEST_SLEEP if self.leases else 3600), ear.fileno())
+            self.poll(min(left, LONGEST_SLEEP if self.leases else 3600), bell)
             self.read()
             if not self.ended:
-                with suppress(BlockingIOError):
-                    ear.recv(4096)
+                bell.clear()
         else:
             self._planned = inf
             self.plan(self.tick())
@@ -110,8 +105,7 @@ class ThreadConnection(Connection):
 
     def _ring(self) -> None:
         if self._bell:
-            with suppress(BlockingIOError):
-                self._bell.send(b"!")
+            self._bell.ring()
 
     def _flush_later(self) -> None:
         self._ring()

@@ -8,6 +8,7 @@ import shutil
 import tempfile
 
 from leasehold_lock._errors import NoAgent
+from leasehold_lock._os import system
 from leasehold_lock._program import find_program
 
 binaries: list[tuple[str, str]] = []
@@ -21,5 +22,5 @@ else:
     # PyInstaller keeps the name of a file, and LEASEHOLD_PROGRAM may name any.
     _folder = tempfile.mkdtemp()
     atexit.register(shutil.rmtree, _folder)
-    _copy = shutil.copy(shutil.which(_program) or _program, f"{_folder}/leasehold")
+    _copy = shutil.copy(shutil.which(_program) or _program, f"{_folder}/{system.PROGRAM}")
     binaries.append((_copy, "leasehold_lock"))

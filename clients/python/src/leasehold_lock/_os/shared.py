@@ -1,0 +1,29 @@
+"""What the modules of all systems use."""
+
+from __future__ import annotations
+
+from .._errors import NoAgent
+
+Address = str | bytes
+
+HOW_TO_INSTALL = (
+    "the program `leasehold` is not installed: install leasehold-lock from its wheel, "
+    "which has it, put it into the PATH, or name it in LEASEHOLD_PROGRAM"
+)
+
+
+def not_installed(program: str) -> NoAgent:
+    """Return the error for a binary that does not exist."""
+    return NoAgent(f"{HOW_TO_INSTALL} (there is no {program})")
+
+
+def exited(program: str, code: int) -> NoAgent:
+    """Return the error for an agent that did not start."""
+    return NoAgent(
+        f"`{program} agent` exited with code {code}: is the program older than this package?"
+    )
+
+
+def is_of_system(error: OSError) -> bool:
+    """Tell the error of a system call from that of a signal handler, which is the caller's."""
+    return error.errno is not None and not isinstance(error, TimeoutError)
