@@ -16,13 +16,15 @@ started as `COMMAND URL NAME TTL`, with the agent's socket in LEASEHOLD_AGENT, a
 TIME is in seconds since 1970, with a fraction; unless said otherwise, it is the current time. Each
 line is flushed at once.
 
-Both need `redis-server` in the PATH, and `leasehold` in the PATH or in LEASEHOLD_PROGRAM.
+Both need `leasehold` in the PATH or in LEASEHOLD_PROGRAM,
+and without `--store` also `redis-server`.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import re
 import shutil
 import signal
 import sys
@@ -30,7 +32,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 
-from conformance.runner import Outcome, Run, run_all, variants
+from conformance.runner import MOST_RUNNING, Outcome, Run, run_all, variants
 from conformance.scenes import SCENES
 from conformance.stage import Program, Variant
 from conformance.verdicts import LIMIT
@@ -96,7 +98,8 @@ def check_driver(arguments: argparse.Namespace) -> int:
     def report(run: Run, outcome: Outcome) -> None:
         print(f"rule {run.scene.rule} {run}: {outcome}", flush=True)
 
-    verdicts = Counter(outcome.verdict for outcome in run_all(runs, report))
+    outcomes = run_all(runs, report, arguments.jobs, arguments.store)
+    verdicts = Counter(outcome.verdict for outcome in outcomes)
     print(f"{verdicts['ok']} passed, {verdicts['FAILED']} failed, {verdicts['skipped']} skipped")
     return verdicts["FAILED"]
 
@@ -111,12 +114,20 @@ def parse() -> argparse.Namespace:
     add("--driver", action="store_true", help="COMMAND is a driver: run the whole suite")
     add("--full", action="store_true", help="run every combination of kind, agent and TTL")
     add("--scene", action="append", choices=SCENES, metavar="NAME", help="run only this scene")
+    add("--store", help="`sqlite`, or a running server: redis://127.0.0.1:PORT")
+    add("--jobs", type=int, default=MOST_RUNNING, help="how many scenes run at once")
     add("command", nargs="+", metavar="COMMAND", help="the holder or the driver")
     arguments = parser.parse_args()
-    if (arguments.full or arguments.scene) and not arguments.driver:
-        parser.error("--full and --scene need --driver")
+    if (arguments.full or arguments.scene or arguments.store) and not arguments.driver:
+        parser.error("--full, --scene and --store need --driver")
+    if not re.fullmatch(r"sqlite|redis://127\.0\.0\.1:[1-9]\d{0,4}", arguments.store or "sqlite"):
+        parser.error("--store is `sqlite` or redis://127.0.0.1:PORT")
+    if arguments.jobs < 1:
+        parser.error("--jobs is at least 1")
+    if sys.platform == "win32" and not arguments.store:
+        parser.error("Windows needs --driver and --store")
     agent = os.environ.get("LEASEHOLD_PROGRAM", "leasehold")
-    for program in (arguments.command[0], agent, "redis-server"):
+    for program in (arguments.command[0], agent, *([] if arguments.store else ["redis-server"])):
         if not shutil.which(program):
             parser.error(f"cannot find the program {program!r}")
     return arguments

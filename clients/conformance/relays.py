@@ -6,12 +6,11 @@ import asyncio
 import json
 import time
 from asyncio import StreamReader, StreamWriter
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path
 
-from .processes import LONGEST_LINE
+from .processes import system
 from .verdicts import Message
 
 
@@ -20,7 +19,7 @@ class Relay:
 
     def __init__(self) -> None:
         self.connections = 0
-        self._server: asyncio.Server | None = None
+        self._stop_listening: Callable[[], None] = lambda: None
         self._tasks: set[asyncio.Task[None]] = set()
 
     def _accept(self, reader: StreamReader, writer: StreamWriter) -> None:
@@ -34,8 +33,7 @@ class Relay:
 
     async def close(self) -> None:
         """Stop listening, and close all connections."""
-        if self._server:
-            self._server.close()
+        self._stop_listening()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -66,8 +64,9 @@ class StoreGate(Relay):
 
     async def listen(self) -> int:
         """Start listening, and return the port."""
-        self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
-        return int(self._server.sockets[0].getsockname()[1])
+        server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
+        self._stop_listening = server.close
+        return int(server.sockets[0].getsockname()[1])
 
     async def _serve(self, reader: StreamReader, writer: StreamWriter) -> None:
         if not self.is_down:
@@ -93,7 +92,7 @@ class Exchange:
 class Tap(Relay):
     """Sits between the client and its agent. Records requests, and delays or shortens answers."""
 
-    def __init__(self, agent: Path) -> None:
+    def __init__(self, agent: str) -> None:
         super().__init__()
         self.most_left: float | None = None
         """If set, no answer promises more seconds than this. An agent may always promise less."""
@@ -102,9 +101,9 @@ class Tap(Relay):
         self._verbs: tuple[str, ...] = ()
         self._withheld: list[tuple[StreamWriter, bytes]] = []
 
-    async def listen(self, path: Path) -> None:
-        """Start listening at `path`."""
-        self._server = await asyncio.start_unix_server(self._accept, path, limit=LONGEST_LINE)
+    async def listen(self, address: str) -> None:
+        """Start listening at `address`."""
+        self._stop_listening = await system.listen(address, self._accept)
 
     def withhold(self, *verbs: str) -> None:
         """Keep back the answers to these requests. The verb `lost` stands for unasked messages."""
@@ -130,7 +129,7 @@ class Tap(Relay):
         return float(max(seen + answer.get("for_ms", 0) / 1000 for seen, answer in answered))
 
     async def _serve(self, reader: StreamReader, writer: StreamWriter) -> None:
-        answers, agent = await asyncio.open_unix_connection(self._agent, limit=LONGEST_LINE)
+        answers, agent = await system.connect(self._agent)
         asked: dict[int, Exchange] = {}
         requests = self._requests(reader, agent, asked)
         await _both_ways(agent, requests, self._answers(answers, writer, asked))

@@ -9,12 +9,12 @@ from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from . import processes
-from .channel import Channel
 from .scenes import SCENES, Scene
 from .stage import AGENTS, KINDS, TTLS, Program, Shared, Stage, Variant
-from .verdicts import Failed, Skipped, within
+from .verdicts import Failed, Skipped
 
 MOST_STARTING = 2
 """How many runs start their processes at once. Starting is what costs CPU time."""
@@ -64,13 +64,20 @@ def run_all(
     runs: Sequence[Run],
     report: Callable[[Run, Outcome], None] = lambda *_: None,
     most_running: int = MOST_RUNNING,
+    store: str | None = None,
 ) -> list[Outcome]:
-    """Return the outcomes of `runs`, and pass each to `report`, in the order of `runs`."""
-    return asyncio.run(_run_all(runs, report, most_running))
+    """Return the outcomes of `runs`, and pass each to `report`, in the order of `runs`.
+
+    `store` is `sqlite`, or `redis://127.0.0.1:PORT`. By default the suite starts Redis.
+    """
+    return asyncio.run(_run_all(runs, report, most_running, store))
 
 
 async def _run_all(
-    runs: Sequence[Run], report: Callable[[Run, Outcome], None], most_running: int
+    runs: Sequence[Run],
+    report: Callable[[Run, Outcome], None],
+    most_running: int,
+    store: str | None,
 ) -> list[Outcome]:
     running, starting = asyncio.Semaphore(most_running), asyncio.Semaphore(MOST_STARTING)
 
@@ -79,7 +86,7 @@ async def _run_all(
             return await _perform(run, shared, starting)
 
     async with AsyncExitStack() as stack:
-        shared = await _start_shared(stack)
+        shared = await _start_shared(store, stack)
         group = await stack.enter_async_context(asyncio.TaskGroup())
         slow_first = sorted(range(len(runs)), key=lambda n: runs[n].variant.ttl != "default")
         tasks = {n: group.create_task(perform(runs[n])) for n in slow_first}
@@ -88,15 +95,13 @@ async def _run_all(
     return [tasks[n].result() for n in range(len(runs))]
 
 
-async def _start_shared(stack: AsyncExitStack) -> Shared:
-    place = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="leasehold-")))
-    port = await processes.start_redis(place, stack)
-    await processes.start_agent(place / "rival", stack)
-    agent = Channel(*await asyncio.open_unix_connection(place / "rival"))
-    stack.push_async_callback(agent.close)
-    hello = agent.ask("hello", version=1, url=f"redis://127.0.0.1:{port}")
-    if "version" not in await within(hello, "the agent did not answer"):
-        raise RuntimeError(f"the agent refused the suite: {hello.result()}")
+async def _start_shared(store: str | None, stack: AsyncExitStack) -> Shared:
+    # Windows cannot delete the files of a process that is still exiting.
+    folder = tempfile.TemporaryDirectory(prefix="leasehold-", ignore_cleanup_errors=True)
+    place = Path(stack.enter_context(folder))
+    port = urlsplit(store).port if store else await processes.start_redis(place, stack)
+    agent = processes.system.address(place / "rival")
+    await processes.start_agent(agent, stack)
     return Shared(place, port, agent)
 
 

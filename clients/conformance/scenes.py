@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from .driver import Hold, describe, require
 from .holder import Holder
-from .processes import KILL, THAW, freeze, send
+from .processes import system
 from .stage import Stage
 from .verdicts import CLOCK_ERROR, LIMIT, Message, expect, until, within
 
@@ -122,10 +122,10 @@ async def expired_grant_is_not_used(stage: Stage) -> None:
     await stage.rival.acquire(stage.name)
     hold = stage.request()
     await stage.queued(hold)
-    await freeze(hold.pid)
+    await system.freeze(hold.pid)
     await stage.rival.release()
     await within(stage.rival.request(stage.name), "the lock did not pass on", stage.ttl + LIMIT)
-    send(hold.pid, THAW)
+    system.thaw(hold.pid)
     await stage.queued(hold)
     await stage.rival.release()
     await hold.granted()
@@ -165,10 +165,10 @@ async def second_wait_keeps_the_timeout(stage: Stage) -> None:
 async def holder_is_stopped(stage: Stage) -> None:
     """A holder that was stopped for longer than its TTL knows that it has lost the lock."""
     hold = await stage.holder()
-    await freeze(hold.pid)
+    await system.freeze(hold.pid)
     successor = stage.rival.request(stage.name)
     await within(successor, "the lock did not pass on", stage.ttl + LIMIT)
-    send(hold.pid, THAW)
+    system.thaw(hold.pid)
     await stage.passes_on(hold, successor)
 
 
@@ -224,10 +224,10 @@ async def _pause(stage: Stage, name: str) -> bool:
     before = checks()
     hold = await stage.acquire(name, signal=True)
     stage.tap.withhold("check")
-    await freeze(hold.pid)
+    await system.freeze(hold.pid)
     await asyncio.sleep(SHORTENED + 0.5)
     was_prevented = checks() == before
-    send(hold.pid, THAW)
+    system.thaw(hold.pid)
     await hold.promptly(lambda: hold.is_signalled, "no loss was signalled after the pause")
     await hold.promptly(lambda: checks() > before, "the client gave up without asking")
     stage.tap.resume()
@@ -310,7 +310,7 @@ async def holder_is_killed(stage: Stage) -> None:
     """After `kill -9`, the lock is free before its lease can have expired."""
     hold = await stage.holder()
     successor = stage.rival.request(stage.name)
-    send(hold.pid, KILL)
+    system.kill(hold.pid)
     await within(successor, "the lock of a killed process was not free", stage.ttl / 2)
 
 

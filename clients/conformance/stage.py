@@ -9,14 +9,16 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from urllib.parse import quote
 
 from . import processes
 from .channel import Channel
 from .driver import Driver, Hold, describe
 from .holder import Holder
+from .processes import system
 from .relays import StoreGate, Tap
 from .rival import Rival
-from .verdicts import CLOCK_ERROR, LIMIT, Message, Skipped, expect, until
+from .verdicts import CLOCK_ERROR, LIMIT, MARK, Message, Skipped, expect, until, within
 
 KINDS = ("mutex", "semaphore", "election")
 AGENTS = ("own", "socket")
@@ -45,17 +47,19 @@ class Program:
 
 @dataclass(frozen=True)
 class Shared:
-    """What all runs share: a directory, the store's port, and the connection of the rivals."""
+    """What all runs share: a directory, the store, and the agent of the rivals."""
 
     place: Path
-    port: int
-    agent: Channel
+    port: int | None
+    """The port of Redis on loopback. Without one, each run has an SQLite file."""
+    agent: str
 
 
 class Stage:
     """The processes of one run of one scene. Closing `stack` stops them."""
 
     driver: Driver
+    rival: Rival
 
     def __init__(
         self, shared: Shared, program: Program, variant: Variant, stack: AsyncExitStack
@@ -64,33 +68,45 @@ class Stage:
         self.other_name = f"{self.name}-other"
         self.ttl = TTLS[variant.ttl]
         self.capacity = 2 if variant.kind == "semaphore" else 1
-        self.rival = Rival(shared.agent, self.capacity)
-        self.store = StoreGate(shared.port)
-        self._socket = shared.place / self.name
+        self.store = StoreGate(shared.port or 0)
+        self._socket = system.address(shared.place / self.name)
         self.tap = Tap(self._socket)
         self._program, self._variant, self._stack = program, variant, stack
-        self._url = f"redis://127.0.0.1:{shared.port}"
-        self._environment = processes.environment(**{processes.MARK: self.name})
+        self._shared = shared
+        # One file for all runs would not do: a frozen agent may have locked it.
+        file = quote(f"{shared.place.as_posix()}/{self.name}.db", safe="/:")
+        self._url = f"redis://127.0.0.1:{shared.port}" if shared.port else f"sqlite:{file}"
+        self._environment = processes.environment(**{MARK: self.name})
         self._agent: Process | None = None
 
     async def start(self, needs: Sequence[str]) -> None:
         """Start the relays that the scene needs, the agent and the driver."""
-        self._stack.push_async_callback(self.rival.release)
+        if "gate" in needs and not self._shared.port:
+            raise Skipped("SQLite has no connection that could be cut")
+        await self._start_rival()
         if "gate" in needs:
             self._stack.push_async_callback(self.store.close)
             self._url = f"redis://127.0.0.1:{await self.store.listen()}"
         if self._variant.agent == "socket":
             await self.start_agent()
-            self._environment["LEASEHOLD_AGENT"] = str(self._socket)
+            self._environment["LEASEHOLD_AGENT"] = self._socket
         if "tap" in needs:
             self._stack.push_async_callback(self.tap.close)
-            await self.tap.listen(path := self._socket.with_suffix(".tap"))
-            self._environment["LEASEHOLD_AGENT"] = str(path)
+            await self.tap.listen(address := f"{self._socket}.tap")
+            self._environment["LEASEHOLD_AGENT"] = address
         if not self._program.is_holder:
             await self._start_driver(needs)
 
+    async def _start_rival(self) -> None:
+        agent = Channel(*await system.connect(self._shared.agent))
+        self._stack.push_async_callback(agent.close)
+        hello = agent.ask("hello", version=1, url=self._url)
+        if "version" not in await within(hello, "the agent did not answer"):
+            raise RuntimeError(f"the agent refused the suite: {hello.result()}")
+        self.rival = Rival(agent, self.capacity)
+
     async def _start_driver(self, needs: Sequence[str]) -> None:
-        process = await processes.start(self._program.command, self._environment, self._stack)
+        process = await system.start(self._program.command, self._environment, self._stack)
         self.driver = Driver(process)
         self._stack.push_async_callback(self.driver.channel.close)
         self._stack.push_async_callback(self._kill_own_agents)
@@ -100,7 +116,7 @@ class Stage:
 
     async def _kill_own_agents(self) -> None:
         if self._variant.agent == "own":
-            processes.send(self.driver.pid, processes.FREEZE)  # or it might start another
+            system.kill(self.driver.pid)  # or it might start another
             with suppress(Skipped):  # without /proc, the agent exits with its last connection
                 await self.kill_agent()
 
@@ -111,17 +127,17 @@ class Stage:
 
     async def own_agents(self) -> list[int]:
         """Return the agents that the client has started."""
-        return [] if self._agent else await processes.own_agents(self.name)
+        return [] if self._agent else await system.own_agents(self.name)
 
     async def freeze_agent(self) -> None:
         """Stop the client's agent for the rest of the run."""
         for pid in [self._agent.pid] if self._agent else await self.own_agents():
-            await processes.freeze(pid)
+            await system.freeze(pid)
 
     async def kill_agent(self) -> None:
         """Kill the client's agent."""
         for pid in [self._agent.pid] if self._agent else await self.own_agents():
-            processes.send(pid, processes.KILL)
+            system.kill(pid)
         if self._agent:
             await self._agent.wait()
 
@@ -150,7 +166,7 @@ class Stage:
             signals = signal and "signal" not in self.driver.cannot
             return self.request(name, signal=True) if signals else self.request(name)
         command = [*self._program.command, self._url, name or self.name, str(self.ttl)]
-        process = await processes.start(command, self._environment, self._stack)
+        process = await system.start(command, self._environment, self._stack)
         return Holder(process, name or self.name)
 
     async def holder(self, name: str | None = None, *, signal: bool = False) -> Hold | Holder:

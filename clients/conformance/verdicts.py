@@ -1,4 +1,4 @@
-"""How a scene fails or is skipped, and how long it waits."""
+"""How a scene fails or is skipped, how long it waits, and what all modules share."""
 
 from __future__ import annotations
 
@@ -12,6 +12,14 @@ LIMIT = 30.0
 CLOCK_ERROR = 0.02
 """Seconds by which two timestamps may disagree, since some runtimes have coarse clocks."""
 
+LONGEST_LINE = 1 << 23
+"""The longest line that the suite reads from a process or a socket, in bytes."""
+
+MARK = "LEASEHOLD_CONFORMANCE_RUN"
+"""The environment variable that identifies the processes of one run, including detached agents."""
+
+Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+OnConnection = Callable[[asyncio.StreamReader, asyncio.StreamWriter], None]
 Message = dict[str, Any]
 T = TypeVar("T")
 
@@ -21,7 +29,7 @@ class Failed(Exception):
 
 
 class Skipped(Exception):
-    """The driver or the operating system cannot run this scene."""
+    """The driver, the store or the operating system cannot run this scene."""
 
 
 def expect(condition: object, otherwise: str) -> None:

@@ -1,4 +1,4 @@
-"""The conformance driver of this package: `driver.py [--async]`.
+"""The conformance driver of this package: `driver.py [--async [--selector]]`.
 
 clients/conformance/README.md describes the commands. Each hold is a `with` or `async with` block.
 """
@@ -22,7 +22,7 @@ from collections.abc import Callable, Generator
 from contextlib import AsyncExitStack, ExitStack, suppress
 from typing import Any
 
-register_at_fork = os.register_at_fork
+IS_WINDOWS = sys.platform == "win32"
 
 
 def ignore_hooks_of_the_package(**hooks: Callable[[], object]) -> None:
@@ -31,7 +31,9 @@ def ignore_hooks_of_the_package(**hooks: Callable[[], object]) -> None:
         register_at_fork(**hooks)
 
 
-os.register_at_fork = ignore_hooks_of_the_package  # type: ignore[assignment]
+register_at_fork: Any = vars(os).get("register_at_fork")
+if register_at_fork:
+    vars(os)["register_at_fork"] = ignore_hooks_of_the_package
 
 import leasehold_lock  # noqa: E402
 from leasehold_lock import AsyncHeld, Held, Lock, Locks  # noqa: E402
@@ -78,8 +80,11 @@ def failure(error: BaseException) -> Message:
 
 
 def status(held: Held | AsyncHeld, result: str = "held", block_ms: int = 0) -> Message:
-    if block_ms:
-        ctypes.PyDLL(None).usleep(block_ms * 1000)  # keeps the GIL, so no other thread runs
+    # `PyDLL` keeps the GIL, so no other thread runs.
+    if block_ms and IS_WINDOWS:
+        ctypes.PyDLL("kernel32").Sleep(block_ms)
+    elif block_ms:
+        ctypes.PyDLL(None).usleep(block_ms * 1000)
     at = time.time()
     return {"result": result, "token": str(held.token), "at": at, "left_ms": held.left * 1000}
 
@@ -96,6 +101,8 @@ def new_lock(locks: Locks, command: Message) -> Lock:
 
 def in_child(work: Callable[[], Message]) -> Message:
     """Run `work` in a forked child, which exits without releasing anything."""
+    if sys.platform == "win32":
+        raise NotImplementedError
     reading, writing = os.pipe()
     if child := os.fork():
         os.close(writing)
@@ -130,7 +137,7 @@ class Driver:
     def connect(self, command: Message) -> Message:
         self.url: str = command["url"]
         self.locks: Locks = leasehold_lock.connect(self.url)
-        return {"result": "ok", "cannot": self.cannot}
+        return {"result": "ok", "cannot": [*self.cannot, *(["fork"] if IS_WINDOWS else [])]}
 
     def close(self, _: Message) -> Message:
         self.locks.close()
@@ -163,7 +170,7 @@ class Threads(Driver):
                 self.interrupted.set()
                 raise Interrupted
 
-        signal.signal(signal.SIGUSR1, interrupt)
+        signal.signal(signal.SIGINT, interrupt)
         threading.Thread(target=read, daemon=True).start()
         while True:
             self.perform(cancellable.get())
@@ -208,7 +215,10 @@ class Threads(Driver):
         self.interrupted.clear()
         # Python misses a signal that arrives just before a blocking call, until that call returns.
         while not self.interrupted.wait(0.1):
-            signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
+            if sys.platform == "win32":
+                signal.raise_signal(signal.SIGINT)
+            else:
+                signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
         return {"result": "ok"}
 
     def fork(self, command: Message) -> Message:
@@ -234,11 +244,8 @@ class Tasks(Driver):
         self.endings: dict[int, asyncio.Queue[Message]] = {}
 
     async def serve(self) -> None:
-        lines = asyncio.StreamReader(limit=1 << 22)
-        protocol = asyncio.StreamReaderProtocol(lines)
-        await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, sys.stdin)
         async with asyncio.TaskGroup() as commands:
-            while line := await lines.readline():
+            while line := await asyncio.to_thread(sys.stdin.readline):
                 commands.create_task(self.perform(json.loads(line)))
             os._exit(0)
 
@@ -312,6 +319,7 @@ if __name__ == "__main__":
     logging.getLogger("leasehold_lock").setLevel(logging.ERROR)  # most scenes lose a lock
     warnings.filterwarnings("ignore", "This process .* is multi-threaded")
     if "--async" in sys.argv:
-        asyncio.run(Tasks().serve())
+        new_loop = asyncio.SelectorEventLoop if "--selector" in sys.argv else None
+        asyncio.Runner(loop_factory=new_loop).run(Tasks().serve())
     else:
         Threads().serve()

@@ -57,7 +57,7 @@ class ByDriver:
     async def start(
         cls, command: Sequence[str], url: str, name: str, stack: AsyncExitStack
     ) -> Contender:
-        driver = Driver(await processes.start(command, processes.environment(), stack))
+        driver = Driver(await processes.system.start(command, processes.environment(), stack))
         stack.push_async_callback(driver.channel.close)
         await driver.connect(url)
         return cls(driver, name)
@@ -89,7 +89,9 @@ class ByCommand:
         return cls(url, name, stack)
 
     async def request(self) -> Awaitable[int]:
-        self._process = await processes.start(self._command, processes.environment(), self._turn)
+        self._process = await processes.system.start(
+            self._command, processes.environment(), self._turn
+        )
         return asyncio.create_task(self._token())
 
     async def _token(self) -> int:
@@ -144,7 +146,7 @@ class Ledger:
         seconds = self.end - time.monotonic()
         async with AsyncExitStack() as stack:
             command = [str(example), url, str(self.file), str(seconds)]
-            process = await processes.start(command, processes.environment(), stack)
+            process = await processes.system.start(command, processes.environment(), stack)
             output, _ = await asyncio.wait_for(process.communicate(), seconds + 2 * LIMIT)
             self.turns[who] += int(output)
 
