@@ -5,7 +5,7 @@ import type { Connection } from "./connection.js";
 import { LostError } from "./errors.js";
 import { Hold, LEAST_LEFT } from "./hold.js";
 import { fieldsOf, type LockOptions } from "./options.js";
-import { encode, errorOf, warnOf, type Message } from "./protocol.js";
+import { errorOf, warnOf, withinLimit, type Message } from "./protocol.js";
 import type { Session } from "./session.js";
 import { clearTimeout, setTimeout } from "./timers.js";
 
@@ -15,7 +15,8 @@ export interface Target {
   name: string;
   /** The name of the first lock. */
   first: string;
-  fields: object;
+  /** As JSON, without the braces. */
+  fields: string;
 }
 
 /** How long a wait without a timeout tolerates a store that has never answered. */
@@ -53,7 +54,7 @@ export class Acquisition {
     this.#session = session;
     this.#target = target;
     this.#options = options;
-    this.#fields = encode({ do: "acquire", ...target.fields, ...fieldsOf(options) });
+    this.#fields = withinLimit(`"do":"acquire",${target.fields}${fieldsOf(options)}`);
     this.#until = this.#began + (options.timeout ?? Infinity);
   }
 

@@ -3,7 +3,11 @@
 import { open, type Receiver, type Transport } from "./agent.js";
 import type { Settings } from "./options.js";
 import { decode, encode, warnOf, type Message } from "./protocol.js";
+import { Table } from "./table.js";
 import { clearInterval, nextTick, setInterval } from "./timers.js";
+
+/** The milliseconds between two heartbeats. */
+export const HEARTBEAT = 1000;
 
 /** After so many seconds of silence, the agent gets a request that needs no store. */
 const PING_AFTER = 2;
@@ -15,6 +19,7 @@ const FROZEN_AFTER = 10;
 export interface Subscriber {
   /** Gets an `error` if the agent has exited or is frozen. */
   notify(message: Message): void;
+  onHeartbeat?(): void;
 }
 
 export class Connection implements Receiver {
@@ -22,12 +27,12 @@ export class Connection implements Receiver {
   version = 0;
   /** Whether new locks must use another connection. This one closes after its last release. */
   isRetired = false;
-  readonly subscribers = new Map<number, Subscriber>();
+  readonly subscribers = new Table<Subscriber>();
 
-  readonly #calls = new Map<number, (answer: Message) => void>();
+  readonly #calls = new Table<(answer: Message) => void>();
   readonly #transport: Transport;
   /** The only handle that can keep the process alive. */
-  readonly #heartbeat = setInterval(() => this.#watchAgent(), 1000).unref();
+  readonly #heartbeat = setInterval(() => this.#beat(), HEARTBEAT).unref();
   #failure: Message | undefined;
   #lastId = 0;
   #users = 0;
@@ -120,6 +125,11 @@ export class Connection implements Receiver {
     onAnswer?.(message);
   }
 
+  #beat(): void {
+    this.#watchAgent();
+    for (const subscriber of this.subscribers.values()) subscriber.onHeartbeat?.();
+  }
+
   /** Counts ticks instead of time, so that a blocked event loop is not blamed on the agent. */
   #watchAgent(): void {
     if (this.#calls.size === 0 && this.#users === 0) return;
@@ -148,7 +158,7 @@ export class Connection implements Receiver {
   }
 
   #fail(failure: Message): void {
-    const calls = [...this.#calls.values()];
+    const calls = this.#calls.values();
     this.#calls.clear();
     for (const subscriber of this.subscribers.values()) subscriber.notify(failure);
     for (const onAnswer of calls) onAnswer(failure);

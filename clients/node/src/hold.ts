@@ -2,7 +2,7 @@
 
 import { onAbort } from "./abort.js";
 import { now } from "./clock.js";
-import type { Connection, Subscriber } from "./connection.js";
+import { HEARTBEAT, type Connection, type Subscriber } from "./connection.js";
 import { LostError, type LossReason } from "./errors.js";
 import { duration } from "./options.js";
 import { errorOf, tooOld, type Message } from "./protocol.js";
@@ -45,9 +45,6 @@ export const LEAST_LEFT = 50;
 /** How long the agent may take to confirm a lock whose deadline passed during a pause. */
 const GRACE = 200;
 
-/** Timers stop during suspend, so a hold reads the clock at least this often. */
-const LONGEST_TIMER = 1000;
-
 /** @internal */
 export class Hold implements Held, Subscriber {
   token = 0n;
@@ -62,6 +59,7 @@ export class Hold implements Held, Subscriber {
   #graceUntil = 0;
   #maxHoldAt = Infinity;
   #isAsking = false;
+  #isSupervised = false;
   #timer: NodeJS.Timeout | undefined;
   #controller: AbortController | undefined;
   #loss: LostError | undefined;
@@ -83,7 +81,8 @@ export class Hold implements Held, Subscriber {
         this.token = BigInt(answer.token);
         this.claim = answer.claim ?? "";
         if (answer.tokens) this.tokens = parseTokens(answer.tokens);
-        this.#maxHoldAt = now() + maxHold * 0.98 - LEAST_LEFT; // the agent allows for clock drift
+        // The agent allows for clock drift.
+        if (maxHold < Infinity) this.#maxHoldAt = now() + maxHold * 0.98 - LEAST_LEFT;
         this.#learn(sent, answer);
       } else if (answer.error !== "frozen") {
         this.#connection.subscribers.delete(this.#id);
@@ -101,7 +100,13 @@ export class Hold implements Held, Subscriber {
 
   /** Begins to refresh the deadline, and to report a loss at it. */
   supervise(): void {
+    this.#isSupervised = true;
     this.#schedule();
+  }
+
+  /** Timers stop during suspend, so a hold reads the clock with each heartbeat. */
+  onHeartbeat(): void {
+    if (this.#isSupervised && !this.#timer) this.#tick(false);
   }
 
   /** Cancels the wait, or releases a grant that user code has not seen. */
@@ -242,18 +247,19 @@ export class Hold implements Held, Subscriber {
     this.#deadline = Math.max(sent + for_ms, this.#deadline);
     this.#refreshAt = at + (this.#deadline - at) / 3;
     if (for_ms === 0) this.#expire();
-    else if (this.#timer) this.#schedule();
+    else if (this.#isSupervised) this.#schedule();
   }
 
   #schedule(): void {
     const at = now();
     const next = at < this.#deadline ? this.#refreshAt : this.#graceUntil;
-    const delay = Math.max(Math.min(Math.floor(next - at), LONGEST_TIMER), 1);
+    const delay = Math.max(Math.floor(next - at), 1);
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(this.#tick, delay, false).unref();
+    // Most holds are released long before their first refresh, and never need a timer.
+    this.#timer = delay > HEARTBEAT ? undefined : setTimeout(() => this.#tick(false), delay).unref();
   }
 
-  readonly #tick = (hasPolled: boolean): void => {
+  #tick(hasPolled: boolean): void {
     if (this.#isOver()) return;
     const at = now();
     // Past the deadline, the agent is asked only if a pause has prevented the regular check.
@@ -262,8 +268,8 @@ export class Hold implements Held, Subscriber {
     if (at < Math.max(this.#deadline, this.#graceUntil)) this.#schedule();
     else if (hasPolled) this.#expire();
     // Timers run before I/O, so an answer that arrived during a pause has not been read yet.
-    else setImmediate(this.#tick, true);
-  };
+    else setImmediate(() => this.#tick(true));
+  }
 
   #expire(): void {
     if (this.#deadline >= this.#maxHoldAt) this.#lose("max_hold", "it reached its maxHold");

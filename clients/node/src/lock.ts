@@ -59,8 +59,10 @@ export class Lock {
   }
 
   #acquisition(options: LockOptions): Acquisition {
-    const given = Object.entries(object(options)).filter(([, value]) => value !== undefined);
-    const all = given.length ? { ...this.#options, ...Object.fromEntries(given) } : this.#options;
+    let all = this.#options;
+    for (const key of Object.keys(object(options)) as (keyof LockOptions)[]) {
+      if (options[key] !== undefined) all = { ...all, [key]: options[key] };
+    }
     return new Acquisition(this.#session, this.#target, all);
   }
 

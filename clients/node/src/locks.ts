@@ -57,18 +57,18 @@ export class Locks implements AsyncDisposable {
     options: LockOptions & { permits?: number } = {},
   ): Lock {
     const { permits = 1, ...rest } = object(options);
-    const share = [count("permits", permits), count("the capacity", capacity)];
-    return new Lock(this.#session, target(name, { permits: share }), rest);
+    const share = `,"permits":[${count("permits", permits)},${count("the capacity", capacity)}]`;
+    return new Lock(this.#session, target(name, share), rest);
   }
 
   /** Returns a lock that readers share, while the `writeLock` of the same name waits. */
   readLock(name: string, options: LockOptions = {}): Lock {
-    return new Lock(this.#session, target(name, { shared: true }), options);
+    return new Lock(this.#session, target(name, ',"shared":true'), options);
   }
 
   /** Returns a lock that excludes the readers and the other writers of the same name. */
   writeLock(name: string, options: LockOptions = {}): Lock {
-    return new Lock(this.#session, target(name, { shared: false }), options);
+    return new Lock(this.#session, target(name, ',"shared":false'), options);
   }
 
   /**
@@ -84,10 +84,8 @@ export class Locks implements AsyncDisposable {
     const unique = [...new Set(names)].map(lockName);
     const [first] = unique;
     if (first === undefined) throw new InvalidRequestError("at least one name is required");
-    const fields = {
-      names: unique,
-      shared: shared === undefined ? shared : flag("shared", shared),
-    };
+    const kind = shared === undefined ? "" : `,"shared":${String(flag("shared", shared))}`;
+    const fields = `"names":${JSON.stringify(unique)}${kind}`;
     const name = unique.slice(0, 10).join(", ") + (unique.length > 10 ? ", …" : "");
     return new Lock(this.#session, { name, first, fields }, rest);
   }
@@ -141,8 +139,8 @@ export class Locks implements AsyncDisposable {
   }
 }
 
-function target(name: string, kind?: object): Target {
-  return { name, first: name, fields: { name: lockName(name), ...kind } };
+function target(name: string, kind = ""): Target {
+  return { name, first: name, fields: `"name":${JSON.stringify(lockName(name))}${kind}` };
 }
 
 function lockName(name: unknown): string {

@@ -40,23 +40,28 @@ export interface LockOptions {
 }
 
 /** @internal Returns the fields of `acquire` for all options but `timeout` and `signal`. */
-export function fieldsOf(options: LockOptions): Record<string, unknown> {
-  const fields: Record<string, unknown> = {};
-  for (const [key, value] of Object.entries<unknown>({ ...options })) {
+export function fieldsOf(options: LockOptions): string {
+  let fields = "";
+  for (const key of Object.keys(options)) {
+    const value: unknown = options[key as keyof LockOptions];
     if (value === undefined) continue;
     if (key === "timeout") limit(key, value);
     else if (key === "signal") abortSignal(value);
-    else if (key === "ttl") fields.ttl_ms = duration(key, value);
-    else if (key === "maxHold") fields.max_hold_ms = limit(key, value);
-    else if (key === "minHold") fields.min_hold_ms = duration(key, value);
-    else if (key === "lockDelay") fields.lock_delay_ms = duration(key, value);
-    else if (key === "silence") fields.silence_ms = limit(key, value);
-    else if (key === "replicas") fields.replicas = count(key, value);
-    else if (key === "fsync") fields.fsync = flag(key, value);
-    else if (key === "label") fields.label = text(key, value);
+    else if (key === "ttl") fields += field("ttl_ms", duration(key, value));
+    else if (key === "maxHold") fields += field("max_hold_ms", limit(key, value));
+    else if (key === "minHold") fields += field("min_hold_ms", duration(key, value));
+    else if (key === "lockDelay") fields += field("lock_delay_ms", duration(key, value));
+    else if (key === "silence") fields += field("silence_ms", limit(key, value));
+    else if (key === "replicas") fields += field(key, count(key, value));
+    else if (key === "fsync") fields += field(key, flag(key, value));
+    else if (key === "label") fields += field(key, text(key, value));
     else throw new InvalidRequestError(`a lock has no option ${inspect(key)}`);
   }
   return fields;
+}
+
+function field(name: string, value: unknown): string {
+  return value === undefined ? "" : `,"${name}":${JSON.stringify(value)}`;
 }
 
 /** @internal Where the agent is, and the fields of its `hello`. */

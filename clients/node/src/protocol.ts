@@ -32,7 +32,11 @@ const LONGEST_REQUEST = 2 ** 20 - 100;
 
 /** Returns the fields of a request as JSON, without the braces. */
 export function encode(request: object): string {
-  const fields = JSON.stringify(request).slice(1, -1);
+  return withinLimit(JSON.stringify(request).slice(1, -1));
+}
+
+/** Returns `fields`, or throws if the agent would not read so many. */
+export function withinLimit(fields: string): string {
   if (fields.length > LONGEST_REQUEST / 3 && Buffer.byteLength(fields) > LONGEST_REQUEST) {
     throw new errors.InvalidRequestError("a request exceeds 1 MiB: use shorter or fewer names");
   }

@@ -5,6 +5,7 @@ import { Connection } from "./connection.js";
 import { LockError } from "./errors.js";
 import type { Settings } from "./options.js";
 import { encode, errorOf, type Message } from "./protocol.js";
+import { Table } from "./table.js";
 
 /** Clients with equal settings share a link, so that `connect()` in a loop starts one agent. */
 const links = new Map<string, Link>();
@@ -19,7 +20,8 @@ interface Link {
 export class Session {
   readonly link: Link;
   readonly #key: string;
-  readonly #waits = new Set<(reason: unknown) => void>();
+  readonly #waits = new Table<(reason: unknown) => void>();
+  #lastWait = 0;
   #isClosed = false;
 
   constructor(readonly settings: Settings) {
@@ -41,9 +43,10 @@ export class Session {
   onCancel(signal: AbortSignal | undefined, cancel: (reason: unknown) => void): () => void {
     signal?.throwIfAborted();
     const stopListening = signal && onAbort(signal, cancel);
-    this.#waits.add(cancel);
+    const id = ++this.#lastWait;
+    this.#waits.set(id, cancel);
     return () => {
-      this.#waits.delete(cancel);
+      this.#waits.delete(id);
       stopListening?.();
     };
   }
@@ -70,7 +73,7 @@ export class Session {
   close(): void {
     if (this.#isClosed) return;
     this.#isClosed = true;
-    for (const cancel of this.#waits) cancel(closed());
+    for (const cancel of this.#waits.values()) cancel(closed());
     if (--this.link.sessions > 0) return;
     links.delete(this.#key);
     this.link.connection?.retire();
