@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -61,7 +60,7 @@ func (e endpoint) open() (*transport, error) {
 		}
 		return started, nil
 	}
-	socket, err := net.DialTimeout("unix", e.socket, time.Second)
+	socket, err := dialAgent(e.socket)
 	if errors.Is(err, os.ErrPermission) {
 		return nil, errorf(ErrPermission, "this user may not use the agent's socket: %v", err)
 	} else if err != nil {
@@ -71,10 +70,11 @@ func (e endpoint) open() (*transport, error) {
 	return &transport{socket, socket, nil, describeEnd}, nil
 }
 
-// startAgent starts an agent on pipes. It leaves this process group by itself, and exits when its
+// startAgent starts an agent on pipes. Ctrl-C does not reach it, and it exits when its
 // input ends, so it outlives this process just long enough to release the locks.
 func startAgent(program string) (*transport, error) {
 	cmd := exec.Command(program, "agent", "--quiet")
+	cmd.SysProcAttr = agentAttributes()
 	var stderr firstBytes
 	cmd.Stderr, cmd.WaitDelay = &stderr, time.Second
 	// Not StdoutPipe, which Wait would close before the last answers are read.

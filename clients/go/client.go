@@ -51,6 +51,7 @@ func Connect(url string, opts ...ClientOption) (*Client, error) {
 		return nil, err
 	}
 	hello := request{Do: "hello", Version: protocolVersion, Label: config.label}
+	identify(&hello)
 	if hello.URL, err = absoluteURL(cmp.Or(url, os.Getenv("LEASEHOLD_URL"))); err != nil {
 		return nil, err
 	}
@@ -65,7 +66,10 @@ func Connect(url string, opts ...ClientOption) (*Client, error) {
 // absoluteURL resolves the path of a SQLite file, since the agent may run in another directory.
 func absoluteURL(store string) (string, error) {
 	scheme, path, _ := strings.Cut(strings.TrimSpace(store), ":")
-	if !strings.EqualFold(scheme, "sqlite") || path == "" || strings.ContainsAny(path[:1], "/?:") {
+	if !strings.EqualFold(scheme, "sqlite") || path == "" || strings.ContainsAny(path[:1], "?:") {
+		return store, nil
+	}
+	if os.IsPathSeparator(path[0]) || filepath.VolumeName(path) != "" {
 		return store, nil
 	}
 	dir, err := filepath.Abs(".")

@@ -13,7 +13,8 @@ type clientConfig struct {
 	logger                           *slog.Logger
 }
 
-// WithAgent uses the shared agent that listens at socket. The default is $LEASEHOLD_AGENT.
+// WithAgent uses the shared agent that listens at socket, on Windows a named pipe. The default
+// is $LEASEHOLD_AGENT.
 func WithAgent(socket string) ClientOption {
 	return func(c *clientConfig) { c.socket = socket }
 }

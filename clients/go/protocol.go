@@ -31,6 +31,8 @@ type request struct {
 	Fsync      bool     `json:"fsync,omitempty"`
 	Label      string   `json:"label,omitempty"`
 	Version    int      `json:"version,omitempty"`
+	PID        int      `json:"pid,omitempty"`
+	Program    string   `json:"program,omitempty"`
 	URL        string   `json:"url,omitempty"`
 	Fallback   string   `json:"fallback,omitempty"`
 	NoFallback bool     `json:"no_fallback,omitempty"`

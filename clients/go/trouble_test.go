@@ -350,19 +350,6 @@ func inParallel(t *testing.T, count int, work func(int) error) {
 	}
 }
 
-// freezeAgent stops the client's agent, and waits until all its threads have stopped.
-func freezeAgent(t *testing.T, client *leasehold.Client) *os.Process {
-	t.Helper()
-	agent := client.OwnAgent()
-	wantError(t, agent.Signal(syscall.SIGSTOP), nil)
-	var status syscall.WaitStatus
-	testkit.Until(t, "the agent has stopped", func() bool {
-		pid, _ := syscall.Wait4(agent.Pid, &status, syscall.WUNTRACED|syscall.WNOHANG, nil)
-		return pid == agent.Pid
-	})
-	return agent
-}
-
 func untilExited(t *testing.T, agent *os.Process) {
 	t.Helper()
 	testkit.Until(t, "the agent has exited", func() bool { return agent.Signal(syscall.Signal(0)) != nil })
