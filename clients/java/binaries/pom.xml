@@ -18,10 +18,11 @@
     <module>linux-aarch64</module>
     <module>macos-x86_64</module>
     <module>macos-aarch64</module>
+    <module>windows-x86_64</module>
   </modules>
 
   <properties>
-    <!-- A directory with PLATFORM/leasehold. The jar of a platform that it lacks has no binary. -->
+    <!-- A directory with PLATFORM/leasehold[.exe]. The jar of a platform that it lacks has no binary. -->
     <leasehold.binaries>${project.basedir}/../target</leasehold.binaries>
   </properties>
 
@@ -32,6 +33,7 @@
         <targetPath>META-INF/leasehold</targetPath>
         <includes>
           <include>${platform}/leasehold</include>
+          <include>${platform}/leasehold.exe</include>
           <include>LICENSE*</include>
         </includes>
       </resource>

@@ -38,6 +38,11 @@
       <artifactId>leasehold-binary-macos-aarch64</artifactId>
       <version>${project.version}</version>
     </dependency>
+    <dependency>
+      <groupId>dev.leasehold</groupId>
+      <artifactId>leasehold-binary-windows-x86_64</artifactId>
+      <version>${project.version}</version>
+    </dependency>
   </dependencies>
 
   <build>

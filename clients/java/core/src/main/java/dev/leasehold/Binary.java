@@ -1,7 +1,9 @@
 package dev.leasehold;
 
+import java.io.File;
 import java.io.IOException;
 import java.io.InputStream;
+import java.lang.ProcessBuilder.Redirect;
 import java.lang.module.ModuleFinder;
 import java.lang.module.ModuleReader;
 import java.lang.module.ModuleReference;
@@ -41,7 +43,7 @@ final class Binary {
           "there is no leasehold binary for "
               + platform()
               + " in the class path or the PATH. Add the dependency dev.leasehold:leasehold"
-              + " (Linux and macOS), or set LEASEHOLD_PROGRAM or LEASEHOLD_AGENT",
+              + " (Linux, macOS and Windows), or set LEASEHOLD_PROGRAM or LEASEHOLD_AGENT",
           e);
     }
   }
@@ -49,13 +51,14 @@ final class Binary {
   static String platform() {
     String system = System.getProperty("os.name").toLowerCase(Locale.ROOT);
     String processor = System.getProperty("os.arch");
-    return (system.startsWith("mac") ? "macos" : system)
+    return (system.startsWith("mac") ? "macos" : Windows.IS_CURRENT ? "windows" : system)
         + "-"
         + (processor.equals("amd64") ? "x86_64" : processor);
   }
 
   private static @Nullable URL find() throws IOException {
-    String resource = "META-INF/leasehold/" + platform() + "/leasehold";
+    String file = Windows.IS_CURRENT ? "leasehold.exe" : "leasehold";
+    String resource = "META-INF/leasehold/" + platform() + "/" + file;
     ClassLoader loader = Binary.class.getClassLoader();
     URL found =
         loader == null ? ClassLoader.getSystemResource(resource) : loader.getResource(resource);
@@ -64,7 +67,8 @@ final class Binary {
       return found;
     }
     // No module requires the jar with the binary, so the class loader does not know it.
-    Path[] entries = Arrays.stream(modulePath.split(":")).map(Path::of).toArray(Path[]::new);
+    Path[] entries =
+        Arrays.stream(modulePath.split(File.pathSeparator)).map(Path::of).toArray(Path[]::new);
     String name = "dev.leasehold.binary." + platform().replace('-', '.');
     ModuleReference module = ModuleFinder.of(entries).find(name).orElse(null);
     if (module == null) {
@@ -78,10 +82,7 @@ final class Binary {
 
   private static Process unpackAndRun(URL packed) throws IOException {
     String chosen = System.getProperty("leasehold.tmpdir");
-    List<String> places =
-        chosen != null
-            ? List.of(chosen)
-            : List.of(System.getProperty("java.io.tmpdir"), "/dev/shm");
+    List<String> places = chosen != null ? List.of(chosen) : defaultPlaces();
     List<String> failures = new ArrayList<>();
     for (String place : places) {
       try {
@@ -97,7 +98,16 @@ final class Binary {
             + WAYS_OUT);
   }
 
+  private static List<String> defaultPlaces() {
+    return Windows.IS_CURRENT
+        ? List.of(Windows.cache())
+        : List.of(System.getProperty("java.io.tmpdir"), "/dev/shm");
+  }
+
   private static Process unpackAndRun(URL packed, Path place) throws IOException {
+    if (Windows.IS_CURRENT) {
+      return run(Windows.unpack(packed, place).toString());
+    }
     // A new name with mode 700, so that no other user can plant or replace the file.
     Path directory = Files.createTempDirectory(place, "leasehold-");
     Path file = directory.resolve("leasehold");
@@ -127,8 +137,8 @@ final class Binary {
   }
 
   private static Process run(String program) throws IOException {
-    return new ProcessBuilder(program, "agent", "--quiet")
-        .redirectError(ProcessBuilder.Redirect.INHERIT)
-        .start();
+    // On Windows, a child that inherits no stream gets a hidden console, which Ctrl-C misses.
+    Redirect errors = Windows.IS_CURRENT ? Redirect.DISCARD : Redirect.INHERIT;
+    return new ProcessBuilder(program, "agent", "--quiet").redirectError(errors).start();
   }
 }

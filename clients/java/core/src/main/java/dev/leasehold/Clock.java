@@ -12,7 +12,8 @@ import java.util.concurrent.atomic.AtomicLong;
  * A monotonic clock in nanoseconds that includes suspend, which {@link System#nanoTime} does not.
  *
  * <p>Reading {@code /proc/uptime} is slow, so it is read only after the wall clock has jumped
- * against {@code nanoTime}. Without that file, every forward jump counts as suspend.
+ * against {@code nanoTime}. Without that file, every forward jump counts as suspend. On Windows,
+ * {@code nanoTime} is the performance counter, which includes suspend.
  */
 final class Clock {
   static final long MILLISECOND = 1_000_000;
@@ -36,8 +37,8 @@ final class Clock {
 
   static long now() {
     long awake = awake();
-    if (Math.abs(System.currentTimeMillis() * MILLISECOND - awake - WALL_OFFSET.get())
-        > TOLERANCE) {
+    long jump = System.currentTimeMillis() * MILLISECOND - awake - WALL_OFFSET.get();
+    if (Math.abs(jump) > TOLERANCE && !Windows.IS_CURRENT) {
       measureSuspend();
       awake = awake();
     }

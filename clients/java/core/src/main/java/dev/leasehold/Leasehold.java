@@ -1,6 +1,7 @@
 package dev.leasehold;
 
 import dev.leasehold.SingleLock.Side;
+import java.io.File;
 import java.net.URLEncoder;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Path;
@@ -232,7 +233,9 @@ public final class Leasehold implements AutoCloseable {
 
   /** The settings of a client. */
   public static final class Builder {
-    private static final Pattern RELATIVE_SQLITE = Pattern.compile("(?i)sqlite:([^/?:].*)");
+    private static final Pattern RELATIVE_SQLITE =
+        Pattern.compile(
+            Windows.IS_CURRENT ? "(?i)sqlite:(?![a-z]:)([^/\\\\?:].*)" : "(?i)sqlite:([^/?:].*)");
 
     private @Nullable String url;
     private @Nullable String fallback;
@@ -266,7 +269,7 @@ public final class Leasehold implements AutoCloseable {
       return this;
     }
 
-    /** Uses the running agent at this Unix socket. Default: {@code LEASEHOLD_AGENT}. */
+    /** Uses the running agent at this socket or named pipe. Default: {@code LEASEHOLD_AGENT}. */
     public Builder agent(Path socket) {
       agent = socket;
       return this;
@@ -308,7 +311,7 @@ public final class Leasehold implements AutoCloseable {
     /** Returns the main class or jar, without its arguments, which may be secret. */
     private static String programName() {
       String main = System.getProperty("sun.java.command", "").split(" ", 2)[0];
-      return main.isEmpty() ? "java" : main.substring(main.lastIndexOf('/') + 1);
+      return main.isEmpty() ? "java" : new File(main).getName();
     }
 
     private static @Nullable Path path(String variable) {

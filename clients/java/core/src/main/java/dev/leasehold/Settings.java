@@ -12,7 +12,7 @@ import org.jspecify.annotations.Nullable;
 record Settings(String hello, @Nullable Path agent, @Nullable Path program) {
   Transport open() throws IOException {
     if (agent != null) {
-      return new SocketTransport(agent);
+      return Windows.IS_CURRENT ? new NamedPipeTransport(agent) : new SocketTransport(agent);
     }
     try {
       return new ProcessTransport(Binary.start(program));
