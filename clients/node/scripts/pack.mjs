@@ -11,6 +11,7 @@ const PLATFORMS = {
   "linux-aarch64": ["linux", "arm64"],
   "macos-x86_64": ["darwin", "x64"],
   "macos-aarch64": ["darwin", "arm64"],
+  "windows-x86_64": ["win32", "x64"],
 };
 
 const USAGE = `usage: npm run dist -- DIRECTORY [PLATFORM=BINARY]...
@@ -60,8 +61,9 @@ function stageBinary(place, { platform, binary }) {
     cpu: [cpu],
     preferUnplugged: true, // Yarn cannot execute a file inside its archives
   });
-  fs.copyFileSync(binary, join(folder, "leasehold"));
-  fs.chmodSync(join(folder, "leasehold"), 0o755);
+  const copy = join(folder, os === "win32" ? "leasehold.exe" : "leasehold");
+  fs.copyFileSync(binary, copy);
+  fs.chmodSync(copy, 0o755);
   const licenses = join(dirname(binary), LIBRARY_LICENSES);
   if (fs.existsSync(licenses)) fs.copyFileSync(licenses, join(folder, LIBRARY_LICENSES));
   return folder;

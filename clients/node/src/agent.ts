@@ -38,8 +38,10 @@ function reach(path: string, receiver: Receiver): Transport {
 }
 
 function start(program: string | undefined, receiver: Receiver): Transport {
-  // `detached` keeps Ctrl-C away from the agent. It still exits when its input closes.
-  const child = spawn(program ?? "leasehold", ["agent", "--quiet"], { detached: true });
+  // `detached` keeps Ctrl-C away from the agent, and on Windows keeps Node from killing it on exit,
+  // before it has released the locks. It still exits when its input closes.
+  const options = { detached: true, windowsHide: true };
+  const child = spawn(program ?? "leasehold", ["agent", "--quiet"], options);
   child.unref();
   child.on("error", (error) => {
     receiver.onEnd(program ? `the agent cannot be started: ${error.message}` : howToInstall());
@@ -71,6 +73,7 @@ function start(program: string | undefined, receiver: Receiver): Transport {
 function ignore(): void {}
 
 const PACKAGE = `leasehold-lock-${process.platform}-${process.arch}`;
+const BINARY = process.platform === "win32" ? "leasehold.exe" : "leasehold";
 
 function packagedBinary(): string | undefined {
   // Indirect, because bundlers rewrite `require.resolve` and direct calls of `createRequire`.
@@ -78,14 +81,14 @@ function packagedBinary(): string | undefined {
   // A bundle in ESM format has no `__filename`.
   const origin = typeof __filename === "string" ? __filename : process.argv[1];
   try {
-    return origin && createRequire(resolve(origin)).resolve(`${PACKAGE}/leasehold`);
+    return origin && createRequire(resolve(origin)).resolve(`${PACKAGE}/${BINARY}`);
   } catch {
     return undefined;
   }
 }
 
 function howToInstall(): string {
-  if (!/-(linux|darwin)-(x64|arm64)$/.test(PACKAGE)) {
+  if (!/-((linux|darwin)-(x64|arm64)|win32-x64)$/.test(PACKAGE)) {
     return `there is no leasehold binary for ${process.platform} on ${process.arch}`;
   }
   return (

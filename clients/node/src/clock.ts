@@ -14,7 +14,8 @@ let suspended = 0;
  * Returns the time in milliseconds.
  *
  * On Linux, `performance.now()` stops during suspend. `uptime()` does not, but it is slow and
- * coarse, so it is read only after the wall clock has jumped against `performance.now()`.
+ * coarse, so it is read only after the wall clock has jumped against `performance.now()`. On macOS
+ * and Windows, `performance.now()` includes suspend.
  */
 export function now(): number {
   const awake = performance.now();

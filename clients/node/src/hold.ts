@@ -256,7 +256,8 @@ export class Hold implements Held, Subscriber {
     const delay = Math.max(Math.floor(next - at), 1);
     clearTimeout(this.#timer);
     // Most holds are released long before their first refresh, and never need a timer.
-    this.#timer = delay > HEARTBEAT ? undefined : setTimeout(() => this.#tick(false), delay).unref();
+    this.#timer =
+      delay > HEARTBEAT ? undefined : setTimeout(() => this.#tick(false), delay).unref();
   }
 
   #tick(hasPolled: boolean): void {

@@ -1,6 +1,6 @@
 // The options of a client and of a lock, and their validation.
 
-import { basename, resolve } from "node:path";
+import { basename, isAbsolute, resolve } from "node:path";
 import { inspect } from "node:util";
 import { InvalidRequestError } from "./errors.js";
 
@@ -9,7 +9,7 @@ export interface ConnectOptions {
   fallback?: string | undefined;
   /** Free-form label of at most 256 bytes, shown by `list` and `inspect`. */
   label?: string | undefined;
-  /** The socket of a shared agent. Default: `LEASEHOLD_AGENT`, or else the client starts one. */
+  /** The socket or named pipe of a shared agent. Default: `LEASEHOLD_AGENT`, or an own agent. */
   agent?: string | undefined;
   /** The `leasehold` binary. Default: `LEASEHOLD_PROGRAM`, this package's, or that in `PATH`. */
   program?: string | undefined;
@@ -83,7 +83,7 @@ export function settingsOf(url: unknown, options: ConnectOptions): Settings {
   const binary = setting("program", program, "LEASEHOLD_PROGRAM");
   return {
     socket: socket && resolve(socket),
-    program: binary?.includes("/") ? resolve(binary) : binary,
+    program: binary && basename(binary) !== binary ? resolve(binary) : binary,
     hello: {
       pid: process.pid,
       program: basename(process.argv[1] ?? "") || "node",
@@ -100,8 +100,9 @@ function setting(what: string, value: unknown, variable: string): string | undef
 
 /** Resolves the path of a SQLite URL, since the agent may run in another directory. */
 function absolute(url: string): string {
-  const folder = () => process.cwd().split("/").map(encodeURIComponent).join("/");
-  return url.replace(/^\s*sqlite:(?=[^/?:])/i, () => `sqlite:${folder()}/`);
+  const [, path] = /^\s*sqlite:([^?:].*)/is.exec(url) ?? [];
+  if (path === undefined || isAbsolute(path)) return url;
+  return `sqlite:${process.cwd().split("/").map(encodeURIComponent).join("/")}/${path}`;
 }
 
 /** @internal */

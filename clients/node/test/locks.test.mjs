@@ -48,6 +48,19 @@ test("whatever the callback throws comes out, and the lock is released", async (
   }
 });
 
+test("a hold and a wait keep their answers while thousands of other locks come and go", async () => {
+  const held = await locks.acquire("long");
+  const next = locks.acquire("long");
+  const cycle = (_, n) => locks.using(`short-${n}`, () => {});
+  for (let round = 0; round < 30; round++) await Promise.all(Array.from({ length: 100 }, cycle));
+
+  await rival.revoke("long");
+
+  assert.equal((await lossOf(held)).reason, "revoked");
+  await assert.rejects(held.release(), LostError);
+  await (await next).release();
+});
+
 test("a busy lock gives BusyError after the timeout, or null from tryAcquire", async () => {
   const held = await rival.acquire("busy");
 
