@@ -89,7 +89,10 @@ try {
   const folders = [stageClient(place), ...binaries.map((it) => stageBinary(place, it))];
   fs.mkdirSync(fromCaller(directory), { recursive: true });
   const options = ["--loglevel=warn", "--offline", "--pack-destination", fromCaller(directory)];
-  execFileSync("npm", ["pack", ...options, ...folders], { cwd: place, stdio: "inherit" });
+  // On Windows, `npm` is a batch file, which only a shell can start.
+  const [npm, ...script] =
+    process.platform === "win32" ? [process.execPath, process.env.npm_execpath] : ["npm"];
+  execFileSync(npm, [...script, "pack", ...options, ...folders], { cwd: place, stdio: "inherit" });
 } finally {
   fs.rmSync(place, { recursive: true });
 }
