@@ -2,6 +2,7 @@
 
 mod bench;
 mod chaos;
+mod cross;
 mod dist;
 mod docs;
 mod page;
@@ -40,9 +41,11 @@ enum Chore {
     Python,
     /// Checks the types of the JavaScript on the page of `leasehold serve`.
     Page,
+    /// Type-checks and lints the published crates for Windows.
+    Windows,
     /// Builds the Python package with the program inside, for any Linux of this processor.
     Wheel,
-    /// Builds the files of a release for Linux: archives, wheels, jars, npm packages and an image's content.
+    /// Builds the files of a release for Linux and Windows: archives, wheels, jars, npm packages and an image's content.
     Dist,
     /// Checks the documents: links, the tests that they name, and their commands.
     Docs,
@@ -60,6 +63,7 @@ fn main() -> ExitCode {
         Chore::Tidy => tidy::run(&root),
         Chore::Python => python::lint(&root),
         Chore::Page => page::check_types(&root),
+        Chore::Windows => cross::lint_for_windows(&root),
         Chore::Wheel => python::wheel(&root),
         Chore::Dist => dist::run(&root),
         Chore::Docs => docs::run(&root),

@@ -1,17 +1,13 @@
 //! The Python client: its environment, its lints, and the wheel with the program inside.
 
 use crate::processes::succeed;
-use crate::tree;
-use std::ffi::OsString;
+use crate::{cross, tree};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
 
 /// The folder of the package.
 pub const PACKAGE: &str = "clients/python";
-
-/// The tools that build the program for other systems, and for an old glibc.
-const BUILD_TOOLS: &str = "cargo-zigbuild==0.24.1\nziglang==0.17.1\n";
 
 /// The minor version of the oldest glibc on which the wheel's program runs: 2.17.
 const GLIBC: u32 = 17;
@@ -27,7 +23,11 @@ pub fn environment(root: &Path) -> io::Result<PathBuf> {
 }
 
 /// Makes a virtual environment below `target/`, unless it has these packages already.
-fn install(root: &Path, name: &str, packages: &str) -> io::Result<PathBuf> {
+/// Returns the folder of its programs.
+///
+/// # Errors
+/// Errors of `python3` and pip.
+pub fn install(root: &Path, name: &str, packages: &str) -> io::Result<PathBuf> {
     let folder = tree::target(root).join(name);
     let programs = folder.join("bin");
     let installed = folder.join("installed.txt");
@@ -69,8 +69,8 @@ pub fn lint(root: &Path) -> io::Result<bool> {
 pub fn wheel(root: &Path) -> io::Result<bool> {
     let architecture = env::consts::ARCH;
     let system = format!("{architecture}-unknown-linux-gnu");
-    let mut build = for_other_system(root, "zigbuild")?;
-    succeed(build.args(["--profile", "dist", "--target", &format!("{system}.2.{GLIBC}")]))?;
+    let mut build = cross::cargo(root, "zigbuild", &format!("{system}.2.{GLIBC}"))?;
+    succeed(build.args(cross::PROGRAM).args(["--profile", "dist"]))?;
 
     let target = tree::target(root);
     let program = target.join(&system).join("dist/leasehold");
@@ -83,29 +83,6 @@ pub fn wheel(root: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Returns the command that does `verb` with the shipped program, without its profile and target. It
-/// works for other systems, since zig compiles the C code and links.
-///
-/// # Errors
-/// Errors of the installation of the tools.
-pub fn for_other_system(root: &Path, verb: &str) -> io::Result<Command> {
-    let tools = install(root, "zig", BUILD_TOOLS)?;
-    let mut build = Command::new(tools.join("cargo-zigbuild"));
-    build.args([verb, "--locked", "--package", "leasehold-cli", "--all-features"]);
-    build.env("PATH", path_with(&tools)?).current_dir(root);
-    Ok(build)
-}
-
-/// Returns the folder of zig, with the C libraries that it links.
-///
-/// # Errors
-/// Errors of its installation.
-pub fn zig(root: &Path) -> io::Result<PathBuf> {
-    let mut python = Command::new(install(root, "zig", BUILD_TOOLS)?.join("python"));
-    let printed = python.args(["-c", "import ziglang; print(ziglang.__path__[0])"]).output()?;
-    Ok(String::from_utf8_lossy(&printed.stdout).trim_end().into())
-}
-
 /// Puts the package and a program into a wheel for these platforms, in `folder`.
 ///
 /// # Errors
@@ -115,12 +92,6 @@ pub fn pack(root: &Path, program: &Path, platform: &str, folder: &Path) -> io::R
     pack.args(["-m", "hatchling", "build", "--target", "wheel", "--directory"]).arg(folder);
     pack.env("LEASEHOLD_WHEEL_PROGRAM", program).env("LEASEHOLD_WHEEL_PLATFORM", platform);
     succeed(pack.current_dir(root.join(PACKAGE)))
-}
-
-fn path_with(folder: &Path) -> io::Result<OsString> {
-    let others = env::var_os("PATH").unwrap_or_default();
-    let all = std::iter::once(folder.to_path_buf()).chain(env::split_paths(&others));
-    env::join_paths(all).map_err(io::Error::other)
 }
 
 /// Returns the largest minor version of glibc that a program names, as in `GLIBC_2.17`.

@@ -6,10 +6,10 @@ use std::process::Command;
 use std::{fs, io};
 
 /// Writes a Maven repository to `maven` and the npm tarballs to `npm`, both in `folder`. `programs` has
-/// the program of each processor, and `documents` the licences.
+/// the program of each platform, and `documents` the licences.
 pub fn pack(
     root: &Path,
-    programs: &[(&str, PathBuf)],
+    programs: &[(String, PathBuf)],
     documents: &Path,
     folder: &Path,
 ) -> io::Result<()> {
@@ -23,11 +23,11 @@ pub fn pack(
     }
     let mut tarballs = Command::new("npm");
     tarballs.args(["run", "dist", "--"]).arg(npm);
-    for (processor, program) in programs {
-        let platform = binaries.path().join(format!("linux-{processor}"));
-        fs::create_dir(&platform)?;
-        fs::copy(program, platform.join("leasehold"))?;
-        tarballs.arg(format!("linux-{processor}={}", program.display()));
+    for (platform, program) in programs {
+        let folder = binaries.path().join(platform);
+        fs::create_dir(&folder)?;
+        fs::copy(program, folder.join(program.file_name().unwrap_or_default()))?;
+        tarballs.arg(format!("{platform}={}", program.display()));
     }
 
     let mut jars = Command::new("mvn");

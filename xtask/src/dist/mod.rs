@@ -1,10 +1,10 @@
-//! `cargo xtask dist`: the files of a release for Linux, in `target/dist`.
+//! `cargo xtask dist`: the files of a release for Linux and Windows, in `target/dist`.
 
 mod clients;
 mod licences;
 
 use crate::processes::succeed;
-use crate::{python, tree};
+use crate::{cross, python, tree};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
@@ -48,7 +48,9 @@ pub fn run(root: &Path) -> io::Result<bool> {
         fs::copy(program, image.join(image_name).join("leasehold"))?;
         write_sum(&image.join(image_name), "leasehold")?;
     }
-    let programs = PROCESSORS.map(|(processor, _)| (processor, program(root, processor)));
+    let linux = |(processor, _)| (format!("linux-{processor}"), program(root, processor));
+    let mut programs = Vec::from(PROCESSORS.map(linux));
+    programs.push(("windows-x86_64".into(), for_windows(root, &other(&folder))?));
     clients::pack(root, &programs, documents.path(), &folder)?;
     write_licences(root, &image)?;
     fs::write(image.join("Containerfile"), CONTAINERFILE)?;
@@ -56,7 +58,7 @@ pub fn run(root: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// The folder of the files for the other processor. `pip install target/dist/*.whl` accepts only
+/// The folder of the files for other platforms. `pip install target/dist/*.whl` accepts only
 /// wheels for this one.
 fn other(folder: &Path) -> PathBuf {
     folder.join("other")
@@ -69,7 +71,7 @@ fn remove_last_files(folder: &Path) -> io::Result<()> {
         for entry in fs::read_dir(folder)? {
             let path = entry?.path();
             let ending = path.extension().unwrap_or_default();
-            if ["gz", "whl", "sha256"].iter().any(|ours| ending == *ours) {
+            if ["gz", "zip", "whl", "sha256"].iter().any(|ours| ending == *ours) {
                 fs::remove_file(path)?;
             }
         }
@@ -91,59 +93,40 @@ fn program(root: &Path, processor: &str) -> PathBuf {
 /// # Errors
 /// Errors of the tools, and a program that is too large.
 pub fn build(root: &Path, processor: &str) -> io::Result<PathBuf> {
-    let target = target(processor);
-    let mut build = with_target(root, "zigbuild", &target)?;
-    if must_build_library(&target)? {
-        // Zig brings the start files that the toolchain lacks too.
-        let flags = format!("CARGO_TARGET_{}_RUSTFLAGS", target.replace('-', "_").to_uppercase());
-        build.env(flags, "-C link-self-contained=no");
-    }
-    succeed(build.args(["--profile", "dist"]))?;
-    let size = fs::metadata(program(root, processor))?.len();
+    compile(root, &target(processor), program(root, processor))
+}
+
+/// Builds the program for `target`, which cargo puts at `program`.
+fn compile(root: &Path, target: &str, program: PathBuf) -> io::Result<PathBuf> {
+    let mut build = cross::cargo(root, "zigbuild", target)?;
+    succeed(build.args(cross::PROGRAM).args(["--profile", "dist"]))?;
+    let size = fs::metadata(&program)?.len();
     println!("{target}: {:.1} MB", size as f64 / 1e6);
     if size > PROGRAM_MAX {
         let most = PROGRAM_MAX / 1_000_000;
         return Err(io::Error::other(format!("the program has more than {most} MB")));
     }
-    Ok(program(root, processor))
+    Ok(program)
 }
 
-/// Type-checks the program for macOS, where no test of ours runs.
-///
-/// # Errors
-/// Errors of the tools.
-pub fn check_for_macos(root: &Path) -> io::Result<bool> {
-    Ok(with_target(root, "check", "aarch64-apple-darwin")?.status()?.success())
-}
+/// Builds the Windows program, packs its zip and its wheel into `folder`, and returns its path.
+fn for_windows(root: &Path, folder: &Path) -> io::Result<PathBuf> {
+    let program = tree::target(root).join(cross::WINDOWS).join("dist/leasehold.exe");
+    let program = compile(root, cross::WINDOWS, program)?;
+    let name = format!("leasehold-{}-x86_64-windows", env!("CARGO_PKG_VERSION"));
+    let place = tempfile::tempdir()?;
+    let content = place.path().join(&name);
+    fs::create_dir(&content)?;
+    write_licences(root, &content)?;
+    fs::copy(&program, content.join("leasehold.exe"))?;
+    let mut zip = Command::new("python3");
+    zip.args(["-m", "zipfile", "--create"]).arg(folder.join(format!("{name}.zip")));
+    succeed(zip.arg(&content))?;
 
-/// Returns the command that does `verb` with the program for `target`.
-fn with_target(root: &Path, verb: &str, target: &str) -> io::Result<Command> {
-    let mut command = python::for_other_system(root, verb)?;
-    command.args(["--target", target]);
-    if must_build_library(target)? {
-        // An unstable option of cargo.
-        command.args(["-Z", "build-std=std,panic_unwind"]).env("RUSTC_BOOTSTRAP", "1");
-    }
-    Ok(command)
-}
-
-/// Returns true if cargo must build the standard library for `target` from its source. Otherwise the
-/// toolchain has it, or gets it now.
-fn must_build_library(target: &str) -> io::Result<bool> {
-    let printed = Command::new("rustc").args(["--print", "sysroot"]).output()?;
-    let sysroot = PathBuf::from(String::from_utf8_lossy(&printed.stdout).trim());
-    let libraries = sysroot.join("lib/rustlib");
-    if libraries.join(target).is_dir() {
-        return Ok(false);
-    }
-    if libraries.join("src/rust/library/std").is_dir() {
-        return Ok(true);
-    }
-    succeed(Command::new("rustup").args(["target", "add", target])).map_err(|error| {
-        let why = "the toolchain has neither the standard library for this target nor its source";
-        io::Error::other(format!("{error}; {why}"))
-    })?;
-    Ok(false)
+    fs::copy(content.join(LICENCES), program.with_file_name(LICENCES))?;
+    python::pack(root, &program, "win_amd64", folder)?;
+    write_sums(folder)?;
+    Ok(program)
 }
 
 /// Runs the program in a directory tree with nothing but itself and `/proc`.
@@ -180,7 +163,7 @@ fn write_licences(root: &Path, folder: &Path) -> io::Result<()> {
     for licence in ["LICENSE-APACHE", "LICENSE-MIT"] {
         fs::copy(root.join(licence), folder.join(licence))?;
     }
-    let text = licences::collect(root)? + &licences::of_system(&python::zig(root)?)?;
+    let text = licences::collect(root)? + &licences::of_system(&cross::zig(root)?)?;
     fs::write(folder.join(LICENCES), text)
 }
 
@@ -208,7 +191,7 @@ fn platforms(processor: &str) -> String {
 fn write_sums(folder: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        if name.ends_with(".tar.gz") || name.ends_with(".whl") {
+        if [".tar.gz", ".zip", ".whl"].iter().any(|ending| name.ends_with(ending)) {
             write_sum(folder, &name)?;
         }
     }

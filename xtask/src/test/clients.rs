@@ -4,6 +4,7 @@ use super::packages;
 use super::report::Tally;
 use super::runner::GroupRun;
 use crate::{dist, processes, python, tree};
+use std::process::Command;
 use std::{env, io};
 
 /// A client whose own tools test it.
@@ -79,15 +80,25 @@ impl GroupRun<'_> {
 
     pub(super) fn run_python(&mut self) -> io::Result<()> {
         let root = self.setup.root;
-        let interpreter = python::environment(root)?.join("python");
-        let mut command = processes::heedful(interpreter.as_os_str());
-        command.args(["-m", "pytest", "--color=no", "--no-fold-skipped"]);
-        command.current_dir(root.join(python::PACKAGE));
+        let mut command = self.pytest(python::PACKAGE)?;
         if self.setup.long {
             command.args(["-m", "long or not long"]);
             command.env("LEASEHOLD_SHIPPED_PROGRAM", dist::build(root, env::consts::ARCH)?);
         }
+        self.run_pytest(&mut command)
+    }
+
+    /// The command that runs the Python tests of a folder.
+    pub(super) fn pytest(&self, folder: &str) -> io::Result<Command> {
+        let root = self.setup.root;
+        let mut command = processes::heedful(python::environment(root)?.join("python").as_os_str());
+        command.args(["-m", "pytest", "--color=no", "--no-fold-skipped"]);
         command.env("LEASEHOLD_PROGRAM", tree::program(root)).env("PYTHONDONTWRITEBYTECODE", "1");
+        command.current_dir(root.join(folder));
+        Ok(command)
+    }
+
+    pub(super) fn run_pytest(&mut self, command: &mut Command) -> io::Result<()> {
         // Pytest cuts the reason for a skip at the width of the terminal.
         let outcome = self.execute(command.env("COLUMNS", "250"))?;
         self.count(&outcome, Tally::of_pytest(&outcome.lines));

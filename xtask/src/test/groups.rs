@@ -37,7 +37,7 @@ const BUSY: [&str; 7] =
     ["chaos", CROWDS, "cross_process", "kinds", "page", "redis_list", "simulation"];
 
 /// These compare speeds, or start so many processes that other groups would lose their leases.
-const ALONE: [&str; 4] = ["faults", "figures", "redlock_speed", "rivals"];
+const ALONE: [&str; 5] = ["faults", "figures", "redlock_speed", "rivals", "windows"];
 
 const LONGEST: [&str; 15] = [
     CROWDS,
@@ -76,6 +76,8 @@ pub enum How {
     Install,
     /// Type-checks the program for macOS.
     Macos,
+    /// Runs the Windows build under Wine.
+    Windows,
 }
 
 /// A part of the test binaries.
@@ -156,6 +158,7 @@ pub fn all(root: &Path, long: bool) -> io::Result<Vec<Group>> {
     groups.push(Group { name: "install".into(), how: How::Install });
     if long {
         groups.push(Group { name: "macos".into(), how: How::Macos });
+        groups.push(Group { name: "windows".into(), how: How::Windows });
         groups.extend(LONG.map(|name| modules(name, Selection::of(&[name]))));
     }
     Ok(groups)
@@ -194,7 +197,7 @@ mod tests {
         let short = names(false);
         assert_eq!(short[..3], ["units", "big", "faults"]);
         assert!(short.contains(&"valkey-9".to_owned()) && !short.contains(&"support".to_owned()));
-        let long = ["macos", CROWDS, MIXED_FLEET, "migrations"].map(String::from);
+        let long = ["macos", "windows", CROWDS, MIXED_FLEET, "migrations"].map(String::from);
         assert_eq!(names(true), [&short[..], &long].concat());
     }
 

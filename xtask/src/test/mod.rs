@@ -10,6 +10,7 @@ mod report;
 mod runner;
 mod rust;
 mod schedule;
+mod windows;
 
 use crate::{python, tree};
 use groups::{Group, How, MIXED_FLEET};
@@ -34,7 +35,7 @@ pub struct TestOptions {
     jobs: Option<usize>,
     /// Repeats each decisive test (`faults`, `rivals`) 100 times instead of 20, lets processes
     /// contend for longer, and adds the tests that take minutes: the slowest suites, a type-check for
-    /// macOS, and `mixed_fleet`, for which it builds the earlier releases.
+    /// macOS, `windows` under Wine, and `mixed_fleet`, for which it builds the earlier releases.
     #[arg(long)]
     long: bool,
 }
@@ -49,7 +50,7 @@ pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
         groups.iter().for_each(|group| println!("{}", group.name));
         return Ok(true);
     }
-    packages::install_missing()?;
+    packages::install_missing(&packages::NEEDED)?;
     let started = Instant::now();
     let Some(binaries) = binaries::build(root)? else {
         println!("the build failed, so no test was run\n0 passed, 1 failed");

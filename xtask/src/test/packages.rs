@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::{env, fs, io};
 
 /// A program or a file that the tests need, and its package.
-struct Needed {
+pub struct Needed {
     program: &'static str,
     package: &'static str,
 }
@@ -20,7 +20,7 @@ impl Needed {
     }
 }
 
-const NEEDED: [Needed; 11] = [
+pub const NEEDED: [Needed; 11] = [
     Needed { program: "chromium", package: "chromium" },
     Needed { program: "curl", package: "curl" },
     Needed { program: "etcd", package: "etcd-server" },
@@ -34,12 +34,18 @@ const NEEDED: [Needed; 11] = [
     Needed { program: "/usr/share/java/zookeeper.jar", package: "libzookeeper-java" },
 ];
 
+/// Debian's `wine` only chooses between a 32-bit and a 64-bit loader.
+pub const WINE: [Needed; 2] = [
+    Needed { program: "wine", package: "wine" },
+    Needed { program: "/usr/lib/wine/wine64", package: "wine64" },
+];
+
 /// Installs missing packages.
 ///
 /// # Errors
 /// Lists the packages to install by hand, where that is not possible from here.
-pub fn install_missing() -> io::Result<()> {
-    let missing: Vec<&str> = NEEDED
+pub fn install_missing(all: &[Needed]) -> io::Result<()> {
+    let missing: Vec<&str> = all
         .iter()
         .filter(|needed| !needed.is_installed())
         .map(|needed| needed.package)
@@ -65,7 +71,7 @@ pub fn install_missing() -> io::Result<()> {
     let mut install = vec!["install", "--yes", "--no-install-recommends"];
     install.extend(&missing);
     apt(&prefix, &install)?;
-    match NEEDED.iter().find(|needed| !needed.is_installed()) {
+    match all.iter().find(|needed| !needed.is_installed()) {
         None => Ok(()),
         Some(needed) => Err(io::Error::other(format!(
             "{} is still not there after its package was installed",

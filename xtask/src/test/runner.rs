@@ -6,7 +6,7 @@ use super::report::{Row, Tally};
 use super::{install, packages};
 use crate::docs::{self, Check};
 use crate::processes::{self, Outcome, Process};
-use crate::{dist, tree};
+use crate::{cross, tree};
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -56,12 +56,13 @@ impl GroupRun<'_> {
             How::Rust(selection) => return self.run_selection(selection),
             How::DocTests => return self.run_doc_tests(),
             How::Python => return self.run_python(),
+            How::Windows => return self.run_windows(),
             How::Client(client) => return self.run_client(client),
             How::Completions => self.check_completions()?,
             How::Docs => docs::check_all(root, place)?,
             How::Install => install::check_all(root, place, self.setup.long)?,
             How::Macos => {
-                let wrong = (!dist::check_for_macos(root)?).then(|| "see above".to_owned());
+                let wrong = (!cross::check_for_macos(root)?).then(|| "see above".to_owned());
                 vec![Check { what: "type-check for macOS".into(), wrong }]
             }
         };
