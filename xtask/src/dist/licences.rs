@@ -52,7 +52,11 @@ pub fn collect(root: &Path) -> io::Result<String> {
 /// # Errors
 /// Errors of the file system.
 pub fn of_system(zig: &Path) -> io::Result<String> {
-    let files = [("musl", "lib/libc/musl/COPYRIGHT"), ("mingw-w64", "lib/libc/mingw/COPYING"), ("libunwind", "lib/libunwind/LICENSE.TXT")];
+    let files = [
+        ("musl", "lib/libc/musl/COPYRIGHT"),
+        ("mingw-w64", "lib/libc/mingw/COPYING"),
+        ("libunwind", "lib/libunwind/LICENSE.TXT"),
+    ];
     let read = |(name, file)| Ok(section(name, &fs::read_to_string(zig.join(file))?));
     files.into_iter().map(read).collect()
 }

@@ -45,11 +45,8 @@ pub const WINE: [Needed; 2] = [
 /// # Errors
 /// Lists the packages to install by hand, where that is not possible from here.
 pub fn install_missing(all: &[Needed]) -> io::Result<()> {
-    let missing: Vec<&str> = all
-        .iter()
-        .filter(|needed| !needed.is_installed())
-        .map(|needed| needed.package)
-        .collect();
+    let missing: Vec<&str> =
+        all.iter().filter(|needed| !needed.is_installed()).map(|needed| needed.package).collect();
     if missing.is_empty() {
         return Ok(());
     }

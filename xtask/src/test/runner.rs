@@ -79,7 +79,8 @@ impl GroupRun<'_> {
 
     /// Runs a command of the group, and keeps its output.
     pub(super) fn execute(&mut self, command: &mut Command) -> io::Result<Outcome> {
-        let path = env::var_os("PATH").unwrap_or_default();
+        let own = command.get_envs().find_map(|(name, value)| value.filter(|_| name == "PATH"));
+        let path = own.map(Into::into).or_else(|| env::var_os("PATH")).unwrap_or_default();
         let folders = env::split_paths(&path).chain(self.setup.clouds.folders.iter().cloned());
         command.env("PATH", env::join_paths(folders).map_err(io::Error::other)?);
         command.env("TMPDIR", self.place).env_remove("LEASEHOLD_URL");
