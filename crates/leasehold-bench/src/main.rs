@@ -15,6 +15,7 @@ mod sections;
 mod server;
 mod stats;
 mod suite;
+mod summary;
 mod table;
 mod thresholds;
 mod worker;

@@ -5,7 +5,7 @@ use crate::groups::{Figure, Measured};
 use crate::server::Server;
 use crate::stats::spread;
 use crate::suite::Results;
-use crate::{Fault, Options, plots, table, thresholds};
+use crate::{Fault, Options, plots, summary, table, thresholds};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -21,11 +21,8 @@ pub fn write(
     folder: &Path,
 ) -> Result<(), Fault> {
     let pictures = plots::draw(results, &folder.join("benchmarks"))?;
-    let mut text = String::from(HEAD);
+    let mut text = String::from(HEAD) + &summary::render(results) + METHOD;
     text += &machine(server, options)?;
-    text += "\n## What must hold\n\n";
-    text += "By the medians of this run. A MISS is open work.\n\n";
-    text += &thresholds::render(&results.checks());
     text += "\n## Contenders\n\n";
     text += &contenders();
     text += &client_cost(results);
@@ -40,7 +37,7 @@ pub fn write(
     for (file, what) in pictures {
         text += &format!("\n![{what}](benchmarks/{file})\n");
     }
-    text += "\n## One by one\n";
+    text += "\n## Other measurements\n";
     for section in &results.sections {
         text += &format!(
             "\n### {}\n\n{}\n\n{}",
@@ -49,6 +46,8 @@ pub fn write(
             table::render(&section.rows)
         );
     }
+    text += "\n## Project targets\n\nThese are the project's own goals, judged by the medians of this run.\n\n";
+    text += &thresholds::render(&results.checks());
     fs::write(folder.join("benchmarks.md"), text)?;
     Ok(())
 }
@@ -63,7 +62,15 @@ const HEAD: &str = "# Benchmarks
 
 <!-- Written by `cargo xtask bench`; a change by hand is lost at the next run. -->
 
-Everything on this page was measured in one run of
+";
+
+const METHOD: &str = "
+Under contention, Leasehold notifies waiters instead of polling, and hands a lock between the tasks of one process in memory. Without contention, it pays for
+a fencing token, a renewed lease and a queue, which most of these peers lack.
+
+## Method
+
+All figures on this page come from one run on dedicated servers on loopback, with Redis persistence off:
 
 <!-- no-run -->
 
@@ -71,21 +78,18 @@ Everything on this page was measured in one run of
 $ cargo xtask bench
 ```
 
-on a redis-server of its own, on loopback, without persistence. Contenders run in turns (A B C A B C … A), each in fresh client
-processes; a ratio is one contender's figure against the first one's runs just before and just after it, and the table shows the
-median of all repetitions with the least and the most. Compare ratios and processor time; absolute figures are this machine's.
+The contenders alternate (A B C A B C … A), each in fresh client processes. In the tables below, a ratio compares a contender with the first contender's runs
+just before and after it, and is shown as the median of all repetitions with its range. The Redis ratios above divide the two medians instead. Absolute figures
+hold for this machine only. The benchmark exits with code 1 if two holds of a lock overlap, or if fencing tokens do not increase.
 
-Every run is checked: holds of one lock that overlap, across all processes, or tokens that do not rise end the benchmark with exit
-code 1.
-
-- **same**: clients and server on processor 0, which shows what the path costs. **cross**: clients on processor 0, server on
-  processor 1, where each hop pays a wake-up, as in a local network.
-- *wait*: from asking to being told, over all repetitions. *starved*: the longest that one task was without the lock. *Jain*: 1 if
-  all tasks got it equally often, 1/n if one got it always.
-- *client CPU*, *server CPU*: seconds of processor time for 10 000 cycles, of all client processes and of the server.
-- *requests/cycle*: by the server's counters: a transaction, a top-level script call or a plain command each; what our clients write
-  about themselves for `list` apart. *server reads/cycle*: fewer than requests where several travelled in one write.
-- A hand-off is a grant to another task than the one before. Holds are of no length unless said otherwise.
+- **same** runs clients and server on processor 0, which shows the cost of the code path. **cross** runs the server on processor 1, so each hop pays for a
+  wake-up, as on a local network.
+- *wait* is the time from request to grant. *starved* is the longest time that one task went without the lock. *Jain* is Jain's fairness index: 1 if all tasks
+  got the lock equally often, 1/n if one task always got it.
+- *client CPU* and *server CPU* are seconds of CPU time per 10 000 cycles.
+- *requests/cycle* counts transactions, top-level script calls and plain commands, but not the registry writes for `list`. *server reads/cycle* is lower where
+  requests were pipelined.
+- A *hand-off* is a grant to another task than the previous holder. Tasks release at once, unless stated otherwise.
 ";
 
 fn machine(server: &mut Server, options: &Options) -> Result<String, Fault> {
@@ -115,7 +119,10 @@ fn machine(server: &mut Server, options: &Options) -> Result<String, Fault> {
         ],
         ["crates", &versions.join(", ")],
         ["build", &format!("profile `{}`, for all contenders alike", profile()?)],
-        ["repetitions", &format!("{} of each contender, unless said otherwise", options.repeats())],
+        [
+            "repetitions",
+            &format!("{} of each contender, unless stated otherwise", options.repeats()),
+        ],
         [
             "clients",
             &format!(
@@ -181,7 +188,7 @@ fn client_cost(results: &Results) -> String {
             .to_vec();
     let rows = [vec![header], parts].concat();
     format!(
-        "\nWhat the client crate costs against commands written by hand:\n\n{}",
+        "\nThe CPU cost of the client library, compared with hand-written commands:\n\n{}",
         table::render(&rows)
     )
 }
@@ -197,7 +204,7 @@ fn group(measured: &Measured) -> String {
     let held = match hold.most_us {
         0 => String::new(),
         most => format!(
-            "Holds of {} to {} ms, evenly drawn; two processes of one task each.\n\n",
+            "Holds of {} to {} ms, uniformly distributed; two processes of one task each.\n\n",
             hold.least_us / 1_000,
             most / 1_000
         ),

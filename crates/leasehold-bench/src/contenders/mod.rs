@@ -86,37 +86,35 @@ impl Kind {
 
     pub fn meaning(self) -> &'static str {
         match self {
-            Kind::Ours => "this library by its public API, as it comes",
+            Kind::Ours => "Leasehold's public API with default settings",
             Kind::OursAlone => {
-                "the same with `local_queue(false)`: every hand-off goes through the server"
+                "Leasehold with `local_queue(false)`, so that every hand-off goes through the server"
             }
             Kind::Observed => {
-                "the same as ours, with its metrics in a Prometheus recorder whose upkeep runs every second"
+                "Leasehold with its metrics in a Prometheus recorder whose upkeep runs every second"
             }
             Kind::Bare => {
                 "hand-written on the `redis` crate: `SET key id NX PX` and `EVALSHA` compare-and-delete on one \
                  `MultiplexedConnection`; waits by sleeping 1 ms. No renewal, no token, no queue"
             }
             Kind::Poll10 => {
-                "a textbook blocking client: a connection and a thread per task, the same two commands, sleeps 10 ms"
+                "a textbook blocking client: a connection and a thread per task, the two commands of `bare`, and a retry every 10 ms"
             }
-            Kind::Poll1 => "the same, sleeps 1 ms",
+            Kind::Poll1 => "the textbook client with a retry every 1 ms",
             Kind::Rslock => {
-                "the crate `rslock` 0.10 as it comes: three tries, 0 to 200 ms apart, again and again"
+                "the crate `rslock` 0.10 with default settings (three tries, 0 to 200 ms apart), called until it succeeds"
             }
-            Kind::Rslock1 => {
-                "the same, told to retry after 0 or 1 ms (it draws whole milliseconds below the 2 that it is given)"
-            }
+            Kind::Rslock1 => "`rslock` with a retry delay of 2 ms, from which it draws 0 or 1 ms",
             Kind::Blpop => {
-                "floor: `BLPOP` and `RPUSH` of one token, a connection per waiter. Not crash-safe: a dead holder ends it"
+                "a baseline, `BLPOP` and `RPUSH` of one token, a connection per waiter. Not crash-safe: a dead holder blocks it forever"
             }
             Kind::Fifo => {
-                "floor: Lua, `SET NX` or `RPUSH` into a queue; a release compares, pops, sets the key to the next and publishes to \
+                "a baseline in Lua, `SET NX` or `RPUSH` into a queue; a release compares, pops, sets the key to the next and publishes to \
                  its process by RESP3 push on the same connection. No crash handling of waiters, no tokens"
             }
             Kind::Nothing => "no lock at all: the negative control",
             Kind::Raw => {
-                "floor: bare's two commands, hand-written on a blocking socket, those of all tasks in one write"
+                "a baseline, the two commands of `bare` on a blocking socket, with all tasks pipelined in one write"
             }
         }
     }

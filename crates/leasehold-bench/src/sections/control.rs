@@ -33,7 +33,7 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault>
         .filter(|(count, _)| *count == 0);
     Ok(Section {
         name: "control/cross".into(),
-        about: "Two processes hold without any lock, as a check of the judge: it must catch them."
+        about: "The negative control: two processes work without a lock, and the checker must catch them."
             .into(),
         rows: vec![
             row(["overlaps caught", "tokens caught"]),

@@ -39,8 +39,8 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault>
         [taken, client, server_cpu, requests, after.least_left_ms as f64 / 1e3].map(table::short);
     let [doubts, lost] = [after.doubts, after.lost].map(|count| count.to_string());
     let about = format!(
-        "{LOCKS} locks of one client, ttl 30 s, kept for {seconds} s, one run. In doubt: less than a third of the lease left, looked for \
-         each second at every guard; the client's figure is without these looks."
+        "{LOCKS} locks of one client, TTL 30 s, held for {seconds} s, one run. A lock is in doubt with less than a third of its lease left. Every guard is checked each second, and the client's \
+                 CPU time excludes these checks."
     );
     let header = [
         "taken in, s",

@@ -19,7 +19,7 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault>
     let mut section = Section {
         name: "idle/cross".into(),
         about: format!(
-            "{WAITERS} tasks of one process wait for a lock that another process holds all the time; one run each."
+            "{WAITERS} tasks of one process wait for a lock that another process holds throughout; one run each."
         ),
         rows: vec![row([
             "contender",

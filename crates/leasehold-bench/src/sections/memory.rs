@@ -40,7 +40,7 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Fault> {
     let panicked = |_| "a measurement of memory panicked";
     let (bare, held, waiting) = (bare.map_err(panicked)??, held.map_err(panicked)??, waiting?);
     let about = format!(
-        "`used_memory` without the connections' buffers and the scripts' garbage, on a server of its own, in the last of some rounds: {count} held locks of one client, {waiters} waiters of one \
+        "`used_memory` without connection buffers and Lua garbage, on a dedicated server, in the last of several rounds: {count} held locks of one client, {waiters} waiters of one \
          client for one lock. The registry tells `list` and `inspect` who holds and waits."
     );
     let mut rows =

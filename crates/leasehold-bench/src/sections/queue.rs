@@ -21,8 +21,8 @@ const LONG: usize = 10_000;
 pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault> {
     let mut section = Section {
         name: "queue/cross".into(),
-        about: "Time of the server's threads for each hand-off, with 10 and with 10 000 tasks of one process in its queue \
-                (no local queue), their beats included."
+        about: "Server CPU time per hand-off, with 10 and with 10 000 tasks of one process in its queue \
+                (no local queue), including their heartbeats."
             .into(),
         rows: vec![row([
             "contender",

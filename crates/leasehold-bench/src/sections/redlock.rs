@@ -38,7 +38,7 @@ const CASES: [(&str, usize, Option<Fate>, usize); 6] = [
 pub fn distance(_: &mut Server, options: &Options) -> Result<Section, Fault> {
     let mut section = Section {
         name: "redlock-distance/cross".into(),
-        about: "A lock that is free, and its release, on servers that are 5 ms away in each direction. The best p50 of all repetitions."
+        about: "An uncontended acquire and release on servers that are 5 ms away in each direction. The best p50 of all repetitions."
             .into(),
         rows: vec![row(["servers", "p50", "×", "of"])],
         ..Section::default()
@@ -107,8 +107,8 @@ fn cycle(count: usize, fate: Option<Fate>, options: &Options) -> Result<f64, Fau
 pub fn crowd(_: &mut Server, options: &Options) -> Result<Section, Fault> {
     let mut section = Section {
         name: "redlock-crowd/cross".into(),
-        about: "Clients with 10 ms to do under one lock on three servers, in turns with the published algorithm, which pauses for 50 to \
-                250 ms after a round that failed."
+        about: "Clients hold one lock on three servers for 10 ms each. The peer is the published algorithm, which pauses for 50 to \
+                 250 ms after a failed round."
             .into(),
         rows: vec![row(["clients", "grants/s", "× published", "p99 wait", "published", "×"])],
         ..Section::default()

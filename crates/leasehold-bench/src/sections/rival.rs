@@ -22,7 +22,7 @@ const TENURE: Duration = Duration::from_millis(50);
 pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault> {
     let mut section = Section {
         name: "rival/cross".into(),
-        about: "16 tasks of one process pass a lock on; one task of another process wants it too. Its place in the queue is 1."
+        about: "16 tasks of one process hand a lock to each other, while one task of another process waits at the head of the server's queue."
             .into(),
         rows: vec![row(["hold", "rival's waits", "p50", "p99", "max", "bound"])],
         ..Section::default()

@@ -21,15 +21,16 @@ const CROWD: usize = 16;
 pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Fault> {
     let head = [
         "store",
-        "its own lock",
+        "native lock",
         "cycles/s",
-        "× its own",
+        "× native",
         "hand-off",
         "in round trips",
         "longest wait / mean",
     ];
-    let about = "One task locks and releases, in turns with the store's own lock. Then two clients pass a lock on. Then 16 clients want it at \
-                 once; their waits count from the second quarter on. A cycle without contention is two round trips. The own locks of SQL servers live in memory, and survive nothing.";
+    let about = "One task acquires and releases, alternating with the store's native lock. Then two clients hand a lock to each \
+                 other, and then 16 clients contend for it; the first quarter of their waits is warm-up. An uncontended cycle is two \
+                 round trips. The native locks of SQL servers live in memory, and do not survive a lost connection or a restart.";
     let mut section = Section {
         name: "stores/cross".into(),
         about: about.into(),

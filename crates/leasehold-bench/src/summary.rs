@@ -1,0 +1,95 @@
+//! The opening of the benchmark page: where Leasehold is faster than a peer, and where it is slower.
+
+use crate::contenders::Kind;
+use crate::stats::spread;
+use crate::suite::Results;
+use crate::table::{self, Section};
+
+const INTRODUCTION: &str = "The tables compare the Rust library with other locks on the same server. A ratio is Leasehold's throughput divided by
+the peer's. Under contention, throughput counts hand-offs to another task, so a polling task that takes the lock again does not count.
+The [client benchmarks](../internals/client-benchmarks.md) compare Java with Redisson, Node.js with redlock, and Go with redsync.
+";
+
+/// The workloads on one Redis server: the group, its description, and the peer.
+const ON_REDIS: [(&str, &str, Kind); 6] = [
+    ("uncontended/cross/1-tasks", "1 task, no contention", Kind::Rslock),
+    ("uncontended/cross/16-tasks", "16 tasks, each with its own lock", Kind::Rslock),
+    ("uncontended/cross/64-tasks", "64 tasks, each with its own lock", Kind::Rslock),
+    ("one-key/cross/16-tasks", "16 tasks of one process, one lock", Kind::Rslock1),
+    ("one-key/cross/4x16-tasks", "4 processes of 16 tasks, one lock", Kind::Rslock1),
+    ("one-key/cross/4x16-tasks", "4 processes of 16 tasks, one lock", Kind::Bare),
+];
+
+/// Leasehold against one peer.
+struct Comparison {
+    workload: String,
+    peer: String,
+    ratio: f64,
+}
+
+/// Returns the text that follows the page's title.
+pub fn render(results: &Results) -> String {
+    let stores = results.sections.iter().filter(|section| section.name == "stores/cross");
+    let all = on_redis(results).chain(stores.flat_map(on_other_stores));
+    let (faster, slower): (Vec<_>, Vec<_>) = all.partition(|it| it.ratio >= 1.0);
+    INTRODUCTION.to_owned() + &listed("faster", faster) + &listed("slower", slower)
+}
+
+fn on_redis(results: &Results) -> impl Iterator<Item = Comparison> {
+    ON_REDIS.into_iter().filter_map(|(name, workload, peer)| {
+        let measured = results.groups.iter().find(|measured| measured.group.name == name)?;
+        let median = |kind| {
+            let figures = measured.figures(kind, |outcome| measured.group.figure.of(outcome));
+            spread(&figures).map(|seen| seen.median)
+        };
+        let ratio = median(Kind::Ours)? / median(peer)?;
+        let peer = match peer {
+            Kind::Rslock => "rslock",
+            Kind::Rslock1 => "rslock, retrying every 1 ms",
+            _ => "`SET NX`, retrying every 1 ms",
+        };
+        Some(Comparison { workload: format!("Redis: {workload}"), peer: peer.into(), ratio })
+    })
+}
+
+/// Reads the store, its native lock and the median ratio from each row.
+fn on_other_stores(section: &Section) -> impl Iterator<Item = Comparison> {
+    section.rows.iter().skip(1).filter_map(|row| {
+        let [store, native, _, ratio, ..] = &row[..] else { return None };
+        let ratio = ratio.split(' ').next()?.parse().ok()?;
+        let workload = format!("{store}: 1 task, no contention");
+        Some(Comparison { workload, peer: native.clone(), ratio })
+    })
+}
+
+fn listed(verdict: &str, comparisons: Vec<Comparison>) -> String {
+    if comparisons.is_empty() {
+        return String::new();
+    }
+    let mut rows = vec![["workload", "peer", "ratio"].map(str::to_owned).to_vec()];
+    let row = |it: Comparison| vec![it.workload, it.peer, format!("{} ×", table::short(it.ratio))];
+    rows.extend(comparisons.into_iter().map(row));
+    format!("\n## Where Leasehold is {verdict}\n\n{}", table::render(&rows))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_is_listed_under_the_heading_that_its_ratio_earns() {
+        let rows = [
+            ["store", "native lock", "cycles/s", "× native"],
+            ["etcd", "lock service", "1 450", "0.89 (0.77–1.10)"],
+            ["ZooKeeper", "numbered nodes", "2 558", "1.26 (0.98–1.31)"],
+        ];
+        let rows = rows.map(|row| row.map(str::to_owned).to_vec()).to_vec();
+        let stores = Section { name: "stores/cross".into(), rows, ..Section::default() };
+
+        let text = render(&Results { groups: Vec::new(), sections: vec![stores] });
+
+        let (faster, slower) = text.split_once("is slower").unwrap();
+        assert!(faster.contains("numbered nodes | 1.26 ×") && !faster.contains("etcd"), "{text}");
+        assert!(slower.contains("lock service | 0.89 ×"), "{text}");
+    }
+}
