@@ -1,4 +1,4 @@
-"""What surrounds an agent: a fall-back, other users, other containers, an older program."""
+"""What surrounds an agent: a fallback, other users, other containers, an older program."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@
 A holder with Leasehold only works, and the library ends its work. The others ask their library 20
 times a second, and renew their lock with it where the library does not. All have the defaults of
 their libraries. A lease ends one ttl after its last renewal: from then on another process may have
-the lock, for example after a fail-over.
+the lock, for example after a failover.
 
 Needs Go, Java and Maven for redsync and Redisson. LEASEHOLD_PROGRAM names the program to measure.
 """

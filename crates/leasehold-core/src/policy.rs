@@ -6,16 +6,16 @@ use core::time::Duration;
 /// Whether a hold is renewed in the background.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Renewal {
-    /// Renewed at a third of the ttl until it is released or `max_hold` is reached.
+    /// Renewed at a third of the TTL until it is released or `max_hold` is reached.
     #[default]
     Auto,
-    /// A fixed lease: it ends one ttl after the grant, and is then reported as lost.
+    /// A fixed lease: it ends one TTL after the grant, and is then reported as lost.
     Off,
 }
 
 /// What must have a lock before it counts as held.
 ///
-/// This makes it less likely that a fail-over loses the lock. It proves nothing: a replica that
+/// This makes it less likely that a failover loses the lock. It proves nothing: a replica that
 /// does not have the lock may be promoted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Durability {
@@ -36,7 +36,7 @@ pub struct HoldPolicy {
     pub ttl: Duration,
     /// Whether the hold is renewed; default [`Renewal::Auto`].
     pub renew: Renewal,
-    /// No renewal is sent later than this after the grant; the lease in force then runs out by
+    /// No renewal is sent later than this after the grant; the lease in force then expires by
     /// itself. Default: no limit.
     pub max_hold: Option<Duration>,
     /// After a release, the lock stays closed until this long after the grant. A lost lease ends
@@ -47,8 +47,8 @@ pub struct HoldPolicy {
     pub lock_delay: Duration,
     /// What must have the lock before it counts as held; default [`Durability::Server`].
     pub durability: Durability,
-    /// The longest beat: a waiter repeats its request every quarter of the ttl, and at least this
-    /// often. A longer beat costs the store fewer requests; the place of a waiter that died stays
+    /// The longest heartbeat: a waiter repeats its request every quarter of the TTL, and at least this
+    /// often. A longer heartbeat costs the store fewer requests; the place of a waiter that died stays
     /// longer. Default: 2 s, and 10 s where requests cost money.
     pub longest_beat: Duration,
     /// A holder renews after a third of its lease, and at least this often. Default: no limit.
@@ -72,14 +72,14 @@ impl Default for HoldPolicy {
 }
 
 impl HoldPolicy {
-    /// The shortest ttl: three beats of a waiter must fit in it.
+    /// The shortest TTL: three heartbeats of a waiter must fit in it.
     pub const MIN_TTL: Duration = Duration::from_millis(400);
-    /// The longest ttl, `min_hold`, `lock_delay`.
+    /// The longest TTL, `min_hold`, `lock_delay`.
     pub const MAX_TTL: Duration = Duration::from_secs(24 * 3600);
     /// The default of [`longest_beat`](HoldPolicy::longest_beat).
     pub const LONGEST_BEAT: Duration = Duration::from_secs(2);
 
-    /// The default policy with this ttl.
+    /// The default policy with this TTL.
     pub fn with_ttl(ttl: Duration) -> HoldPolicy {
         HoldPolicy { ttl, ..HoldPolicy::default() }
     }
@@ -112,12 +112,12 @@ impl HoldPolicy {
         Ok(())
     }
 
-    /// How often a waiter repeats its request: a quarter of the ttl, and `longest_beat` at most.
+    /// How often a waiter repeats its request: a quarter of the TTL, and `longest_beat` at most.
     pub fn beat(&self) -> Duration {
         (self.ttl / 4).min(self.longest_beat)
     }
 
-    /// How long a waiter's place lives after its last request arrived: three beats.
+    /// How long a waiter's place lives after its last request arrived: three heartbeats.
     pub fn place_life(&self) -> Duration {
         self.beat() * 3
     }

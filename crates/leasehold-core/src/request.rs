@@ -9,7 +9,7 @@ use core::time::Duration;
 pub enum Operation {
     /// Grant the permits; the repeat of a waiter keeps its place.
     Claim(ClaimOptions),
-    /// Lengthen a held lease to the full ttl from the store's now.
+    /// Lengthen a held lease to the full TTL from the store's now.
     Renew {
         /// True if the hold is to outlive its client: the store's record says so before the request
         /// is answered.
@@ -42,9 +42,9 @@ pub struct LeaseTerms {
     pub ttl: Duration,
     /// How much longer the lock stays closed after a hold that was lost.
     pub lock_delay: Duration,
-    /// How long the store keeps a waiter's place after each request (three beats).
+    /// How long the store keeps a waiter's place after each request (three heartbeats).
     pub place_life: Duration,
-    /// A place is only promoted with at least this much of its life left (one beat).
+    /// A place is only promoted with at least this much of its life left (one heartbeat).
     pub place_margin: Duration,
 }
 

@@ -106,7 +106,7 @@ impl Proxy {
         self.shared.hole.store(yes, Ordering::SeqCst);
     }
 
-    /// Forgets every connection there is without a word, as load balancers do. New ones work.
+    /// Forgets every connection there is silently, as load balancers do. New ones work.
     pub fn forget_connections(&self) {
         for (.., flow) in self.shared.connections.lock().unwrap().iter() {
             flow.forgotten.store(true, Ordering::SeqCst);

@@ -32,7 +32,7 @@ impl Call {
 ///
 /// It is not a transaction, which would cost the server as much again as the `INCR`. No other claim
 /// is granted between the two commands as long as the lock's key stands. The key can go in three
-/// ways. Its lease runs out: then the answer comes past the deadline, which counts from before the
+/// ways. Its lease expires: then the answer comes past the deadline, which counts from before the
 /// sending. The data are lost: then the counter is below the floor. An operator takes it away at
 /// once: then the message comes before the counter's answer where both travel on one connection,
 /// and elsewhere the last command shows that the key is gone.
@@ -49,7 +49,7 @@ pub struct NativeClaim<'a> {
 }
 
 impl NativeClaim<'_> {
-    /// The request of `claim` on `terms`. The server keeps the key for the ttl and the delay behind
+    /// The request of `claim` on `terms`. The server keeps the key for the TTL and the delay behind
     /// it.
     pub fn new(keys: &Keys, claim: ClaimId, terms: LeaseTerms) -> NativeClaim<'_> {
         NativeClaim {

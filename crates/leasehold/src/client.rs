@@ -46,7 +46,7 @@ impl Client {
     /// # Errors
     /// [`ErrorKind::Config`](crate::ErrorKind::Config) for a URL that is not understood,
     /// [`ErrorKind::Permission`](crate::ErrorKind::Permission) for wrong credentials or missing
-    /// rights, [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) at once if the store
+    /// permissions, [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) at once if the store
     /// cannot be reached, [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) for a store
     /// that is too old.
     ///
@@ -86,7 +86,7 @@ impl Client {
 
     /// Returns a lock on `name` with up to `permits` holders at a time.
     ///
-    /// A permit is leased to its holder, so a crash gives it back after one ttl. If clients disagree
+    /// A permit is leased to its holder, so a crash gives it back after one TTL. If clients disagree
     /// about the number of permits, they all follow the one in use, and observers get
     /// [`What::Capacity`](crate::What::Capacity); [`Client::resize`] changes it. So a deployment can
     /// change the number without locking anyone out.
@@ -388,7 +388,7 @@ impl ClientBuilder {
     /// Names a PostgreSQL or MySQL database that serves while Redis is down. **It must always be
     /// up: Redis makes locks faster, not more available.**
     ///
-    /// All clients must name the same two stores. Default: no fall-back. `docs/stores/fallback.md`
+    /// All clients must name the same two stores. Default: no fallback. `docs/stores/fallback.md`
     /// describes each outage.
     ///
     /// # Guarantees
@@ -485,7 +485,7 @@ impl ClientBuilder {
     {
         if self.fallback.is_some() {
             return Err(Error::config(
-                "a fall-back needs the URL of the first store: use ClientBuilder::connect",
+                "a fallback needs the URL of the first store: use ClientBuilder::connect",
             ));
         }
         if self.credentials.is_some() {

@@ -21,7 +21,7 @@ struct Inner {
     resource: Option<ResourceName>,
     outcome_unknown: bool,
     source: Option<Arc<dyn StdError + Send + Sync>>,
-    /// What an administrator of the database runs to mend this.
+    /// What an administrator of the database runs to fix this.
     sql: Option<String>,
 }
 
@@ -105,7 +105,7 @@ impl Error {
     }
 
     /// The same error after a successful start. The store could serve this client, so an answer that
-    /// we do not know means "try again": a fail-over, a limit, or a proxy in between.
+    /// we do not know means "try again": a failover, a limit, or a proxy in between.
     #[cfg(any(
         feature = "redis",
         feature = "postgres",
@@ -168,7 +168,7 @@ impl Error {
         self
     }
 
-    /// Adds the statements that mend this. They are printed last, after the causes, and on a line of
+    /// Adds the statements that fix this. They are printed last, after the causes, and on a line of
     /// their own, so that an administrator can paste them.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) fn mended_by(mut self, sql: impl Into<String>) -> Error {
@@ -309,10 +309,10 @@ mod tests {
     fn statements_for_an_administrator_come_last_on_a_line_of_their_own() {
         let name = ResourceName::new("a").unwrap();
         let refused = std::io::Error::other("ERROR: permission denied");
-        let error = Error::permission("the user lacks a right").mended_by("GRANT x TO y;");
+        let error = Error::permission("the user lacks a privilege").mended_by("GRANT x TO y;");
         let error = error.caused_by(refused).about(&name);
 
-        let told = "the user lacks a right (resource \"a\")";
+        let told = "the user lacks a privilege (resource \"a\")";
         let last = "; an administrator of the database runs:\nGRANT x TO y;";
         assert_eq!(error.to_string(), format!("{told}{last}"));
         assert_eq!(format!("{error:?}"), format!("{told}: ERROR: permission denied{last}"));

@@ -23,7 +23,7 @@ pub enum GuardState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Released {
-    /// The lease had run out before; the lock is free now.
+    /// The lease had expired before; the lock is free now.
     Expired,
     /// The lease was in force by our clock, but the store did not have it: the store lost it, or an
     /// earlier reply was lost.

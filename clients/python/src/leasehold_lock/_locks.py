@@ -78,9 +78,9 @@ class Locks:
         return LockInfo.read(self._ask("inspect", {"name": name})["lock"])
 
     def revoke(self, name: str) -> int:
-        """Take a lock away from its holders. Return how many there were.
+        """Revoke a lock. Return the number of its holders.
 
-        They are told, and others wait until they have let go, or their lease has ended.
+        They are notified, and others wait until they release or their lease expires.
         """
         revoked: int = self._ask("revoke", {"name": name})["revoked"]
         return revoked

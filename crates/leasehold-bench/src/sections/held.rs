@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 const LOCKS: usize = 100_000;
 
-/// Measures 100 000 locks with a ttl of 30 s, for 60 s.
+/// Measures 100 000 locks with a TTL of 30 s, for 60 s.
 ///
 /// # Errors
 /// The reason why the measurement failed.

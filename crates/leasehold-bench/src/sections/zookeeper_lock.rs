@@ -13,7 +13,7 @@ const CREATE: i32 = 1;
 const DELETE: i32 = 2;
 const CHILDREN: i32 = 8;
 
-/// The access list of a node: all rights for everyone.
+/// The access list of a node: all permissions for everyone.
 const RIGHTS: &[u8] = b"\0\0\0\x01\0\0\0\x1f\0\0\0\x05world\0\0\0\x06anyone";
 
 impl ZookeeperLock {

@@ -26,12 +26,11 @@ const AGENT: &str = "\
 The agent holds locks for programs in other languages, such as Python. It reads requests and writes \
 answers as lines of JSON; docs/internals/protocol.md describes them. Without --socket it serves
 
-  the socket that is its standard input, if that listens: all who connect, as the same user. It \
-ends with the last connection;
+  the socket that is its standard input, if that listens: every client of the same user. It exits when the last connection closes;
   else one client, on its standard input and output.
 
-If a client ends, its locks are released at once. After SIGTERM, the agent serves no new clients and \
-ends with the last lock.
+If a client exits, its locks are released at once. After SIGTERM, the agent accepts no new clients, and exits \
+once the last lock is released.
 
 Examples:
   leasehold agent --socket /run/leasehold/agent.sock --url redis://localhost
@@ -39,7 +38,7 @@ Examples:
   leasehold agent --socket /shared/agent.sock --mode 666
       beside a container that runs as another user
 
-Exit codes: 0 ended with its last client · 64 the socket's path cannot be used, or bad usage";
+Exit codes: 0 its last client disconnected · 64 the socket's path cannot be used, or bad usage";
 
 /// Parses permissions as `chmod` does.
 fn mode(text: &str) -> Result<u32, String> {

@@ -33,7 +33,7 @@ pub struct Bench {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Measuring")]
 pub struct LoadArgs {
-    /// How many tasks acquire and release side by side
+    /// How many tasks acquire and release concurrently
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=4096), conflicts_with = "verify")]
     pub tasks: u32,
     /// How many clients of the store they share, each with its own connections and thread
@@ -60,7 +60,7 @@ pub struct SaleArgs {
     /// How many processes are killed while they hold the lock
     #[arg(long, value_name = "N", default_value_t = 2, requires = "verify")]
     pub kill: u32,
-    /// How many processes are stopped for longer than the ttl while they hold the lock
+    /// How many processes are stopped for longer than the TTL while they hold the lock
     #[arg(long, value_name = "N", default_value_t = 1, requires = "verify")]
     pub pause: u32,
     /// The lock that the buyers use
@@ -92,26 +92,21 @@ impl Protocol {
 }
 
 const BENCH: &str = "\
-Without --verify, three measurements, each with its own names: every task a lock of its own (cycles \
-per second, time to acquire and to release), all tasks one lock (hand-offs per second, time in line, \
-Jain's index of fairness: 1 if every task had its turn equally often), and two clients that pass a \
-lock on (from the release's call to the other's grant).
+Without --verify, three measurements, each with its own names: uncontended (cycles per second, acquire and release latency), contended (hand-offs per second, wait time, and \
+Jain's fairness index: 1 if every task got the lock equally often), and the hand-off latency between two clients \
+(from one's release to the other's grant).
 
 With --verify, N processes of M buyers each sell a stock of K items under one lock: a buyer acquires, \
 reads the stock, thinks for 2 ms, and sells the last item. Some processes are killed while one of \
-their buyers holds the lock; one is stopped between its last look at the lock and its sale, until the \
-lock has expired and others have sold, and then goes on. With Leasehold the stock compares the lock's \
-fencing token in the same step as the sale and refuses an older one (\"fenced\"); the same run with \
-that check off stands beside it, and does not count. The other protocols have no token; they need a \
+their buyers holds the lock; one is paused between its last check of the lock and its sale, until the lock has expired and others have sold. With Leasehold the stock compares the lock's \
+fencing token in the same step as the sale and refuses an older one (\"fenced\"); a second run without that check is shown for comparison, and does not affect the exit code. The other protocols have no token; they need a \
 redis:// URL, and redlock a redlock:// URL. A run ends at the first item that is sold twice.
 
 What it does to the store: it acquires and releases locks as fast as it can, so other users of the \
 store are slowed down meanwhile. Names begin with leasehold-bench: and a random number, and no other \
-name is touched. Nothing is left behind; if this program is killed, what is left ends with the ttl \
-(but for setnx, whose key never ends).
+name is touched. Nothing is left behind; if this program is killed, its locks expire after the TTL (except with setnx, whose key never expires).
 
-Exit codes: 0 all is well · 1 an item was sold twice, two held at once, a token did not rise, or the \
-sale stood still · 64 bad usage · 69 store unreachable · 77 permission refused
+Exit codes: 0 no fault · 1 an item was sold twice, two held at once, a token did not increase, or the sale stalled · 64 bad usage · 69 store unreachable · 77 permission refused
 
 Examples:
   leasehold bench --url redis://localhost

@@ -13,7 +13,7 @@ pub struct Doctor {
     /// Print JSON
     #[arg(long)]
     pub json: bool,
-    /// Print every check, also what is well and what is only worth a note
+    /// Print every check, including notes and those that passed
     #[arg(short, long, conflicts_with = "quiet")]
     pub verbose: bool,
 }
@@ -24,10 +24,9 @@ line. Each finding shows the observation, its effect on locks and waiters (docs/
 the remedy: commands that an administrator of the store can paste into a shell.
 
 What it does to the store: it reads; it writes only under names that begin with leasehold-doctor: \
-and a random number, removes them again, and if this program is killed they end after 30 s. Running \
-locks are not touched. It takes about a second; a store that does not answer for 2 s ends it with 69.
+and a random number, removes them again, and if this program is killed they expire after 30 s. Existing locks are not touched. It takes about a second; if the store does not answer for 2 s, it exits with 69.
 
-Severity: a danger breaks a promise, or locks do not work at all; a warning may come to that; a note \
+Severity: a danger breaks a guarantee, or locks do not work at all; a warning may become a danger; a note \
 is worth knowing, and is shown with --verbose or beside a warning or danger.
 
 Exit codes: 0 nothing, or notes only · 1 warnings · 2 dangers · 64 bad usage · 69 store unreachable \

@@ -9,7 +9,7 @@ use std::time::Duration;
 #[derive(Clone, Debug, Args)]
 #[command(after_help = ELECT)]
 pub struct Elect {
-    /// The election's name. It is a lock, which `inspect` and `run` see as any other
+    /// The election's name. To `inspect` and `run` it is an ordinary lock
     pub name: String,
     #[command(flatten)]
     #[allow(missing_docs)]
@@ -20,8 +20,8 @@ pub struct Elect {
     /// Where others reach this leader; `watch` and `inspect` show it as the label
     #[arg(long, value_name = "TEXT")]
     pub address: Option<String>,
-    /// Time between SIGTERM and SIGKILL, at most a third of the ttl [default: 5s, or a third of the
-    /// ttl if that is less]
+    /// Time between SIGTERM and SIGKILL, at most a third of the TTL [default: 5s, or a third of the
+    /// TTL if that is less]
     #[arg(long, value_name = "TIME", value_parser = span)]
     pub grace: Option<Duration>,
     /// The command and its arguments
@@ -30,21 +30,21 @@ pub struct Elect {
 }
 
 const ELECT: &str = "\
-Start the same line on each host. One of them leads and runs the command; the others wait. If the leader \
-dies, another host leads after one ttl at most; if it ends, at once.
+Start the same command line on each host. One becomes the leader and runs the command; the others wait. Failover \
+takes one TTL at most if the leader crashes, and is immediate if it exits.
 
-If the lead is lost, the command is ended before another host can lead, as by `run`. Then this host waits \
-for its next turn, and starts the command again. If the command ends by itself, `elect` gives the lead up \
-and ends with the command's exit code: let your service manager start it again.
+If leadership is lost, the command is terminated before another host can lead, as under `run`. This host then \
+waits to be elected again, and restarts the command. If the command exits, `elect` resigns and exits with the \
+same code: let your service manager restart it.
 
-The command finds the same variables as under `run`. LEASEHOLD_TOKEN rises with each leader.
+The command gets the same environment variables as under `run`. LEASEHOLD_TOKEN increases with each leader.
 
 Examples:
   leasehold elect scheduler --address http://10.0.0.7:8080 -- ./scheduler
   leasehold watch scheduler
       on any host: prints who leads, and each change
 
-Exit codes: as for `run`, but a lost lead ends nothing";
+Exit codes: as for `run`, but `elect` does not exit when it loses leadership";
 
 /// `leasehold watch`
 #[derive(Clone, Debug, Args)]
@@ -61,8 +61,8 @@ pub struct Watch {
 }
 
 const WATCH: &str = "\
-Prints the holder at the start, and a line for each change until it is ended. Holders that follow each other \
-within moments may be skipped, never the last one. Of a lock that several hold, it shows the first. While the \
+Prints the holder at the start, and a line for each change until it is interrupted. Holders that follow each other \
+within moments may be skipped, never the last one. For a lock with several holders, it shows the first. While the \
 store is down, it waits.
 
 Examples:
@@ -78,7 +78,7 @@ JSON: {\"at\", \"name\", \"holder\": PARTY | null}, with PARTY as in `leasehold 
 pub struct Resize {
     /// The lock's name
     pub name: String,
-    /// How many permits it shall have, at least 2
+    /// The new number of permits, at least 2
     pub permits: u32,
     #[command(flatten)]
     #[allow(missing_docs)]
@@ -90,8 +90,8 @@ pub struct Resize {
 
 const RESIZE: &str = "\
 While a lock is in use, all commands follow the number of permits in use. So change it here, and in the \
-command lines with --permits. Holders keep their permits. With fewer than are held, the next one waits until enough \
-have ended. A lock that is not in use has no number: the next command brings its own. While commands wait behind a mutex \
+command lines with --permits. Holders keep their permits. If more permits are held than the new number, waiters wait until enough are released. An unused semaphore has no \
+number: the next command sets it. While commands wait behind a mutex \
 or a read-write lock of the same name, nothing can be changed, and the exit code is 75.
 
 JSON: {\"name\", \"permits\", \"before\"}, with null for \"before\" if nothing was changed";

@@ -42,11 +42,11 @@ pub struct Cli {
 const AFTER: &str = "\
 The store is named by --url, by the first line of --url-file, or by LEASEHOLD_URL; without any, it \
 is a file of this user on this host. A URL with a password belongs in LEASEHOLD_URL or in a file: \
-everybody on the host can read command lines.
+every user on the host can read command lines.
 
 Exit codes: 0 done · 1 `doctor` warns, `bench --verify` found a fault · 2 `doctor` found a danger · \
 64 bad usage · 69 store unreachable · 70 lease lost · 75 not granted in time · \
-77 permission refused; `run` otherwise exits as its command does (128+N if signal N ended it, 126 or \
+77 permission refused; `run` otherwise exits as its command does (128+N if signal N terminated it, 126 or \
 127 if it cannot be started).";
 
 /// The commands.
@@ -54,17 +54,17 @@ Exit codes: 0 done · 1 `doctor` warns, `bench --verify` found a fault · 2 `doc
 pub enum Command {
     /// Run a command while holding a lock
     ///
-    /// When the command ends, processes that it left running in the background are ended too,
-    /// before the lock is released. With `--leave-tree` they go on without the lock, and with
-    /// `--wait-tree` the lock is held until they end by themselves.
+    /// When the command exits, its background processes are terminated before the lock is released.
+    /// With `--leave-tree` they keep running without the lock, and with `--wait-tree` the lock is
+    /// held until they exit.
     Run(Run),
-    /// Run a command on one of several hosts: on the one that leads
+    /// Run a command on the elected leader of several hosts
     Elect(Elect),
     /// Acquire a lock that outlives this process, and print its claim and token
     Acquire(Acquire),
-    /// Renew a lock that `acquire` got
+    /// Renew a lock that was taken with `acquire`
     Renew(Renew),
-    /// Release a lock that `acquire` got, or take one away from its holder
+    /// Release a lock that was taken with `acquire`, or force-release any lock
     Release(Release),
     /// List the locks that are held or waited for
     List(List),
@@ -72,11 +72,11 @@ pub enum Command {
     Inspect(Inspect),
     /// Print each change of a lock's holder
     Watch(Watch),
-    /// Change how many permits a lock has while it is in use
+    /// Change the number of permits of a semaphore that is in use
     Resize(Resize),
     /// Watch all locks of a store live, on a terminal
     Top(Top),
-    /// Show a store's locks on a web page, and to Prometheus
+    /// Serve a web dashboard and Prometheus metrics for a store
     Serve(Serve),
     /// Hold locks for programs in other languages, such as Python
     Agent(Agent),
@@ -101,11 +101,11 @@ pub struct StoreArgs {
     /// connection
     #[arg(long, value_name = "FILE")]
     pub url_file: Option<PathBuf>,
-    /// A database that serves while Redis is down, and must always be up [default:
+    /// A fallback database that serves locks while Redis is down; it must always be up [default:
     /// $LEASEHOLD_FALLBACK]
     ///
-    /// All clients must name the same two stores. `local-unsafe` goes on without a database: then
-    /// the lock excludes no other process.
+    /// All clients must name the same two stores. `local-unsafe` continues without a database, and
+    /// then gives no mutual exclusion between processes.
     #[arg(long, value_name = "URL")]
     pub fallback: Option<String>,
     /// Print errors only
@@ -127,14 +127,14 @@ pub struct PolicyArgs {
     /// How long the store keeps the lock without a renewal: 400ms to 24h [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     pub ttl: Option<Duration>,
-    /// Send no renewal later than this after the grant; the lease then runs out
+    /// Stop renewing this long after the grant; the lease then expires
     #[arg(long, value_name = "TIME", value_parser = span)]
     pub max_hold: Option<Duration>,
-    /// Keep others out until this long after the grant, even if released earlier; `run` opens the
-    /// lock at once if its command was killed, or never ran
+    /// Keep the lock in cooldown until this long after the grant, even if it is released earlier;
+    /// `run` skips the cooldown if its command was killed or never ran
     #[arg(long, value_name = "TIME", value_parser = up_to_a_day)]
     pub min_hold: Option<Duration>,
-    /// Make others wait this much longer after the lock was lost
+    /// Cooldown after a lost lock, before another client can acquire it
     #[arg(long, value_name = "TIME", value_parser = up_to_a_day)]
     pub lock_delay: Option<Duration>,
     /// Count the lock as held only once this many replicas have it (Redis with replicas only)
@@ -164,14 +164,15 @@ impl PolicyArgs {
 /// How to wait for the lock.
 #[derive(Clone, Debug, Args)]
 pub struct WaitArgs {
-    /// How long to wait for the lock: `forever`, `0s` to ask exactly once, or a time such as 10s
+    /// Timeout for acquiring the lock: `forever`, `0s` for a non-blocking attempt, or a time such
+    /// as 10s
     #[arg(long, value_name = "TIME", default_value = "forever", value_parser = wait)]
     pub wait: Wait,
     /// Exit with this code instead of 75 if the lock is not granted in time; with --quiet, print
     /// nothing then
     #[arg(long, value_name = "CODE")]
     pub busy_exit: Option<u8>,
-    /// A word of yours that `list` and `inspect` show to others
+    /// Free-form label, shown by `list` and `inspect`
     #[arg(long, value_name = "TEXT")]
     pub label: Option<String>,
 }
@@ -207,16 +208,16 @@ pub struct Acquire {
 }
 
 const ACQUIRE: &str = "\
-The lock is not renewed by itself: it ends one ttl after the grant, unless you renew or release it, or run a command under it.
+The lock is not renewed automatically: it expires one TTL after the grant, unless you renew or release it, or run a command under it.
 
-Examples, for a script that ends at the first error (`set -e`):
+Examples, for a script that exits at the first error (`set -e`):
   lock=$(leasehold acquire build --ttl 10m)
   eval \"$lock\"                                # sets $claim and $token
   leasehold run build --claim $claim -- make test
   leasehold renew build --claim $claim
   leasehold release build --claim $claim
 
-Keep the first two lines apart: the script then ends if the lock is not granted. If `acquire` fails, it \
+Keep the first two lines apart: the script then exits if the lock is not granted. If `acquire` fails, it \
 prints `(exit CODE)` into a pipe, so that `eval` fails too. So look at its exit code, never at whether it \
 printed something.
 
@@ -236,8 +237,7 @@ pub struct Renew {
     /// The claim that `acquire` printed
     #[arg(long, value_name = "CLAIM")]
     pub claim: String,
-    /// How long the lock lasts from now; never shortens it [default: the ttl that `acquire` was
-    /// given]
+    /// The new TTL, from now; never shortens the lease [default: the TTL of the `acquire`]
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     pub ttl: Option<Duration>,
     /// Print JSON
@@ -257,11 +257,11 @@ pub struct Release {
     /// The claim that `acquire` printed
     #[arg(long, value_name = "CLAIM", conflicts_with_all = ["force", "now"], required_unless_present = "force")]
     pub claim: Option<String>,
-    /// Take the lock away from its holder, which is told; others wait until it lets go or its lease
-    /// ends
+    /// Revoke the lock and notify its holder; others wait until it releases or its lease expires
     #[arg(long)]
     pub force: bool,
-    /// With --force: let others in at once. This breaks exclusion: the holder may still be at work
+    /// With --force: free the lock at once. This breaks mutual exclusion if the holder is still
+    /// running
     #[arg(long, requires = "force")]
     pub now: bool,
     /// Print JSON
@@ -271,17 +271,17 @@ pub struct Release {
 
 const RELEASE: &str = "\
 --claim frees the lock at once, even while a `run --claim` step still runs: that step learns of it \
-only at its next renewal, within 5 s. So release after all steps have ended, and use --force to stop \
+only at its next renewal, within 5 s. So release after all steps have finished, and use --force to stop \
 a running one.
 
 Examples:
   leasehold release build --claim $claim
   leasehold release build --force
-      the holder is told, `leasehold run` ends its command
+      the holder is notified, and `leasehold run` terminates its command
   leasehold release build --force --now
       only if you know that the holder is dead
 
-Exit codes: 0 released, or with --force taken away · 64 with --force: another program's key, which is \
+Exit codes: 0 released, or with --force revoked · 64 with --force: another program's key, which is \
 left as it is · 70 the lock had been lost before
 
 JSON: {\"name\", \"answer\": \"released\" | \"gone\" | \"expired\" | \"taken\", \"by\"},
@@ -326,7 +326,7 @@ const INSPECT: &str = "\
 JSON: {\"name\", \"holders\": [PARTY], \"waiters\": [PARTY]}, first in line first, where PARTY is
   {\"claim\", \"foreign\", \"token\", \"since_ms\", \"lease_left_ms\", \"state\",
    \"host\", \"pid\", \"program\", \"label\", \"permits\"}
-with null for what the store does not know; \"lease_left_ms\" is null for a lease without an end. \
+with null for what the store does not know; \"lease_left_ms\" is null for a lease that never expires. \
 \"state\" is \"live\", \"detached\" (`acquire`), \"cooldown\" (kept by --min-hold or --lock-delay) or \
 \"revoked\" (`release --force`).";
 

@@ -8,7 +8,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The ttl of a lock if none is given.
+/// The TTL of a lock if none is given.
 pub const DEFAULT_TTL: Duration = Duration::from_secs(30);
 
 /// The choice of a store.

@@ -14,8 +14,8 @@ pub struct Run {
     /// The lock's name, such as order:123:pay. Several are held together
     #[arg(required = true, value_name = "NAME")]
     pub names: Vec<String>,
-    /// Use the lock that `leasehold acquire` took with this claim: renew it while the command runs,
-    /// by the ttl of the `acquire`, and leave it held afterwards
+    /// Use the lock that `leasehold acquire` took with this claim: renew it with the same TTL while
+    /// the command runs, and leave it held afterwards
     #[arg(long, value_name = "CLAIM", conflicts_with_all = ["max_hold", "min_hold", "lock_delay", "replicas", "fsync", "no_renew", "busy_exit", "shared", "permits"])]
     pub claim: Option<String>,
     #[command(flatten)]
@@ -30,13 +30,13 @@ pub struct Run {
     #[command(flatten)]
     #[allow(missing_docs)]
     pub waiting: WaitArgs,
-    /// Run even if --min-hold keeps the lock closed; a lock that is in use is waited for as usual
+    /// Run even during the cooldown of --min-hold; a lock that is in use is waited for as usual
     #[arg(long, conflicts_with = "claim")]
     pub reopen: bool,
-    /// With --min-hold: open the lock at once if the command fails, so that another host runs it
+    /// With --min-hold: skip the cooldown if the command fails, so that another host runs it
     #[arg(long, requires = "min_hold")]
     pub reopen_on_failure: bool,
-    /// Do not renew: the command has one ttl to finish
+    /// Do not renew: the command has one TTL to finish
     #[arg(long)]
     pub no_renew: bool,
     /// Terminate the command once it has run for this long, and exit with 124. The wait for the lock
@@ -46,8 +46,8 @@ pub struct Run {
     /// What to do when the lease is lost, or cannot be renewed in time
     #[arg(long, value_enum, default_value_t = OnLost::Kill)]
     pub on_lost: OnLost,
-    /// Time between SIGTERM and SIGKILL, at most a third of the ttl [default: 5s, or a third of the
-    /// ttl if that is less]
+    /// Time between SIGTERM and SIGKILL, at most a third of the TTL [default: 5s, or a third of the
+    /// TTL if that is less]
     #[arg(long, value_name = "TIME", value_parser = span)]
     pub grace: Option<Duration>,
     /// Write what happened to this file, as JSON
@@ -57,12 +57,12 @@ pub struct Run {
     /// file for each lock, ending in .prom
     #[arg(long, value_name = "FILE")]
     pub metrics_file: Option<PathBuf>,
-    /// Hold the lock until everything that the command left running has ended too, instead of
-    /// ending it
+    /// Hold the lock until the command's background processes have exited, instead of terminating
+    /// them
     #[arg(long)]
     pub wait_tree: bool,
-    /// Release the lock when the command ends, and let everything that it left running go on, such
-    /// as a service that it has started
+    /// Release the lock when the command exits, and leave its background processes running, such as
+    /// a service that it has started
     #[arg(long, conflicts_with = "wait_tree")]
     pub leave_tree: bool,
     /// The command and its arguments
@@ -73,26 +73,25 @@ pub struct Run {
 const RUN: &str = "\
 The command runs only while the lock is held: if the lock cannot be renewed, the command and all \
 that it started get SIGTERM, then SIGKILL, before another process can get the lock, even if \
-leasehold itself was killed or stopped. Signals are passed on to it. Not covered: processes of other \
+leasehold itself was killed or stopped. Signals are forwarded to it. Not covered: processes of other \
 users, and those that another service starts for the command.
 
-The command finds the lock in LEASEHOLD_NAME, LEASEHOLD_CLAIM, LEASEHOLD_TOKEN (for stores that \
-check tokens) and LEASEHOLD_HELD (with it, a `leasehold run` of the same lock inside the command \
+The command gets the environment variables LEASEHOLD_NAME, LEASEHOLD_CLAIM, LEASEHOLD_TOKEN (the fencing token) \
+and LEASEHOLD_HELD (with it, a `leasehold run` of the same lock inside the command \
 joins it instead of waiting for it).
 
-Several names are taken one by one in the order of their names, so that runs never wait for each other in \
-a circle, and --wait is for all of them together. The command starts after the last, and ends with the \
-first that is lost. The variables are those of the first name on the command line; LEASEHOLD_HELD has all.
+Several locks are acquired in the order of their names, so runs cannot deadlock, and --wait covers all of them \
+together. The command starts once all are held, and is terminated if one is lost. The variables describe the \
+first name on the command line; LEASEHOLD_HELD lists all.
 
-With --permits, all command lines should name the same number. If they differ, the number in use counts, and \
-the run says so; `leasehold resize` changes it.
+With --permits, all command lines should name the same number. If they differ, the number in use applies, and the run prints a warning; `leasehold resize` changes it.
 
 Examples:
   leasehold run nightly-backup -- ./backup.sh
   leasehold run nightly-backup -- sh -c 'dump && upload'
       several commands under one lock
   leasehold run deploy:prod --wait 0s --busy-exit 0 -- make deploy
-      skips the deployment if somebody else is at it
+      skips the deployment if another one is running
   leasehold run deploy:prod --leave-tree -- ./start-service.sh
       the service outlives the deployment
   leasehold run job:42 --max-runtime 1h -- python job.py
@@ -120,7 +119,7 @@ Metrics file, each with the label `name`: leasehold_run_{granted,refused,lost,su
 leasehold_run_{wait,hold,timestamp}_seconds, leasehold_run_exit_code.
 
 Exit codes:
-  as the command does; 128+N if signal N ended it, or the wait
+  as the command does; 128+N if signal N terminated it, or cancelled the wait
   64 bad usage · 69 store unreachable until --wait was over · 70 lease lost, command killed
   75 not granted within --wait · 77 permission refused · 124 --max-runtime reached
   126 command cannot be executed · 127 command not found";
@@ -128,8 +127,8 @@ Exit codes:
 /// The action on the command when the lease is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum OnLost {
-    /// End it before the lease ends.
+    /// Terminate it before the lease expires.
     Kill,
-    /// Say so, and let it run on without the lock.
+    /// Print a warning, and let it continue without the lock.
     Warn,
 }

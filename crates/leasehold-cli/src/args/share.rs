@@ -6,10 +6,11 @@ use clap::Args;
 /// How much of each lock to take. Without an option, all of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Args)]
 pub struct ShareArgs {
-    /// Read: hold the lock together with others that use --shared, never beside one that does not
+    /// Take a read lock, which is shared with other --shared holders and excludes all others
     #[arg(long, conflicts_with = "permits")]
     pub shared: bool,
-    /// Take K of N permits, so that several hold the lock at a time: 1/5 for up to five (or just 5)
+    /// Use the lock as a semaphore, and take K of its N permits: 1/5 (or just 5) allows five
+    /// holders
     #[arg(long, value_name = "K/N", value_parser = permits)]
     pub permits: Option<Permits>,
 }

@@ -46,7 +46,7 @@ pub fn positive(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Parses a ttl.
+/// Parses a TTL.
 pub fn ttl(text: &str) -> Result<Duration, String> {
     let span = up_to_a_day(text)?;
     if span < HoldPolicy::MIN_TTL { Err("at least 400ms".into()) } else { Ok(span) }

@@ -58,7 +58,7 @@ pub fn acquire(args: Acquire) -> Result<Code, Fault> {
         let so = if ended {
             "so the lock was released"
         } else {
-            "and the lock is held until its ttl is over"
+            "and the lock is held until its TTL is over"
         };
         return Err(Fault {
             code: exit::UNAVAILABLE,
@@ -91,7 +91,7 @@ fn grant(args: &Acquire) -> Result<AcquireOutput, Fault> {
     signals::block(&signals::FORWARDED).map_err(refused)?;
     let store = Store::choose(&args.store.options())?;
     if store.fallback().is_some() {
-        let why = "with a fall-back, a lock cannot outlive its process; put the steps into one `leasehold run`";
+        let why = "with a fallback, a lock cannot outlive its process; put the steps into one `leasehold run`";
         return Err(Fault::usage(why));
     }
     let detached = on_runtime(detach(args, &store))?;
@@ -123,7 +123,7 @@ async fn detach(args: &Acquire, store: &Store) -> Result<Detached, Fault> {
         }
     };
     let limit = client.time_left().unwrap_or(Duration::MAX).saturating_add(CONFIRMED);
-    // If the store falls silent now, `detach` takes as long as the ttl. Dropping it releases the
+    // If the store falls silent now, `detach` takes as long as the TTL. Dropping it releases the
     // lock.
     let detaching = async {
         match timeout(limit, guard.detach()).await {

@@ -70,10 +70,7 @@ fn force(args: &Release) -> Result<Code, Fault> {
         })?;
     }
     if is_foreign {
-        return Err(Fault::usage(format!(
-            "{} was not taken away: {FOREIGN}",
-            printable(&args.name)
-        )));
+        return Err(Fault::usage(format!("{} was not revoked: {FOREIGN}", printable(&args.name))));
     }
     if args.json {
         return Ok(exit::OK);

@@ -63,7 +63,7 @@ pub struct LockClient<'a> {
     client: Option<Client>,
     /// The start of the wait, which all locks share.
     begun: Instant,
-    /// The time limit of the last acquire.
+    /// The timeout of the last acquire.
     limit: Instant,
     observer: Arc<RequestFailures>,
     futile: UnboundedReceiver<Error>,
@@ -212,7 +212,7 @@ impl<'a> LockClient<'a> {
         }
     }
 
-    /// Disconnects after a failed acquire, within its time limit.
+    /// Disconnects after a failed acquire, within its timeout.
     pub async fn give_up(self) {
         // The withdrawal was sent. Its reply changes nothing.
         let _ = timeout(self.limit.since(now()).max(LATE / 9), self.disconnect()).await;
@@ -314,7 +314,7 @@ fn obstacle(request: &LockRequest, lock: &Inspection) -> String {
     }
 }
 
-/// Warns after one beat if a run holds the lock and waits for this very process. The URL may name
+/// Warns after one heartbeat if a run holds the lock and waits for this very process. The URL may name
 /// the same store in another way.
 async fn warn_of_deadlock(request: &LockRequest, name: &str, client: &Client) {
     let outer_locks: Vec<String> =

@@ -10,7 +10,7 @@ use leasehold::{ClaimId, ClaimInfo, ClaimState, Client};
 use std::time::Duration;
 
 /// The start of the program name that the store shows for a lock from `acquire`. The options
-/// `--shared` or `--permits` follow, then the ttl: `renew` and `run --claim` read them there.
+/// `--shared` or `--permits` follow, then the TTL: `renew` and `run --claim` read them there.
 pub const PROGRAM: &str = "leasehold acquire ";
 
 /// A lock that another process acquired, and that this run renews.
@@ -20,7 +20,7 @@ pub struct Resumption<'a> {
     pub name: &'a str,
     /// The claim that must hold it.
     pub claim: ClaimId,
-    /// How long one renewal lasts; `None` for the ttl of the `acquire`.
+    /// How long one renewal lasts; `None` for the TTL of the `acquire`.
     pub ttl: Option<Duration>,
     /// The outer run that holds the lock, if it is no lock from `acquire`.
     pub outer: Option<OuterRun>,
@@ -62,7 +62,7 @@ impl Resumption<'_> {
     }
 }
 
-/// Returns the ttl that `acquire` was given for this hold, or the default ttl if the store does not
+/// Returns the TTL that `acquire` was given for this hold, or the default TTL if the store does not
 /// know it.
 pub fn ttl_of(holder: Option<&ClaimInfo>) -> Duration {
     let ttl = options_of(holder).and_then(|(_, ttl)| humantime::parse_duration(ttl).ok());
@@ -75,7 +75,7 @@ fn part_of(holder: Option<&ClaimInfo>) -> Option<u32> {
     (!share.is_empty()).then(|| holder.and_then(|holder| holder.permits).unwrap_or(1))
 }
 
-/// Returns the text before `--ttl`, and the ttl.
+/// Returns the text before `--ttl`, and the TTL.
 fn options_of(holder: Option<&ClaimInfo>) -> Option<(&str, &str)> {
     holder?.about.as_ref()?.program.strip_prefix(PROGRAM)?.split_once("--ttl ")
 }

@@ -72,7 +72,7 @@ async fn changed(guard: &Guard, known: Instant) -> LeaseChange {
     tokio::select! {
         biased;
         why = guard.lost() => LeaseChange::Lost(match why {
-            LostWhy::Ended => "the ttl is over, and --no-renew or --max-hold ended its renewal".into(),
+            LostWhy::Ended => "the TTL is over, and --no-renew or --max-hold ended its renewal".into(),
             other => other.to_string(),
         }),
         deadline = renewed(guard, known) => LeaseChange::Until(deadline),

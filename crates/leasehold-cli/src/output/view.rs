@@ -174,7 +174,7 @@ pub fn client_text(info: &ClaimInfo) -> String {
     };
     match info.state {
         ClaimState::Detached => text += " [detached]",
-        ClaimState::Cooldown => text += " [gone, others kept out]",
+        ClaimState::Cooldown => text += " [in cooldown]",
         ClaimState::Revoked => text += " [revoked]",
         ClaimState::Unreachable => text += " [server does not answer]",
         _ => {}

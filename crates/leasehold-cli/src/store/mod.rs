@@ -25,7 +25,7 @@ pub struct Store {
     url_file: Option<PathBuf>,
 }
 
-/// Stands for a fall-back's URL: without its store, the process continues alone.
+/// Stands for a fallback's URL: without its store, the process continues alone.
 const LOCAL_UNSAFE: &str = "local-unsafe";
 
 impl std::fmt::Debug for Store {

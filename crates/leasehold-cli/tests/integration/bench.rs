@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Output;
 
-/// The options of a short sale. With this ttl, a killed holder does not keep the lock for long.
+/// The options of a short sale. With this TTL, a killed holder does not keep the lock for long.
 const SALE: [&str; 9] =
     ["bench", "--verify", "--buyers", "4", "--stock", "60", "--ttl", "500ms", "--json"];
 

@@ -1,4 +1,4 @@
-//! The program with a fall-back: Redis dies, and each command continues with the database.
+//! The program with a fallback: Redis dies, and each command continues with the database.
 
 use crate::support::server::Server;
 use crate::support::{Place, code, err, out, until};

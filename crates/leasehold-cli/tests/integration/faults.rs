@@ -71,7 +71,7 @@ impl Fault {
     }
 }
 
-/// Runs all rounds, several at a time, with several ttls.
+/// Runs all rounds, several at a time, with several TTLs.
 fn in_rounds(test: impl Fn(&str) + Sync) {
     let next = AtomicUsize::new(0);
     let work = || {

@@ -121,7 +121,7 @@ fn what_was_ended_with_the_command_is_named() {
     );
     let help = out(&place.output(&["run", "--help"]));
     let top = help.split("Usage").next().unwrap();
-    assert!(top.contains("processes that it left running"), "{top}");
+    assert!(top.contains("background processes are terminated"), "{top}");
 }
 
 #[test]

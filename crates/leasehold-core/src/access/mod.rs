@@ -1,4 +1,4 @@
-//! The rules of a fall-back: which of two stores a process may use.
+//! The rules of a fallback: which of two stores a process may use.
 //!
 //! A process that cannot reach the first store does not know whether other processes still can. So
 //! the second store, a database, decides which one is in use:
@@ -120,7 +120,7 @@ struct Entry {
 const NEVER: Instant = Instant::from_nanos(0);
 
 impl Default for AccessRecord {
-    /// No client has used a store. Epoch 0 is that of clients without a fall-back.
+    /// No client has used a store. Epoch 0 is that of clients without a fallback.
     fn default() -> AccessRecord {
         let (first, history, clients) = (String::new(), String::new(), Vec::new());
         AccessRecord {
@@ -169,7 +169,7 @@ impl AccessRecord {
         }
     }
 
-    /// A fail-over may have lost access leases, and a change of store. So all access leases end
+    /// A failover may have lost access leases, and a change of store. So all access leases end
     /// first, but for those of this epoch.
     fn note_history(&mut self, now: Instant, request: &AccessRequest) {
         if request.history.is_empty() || self.history == *request.history {
@@ -223,7 +223,7 @@ pub struct AccessLease {
     sent_at: Option<Instant>,
 }
 
-/// The right to use one store until an instant.
+/// The permission to use one store until an instant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Access {
     /// Which store.

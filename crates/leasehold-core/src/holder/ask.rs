@@ -193,8 +193,8 @@ impl<E: RequestError> Holder<E> {
 
     fn waits(&mut self, now: Instant, call: Call, by: Blocker) {
         let beat = self.start.policy.beat();
-        // Spread upwards, so that a waiter costs the store less than a request per beat; of a
-        // place, which lives three beats, 1.9 are left then, and 0.8 after one beat that was lost.
+        // Spread upwards, so that a waiter costs the store less than a request per heartbeat; of a
+        // place, which lives three heartbeats, 1.9 are left then, and 0.8 after one heartbeat that was lost.
         let pause = self.jitter.lengthen(beat);
         let Phase::Asking(asking) = &mut self.phase else { return };
         asking.known = true;

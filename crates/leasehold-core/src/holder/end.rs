@@ -14,7 +14,7 @@ pub(super) struct Ending {
     pub(super) keep: Duration,
     /// When the store has forgotten the claim by itself, with or without a release.
     pub(super) horizon: Instant,
-    /// True if the lease had run out by our clock when the release was requested.
+    /// True if the lease had expired by our clock when the release was requested.
     pub(super) expired: bool,
     /// True if a caller waits for the result of the release.
     pub(super) wanted: bool,

@@ -143,7 +143,7 @@ impl Hold {
 
 impl<E: RequestError> Holder<E> {
     /// Creates the hold for a grant. It is reported at once, or after the renewal that brings the
-    /// full ttl.
+    /// full TTL.
     pub(super) fn hold(&mut self, now: Instant, grant: Grant, lease: Lease) -> Hold {
         let policy = &self.start.policy;
         let mut hold = Hold {

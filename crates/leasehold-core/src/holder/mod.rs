@@ -47,7 +47,7 @@ use parts::{Call, Jitter, SentAsks};
 
 /// The properties of an engine's error that a machine needs.
 pub trait RequestError: Clone {
-    /// True if a repeat cannot succeed: wrong rights, configuration or versions.
+    /// True if a repeat cannot succeed: wrong permissions, configuration or versions.
     fn is_permanent(&self) -> bool;
     /// True if the store may have executed the request.
     fn outcome_unknown(&self) -> bool;
@@ -77,7 +77,7 @@ pub struct Start {
     pub timing: Timing,
     /// How long it waits.
     pub wait: Wait,
-    /// True if the grant is reported only once the full ttl is in force.
+    /// True if the grant is reported only once the full TTL is in force.
     pub full_ttl: bool,
     /// How many spare tokens to request with the grant.
     pub spare: u32,
@@ -200,14 +200,14 @@ pub enum Failed<E> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum LostWhy {
-    /// It was a fixed lease, or `max_hold` was reached, and it ran out.
+    /// It was a fixed lease, or `max_hold` was reached, and it expired.
     Ended,
     /// No renewal came through before the deadline.
     Expired,
     /// An operator took it away.
     Revoked,
     /// The store says that the claim does not hold: its record was flushed, evicted, or lost in a
-    /// fail-over.
+    /// failover.
     Store,
 }
 
@@ -225,7 +225,7 @@ impl fmt::Display for LostWhy {
 /// The result of a release.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Released<E> {
-    /// It had run out by our clock before, and the lock is free.
+    /// It had expired by our clock before, and the lock is free.
     Expired,
     /// It was in force by our clock, but the store did not have it: the store lost it, or a reply
     /// was lost.
@@ -252,7 +252,7 @@ pub struct Holder<E> {
 }
 
 impl Start {
-    /// True if a grant is reported only once the full ttl is in force: because the caller wants it,
+    /// True if a grant is reported only once the full TTL is in force: because the caller wants it,
     /// or because the lease is never renewed.
     fn needs_full_ttl(&self) -> bool {
         self.full_ttl || self.policy.renew == Renewal::Off
@@ -521,7 +521,7 @@ impl<E: RequestError> Holder<E> {
         Request { no, verb, io_deadline: call.io_deadline }
     }
 
-    /// How long the machine waits for a reply: one beat, and less for a release that only confirms
+    /// How long the machine waits for a reply: one heartbeat, and less for a release that only confirms
     /// a loss.
     fn patience(&self, verb: Verb) -> Duration {
         let beat = self.start.policy.beat();

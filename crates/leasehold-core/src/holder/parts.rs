@@ -35,7 +35,7 @@ pub(super) struct SentAsks {
 }
 
 impl SentAsks {
-    /// A place lives three beats. A waiter sends one request per beat, or a few more if the
+    /// A place lives three heartbeats. A waiter sends one request per heartbeat, or a few more if the
     /// connection breaks often.
     const REMEMBERED: usize = 16;
 

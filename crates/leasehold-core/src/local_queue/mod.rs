@@ -61,7 +61,7 @@ pub struct QueueOptions {
     pub timing: Timing,
     /// False if the store is asked exactly once, and the claim never waits there.
     pub waits: bool,
-    /// True if a task gets the lock only once the full ttl is in force.
+    /// True if a task gets the lock only once the full TTL is in force.
     pub full_ttl: bool,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! An engine's store must give the same reply as this table to each verb. Each verb passes the
 //! current time, and the table does nothing between two verbs: the next verb that writes a resource
-//! ends its leases that ran out.
+//! ends its leases that expired.
 
 mod record;
 #[cfg(test)]
@@ -28,7 +28,7 @@ pub use text::TextError;
 
 /// The holders and waiters of all resources of one store.
 ///
-/// Every verb that writes first *settles* the record: it ends leases and drops places that ran out,
+/// Every verb that writes first *settles* the record: it ends leases and drops places that expired,
 /// and grants in arrival order to the longest prefix of claims that fits. A place with less than
 /// its margin left is passed over: it keeps its rank, and the places behind it can be granted. A
 /// record without holders and waiters is deleted at once.
@@ -237,7 +237,7 @@ impl Table {
         Ok(self.write(resource, |record, tokens| record.claim(now, wish, tokens)))
     }
 
-    /// Lengthens a held lease to the full ttl from now; never acquires, revives or shortens.
+    /// Lengthens a held lease to the full TTL from now; never acquires, revives or shortens.
     pub fn renew(
         &mut self,
         now: Instant,
@@ -303,7 +303,7 @@ impl Table {
         grants
     }
 
-    /// Returns the present holders and waiters. Writes nothing: it leaves out a hold that ran out,
+    /// Returns the present holders and waiters. Writes nothing: it leaves out a hold that expired,
     /// but still shows its waiters as waiters.
     pub fn inspect(&self, now: Instant, resource: &ResourceName) -> View {
         self.records
@@ -318,7 +318,7 @@ impl Table {
         views.filter(|(_, view)| !view.is_free()).collect()
     }
 
-    /// The number of records, including those that ran out and were not settled yet.
+    /// The number of records, including those that expired and were not settled yet.
     pub fn len(&self) -> usize {
         self.records.len()
     }

@@ -314,14 +314,14 @@ impl Record {
         self.settle(now, tokens)
     }
 
-    /// Ends leases and places that ran out, and grants to the longest prefix of the queue that
+    /// Ends leases and places that expired, and grants to the longest prefix of the queue that
     /// fits.
     pub fn settle(&mut self, now: Instant, tokens: &mut Tokens) -> Vec<Grant> {
         self.expire(now);
         self.promote(now, tokens, None)
     }
 
-    /// The holders and waiters whose time has not run out.
+    /// The holders and waiters whose time has not expired.
     pub fn view(&self, now: Instant) -> View {
         let holders = self.holds.iter().filter(|hold| now < hold.end()).map(|hold| hold.seat(now));
         let waiters =
@@ -393,7 +393,7 @@ impl Record {
     }
 
     /// Grants to the longest prefix of the queue that fits. The requesting claim `asker` gets its
-    /// grant as the reply: so it gets its full ttl, and its place cannot be too short.
+    /// grant as the reply: so it gets its full TTL, and its place cannot be too short.
     fn promote(
         &mut self,
         now: Instant,

@@ -152,7 +152,7 @@ impl Witness {
                 assert_eq!(grant.bound, LeaseSpan::FromSend(terms.ttl));
                 let seat = held.expect("who is granted holds");
                 assert_eq!(Some(grant.token), seat.token);
-                assert!(seat.left >= terms.ttl, "the lease is the full ttl at least");
+                assert!(seat.left >= terms.ttl, "the lease is the full TTL at least");
                 assert!(waits.is_none(), "who holds does not wait");
             }
             ClaimReply::Queued(_) => {

@@ -18,7 +18,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 /// How often a suite looks again.
 pub(super) const GLANCE: Duration = Duration::from_millis(20);
 
-/// The ttl of [`brief`].
+/// The TTL of [`brief`].
 pub(super) const BRIEF: Duration = Duration::from_millis(600);
 
 /// Terms under which nothing ends while a suite runs, on however slow a machine.
@@ -305,13 +305,13 @@ impl Attempt {
         }
     }
 
-    /// An answered grant is of this claim and lasts the full ttl from its sending.
+    /// An answered grant is of this claim and lasts the full TTL from its sending.
     fn check(&self, grant: Grant) -> Token {
         assert_eq!(grant.claim, self.claim, "the answer is about the claim that asked");
         assert_eq!(
             grant.bound,
             LeaseSpan::FromSend(self.terms.ttl),
-            "an answered grant lasts the full ttl from its sending"
+            "an answered grant lasts the full TTL from its sending"
         );
         grant.token
     }

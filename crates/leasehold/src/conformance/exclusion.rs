@@ -32,7 +32,7 @@ pub async fn a_held_resource_is_busy_to_those_who_do_not_wait(store: &dyn Store)
             contention.by
         );
         let left = contention.lease_left.unwrap_or_default();
-        assert!(left <= holder.terms.ttl, "no lease is longer than its ttl, got {left:?}");
+        assert!(left <= holder.terms.ttl, "no lease is longer than its TTL, got {left:?}");
     }
     let shown = first.inspect(&resource).await;
     assert!(shown.waiters.is_empty(), "who does not wait has no place: {shown:?}");

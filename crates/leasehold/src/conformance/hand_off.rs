@@ -69,7 +69,7 @@ pub async fn waiters_are_served_in_order_of_arrival(store: &dyn Store) {
     no_residue(store, &first, &resource).await;
 }
 
-/// A grant by hand-off ends when the place would have ended, however long the waiter's ttl is.
+/// A grant by hand-off ends when the place would have ended, however long the waiter's TTL is.
 pub async fn a_hand_off_ends_with_the_place(store: &dyn Store) {
     let actor = Actor::join(store).await;
     if !actor.capabilities().queue {
@@ -89,7 +89,7 @@ pub async fn a_hand_off_ends_with_the_place(store: &dyn Store) {
     no_residue(store, &actor, &resource).await;
 }
 
-/// A grant by hand-off is a hold like any other once its holder has renewed it: the full ttl from
+/// A grant by hand-off is a hold like any other once its holder has renewed it: the full TTL from
 /// the renewal.
 pub async fn a_hand_off_lasts_the_full_ttl_once_renewed(store: &dyn Store) {
     let mut actor = Actor::join(store).await;

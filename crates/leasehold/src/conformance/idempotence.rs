@@ -42,7 +42,7 @@ pub async fn an_owners_repeat_is_granted_while_others_wait(store: &dyn Store) {
     no_residue(store, &first, &resource).await;
 }
 
-/// The repeat begins a full ttl from the repeat.
+/// The repeat begins a full TTL from the repeat.
 pub async fn an_owners_repeat_gets_the_full_ttl(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let mut attempt = actor.attempt(&fresh_name(store)).with(brief());
@@ -54,7 +54,7 @@ pub async fn an_owners_repeat_gets_the_full_ttl(store: &dyn Store) {
     attempt.released().await;
 }
 
-/// A repeat with a shorter ttl leaves the longer lease in force.
+/// A repeat with a shorter TTL leaves the longer lease in force.
 pub async fn an_owners_repeat_never_shortens_the_lease(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let mut attempt = actor.attempt(&fresh_name(store));

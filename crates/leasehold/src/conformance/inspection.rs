@@ -105,7 +105,7 @@ fn is_plausible(party: &ClaimInfo, elapsed: Duration) {
         "nobody is older than the suite ({elapsed:?}), got {since:?}"
     );
     let left = party.lease_left.expect("every hold and place of these has an end");
-    assert!(left <= lasting().ttl, "nothing lasts longer than the ttl, got {left:?}");
+    assert!(left <= lasting().ttl, "nothing lasts longer than the TTL, got {left:?}");
     assert!(
         left + elapsed + Duration::from_secs(1) >= lasting().place_life,
         "nothing is shorter than a place, got {left:?}"

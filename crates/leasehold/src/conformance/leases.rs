@@ -65,7 +65,7 @@ pub async fn a_late_renewal_is_lost_and_revives_nothing(store: &dyn Store) {
     next.released().await;
 }
 
-/// A renewal with a shorter ttl leaves the longer lease in force.
+/// A renewal with a shorter TTL leaves the longer lease in force.
 pub async fn a_renewal_never_shortens_the_lease(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);

@@ -60,7 +60,7 @@ pub async fn a_hand_offs_token_is_between_those_around_it(store: &dyn Store) {
     elsewhere.released().await;
 }
 
-/// After a lease ran out, the next token is larger too.
+/// After a lease expired, the next token is larger too.
 pub async fn tokens_rise_after_an_expiry(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);

@@ -1,4 +1,4 @@
-//! The checks of a store with a fall-back.
+//! The checks of a store with a fallback.
 
 use super::{connect, own_name};
 use crate::client::Client;
@@ -16,7 +16,7 @@ pub(super) fn first_is_down(error: &Error) -> Finding {
         .means("Locks are in the database, once no other process uses the first store.")
 }
 
-/// Checks that a lock can be acquired, and that every client uses the fall-back.
+/// Checks that a lock can be acquired, and that every client uses the fallback.
 ///
 /// # Errors
 /// The database cannot be reached, or the other clients name another first store.
@@ -28,7 +28,7 @@ pub(super) async fn checks(url: &str, database: &str) -> Result<Vec<Finding>, Er
         Ok(Some(guard)) => changes(guard.token().epoch()),
         Ok(None) => Finding::note(
             "fallback.lock",
-            "the fall-back was not tried",
+            "the fallback was not tried",
             "another process holds the lock of this check",
         ),
         Err(error) => {
@@ -50,14 +50,14 @@ fn changes(epoch: u16) -> Finding {
     if used == MOST_CHANGES {
         return Finding::warning(id, "locks stay in the database for good", seen)
             .means("They work as before, but without the speed of redis.")
-            .remedy("leave the fall-back out, and use the database alone");
+            .remedy("leave the fallback out, and use the database alone");
     }
     Finding::warning(id, "locks will soon stay in the database", seen)
         .means("Each change raises the tokens, and then they can rise no more.")
-        .remedy("leave the fall-back out, and use the database alone")
+        .remedy("leave the fallback out, and use the database alone")
 }
 
-/// Finds locks of the same names that clients without a fall-back hold or wait for.
+/// Finds locks of the same names that clients without a fallback hold or wait for.
 async fn strangers(client: &Client, url: &str) -> Option<Finding> {
     let plain = connect(url).await.ok()?;
     let (ours, theirs) = (client.list().await.ok()?, plain.list().await.ok()?);
@@ -71,14 +71,14 @@ async fn strangers(client: &Client, url: &str) -> Option<Finding> {
     if both.is_empty() {
         return Some(Finding::ok(
             "fallback.clients",
-            "all clients have the fall-back",
+            "all clients have the fallback",
             "no lock is used without it",
         ));
     }
     Some(
         Finding::danger(
             "fallback.clients",
-            "some clients do without the fall-back",
+            "some clients do without the fallback",
             both.join(", "),
         )
         .means("They do not exclude the clients that have it.")

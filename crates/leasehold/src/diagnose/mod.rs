@@ -11,11 +11,11 @@ use crate::world::{self, World};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Checks the store that `url` names, and its fall-back, if there is one. Leaves nothing in the
+/// Checks the store that `url` names, and its fallback, if there is one. Leaves nothing in the
 /// store.
 ///
 /// # Errors
-/// The errors of [`Client::connect`]. If there is a fall-back, the first store may be down.
+/// The errors of [`Client::connect`]. If there is a fallback, the first store may be down.
 ///
 /// # Cancel safety
 /// If the future is dropped, the keys of the checks expire within 30 s.
@@ -154,7 +154,7 @@ async fn store(url: &str, world: &World, read_only: bool) -> Result<Vec<Finding>
         #[cfg(feature = "kubernetes")]
         Some(Scheme::Kubernetes) => {
             let findings = crate::engines::kubernetes::diagnose::diagnose(url, world).await?;
-            // Without all rights, the next check fails, and says less.
+            // Without all permissions, the next check fails, and says less.
             if findings.iter().any(|finding| finding.severity == Severity::Danger) {
                 return Ok(findings);
             }
@@ -195,7 +195,7 @@ async fn measure(url: &str, id: &'static str) -> Result<Finding, Error> {
         Finding::ok(id, "the server answers in time", seen)
     } else {
         Finding::warning(id, "the server is slow", seen)
-            .means("A lease may end before its renewal is answered; choose a longer ttl.")
+            .means("A lease may end before its renewal is answered; choose a longer TTL.")
     })
 }
 

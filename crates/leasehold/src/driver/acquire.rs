@@ -18,7 +18,7 @@ pub(crate) struct LockSpec {
     pub(crate) resource: ResourceName,
     pub(crate) want: Want,
     pub(crate) policy: HoldPolicy,
-    /// True if an acquire returns only once the full ttl is in force.
+    /// True if an acquire returns only once the full TTL is in force.
     pub(crate) full_ttl: bool,
     /// False if each acquire has a claim of its own, as it always has unless this is a mutex.
     pub(crate) shared: bool,
@@ -129,7 +129,7 @@ impl Driver {
         self.step(&hold.queue, |step| step.give_back(hold, used));
     }
 
-    /// Ends a hold and waits for the store's answer, for one beat at most.
+    /// Ends a hold and waits for the store's answer, for one heartbeat at most.
     ///
     /// Dropping the future changes nothing: the release is on its way.
     pub(crate) async fn release(

@@ -15,7 +15,7 @@ struct Watched {
 }
 
 impl Watched {
-    /// Reports a lease that has run out. Runs no user code.
+    /// Reports a lease that has expired. Runs no user code.
     fn look(&self) {
         if let (Some(driver), Some(queue)) = (self.driver.upgrade(), self.queue.upgrade()) {
             driver.tick(&queue);

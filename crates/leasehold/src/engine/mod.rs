@@ -38,7 +38,7 @@ pub type Reply = leasehold_core::Reply<Error>;
 /// **Atomicity.** Each request takes effect at one instant of the store, or not at all.
 ///
 /// **Settle first.** Every request first settles the resource's record at the store's now: it ends
-/// leases that ran out, drops places that ran out, never grants to a place with less than its
+/// leases that expired, drops places that expired, never grants to a place with less than its
 /// `place_margin` left, then grants in arrival order to the longest prefix of claims that fits.
 /// [`leasehold_core::Table`] is the reference.
 ///
@@ -53,7 +53,7 @@ pub type Reply = leasehold_core::Reply<Error>;
 ///
 /// **Idempotence.** A claim is idempotent per claim id: a repeat refreshes the lease or the place
 /// and never shortens it; a repeat by the owner is granted again, with a new token and the full
-/// ttl. A claim whose id the record marks as released or revoked is
+/// TTL. A claim whose id the record marks as released or revoked is
 /// [`ClaimReply::Stale`](leasehold_core::ClaimReply::Stale). A release is idempotent and also
 /// withdraws a waiter. A renewal never acquires and never revives.
 ///
@@ -156,7 +156,7 @@ fn cannot<T: Send + 'static>(engine: &'static str, why: &str) -> Answer<T> {
 
 /// The refusal of [`Engine::access`].
 pub(crate) fn cannot_decide(engine: &'static str) -> Answer<AccessReply> {
-    let why = "this store cannot decide which of two stores is in use: take PostgreSQL or MySQL as the fall-back";
+    let why = "this store cannot decide which of two stores is in use: take PostgreSQL or MySQL as the fallback";
     Box::pin(std::future::ready(Err(Error::config(why).on(engine))))
 }
 
@@ -185,7 +185,7 @@ pub struct Capabilities {
     pub detached_holds: bool,
     /// A grant can wait for replicas or for the disk; see [`Durability`].
     pub durability: bool,
-    /// The longest beat of a waiter, unless the user sets another one. Longer where requests cost
+    /// The longest heartbeat of a waiter, unless the user sets another one. Longer where requests cost
     /// money.
     pub longest_beat: Duration,
 }

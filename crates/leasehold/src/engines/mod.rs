@@ -122,7 +122,7 @@ pub(crate) async fn open_as(
     }
 }
 
-/// Opens the engine that `url` names with a fall-back, as
+/// Opens the engine that `url` names with a fallback, as
 /// [`ClientBuilder::fallback`](crate::ClientBuilder::fallback) does.
 ///
 /// # Errors

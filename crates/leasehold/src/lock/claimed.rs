@@ -43,7 +43,7 @@ impl Claimed {
     /// Lengthens the hold to `ttl` from now; never shortens it. `None` if the claim does not hold.
     ///
     /// # Errors
-    /// [`ErrorKind::Config`](crate::ErrorKind::Config) for a ttl out of its limits,
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) for a TTL out of its limits,
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store does not answer
     /// within 4 s.
     ///

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 /// Under the bound on clock drift ([`Timing`](crate::Timing), 1 % by default), no two guards of one
 /// resource report themselves held at the same time: a guard reports the end of its lease before
 /// the store can grant the lock to another claim, even if the store is frozen, the network is down
-/// or the runtime is blocked. A loss by the store's state (a flush, an eviction, a fail-over) is
+/// or the runtime is blocked. A loss by the store's state (a flush, an eviction, a failover) is
 /// reported at the next renewal.
 ///
 /// # Examples
@@ -268,7 +268,7 @@ impl Guard {
     ///
     /// # Errors
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store did not answer; the
-    /// release is then repeated in the background until it does, or until the lease has run out.
+    /// release is then repeated in the background until it does, or until the lease has expired.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the release: it goes on in the background.
@@ -288,12 +288,12 @@ impl Guard {
     }
 
     /// Leaves the hold in the store, to be renewed or released by its claim id, from any process
-    /// ([`Client::claimed`](crate::Client::claimed)). The full ttl is in force when this returns.
+    /// ([`Client::claimed`](crate::Client::claimed)). The full TTL is in force when this returns.
     ///
     /// # Errors
     /// [`ErrorKind::Config`](crate::ErrorKind::Config) if clones of the guard are left,
     /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if the hold was lost,
-    /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) with a fall-back: then the hold is
+    /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) with a fallback: then the hold is
     /// released.
     ///
     /// # Cancel safety
@@ -304,7 +304,7 @@ impl Guard {
             return Err(Error::config("a guard with clones cannot be detached"));
         };
         if !hold.driver().engine().capabilities().detached_holds {
-            let why = "with a fall-back, a lock cannot outlive its process: no other process would renew its access lease";
+            let why = "with a fallback, a lock cannot outlive its process: no other process would renew its access lease";
             return Err(Error::unsupported(why).about(hold.active.resource()));
         }
         hold.driver().detach(&hold.active);

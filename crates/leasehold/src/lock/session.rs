@@ -133,14 +133,14 @@ impl ClientSession {
             let why = "only a single Redis server, Sentinel and Cluster can wait for replicas or the disk; other stores keep a lock as durable as they are set up";
             return Err(Error::unsupported(why).on(capabilities.name));
         }
-        // A pushed grant may come up to two beats after the request from which its lease counts.
+        // A pushed grant may come up to two heartbeats after the request from which its lease counts.
         let start = Instant::from_nanos(0);
         let place = self.driver.timing().deadline(start, policy.place_life());
         if place.since(start) > policy.beat() * 2 {
             return Ok(());
         }
         Err(Error::config(format!(
-            "drift and margin leave too little of a ttl of {:?}",
+            "drift and margin leave too little of a TTL of {:?}",
             policy.ttl
         )))
     }

@@ -21,7 +21,7 @@ const HEAD_START: Duration = Duration::from_millis(250);
 
 /// How long a connection may be idle before the system asks whether the other side is still there,
 /// how long it waits for the answer, and how often it asks. Load balancers drop connections that are
-/// idle for some minutes, without a word.
+/// idle for some minutes, silently.
 const KEEP_ALIVE: (Duration, Duration, u32) = (Duration::from_secs(10), Duration::from_secs(5), 3);
 
 /// Connects to the first address of `host` that answers.

@@ -20,7 +20,7 @@ const LONGEST: usize = 65_536;
 ///
 /// The URL of another client is understood: `valkey://`, `zk://` and `k8s://` are `redis://`,
 /// `zookeeper://` and `kubernetes://`, the driver in `postgresql+asyncpg://` does not count, nor do options for pools and
-/// time limits, such as `connection_limit`. A password may have an `@` and a `/`. JDBC URLs,
+/// timeouts, such as `connection_limit`. A password may have an `@` and a `/`. JDBC URLs,
 /// libpq's `host=… dbname=…` and Go's `USER:PASSWORD@tcp(HOST)/DATABASE` are converted.
 ///
 /// # Errors

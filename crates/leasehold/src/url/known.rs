@@ -25,7 +25,7 @@ const OPTIONS_OF_STORES: &[&str] = &[
     "verify_ca", "verify_identity", "wait_timeout",
 ];
 
-/// Options that other clients have for their pools, time limits and texts. They change neither the
+/// Options that other clients have for their pools, timeouts and texts. They change neither the
 /// server nor its locks, and no store here ever had an option of that name, but for the
 /// `connect_timeout` of PostgreSQL. [`is_same_option`] finds their other spellings.
 pub(super) const OPTIONS_OF_OTHERS: &[&str] = &[

@@ -328,7 +328,7 @@ async fn a_diagnosis_checks_the_slots_and_each_node() {
     }
 }
 
-/// Ends all connections of clients, as a fail-over does.
+/// Ends all connections of clients, as a failover does.
 fn disconnect_clients(node: &RedisServer) {
     for kind in ["pubsub", "normal"] {
         node.query::<u32>(&["CLIENT", "KILL", "TYPE", kind]);

@@ -70,7 +70,7 @@ async fn while_a_replica_is_silent_others_have_the_lock() {
         Client::connect(&primary.url()).await.unwrap(),
     );
     replica.freeze();
-    // With this ttl, a lock that was taken and not given back would be closed until the test ends.
+    // With this TTL, a lock that was taken and not given back would be closed until the test ends.
     let long = |client: &Client| client.mutex("a").unwrap().ttl(Duration::from_secs(600));
     let durable = long(&one).durable(Durability::Replicas(1));
     let waiter = tokio::spawn(async move { durable.acquire().await.unwrap() });
@@ -223,7 +223,7 @@ async fn a_lock_on_the_disk_fits_how_often_the_server_writes() {
         assert_eq!(error.kind(), ErrorKind::Config, "{error}");
         error.to_string()
     };
-    assert!(refused().await.contains("a ttl of at least 9s"));
+    assert!(refused().await.contains("a TTL of at least 9s"));
     // Each of them has to wait for those before it.
     let held = (0..8).map(|number| {
         let lock = client.mutex(format!("held:{number}")).unwrap().ttl(Duration::from_secs(9));

@@ -51,7 +51,7 @@ async fn a_refused_client_is_told_what_to_change() {
     let (kind, message) =
         refused(&format!("{}?prefix=other/", as_user(&server, "app:right"))).await;
     assert!(
-        kind == ErrorKind::Permission && message.contains("right to read and write the keys"),
+        kind == ErrorKind::Permission && message.contains("permission to read and write the keys"),
         "{message}"
     );
 }
@@ -180,7 +180,7 @@ async fn a_record_without_clients_vanishes() {
     let client = connect(&server).await;
     let guard = acquire(&client, "kept").await;
     abandon(&server, "left").await;
-    // Longer than any etcd lease of a record with this ttl.
+    // Longer than any etcd lease of a record with this TTL.
     tokio::time::sleep(Duration::from_secs(8)).await;
     assert_eq!(guard.state(), GuardState::Held);
     assert_eq!(

@@ -1,4 +1,4 @@
-//! A store with a fall-back: servers that fail and return, and clients that do not fit.
+//! A store with a fallback: servers that fail and return, and clients that do not fit.
 #![cfg(all(
     feature = "redis",
     feature = "postgres",
@@ -34,7 +34,7 @@ const TTL: Duration = Duration::from_secs(1);
 /// So long that a test fails if it must wait for the end of an access lease.
 const LONG_ACCESS_LEASE: Duration = Duration::from_secs(120);
 
-/// The URL of a fall-back with this access lease; `first_store` names the first store, which has
+/// The URL of a fallback with this access lease; `first_store` names the first store, which has
 /// several addresses here.
 fn with_access_lease(span: Duration, database: &str, first_store: &str) -> String {
     format!("{database}?access_lease_ms={}&first_store={first_store}", span.as_millis())
@@ -183,7 +183,7 @@ async fn a_process_that_ends_after_redis_died_does_not_keep_the_others_from_the_
     let (mut redis, database) = (RedisServer::start(), PostgresServer::start());
     let holder = connect_for_long(&redis.url(), &database.url()).await;
     let waiter = connect_for_long(&redis.url(), &database.url()).await;
-    // The release is repeated for one ttl, which is longer than the shutdown lasts.
+    // The release is repeated for one TTL, which is longer than the shutdown lasts.
     let ttl = Duration::from_secs(10);
     let guard = holder.mutex("a").unwrap().ttl(ttl).acquire().await.unwrap();
     let lock = waiter.mutex("a").unwrap().ttl(ttl);
@@ -378,7 +378,7 @@ async fn stores_that_do_not_fit_are_refused() {
     let why = refused(&redis.url(), "memory:").await;
     assert_eq!(why, "memory cannot stand in for redis: other hosts do not share it");
     assert!(
-        refused("postgres://h/db", "postgres://h/db").await.contains("a fall-back is for redis")
+        refused("postgres://h/db", "postgres://h/db").await.contains("a fallback is for redis")
     );
     let directory = tempfile::tempdir().unwrap();
     let why =

@@ -195,7 +195,7 @@ fn the_runtimes_threads_are_blocked_and_nothing_else_so_the_lock_stays_held() {
 }
 
 /// Replies are lost, but renewals reach the server. The guard cannot know that and reports a loss;
-/// the rival gets the lock one ttl later.
+/// the rival gets the lock one TTL later.
 #[test]
 fn replies_are_lost() {
     side_by_side(|run| {

@@ -117,7 +117,7 @@ fn idle_waiters_send_nothing_but_beats() {
         tokio::time::sleep(Duration::from_secs(5)).await;
         let beats = requests(&server);
         let seconds = (clock::now() - began) as f64 / 1e9;
-        // A beat each 2 s to 2.2 s, and the holder's own renewals, none of which is due.
+        // A heartbeat each 2 s to 2.2 s, and the holder's own renewals, none of which is due.
         let most = 32.0 * (seconds / 2.0).ceil();
         assert!((beats as f64) <= most, "{beats} requests in {seconds} s, at most {most}");
         drop(guard);

@@ -141,7 +141,7 @@ async fn permits_are_shared(one: &Client, two: &Client) {
     let held = one.inspect("s").await.unwrap().holders;
     assert_eq!(held.iter().filter_map(|holder| holder.permits).sum::<u32>(), 4, "{held:?}");
 
-    // With a fall-back, no hold outlives its client, and this one is released.
+    // With a fallback, no hold outlives its client, and this one is released.
     if let Ok(detached) = last.detach().await {
         let claimed = one.claimed("s", detached.claim).unwrap();
         assert!(claimed.renew(TTL).await.unwrap().is_some());

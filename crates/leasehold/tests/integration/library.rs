@@ -204,7 +204,7 @@ async fn an_owner_enters_again_without_a_word_to_the_store() {
     assert_eq!(inner.release().await.unwrap(), Released::StillHeld(1));
     assert!(
         outer.remaining() > Duration::from_secs(10),
-        "a nested shorter ttl does not shorten the outer one"
+        "a nested shorter TTL does not shorten the outer one"
     );
     assert!(client.mutex("a").unwrap().owner(Owner::new()).try_acquire().await.unwrap().is_none());
     assert_eq!(outer.release().await.unwrap(), Released::Released);

@@ -1,4 +1,4 @@
-//! MySQL and MariaDB with missing rights, wrong passwords and broken connections.
+//! MySQL and MariaDB with missing permissions, wrong passwords and broken connections.
 #![cfg(feature = "mysql")]
 
 use crate::support::scenes::{self, acquire, refused};

@@ -1,4 +1,4 @@
-//! PostgreSQL with missing rights, wrong passwords and broken connections.
+//! PostgreSQL with missing permissions, wrong passwords and broken connections.
 #![cfg(feature = "postgres")]
 
 use crate::support::scenes::{self, TTL, acquire, refused};
@@ -86,7 +86,7 @@ async fn an_administrator_pastes_the_statements_of_the_error() {
     server.query(message.split_once("runs:\n").unwrap().1);
     let client = Client::connect(&as_user("my-app@")).await.unwrap();
     acquire(&client, "a").await.release().await.unwrap();
-    // Now only rights are missing.
+    // Now only permissions are missing.
     let (_, message) = refused(&as_user("reader@")).await;
     let rights = message.split_once("runs:\n").unwrap().1;
     assert!(rights.starts_with("GRANT"), "{message}");

@@ -134,7 +134,7 @@ async fn on_a_slow_network_a_short_ttl_breaks_no_connection() {
     let client = leasehold::Client::connect(&proxy.url()).await.unwrap();
     let before = proxy.connections();
     let held = client.mutex("long").unwrap().ttl(Duration::from_secs(30)).acquire().await.unwrap();
-    // A beat of this lock is shorter than a round trip to the server.
+    // A heartbeat of this lock is shorter than a round trip to the server.
     let short = client.mutex("short").unwrap().ttl(Duration::from_millis(400));
     let _ = short.acquire_timeout(Duration::from_secs(3)).await;
     assert_eq!(held.state(), leasehold::GuardState::Held);

@@ -115,7 +115,7 @@ async fn clients_that_wait_take_turns() {
     tokens.sort_unstable();
     tokens.dedup();
     assert_eq!(tokens.len(), 100, "each grant has a token of its own");
-    // A hand-off that rests on a waiter's timer takes a beat, which is 2 s.
+    // A hand-off that rests on a waiter's timer takes a heartbeat, which is 2 s.
     assert!(begun.elapsed() < Duration::from_secs(60), "100 turns took {:?}", begun.elapsed());
 }
 

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 const TTL: Duration = Duration::from_secs(2);
-/// A quarter of the ttl.
+/// A quarter of the TTL.
 const BEAT: Duration = Duration::from_millis(500);
 /// The delay that a busy machine may add to any time.
 const SLACK: Duration = Duration::from_millis(1_500);

@@ -24,7 +24,7 @@ async fn a_refused_client_is_told_what_to_change() {
     for url in [as_user("app:wrong"), server.url()] {
         let (kind, message) = refused(&url).await;
         assert!(
-            kind == ErrorKind::Permission && message.contains("lacks the rights cdrw"),
+            kind == ErrorKind::Permission && message.contains("lacks the permissions cdrw"),
             "{message}"
         );
     }

@@ -282,7 +282,7 @@ def _warn(what: str) -> None:
 
 @lru_cache  # the password of a credential provider changes, and thereby the URL
 def _locks(url: str, credentials: CredentialProvider | None = None) -> Locks:
-    # With a fall-back, the locks would have other keys than those of redis-py.
+    # With a fallback, the locks would have other keys than those of redis-py.
     return connect(url, fallback="none", credentials=credentials)
 
 

@@ -89,7 +89,7 @@ fn judge(cpus: usize, limit: Option<&CpuLimit>) -> Finding {
         _ => Finding::warning(id, "a limit of its group holds this process up", seen),
     };
     check
-        .means("locks stay safe: a loss is told by the clock at the next look; but a process that is held up renews late, loses short leases, and `leasehold run` may kill late")
+        .means("locks stay safe: a loss is detected locally at the lease deadline; but a process that is held up renews late, loses short leases, and `leasehold run` may kill late")
         .remedy("docker update --cpus 2 NAME    # or raise limits.cpu of the pod, or CPUQuota= of the unit")
 }
 

@@ -124,7 +124,7 @@ fn namespace() -> Finding {
         );
     }
     Finding::note(id, "this is a time namespace of its own", moved.join(", "))
-        .means("locks stay safe; of a sqlite: store that is shared with others, a dead holder's lock is free only one ttl and 1 % after it was first seen")
+        .means("locks stay safe; of a sqlite: store that is shared with others, a dead holder's lock is free only one TTL and 1 % after it was first seen")
 }
 
 /// Checks that `leasehold run` can end every process that its command started.

@@ -60,7 +60,7 @@ impl fmt::Display for LossReason {
         match self {
             LossReason::Lease(why) => why.fmt(f),
             LossReason::MaxHold => f.write_str("its max_hold is over"),
-            LossReason::Stopped => f.write_str("the client was stopped for longer than the ttl"),
+            LossReason::Stopped => f.write_str("the client was stopped for longer than the TTL"),
             LossReason::Silence => f.write_str("the client was silent for too long"),
         }
     }

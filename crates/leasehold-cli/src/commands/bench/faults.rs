@@ -60,7 +60,7 @@ impl FaultPlan {
         self.paused.push(pause);
     }
 
-    /// Returns a buyer whose pause should end: it was longer than the ttl, and others have sold
+    /// Returns a buyer whose pause should end: it was longer than the TTL, and others have sold
     /// meanwhile. If no buyer can sell because the lock never expires, the pause ends after
     /// `at_most`.
     pub fn next_to_go_on(&mut self, now: Instant, sold: u64, at_most: Duration) -> Option<Buyer> {

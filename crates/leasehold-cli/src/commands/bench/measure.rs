@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// The default ttl.
+/// The default TTL.
 const TTL: Duration = Duration::from_secs(10);
 
 /// Runs the three measurements one after the other: a lock for each task; one lock for all tasks;
@@ -62,7 +62,7 @@ pub async fn measure(
 pub struct MeasureSetup<'a> {
     /// The options, the store and the signals.
     pub context: BenchContext<'a>,
-    /// The locks' ttl.
+    /// The locks' TTL.
     pub ttl: Duration,
     /// The violations and the lost leases.
     pub faults: Arc<FaultCounts>,

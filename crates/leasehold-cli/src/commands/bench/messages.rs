@@ -15,7 +15,7 @@ pub struct BuyerSetup {
     pub protocol: Protocol,
     /// The name of the lock.
     pub name: String,
-    /// The lock's ttl.
+    /// The lock's TTL.
     pub ttl_ms: u64,
     /// The number of buyers.
     pub buyers: u32,

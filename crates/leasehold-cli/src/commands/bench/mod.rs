@@ -32,7 +32,7 @@ pub fn bench(args: Bench) -> Result<Code, Fault> {
     signals::block(&signals::FORWARDED).map_err(refused)?;
     let store = Store::choose_any(&args.store.options())?;
     if store.fallback().is_some() {
-        return Err(Fault::usage("bench measures one store: leave the fall-back out"));
+        return Err(Fault::usage("bench measures one store: leave the fallback out"));
     }
     let is_ok = if args.verify {
         let found = on_runtime(async { verify::verify(&args, &store, &signals()?).await })?;

@@ -184,7 +184,7 @@ impl Textbook {
             for connection in &self.connections {
                 votes += usize::from(self.try_acquire(connection, &value).await.map_err(fault)?);
             }
-            // As published: the holder has the ttl minus the time that the requests took.
+            // As published: the holder has the TTL minus the time that the requests took.
             if votes > self.connections.len() / 2 && os::now().since(begun) < self.ttl {
                 return Ok(value);
             }

@@ -18,7 +18,7 @@ pub struct MeasureReport {
     pub tasks: u32,
     /// How many clients they shared.
     pub clients: u32,
-    /// The locks' ttl.
+    /// The locks' TTL.
     pub ttl_ms: u64,
     /// Each task has a lock of its own.
     pub uncontended: Uncontended,

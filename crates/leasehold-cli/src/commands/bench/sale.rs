@@ -16,7 +16,7 @@ use leasehold::Instant;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// How long no item may be sold, unless the ttl requires longer.
+/// How long no item may be sold, unless the TTL requires longer.
 const STANDSTILL: Duration = Duration::from_secs(10);
 
 /// How often the clock is checked while no buyer sends a message.

@@ -19,7 +19,7 @@ use leasehold::{Client, HoldPolicy, Instant, Mutex};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The default ttl. It is short, since buyers wait that long for a killed holder's lock.
+/// The default TTL. It is short, since buyers wait that long for a killed holder's lock.
 const TTL: Duration = Duration::from_secs(1);
 
 /// Runs the sale. With Leasehold, runs it once more without the token check.

@@ -19,7 +19,7 @@ pub struct Row {
     pub lock: Inspection,
     /// Observed changes of its holder or token per second.
     pub hand_offs: ChangeRate,
-    /// How often its lease probably ran out.
+    /// How often its lease probably expired.
     pub ran_out: u32,
 }
 

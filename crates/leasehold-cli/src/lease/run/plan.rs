@@ -67,14 +67,14 @@ impl RunPlan {
         if self.report.is_some() && self.report == self.metrics_file {
             return Err(Fault::usage("--report and --metrics-file want a file each"));
         }
-        // The ttl of a lock from `acquire` is not known yet. The grace is limited to a third of it
+        // The TTL of a lock from `acquire` is not known yet. The grace is limited to a third of it
         // later.
         let most = EndingTimes::most_grace(self.request.lock.ttl());
         if self.claim.is_none()
             && let Some(grace) = self.grace.filter(|grace| *grace > most)
         {
             return Err(Fault::usage(format!(
-                "--grace {grace:?} is more than a third of the ttl ({most:?}), so a healthy run would be ended"
+                "--grace {grace:?} is more than a third of the TTL ({most:?}), so a healthy run would be ended"
             )));
         }
         Ok(())

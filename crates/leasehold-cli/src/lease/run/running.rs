@@ -162,7 +162,7 @@ impl RunningCommand<'_> {
         let held = os::now().since(self.begun);
         let lock = &self.plan.request.lock;
         match lock.max_hold {
-            _ if lock.renew == Renewal::Off => "the ttl is nearly over, and --no-renew is set",
+            _ if lock.renew == Renewal::Off => "the TTL is nearly over, and --no-renew is set",
             Some(max_hold) if held >= max_hold => "--max-hold is reached",
             _ => "no renewal came through in time",
         }

@@ -99,7 +99,7 @@ impl TimedHolder {
         Grant { claim: self.holder.claim(), token: token(7), spare: 0, bound }
     }
 
-    /// The answer to a renewal: the full ttl, and so many tokens from `first` on.
+    /// The answer to a renewal: the full TTL, and so many tokens from `first` on.
     fn renewed(&mut self, no: ReqNo, block: Option<(u64, u32)>, others_wait: bool) {
         let block = block.map(|(first, count)| Block { first: token(first), count });
         let renewed = Renewed { bound: LeaseSpan::FromSend(TTL), block, others_wait };

@@ -47,8 +47,8 @@ use tonic::Status;
 /// `etcd+tls://…` (also `?ca=FILE`, `?cert=FILE&key=FILE`).
 ///
 /// # Errors
-/// Config for what the URL says, permission for user, password and rights, else unavailable. There
-/// is one attempt; later losses are mended in the background.
+/// Config for what the URL says, permission for user, password and privileges, else unavailable. There
+/// is one attempt; later losses are fixed in the background.
 ///
 /// # Cancel safety
 /// If the future is dropped, nothing stays behind.
@@ -462,7 +462,7 @@ impl RecordStore for Etcd {
         self.link.suspect();
     }
 
-    /// Otherwise each short process would leave an etcd lease behind, as long as its longest ttl.
+    /// Otherwise each short process would leave an etcd lease behind, as long as its longest TTL.
     async fn retire(&self) {
         let Ok(session) = self.link.session().await else { return };
         let expiries = std::mem::take(&mut *self.expiries.lock().await);

@@ -167,7 +167,7 @@ fn signed<Q>(request: Q, token: &AuthToken) -> Request<Q> {
     request
 }
 
-/// True if the server asks for a new token: the old one has expired, or the rights have changed
+/// True if the server asks for a new token: the old one has expired, or the permissions have changed
 /// since.
 fn is_expired(status: &Status) -> bool {
     ["invalid auth token", "revision of auth store is old"]
@@ -180,7 +180,7 @@ pub(super) fn explain(status: Status) -> Error {
     let has = |text| status.message().contains(text);
     let told = match status.code() {
         Code::PermissionDenied => Error::permission(
-            "the user lacks the right to read and write the keys that begin with the prefix",
+            "the user has no permission to read and write the keys that begin with the prefix",
         ),
         Code::Unauthenticated => Error::permission("the server refuses this user or password"),
         Code::InvalidArgument if has("authentication failed") => {

@@ -1,4 +1,4 @@
-//! The configuration of a fall-back, from the URLs of its two stores.
+//! The configuration of a fallback, from the URLs of its two stores.
 
 use super::Spans;
 use crate::engine::Reach;
@@ -49,7 +49,7 @@ pub(crate) struct Config {
     pub(crate) alone: bool,
 }
 
-/// Locks with a fall-back have their own keys. So they never exclude a client without a fall-back,
+/// Locks with a fallback have their own keys. So they never exclude a client without a fallback,
 /// and this mistake shows early.
 const PREFIX: &str = "fallback:";
 
@@ -63,7 +63,7 @@ impl Config {
     /// Reads both URLs.
     ///
     /// # Errors
-    /// Config, if the first store needs no fall-back.
+    /// Config, if the first store needs no fallback.
     pub(crate) fn read(url: &str, fallback: Fallback) -> Result<Config, Error> {
         let alone = fallback == Fallback::LocalUnsafe;
         let second = if let Fallback::Store(url) = fallback { url } else { "memory:".to_owned() };
@@ -86,7 +86,7 @@ impl Config {
             }
             _ => {
                 return Err(Error::config(
-                    "a fall-back is for redis: name the database alone, it needs none",
+                    "a fallback is for redis: name the database alone, it needs none",
                 ));
             }
         };

@@ -430,5 +430,5 @@ impl Shared {
 }
 
 fn no_detached_holds() -> Error {
-    Error::unsupported("with a fall-back, a lock cannot outlive its process")
+    Error::unsupported("with a fallback, a lock cannot outlive its process")
 }

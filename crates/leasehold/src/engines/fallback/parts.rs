@@ -1,4 +1,4 @@
-//! The parts and the time limits of a fall-back.
+//! The parts and the timeouts of a fallback.
 
 use crate::engine::{Answer, Capabilities, Context, Engine, Reach};
 use crate::error::Error;
@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Opens the first store, also again.
 pub(crate) type OpenFirst = Box<dyn Fn(Context) -> Answer<Arc<dyn Engine>> + Send + Sync>;
 
-/// The parts of a fall-back.
+/// The parts of a fallback.
 pub(crate) struct Parts {
     /// The first store's address without secrets: all clients must use the same.
     pub(crate) first_name: Arc<str>,

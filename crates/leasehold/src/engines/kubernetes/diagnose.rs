@@ -25,7 +25,7 @@ pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, E
     let api = Api::new(cluster, world).map_err(failed)?;
     let mut findings = Vec::new();
     let refused = match try_to_create(&api).await.map_err(failed) {
-        // The reviews say which rights are missing.
+        // The reviews say which permissions are missing.
         Err(error) if error.kind() == ErrorKind::Permission => Some(error),
         tried => {
             findings.push(store_clock::diagnose("kubernetes.proxy_clock", &api.http, tried?));

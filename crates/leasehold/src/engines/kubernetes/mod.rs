@@ -44,7 +44,7 @@ use watch::Followed;
 ///
 /// # Errors
 /// Config for the URL, the kubeconfig and a namespace that does not exist, permission for the user
-/// and its rights, else unavailable.
+/// and its permissions, else unavailable.
 ///
 /// # Cancel safety
 /// If the future is dropped, its request ends within 10 s.

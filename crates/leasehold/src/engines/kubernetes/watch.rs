@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 /// A lease is followed for so long after a waiter has looked at it.
 const KEPT: Duration = Duration::from_secs(5);
 
-/// Between two attempts to follow a lease. Without the right to, it is read as often.
+/// Between two attempts to follow a lease. Without the permission to, it is read as often.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// The leases that are followed.

@@ -37,7 +37,7 @@ pub(super) fn refuses_batch(error: &MyError) -> bool {
     matches!(error, MyError::Server(server) if [1064, 8130].contains(&server.code))
 }
 
-/// The error of a statement. `set_up` is what gives the user its rights.
+/// The error of a statement. `set_up` is what gives the user its permissions.
 pub(super) fn of_statement(error: MyError, set_up: &str) -> Error {
     let MyError::Server(server) = &error else {
         let cause = dial::root_cause(&error);
@@ -53,7 +53,7 @@ pub(super) fn of_statement(error: MyError, set_up: &str) -> Error {
         }
         1044 | 1045 | 1142 | 1143 => {
             // Without a right to the table, the server does not tell whether it exists.
-            Error::permission("the user lacks a right").mended_by(set_up)
+            Error::permission("the user lacks a privilege").mended_by(set_up)
         }
         NO_TABLE => {
             let why = "the table is missing; if its database was reset, keep locks in a database of their own";

@@ -27,8 +27,8 @@ use std::sync::{Arc, OnceLock};
 /// `mysql+tls://…` (also `?ca=FILE`, `?cert=FILE&key=FILE`).
 ///
 /// # Errors
-/// Config for what the URL says, permission for user, password and rights, else unavailable. There
-/// is one attempt; later losses are mended in the background.
+/// Config for what the URL says, permission for user, password and privileges, else unavailable. There
+/// is one attempt; later losses are fixed in the background.
 ///
 /// # Cancel safety
 /// If the future is dropped, nothing stays behind.
@@ -285,7 +285,7 @@ impl Door {
     }
 
     /// Connects to the first address of the host that answers and takes writes. Also returns what
-    /// gives the user its rights.
+    /// gives the user its permissions.
     async fn connect(&self) -> Result<(Conn, String), Error> {
         let (options, place) = (&self.target.with_current_login().await, &self.target.place);
         let unknown = |kind| Error::unavailable(dial::no_connection(place, kind));

@@ -49,7 +49,7 @@ use transport::explain;
 ///
 /// # Errors
 /// Config for what the URL says and for a bucket that does not exist, permission for credentials and
-/// rights, unsupported for a store without conditional writes, else unavailable.
+/// permissions, unsupported for a store without conditional writes, else unavailable.
 ///
 /// # Cancel safety
 /// If the future is dropped, its requests end within 30 s.

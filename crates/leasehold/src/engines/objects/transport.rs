@@ -139,7 +139,7 @@ fn refusal(status: StatusCode, body: &str) -> Option<Error> {
                 return None;
             }
             StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => Error::permission(
-                "the server refuses this user, who needs the rights to read, write and list objects there",
+                "the server refuses this user, who needs permission to read, write and list objects there",
             ),
             _ if status.is_server_error() => {
                 Error::unavailable(format!("the server answered with status {status}")).maybe_done()

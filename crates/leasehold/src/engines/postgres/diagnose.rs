@@ -57,10 +57,10 @@ pub(crate) async fn diagnose(
         Finding::ok("postgres.commit", "a lock is written before it is granted", seen)
     });
     findings.push(match (value("standbys"), value("synchronous_standby_names")) {
-        ("0" | "", "") => Finding::ok("postgres.standby", "no standby", "a fail-over cannot lose locks"),
+        ("0" | "", "") => Finding::ok("postgres.standby", "no standby", "a failover cannot lose locks"),
         (count, "") => {
-            Finding::warning("postgres.standby", "a fail-over may lose the last locks", format!("{count} asynchronous standbys"))
-                .means("After a fail-over two processes can hold the same lock, until the first one renews its lease.")
+            Finding::warning("postgres.standby", "a failover may lose the last locks", format!("{count} asynchronous standbys"))
+                .means("After a failover two processes can hold the same lock, until the first one renews its lease.")
                 .remedy("psql -c \"ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (*)'\" -c 'SELECT pg_reload_conf()'")
         }
         (_, names) => Finding::ok("postgres.standby", "locks reach a standby before they are granted", names),
@@ -75,8 +75,8 @@ pub(crate) async fn diagnose(
     findings.push(schemas(value("schemas"), value("schema")));
     if value("timeline").is_empty() {
         findings.push(
-            Finding::note("postgres.timeline", "a fail-over cannot be noticed", "the server does not tell its timeline")
-                .means("If it is the fall-back of a Redis, stop all clients for a minute after each fail-over of this database."),
+            Finding::note("postgres.timeline", "a failover cannot be noticed", "the server does not tell its timeline")
+                .means("If it is the fallback of a Redis, stop all clients for a minute after each failover of this database."),
         );
     }
     Ok(findings)

@@ -24,7 +24,7 @@ fn of_answer(server: &str, error: PgError, sql: &Sql) -> Error {
     let unavailable = |why: &str| Error::unavailable(format!("{server} {why}"));
     let told = match answer.code().code() {
         "42P01" | "3F000" => Error::config("the tables are missing").mended_by(sql.set_up()),
-        "42501" => Error::permission("the user lacks a right").mended_by(&*sql.grants),
+        "42501" => Error::permission("the user lacks a privilege").mended_by(&*sql.grants),
         "25006" => unavailable(
             "takes no writes: it is a standby, or its default_transaction_read_only is on",
         ),

@@ -42,7 +42,7 @@ use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls, Row, State
 ///
 /// # Errors
 /// Config for what the URL says and for missing tables that this user may not create, permission
-/// for user, password and rights, else unavailable. There is one attempt; later losses are mended
+/// for user, password and permissions, else unavailable. There is one attempt; later losses are fixed
 /// in the background.
 ///
 /// # Cancel safety
@@ -323,7 +323,7 @@ fn closed() -> Error {
 const GRACE: Duration = Duration::from_millis(200);
 
 impl Door {
-    /// Connects to all hosts at once, so that one that is frozen delays little. After a fail-over
+    /// Connects to all hosts at once, so that one that is frozen delays little. After a failover
     /// the old primary may take writes too: of several hosts that do, the one with the newest
     /// timeline counts, then the one that the URL names first.
     async fn find_primary(self: &Arc<Self>) -> Result<(Client, Work), Error> {

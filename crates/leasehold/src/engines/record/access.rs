@@ -1,4 +1,4 @@
-//! The access record of a fall-back: one more record, under a name that no lock can have.
+//! The access record of a fallback: one more record, under a name that no lock can have.
 
 use super::locks::{Locks, MOST_APPENDED};
 use super::store::{Change, RecordStore, Write, ZERO};

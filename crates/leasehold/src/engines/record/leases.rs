@@ -405,7 +405,7 @@ mod tests {
             }
         }
 
-        /// Ends the claim, with a release or without a word.
+        /// Ends the claim, with a release or silently.
         fn end(&mut self, client: usize, releases: bool) {
             let claim = self.claim(client);
             let Client { claim: number, sent, holds_until, .. } = &mut self.clients[client];

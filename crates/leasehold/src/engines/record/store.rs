@@ -27,7 +27,7 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     /// the store does that.
     const SWEEPS: Option<Duration> = Some(Duration::from_secs(1));
 
-    /// True if the store can keep the [access record](leasehold_core::access) of a fall-back: it
+    /// True if the store can keep the [access record](leasehold_core::access) of a fallback: it
     /// returns its own time with each record, and keeps a record until it is removed.
     const DECIDES: bool = false;
 
@@ -35,7 +35,7 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     /// server fails over, and may have lost writes. Empty if the store cannot tell.
     const HISTORY: &'static str = "";
 
-    /// The longest ttl of a waiter that appends its repeated requests by
+    /// The longest TTL of a waiter that appends its repeated requests by
     /// [`create`](RecordStore::create). Zero if that appends nothing.
     const APPENDS_UP_TO: Duration = Duration::MAX;
 

@@ -67,7 +67,7 @@ impl RedisEngine {
     /// there.
     ///
     /// # Errors
-    /// Config for a wrong URL, permission for user, password and rights, unsupported for servers
+    /// Config for a wrong URL, permission for user, password and privileges, unsupported for servers
     /// that are too old or refuse scripts, otherwise unavailable. There is one attempt. If a
     /// connection is lost later, the engine reconnects in the background.
     ///

@@ -1,4 +1,4 @@
-//! The files of a lock database: paths, access rights, and a check that they were not replaced.
+//! The files of a lock database: paths, access permissions, and a check that they were not replaced.
 
 use super::config::Config;
 use crate::error::{Error, ErrorKind};

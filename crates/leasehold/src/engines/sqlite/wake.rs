@@ -54,7 +54,7 @@ impl Post {
         Ok(post)
     }
 
-    /// Sends a message to a client of another process. A lost message costs its waiter one beat.
+    /// Sends a message to a client of another process. A lost message costs its waiter one heartbeat.
     pub(super) fn send(&self, push: Push) {
         let client = push.claim().client();
         match self.out.send_to(encode(push).as_bytes(), self.address(client)) {
@@ -78,7 +78,7 @@ impl Post {
         let socket = socket.map_err(|error| io_error(error, &address))?;
         // The mode of the directory decides which users can send. So a client that runs as root
         // gets messages from the owner of the database. If this call fails, waiters poll once per
-        // beat.
+        // heartbeat.
         fs::set_permissions(&address, Permissions::from_mode(0o666)).ok();
         let (stop, stopped) = oneshot::channel();
         world.spawn(receive(socket, stopped, events));

@@ -91,7 +91,7 @@ struct Links {
     events: EventSender,
     /// The claims of this client that have not ended.
     claims: BTreeSet<ClaimId>,
-    /// `None` while it is being replaced, or if that failed. Then waiters poll once per beat.
+    /// `None` while it is being replaced, or if that failed. Then waiters poll once per heartbeat.
     post: Option<(Post, Mailbox)>,
     look_at: Instant,
 }
@@ -232,7 +232,7 @@ impl Links {
             self.claims.insert(claim);
         }
         if store.take_replaced() || self.is_cut_off() {
-            // Without a socket, beats do the waking.
+            // Without a socket, heartbeats do the waking.
             self.connect(store).ok();
             self.claims.iter().for_each(|claim| self.events.send(Event::AskAgain(*claim)));
         }

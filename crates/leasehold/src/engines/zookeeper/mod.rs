@@ -36,8 +36,8 @@ use std::time::Duration;
 /// Connects to the servers at `url`: `zookeeper://[user:password@]host[:port][,host…][/path]`.
 ///
 /// # Errors
-/// Config for what the URL says, permission for user, password and rights, else unavailable. There
-/// is one attempt; later losses are mended in the background.
+/// Config for what the URL says, permission for user, password and privileges, else unavailable. There
+/// is one attempt; later losses are fixed in the background.
 ///
 /// # Cancel safety
 /// If the future is dropped, nothing stays behind.

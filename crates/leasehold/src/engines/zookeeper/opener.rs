@@ -32,7 +32,7 @@ const MOST_LOGINS: usize = 8;
 /// A session, and what the requests in it need.
 pub(super) struct Connection {
     pub(super) session: Session,
-    /// The rights to new nodes.
+    /// The permissions to new nodes.
     pub(super) rights: Message,
     pub(super) clock: Clock,
     /// `None` for a read-only client.
@@ -279,7 +279,7 @@ impl ZookeeperOpener {
             self.root.match_indices('/').skip(1).map(|(end, _)| end).chain([self.root.len()]);
         for end in ends {
             match session.create(&self.root[..end], "", (rights, 0)).await {
-                // A user may lack the right to create a node that is there.
+                // A user may lack the permission to create a node that is there.
                 Ok(_) | Err(ZooKeeperError::Refused(code::NODE_EXISTS)) => {}
                 Err(ZooKeeperError::Refused(code::NO_AUTH)) if end < self.root.len() => {}
                 Err(error) => return Err(error),

@@ -296,7 +296,7 @@ pub(super) fn explain(failure: ZooKeeperError) -> Error {
     match failure {
         ZooKeeperError::Lost => Error::unavailable("the connection was lost").maybe_done(),
         ZooKeeperError::Refused(code::NO_AUTH) => Error::permission(
-            "the user lacks the rights cdrw on the node leasehold, or its password is wrong",
+            "the user lacks the permissions cdrw on the node leasehold, or its password is wrong",
         ),
         ZooKeeperError::Refused(code::AUTH_FAILED) => {
             Error::permission("the server refuses this user or password")

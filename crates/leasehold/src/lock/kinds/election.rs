@@ -56,8 +56,8 @@ impl Election {
         Election { lock: lock.local_queue(false), resigned: Arc::default() }
     }
 
-    /// Sets options of the lock behind it: `election.with(|lock| lock.ttl(ttl))`. After a crash of
-    /// the leader, the next one leads after one ttl.
+    /// Sets options of the lock behind it: `election.with(|lock| lock.ttl(TTL))`. After a crash of
+    /// the leader, the next one leads after one TTL.
     pub fn with(self, change: impl FnOnce(Lock) -> Lock) -> Election {
         Election { lock: change(self.lock).local_queue(false), ..self }
     }
@@ -179,7 +179,7 @@ fn is_news(before: Option<&ClaimInfo>, now: Option<&ClaimInfo>) -> bool {
         || (now.token.is_some() && before.token.is_none())
 }
 
-/// The claim that leads, unless its lead was taken away or is over.
+/// The claim that leads, unless its leadership was revoked or is over.
 fn leader_of(seen: &Inspection) -> Option<&ClaimInfo> {
     let is_over = |state: ClaimState| matches!(state, ClaimState::Cooldown | ClaimState::Revoked);
     seen.holders.iter().find(|holder| !is_over(holder.state))

@@ -117,13 +117,13 @@ impl Lock {
         self.with(|order| order.policy.ttl = ttl)
     }
 
-    /// Whether a hold is renewed in the background, at a third of the ttl; default
+    /// Whether a hold is renewed in the background, at a third of the TTL; default
     /// [`Renewal::Auto`].
     pub fn renew(self, renew: Renewal) -> Lock {
         self.with(|order| order.policy.renew = renew)
     }
 
-    /// No renewal is sent later than this after the grant; the lease in force then runs out by
+    /// No renewal is sent later than this after the grant; the lease in force then expires by
     /// itself. Default: no limit.
     pub fn max_hold(self, max_hold: Duration) -> Lock {
         self.with(|order| order.policy.max_hold = Some(max_hold))
@@ -168,8 +168,8 @@ impl Lock {
         })
     }
 
-    /// True if an acquire returns only once the full ttl is in force. A waiter's grant starts with
-    /// the time left of its place in the queue (up to three quarters of the ttl, 6 s at most) and
+    /// True if an acquire returns only once the full TTL is in force. A waiter's grant starts with
+    /// the time left of its place in the queue (up to three quarters of the TTL, 6 s at most) and
     /// is renewed at once. Default: false.
     pub fn full_ttl(self, full_ttl: bool) -> Lock {
         self.with(|order| order.full_ttl = full_ttl)
@@ -212,7 +212,7 @@ impl Lock {
     /// than there are, or a name in other use,
     /// [`ErrorKind::Permission`](crate::ErrorKind::Permission),
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store did not answer within
-    /// one beat (a quarter of the ttl, 2 s at most; 10 s in a bucket and in Kubernetes).
+    /// one heartbeat (a quarter of the TTL, 2 s at most; 10 s in object storage and Kubernetes).
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the claim and leaves nothing behind.
@@ -223,7 +223,7 @@ impl Lock {
     /// Acquires the lock. Waits in the queue without a limit, also while the store is down.
     ///
     /// # Errors
-    /// Only errors that waiting cannot mend: [`ErrorKind::Config`](crate::ErrorKind::Config),
+    /// Only errors that waiting cannot fix: [`ErrorKind::Config`](crate::ErrorKind::Config),
     /// [`ErrorKind::Permission`](crate::ErrorKind::Permission),
     /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported); and
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) once the client was shut down.

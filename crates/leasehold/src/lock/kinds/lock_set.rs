@@ -80,7 +80,7 @@ impl LockSet {
         Ok(LockSet { locks })
     }
 
-    /// Sets options of each lock: `set.with(|lock| lock.ttl(ttl))`.
+    /// Sets options of each lock: `set.with(|lock| lock.ttl(TTL))`.
     pub fn with(self, change: impl FnMut(Lock) -> Lock) -> LockSet {
         LockSet { locks: self.locks.into_iter().map(change).collect() }
     }

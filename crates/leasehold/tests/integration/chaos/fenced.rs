@@ -1,4 +1,4 @@
-//! A counter that stays exact though fail-overs lose locks.
+//! A counter that stays exact though failovers lose locks.
 //!
 //! Two may hold at once for a moment. The counter refuses writes with an old token.
 

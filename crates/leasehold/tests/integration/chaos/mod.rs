@@ -1,7 +1,7 @@
 //! Eight processes increment a counter under a lock while its servers fail.
 //!
 //! Servers are killed, frozen, restarted empty and cut off. The counter has no other protection,
-//! except where a fail-over can lose locks: see `fenced`.
+//! except where a failover can lose locks: see `fenced`.
 #![cfg(all(feature = "redis", feature = "postgres"))]
 
 mod fenced;
@@ -127,7 +127,7 @@ fn stay_quiet(lasts: Duration, processes: usize) -> Quiet {
     (begun..clock::now(), processes)
 }
 
-/// Redis with a database as its fall-back; an access lease lasts 4 s, not a minute.
+/// Redis with a database as its fallback; an access lease lasts 4 s, not a minute.
 #[test]
 fn a_counter_stays_exact_while_locks_fall_back_to_a_database_and_return() {
     let (mut redis, database) = (RedisServer::start(), PostgresServer::start());
@@ -231,7 +231,7 @@ fn worker() {
     runtime.block_on(async {
         let client = fallback.iter().fold(Client::builder(), |client, url| client.fallback(*url));
         let client = client.connect(url).await.unwrap();
-        // Fail-overs lose locks, so the counter needs a fence.
+        // Failovers lose locks, so the counter needs a fence.
         if url.starts_with("redis+") {
             count_fenced(&client, Path::new(counter), end).await;
         } else {

@@ -31,7 +31,7 @@ pub struct Workers {
 }
 
 impl Workers {
-    /// Starts them with the URL of each, and that of its fall-back behind a space.
+    /// Starts them with the URL of each, and that of its fallback behind a space.
     pub fn start(lasts: Duration, url: impl Fn(usize) -> String) -> Workers {
         let directory = tempfile::tempdir().unwrap();
         let counter = directory.path().join("counter");

@@ -119,7 +119,7 @@ impl Site {
         Process::start(&mut self.command(&format!("{job} {argument}")))
     }
 
-    /// The same without special rights, also if this process runs as root.
+    /// The same without special permissions, also if this process runs as root.
     pub fn spawn_unprivileged(&self, job: &str) -> Process {
         let mut command = self.command(job);
         if is_root() {

@@ -1,4 +1,4 @@
-//! Two private stores in this process's memory, one of them as the fall-back of the other.
+//! Two private stores in this process's memory, one of them as the fallback of the other.
 
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// A fresh pair of stores.
 pub fn open() -> impl Store {
     Fixture {
-        name: format!("fall-back {:x}", World::unique()),
+        name: format!("fallback {:x}", World::unique()),
         world: World::with_thread("fallback").unwrap(),
     }
 }

@@ -9,7 +9,7 @@ pub use leasehold_testkit::postgres::PostgresServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// The statements by which an administrator creates a user, with the rights from the documentation.
+/// The statements by which an administrator creates a user, with the permissions from the documentation.
 fn statements(schema: &str) -> String {
     let rights = include_str!("../../../../../docs/stores/postgres.md")
         .split("```sql\n")

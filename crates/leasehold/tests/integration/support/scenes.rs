@@ -121,7 +121,7 @@ async fn hold_again_and_again(
     grants
 }
 
-/// A server is frozen: callers keep their time limits, the guard reports its loss in time, and
+/// A server is frozen: callers keep their timeouts, the guard reports its loss in time, and
 /// locks go on after the thaw.
 pub async fn freeze(url: &str, signal: impl Fn(Signal)) {
     let client = Client::connect(url).await.unwrap();
@@ -132,7 +132,7 @@ pub async fn freeze(url: &str, signal: impl Fn(Signal)) {
     let begun = Instant::now();
     let refused = client.mutex("b").unwrap().acquire_timeout(Duration::from_millis(500)).await;
     assert!(refused.is_err() || refused.unwrap().is_none());
-    assert!(begun.elapsed() < Duration::from_secs(1), "the caller's time limit holds");
+    assert!(begun.elapsed() < Duration::from_secs(1), "the caller's timeout holds");
     tokio::time::sleep(TTL).await;
     assert_eq!(guard.state(), GuardState::Lost);
     signal(Signal::CONT);
@@ -231,7 +231,7 @@ pub async fn be_late(through_proxy: &str, proxy: &Proxy) {
     let guard = client.mutex("a").unwrap().ttl(TTL * 2).acquire().await.unwrap();
     // It has the other connection, so the next name shares that of the first.
     let _other = client.mutex("b").unwrap().ttl(TTL * 20).acquire().await.unwrap();
-    // A request with a ttl of 400 ms is late after 100 ms.
+    // A request with a TTL of 400 ms is late after 100 ms.
     proxy.delay(Duration::from_millis(80));
     let begun = Instant::now();
     while begun.elapsed() < TTL * 3 {

@@ -62,7 +62,7 @@ pub(super) struct Sql {
     schema: String,
     /// Creates the tables in it.
     tables: String,
-    /// Gives the user the rights that it needs, on one line.
+    /// Gives the user the permissions that it needs, on one line.
     pub(super) grants: String,
     /// The same for a read-only client.
     pub(super) read_grants: String,

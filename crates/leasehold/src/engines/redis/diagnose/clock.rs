@@ -16,7 +16,7 @@ use std::time::Duration;
 /// million.
 const DRIFT_PPM: i128 = 10_000;
 
-/// How far the clock of a replica may be off, in µs: a holder with a ttl of 10 s ends so much before
+/// How far the clock of a replica may be off, in µs: a holder with a TTL of 10 s ends so much before
 /// its lease.
 const REPLICA_APART_US: i128 = 100_000;
 
@@ -127,7 +127,7 @@ pub(super) async fn replicas(server: &Server, own: &ClockReading) -> Option<Find
         "if it takes over, the leases of dead holders end that much later, and tokens may fall if it lacks the last grants"
     } else {
         "the end of a lease travels as a time of day. If this replica takes over, leases end that much earlier, and a second client \
-         may hold before the first is told"
+         may hold before the first is notified"
     };
     let remedy =
         "timedatectl timesync-status || chronyc tracking    # on both hosts: which one is wrong?";
@@ -206,7 +206,7 @@ pub(super) fn counter(
     let misused = |seen: String| {
         Finding::danger(id, "the token counter's key is in use by something else", seen)
             .means("locks do not work: no token can be given, so no client can connect")
-            .remedy(server.command(["DEL", key]) + "    # once whoever wrote it is stopped")
+            .remedy(server.command(["DEL", key]) + "    # once the client that wrote it is stopped")
     };
     let counter = match value {
         Reply::Error(code, _) if code == "WRONGTYPE" => {
@@ -234,7 +234,7 @@ pub(super) fn counter(
     if number(left).is_some_and(|left| left >= 0) {
         return Some(
             Finding::warning(id, "the token counter has an expiry", seen)
-                .means("tokens rest on the server's clock alone once it has ended; the next client that connects mends that")
+                .means("tokens rest on the server's clock alone once it has ended; the next client that connects fixes that")
                 .remedy(server.command(["PERSIST", key])),
         );
     }

@@ -112,7 +112,7 @@ async fn search(server: &Server) -> Result<Option<Found>, Error> {
 async fn look(server: &Server, found: &mut Found, keys: &[Reply]) -> Result<bool, Error> {
     let prefix = server.space().prefix().as_bytes();
     // Our other keys contain U+0001, after this prefix or after the prefix of clients with a
-    // fall-back. `leasehold doctor` may run several times at once.
+    // fallback. `leasehold doctor` may run several times at once.
     let is_lock = |name: &[u8]| {
         !name.is_empty() && !name.contains(&1) && !name.starts_with(b"leasehold-doctor:")
     };

@@ -46,7 +46,7 @@ pub(super) async fn latency(server: &Server) -> Result<Finding, Error> {
     }
     let (trips, cycles) = (trips.sorted(), cycles.sorted());
     let all = |spans: &[Duration]| match spans {
-        [] => "not measured, for want of rights".to_owned(),
+        [] => "not measured, for lack of permissions".to_owned(),
         _ => format!(
             "p50 {:?}, p99 {:?}, longest {:?} of {}",
             part(spans, 50),
@@ -62,7 +62,7 @@ pub(super) async fn latency(server: &Server) -> Result<Finding, Error> {
     }
     Ok(Finding::warning(id, "the server answers slowly", seen)
         .means(format!(
-            "locks stay safe; but a lease is renewed in good time only if its ttl is long beside this: {:?} at least. Every claim and \
+            "locks stay safe; but a lease is renewed in good time only if its TTL is long beside this: {:?} at least. Every claim and \
              every hand-off takes as long",
             slow * 12
         ))
@@ -166,7 +166,7 @@ fn buffer(server: &Server) -> Option<Finding> {
     }
     Some(
         Finding::warning(id, "subscribers have little room for pushes", seen)
-            .means("locks stay safe; but a client that is told of many grants at once is cut off: it has to connect and ask again")
+            .means("locks stay safe; but a client that is notified of many grants at once is cut off: it has to connect and ask again")
             .remedy(server.set("client-output-buffer-limit", "pubsub 33554432 8388608 60")),
     )
 }
@@ -178,7 +178,7 @@ fn buffer(server: &Server) -> Option<Finding> {
 /// The server is gone.
 pub(super) async fn push(server: &Server) -> Result<(Finding, [Reply; 2]), Error> {
     let id = "redis.push";
-    let slower = "locks stay safe; but waiters find their grants by asking, which takes up to a quarter of the ttl, 2 s at most";
+    let slower = "locks stay safe; but waiters find their grants by asking, which takes up to a quarter of the TTL, 2 s at most";
     let (sender, mut messages) = mpsc::unbounded_channel();
     let on_push = Arc::new(move |push: PushInfo| {
         if push.kind == PushKind::Message {

@@ -115,7 +115,7 @@ fn replicas(server: &Server) -> Option<Finding> {
     let id = "redis.replicas";
     let count = server.info_number("connected_slaves")?;
     if count == 0 {
-        return Some(Finding::ok(id, "no fail-over can lose a grant", "no replica"));
+        return Some(Finding::ok(id, "no failover can lose a grant", "no replica"));
     }
     let known: Vec<&str> = (0..count).filter_map(|at| server.info(&format!("slave{at}"))).collect();
     let shown: Vec<String> = known
@@ -131,14 +131,14 @@ fn replicas(server: &Server) -> Option<Finding> {
             Finding::warning(id, "a replica does not follow", seen)
                 .means(
                     "if it takes over, all grants since it last followed are lost: two may hold the lock until the old holders' next \
-                     renewals, and tokens may fall if its clock is behind. Without a fail-over nothing is lost",
+                     renewals, and tokens may fall if its clock is behind. Without a failover nothing is lost",
                 )
                 .remedy(text::command_line(["redis-cli", "-h", of("ip"), "-p", of("port"), "INFO", "replication"])),
         );
     }
-    Some(Finding::note(id, "a fail-over can lose a grant", seen).means(
+    Some(Finding::note(id, "a failover can lose a grant", seen).means(
         "replicas follow later. If one takes over that lacks a grant, two may hold the lock until the old holder's next renewal, and \
-             tokens may fall if its clock is behind; a resource that compares claim ids too stays safe. Without a fail-over nothing is lost",
+             tokens may fall if its clock is behind; a resource that compares claim ids too stays safe. Without a failover nothing is lost",
     ))
 }
 
@@ -158,7 +158,7 @@ fn replicas_field<'s>(said: &'s str, name: &str) -> Option<&'s str> {
 }
 
 /// Returns true for a replica without all data, or one that has been silent for longer than a
-/// fail-over takes.
+/// failover takes.
 fn is_behind(said: &str) -> bool {
     let lag = replicas_field(said, "lag").and_then(|lag| lag.parse::<u64>().ok()).unwrap_or(0);
     replicas_field(said, "state").is_some_and(|state| state != "online") || lag > LAG_MAX

@@ -1,4 +1,4 @@
-//! The rights of our user: tries each command, key and channel in a form that changes nothing.
+//! The permissions of our user: tries each command, key and channel in a form that changes nothing.
 
 use super::server::{Denial, LIFE_MS, Server, escaped, words};
 use crate::error::Error;
@@ -70,7 +70,7 @@ const COMMANDS: [Trial; 35] = [
 /// How many commands of [`COMMANDS`] are tried in another way.
 const ELSEWHERE: usize = 3;
 
-/// The commands that a user needs the right to.
+/// The commands that a user needs the permission to.
 pub fn commands() -> impl Iterator<Item = &'static str> {
     COMMANDS.into_iter().map(|(name, ..)| name)
 }
@@ -168,7 +168,7 @@ async fn try_keys(server: &Server, refused: &mut Refusals) -> Result<(), Error> 
     Ok(())
 }
 
-/// Reports the missing rights, and the commands that grant them.
+/// Reports the missing permissions, and the commands that grant them.
 pub(super) fn checks(server: &Server, refused: &Refusals) -> Vec<Finding> {
     let missing = |wanted: Purpose| {
         let needs_scripts = !refused.has_scripts();
@@ -197,7 +197,7 @@ pub(super) fn checks(server: &Server, refused: &Refusals) -> Vec<Finding> {
     .collect()
 }
 
-/// What does not work without the rights for a purpose.
+/// What does not work without the permissions for a purpose.
 fn consequence(purpose: Purpose) -> (&'static str, Severity, &'static str) {
     match purpose {
         Locks => (
@@ -208,7 +208,7 @@ fn consequence(purpose: Purpose) -> (&'static str, Severity, &'static str) {
         Waiting => (
             "redis.rights.waiting",
             Severity::Warning,
-            "locks stay safe; but waiters find their grants by asking, which takes up to a quarter of the ttl, 2 s at most",
+            "locks stay safe; but waiters find their grants by asking, which takes up to a quarter of the TTL, 2 s at most",
         ),
         Looking => (
             "redis.rights.looking",
@@ -229,7 +229,7 @@ fn right(server: &Server, purpose: Purpose, missing: Vec<(&'static str, Denial)>
     if missing.is_empty() {
         return Finding::ok(
             id,
-            "no right is missing",
+            "no permission is missing",
             format!("tried as the user {}, all commands are allowed", server.user),
         );
     }
@@ -258,8 +258,10 @@ fn right(server: &Server, purpose: Purpose, missing: Vec<(&'static str, Denial)>
         ));
     }
     let title = match (forbidden.is_empty(), missing.len()) {
-        (false, 1) => format!("the user {} lacks the right to {}", server.user, missing[0].0),
-        (false, count) => format!("the user {} lacks the right to {count} commands", server.user),
+        (false, 1) => format!("the user {} has no permission for {}", server.user, missing[0].0),
+        (false, count) => {
+            format!("the user {} has no permission for {count} commands", server.user)
+        }
         (true, _) => format!("the server does not know {}", unknown.join(", ")),
     };
     Finding::found(id, severity, title, seen.join("; ")).means(means).remedy(remedy.join("\n"))
@@ -278,7 +280,7 @@ fn keys(server: &Server, refused: &Refusals) -> Finding {
     let keys: Vec<String> = refused.keys.iter().map(|key| key.replace('\u{1}', "\\x01")).collect();
     Finding::danger(
         id,
-        format!("the user {} lacks the right to the keys {pattern}", server.user),
+        format!("the user {} has no permission for the keys {pattern}", server.user),
         format!("refused: {}", keys.join(", ")),
     )
     .means("locks do not work, or those of some names only: each lock needs its own key, its queue, and the counter of tokens")
@@ -291,9 +293,9 @@ fn channels(server: &Server, refused: &Refusals) -> Finding {
     if !refused.channels {
         return Finding::ok(id, "all channels may be used", format!("a channel behind {pattern}"));
     }
-    let title = format!("the user {} lacks the right to the channels {pattern}", server.user);
+    let title = format!("the user {} has no permission for the channels {pattern}", server.user);
     Finding::warning(id, title, "SUBSCRIBE or PUBLISH is refused on a channel of our own")
-        .means("locks stay safe; but waiters find their grants by asking, which takes up to a quarter of the ttl, 2 s at most")
+        .means("locks stay safe; but waiters find their grants by asking, which takes up to a quarter of the TTL, 2 s at most")
         .remedy(grant(server, [pattern]))
 }
 
@@ -310,7 +312,7 @@ fn untried(server: &Server, refused: &Refusals) -> Option<Finding> {
         )
         .means("nothing by itself; once writing works, these may turn out to be missing too")
         .remedy(format!(
-            "# once {} is mended, again: {}",
+            "# once {} is fixed, again: {}",
             if server.info("role") == Some("slave") { "the URL" } else { "SET" },
             text::leasehold(&server.url, "doctor", [""; 0])
         )),

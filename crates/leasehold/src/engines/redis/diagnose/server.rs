@@ -18,7 +18,7 @@ use std::time::Duration;
 /// How long a reply may take.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The ttl of our own keys, in case this process is killed before it removes them.
+/// The TTL of our own keys, in case this process is killed before it removes them.
 pub(super) const LIFE_MS: u64 = 30_000;
 
 /// The settings that `CONFIG GET` reads.
@@ -142,7 +142,7 @@ impl Server {
         }
         match self.request(words(["SELECT", &database.to_string()])).await? {
             Reply::Error(code, _) if code == "NOPERM" => Err(Error::permission(format!(
-                "the user lacks the right to the command SELECT: ACL SETUSER {} +select",
+                "the user has no permission for the command SELECT: ACL SETUSER {} +select",
                 self.user
             ))),
             Reply::Error(code, _) if code == "ERR" => {
@@ -263,7 +263,7 @@ impl Server {
         }
     }
 
-    /// Returns a command line that sends these words to this server. Its user needs more rights
+    /// Returns a command line that sends these words to this server. Its user needs more permissions
     /// than we have.
     pub(super) fn command<S: AsRef<str>>(&self, words: impl IntoIterator<Item = S>) -> String {
         let place = match &self.target.address {
@@ -301,7 +301,7 @@ impl Server {
         let lock = self.keys().lock;
         let Ok(reply) = self.request(words(["DEL", lock.as_str()])).await else { return };
         if Denial::of(&reply).is_some() {
-            // Without the right to delete, the key can be made to expire at once.
+            // Without the permission to delete, the key can be made to expire at once.
             let _ = self.request(words(["SET", lock.as_str(), "", "XX", "PX", "1"])).await;
         }
     }

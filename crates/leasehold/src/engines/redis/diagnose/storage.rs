@@ -30,7 +30,7 @@ fn eviction(server: &Server) -> Option<Finding> {
         return Some(Finding::ok(id, "no key is evicted", seen));
     }
     let whose = if policy.starts_with("volatile") {
-        "every lock has a ttl, which is what this policy evicts"
+        "every lock has a TTL, which is what this policy evicts"
     } else {
         "any key may go"
     };
@@ -42,8 +42,8 @@ fn eviction(server: &Server) -> Option<Finding> {
         )
     } else {
         Finding::danger(id, "the server may evict locks", seen).means(format!(
-            "two may hold the lock after an eviction, {whose}: another is granted, and the holder is told at its next renewal, up to a \
-             third of its ttl later. Tokens rise as far as the server's clock does not go back"
+            "two may hold the lock after an eviction, {whose}: another is granted, and the holder is notified at its next renewal, up to a \
+             third of its TTL later. Tokens rise as far as the server's clock does not go back"
         ))
     };
     Some(check.remedy(server.set("maxmemory-policy", "noeviction")))
@@ -89,7 +89,7 @@ fn persistence(server: &Server) -> Option<Finding> {
         return Some(Finding::ok(id, "grants are written to a log", "appendonly yes"));
     }
     let forgets = "two may hold the lock after a restart: others are granted, and old holders are told at their next renewal, up to a third of \
-                   their ttl later. Tokens rise as far as the server's clock does not go back";
+                   their TTL later. Tokens rise as far as the server's clock does not go back";
     let check = match server.config("save") {
         Some("") => Finding::danger(
             id,
@@ -121,7 +121,7 @@ fn fsync(server: &Server) -> Option<Finding> {
     let often = server.config("appendfsync")?;
     let seen = format!("appendfsync {often}");
     let check = match often {
-        "always" => return Some(Finding::ok(id, "a grant is on disk before it is told", seen)),
+        "always" => return Some(Finding::ok(id, "a grant is on disk before it is reported", seen)),
         "everysec" => Finding::note(id, "a crash may forget the last two seconds of grants", seen)
             .means("two may hold the lock after a crash of the server, if it was granted in the two seconds before, until the next renewal"),
         _ => Finding::warning(id, "a crash of the host may forget the last half minute of grants", seen)

@@ -36,11 +36,11 @@ pub(super) async fn sentinel(
                 "the sentinel names another server",
                 format!("{place} names {named}, and most name {most}"),
             )
-            .means("a fail-over is under way, or this sentinel was cut off; locks follow the others"),
+            .means("a failover is under way, or this sentinel was cut off; locks follow the others"),
             Ok(None) => Finding::warning(id, "the sentinel does not know the primary", place)
-                .means("it takes no part in a fail-over; if half of the sentinels do not know it, no client can connect"),
+                .means("it takes no part in a failover; if half of the sentinels do not know it, no client can connect"),
             Err(error) => Finding::warning(id, "a sentinel does not answer", error.to_string())
-                .means("if half of them do not answer, no client can connect, and no fail-over happens"),
+                .means("if half of them do not answer, no client can connect, and no failover happens"),
         });
     }
     findings.extend(

@@ -145,7 +145,7 @@ pub(crate) async fn read_lock(
 }
 
 /// Builds the reply of `inspect.lua` from commands of the ACL category `@read`. They are not atomic,
-/// and without the right to `TIME`, this host's clock stands for the server's.
+/// and without the permission to `TIME`, this host's clock stands for the server's.
 async fn read_without_script(
     locks: &Locks,
     by: &Arc<Connection>,

@@ -68,7 +68,7 @@ enum Step {
     Write(Membership),
     /// It does not vote for so long.
     Wait(Duration),
-    /// It cannot vote: this must be mended.
+    /// It cannot vote: this must be fixed.
     Refuse(String),
     /// It is not known yet whether it votes.
     Unknown,
@@ -87,7 +87,7 @@ pub(super) async fn keep(quorum: Weak<Quorum>) {
 /// Connects, and waits until it is known whether enough servers vote.
 ///
 /// # Errors
-/// What must be mended at any server; unavailable if no majority votes.
+/// What must be fixed at any server; unavailable if no majority votes.
 pub(super) fn until_ready(
     quorum: &Arc<Quorum>,
 ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
@@ -325,7 +325,7 @@ async fn read(member: &Member, deadline: Instant) -> Result<Reading, Error> {
     }
     let Some(run) = by.run() else {
         return Err(Error::permission(format!(
-            "{place} does not tell its run_id: the user needs the right to INFO"
+            "{place} does not tell its run_id: the user needs permission for INFO"
         )));
     };
     let record = match record {

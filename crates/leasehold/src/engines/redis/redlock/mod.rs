@@ -237,7 +237,7 @@ impl Quorum {
             let max_ttl = self.max_ttl;
             return Err(Error::config(format!(
                 "a lease of {lease:?} is longer than {max_ttl:?}, for which a server that lost its data does not vote: set ?max_ttl= \
-                 in the URL of all clients, or a shorter ttl"
+                 in the URL of all clients, or a shorter TTL"
             )));
         }
         Ok(())

@@ -25,7 +25,7 @@ const GRACE: Duration = Duration::from_secs(1);
 /// How long an answer may be on its way.
 const LONGEST_WAY: Duration = Duration::from_millis(200);
 
-/// The shortest ttl if the server writes to its disk once a second. Each renewal waits for that, which
+/// The shortest TTL if the server writes to its disk once a second. Each renewal waits for that, which
 /// takes up to 2 s if the client has several such locks.
 const SHORTEST_EVERYSEC: Duration = Duration::from_secs(9);
 
@@ -247,7 +247,7 @@ fn still_holds(answer: Reply, space: &Space) -> Result<(), Error> {
     }
 }
 
-/// Checks by the server's setting whether its disk can have a lock in time. Without the right to
+/// Checks by the server's setting whether its disk can have a lock in time. Without the permission to
 /// read it, a wait that was in vain shows.
 fn disk_in_time(setting: &Reply, ttl: Duration) -> Result<(), Error> {
     let Reply::List(pair) = setting else { return Ok(()) };
@@ -257,7 +257,7 @@ fn disk_in_time(setting: &Reply, ttl: Duration) -> Result<(), Error> {
         )),
         Some(Reply::Bytes(policy)) if policy == b"everysec" && ttl < SHORTEST_EVERYSEC => {
             Err(Error::config(format!(
-                "the server writes to its disk once a second, so a lock on the disk needs a ttl of at least {SHORTEST_EVERYSEC:?}: take a \
+                "the server writes to its disk once a second, so a lock on the disk needs a TTL of at least {SHORTEST_EVERYSEC:?}: take a \
                  longer one, or set appendfsync always"
             )))
         }

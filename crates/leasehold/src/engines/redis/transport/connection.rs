@@ -278,7 +278,7 @@ impl Connection {
         now.since(lock(&self.0.last_reads).1) >= span
     }
 
-    /// The deadline of a lock with a short ttl can be shorter than a round trip, and all locks
+    /// The deadline of a lock with a short TTL can be shorter than a round trip, and all locks
     /// share this connection.
     fn tolerance(&self) -> Duration {
         Duration::from_micros(self.0.tolerance_us.load(Ordering::Relaxed))

@@ -114,7 +114,7 @@ impl CommandError {
     pub(crate) fn at_connect(self, target: &Target) -> Error {
         let place = format!("{:?}", target.address);
         match self {
-            // Only the TLS handshake finds data invalid here. Waiting does not mend a certificate.
+            // Only the TLS handshake finds data invalid here. Waiting does not fix a certificate.
             #[cfg(feature = "tls")]
             CommandError::Unopened(cause) if cause.kind() == io::ErrorKind::InvalidData => {
                 crate::net::tls::refused(
@@ -218,10 +218,12 @@ fn forbidden(detail: &str, what: &'static str, space: &Space) -> Error {
     let prefix = space.prefix();
     let detail = detail.to_ascii_lowercase();
     if detail.contains("channel") {
-        return Error::permission(format!("the user lacks the right to the channels &{prefix}*"));
+        return Error::permission(format!(
+            "the user has no permission for the channels &{prefix}*"
+        ));
     }
     if detail.contains("access") && detail.contains("key") {
-        return Error::permission(format!("the user lacks the right to the keys ~{prefix}*"));
+        return Error::permission(format!("the user has no permission for the keys ~{prefix}*"));
     }
     if let Some(script) = script(what)
         && detail.contains("executing the script")
@@ -229,12 +231,12 @@ fn forbidden(detail: &str, what: &'static str, space: &Space) -> Error {
         // The server does not name the missing command.
         let used = commands_of(script).join(", ");
         return Error::permission(format!(
-            "the user lacks the right to one of the commands {used}"
+            "the user has no permission for one of the commands {used}"
         ));
     }
     let refused =
         detail.split('\'').nth(1).map_or_else(|| command(what).to_owned(), str::to_ascii_uppercase);
-    Error::permission(format!("the user lacks the right to the command {refused}"))
+    Error::permission(format!("the user has no permission for the command {refused}"))
 }
 
 fn script(what: &str) -> Option<&'static Script> {
@@ -332,13 +334,13 @@ mod tests {
         let missing = told("NOPERM", "this user has no permissions to run the 'set' command");
         assert_eq!(
             missing,
-            (ErrorKind::Permission, "the user lacks the right to the command SET".to_owned())
+            (ErrorKind::Permission, "the user has no permission for the command SET".to_owned())
         );
         let missing = told(
             "NOPERM",
             "this user has no permissions to access one of the keys used as arguments",
         );
-        assert_eq!(missing.1, "the user lacks the right to the keys ~p:*");
+        assert_eq!(missing.1, "the user has no permission for the keys ~p:*");
         let detail =
             "The user executing the script can't run this command or subcommand script: 1f"
                 .to_owned();
@@ -346,7 +348,7 @@ mod tests {
             .into_error(&space);
         assert_eq!(
             inside.to_string(),
-            "the user lacks the right to one of the commands GET, INCRBY, PERSIST, SET, TIME"
+            "the user has no permission for one of the commands GET, INCRBY, PERSIST, SET, TIME"
         );
         let unknown = told("ERR", "unknown command 'EVALSHA', with args beginning with: ");
         assert_eq!(

@@ -30,14 +30,14 @@ pub(crate) struct Handshake {
 /// The oldest server that has every command of the scripts.
 const OLDEST: (u32, u32) = (6, 2);
 
-/// Errors that another protocol would not mend.
+/// Errors that another protocol would not fix.
 const MENDED_BY_NO_PROTOCOL: [&str; 5] = ["DENIED", "LOADING", "MASTERDOWN", "NOAUTH", "WRONGPASS"];
 
 /// Connects to the first address of the target that takes locks, and shakes hands. The connection
 /// lives on the current runtime. Messages of this client arrive on it if there is a subscriber.
 ///
 /// # Errors
-/// Config, permission and unsupported, where waiting cannot mend it; else unavailable.
+/// Config, permission and unsupported, where waiting cannot fix it; else unavailable.
 pub(crate) async fn open(
     target: &Target,
     watch: &Arc<DeadlineWatch>,
@@ -175,7 +175,7 @@ impl Hands<'_> {
         requests.push(command(&["COMMAND", "INFO", "DELIFEQ", "DELEX"]));
         requests.push(command(&["SELECT", &self.target.db.to_string()]));
         let mut answers = self.ask(&requests).await?;
-        // Without the right to INFO or to load scripts, each script is sent whole once.
+        // Without the permission to INFO or to load scripts, each script is sent whole once.
         let selected = answers.pop().unwrap_or(Reply::Nil);
         if matches!(selected, Reply::Error(..)) && self.target.db != 0 {
             return Err(self.no_database(selected));

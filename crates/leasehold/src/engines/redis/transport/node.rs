@@ -141,7 +141,7 @@ impl Node {
         })
     }
 
-    /// Makes both connections. Later losses are mended in the background.
+    /// Makes both connections. Later losses are fixed in the background.
     ///
     /// # Errors
     /// The errors of the driver's connection, after one attempt.
@@ -369,7 +369,7 @@ impl Node {
                 .unwrap_or_else(|| Err(late))
                 .map_err(ConnectFailure::Error);
         };
-        // The caller's runtime may have no timers, or be blocked: the time limit is kept here.
+        // The caller's runtime may have no timers, or be blocked: the timeout is kept here.
         let mut task = home.spawn(opening);
         match self.world.until(deadline, &mut task).await {
             Some(Ok(opened)) => opened.map_err(ConnectFailure::Error),

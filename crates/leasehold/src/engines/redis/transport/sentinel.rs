@@ -170,7 +170,7 @@ impl Sentinels {
             told.collect::<Vec<_>>().join("; ")
         );
         match answers.iter().find_map(|(_, answer)| answer.as_ref().err()) {
-            // A wrong password does not mend itself.
+            // A wrong password does not fix itself.
             Some(error) if answers.iter().all(|(_, answer)| answer.is_err()) => {
                 Error::new(error.kind(), text)
             }

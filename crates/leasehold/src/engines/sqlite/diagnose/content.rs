@@ -119,7 +119,7 @@ fn log(path: &Path) -> Finding {
             .means(
                 "what stood in it is lost: if holds were, two may hold the lock until their next renewal, and tokens rest on the wall clock",
             )
-            .remedy(format!("fuser -v {}    # who has it open? It is mended when the next client opens it", quoted(path)));
+            .remedy(format!("fuser -v {}    # who has it open? It is fixed when the next client opens it", quoted(path)));
     }
     Finding::ok(id, "the log and its index belong to the lock database", seen)
 }

@@ -1,4 +1,4 @@
-//! The checks of a lock database's file: its place, its owner, its rights, and the free space.
+//! The checks of a lock database's file: its place, its owner, its permissions, and the free space.
 
 use crate::engines::sqlite::config::Config;
 use crate::engines::sqlite::file;
@@ -278,7 +278,7 @@ fn mode(config: &Config) -> Finding {
     Finding::ok(
         id,
         "nobody else may read or write the files",
-        format!("{} files, none with rights for others", parts.len()),
+        format!("{} files, none accessible to others", parts.len()),
     )
 }
 
