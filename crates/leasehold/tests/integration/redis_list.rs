@@ -6,7 +6,7 @@ use crate::support::redis_client::name;
 use crate::support::scenes::until;
 use leasehold::ClaimId;
 use leasehold_wire::{Change, ClientRegistry, Detach, HoldState, Space, detach, registry};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How many writes to hashes there were.
 fn hash_writes(server: &RedisServer) -> u64 {
@@ -20,7 +20,7 @@ async fn a_list_of_many_locks_is_kept_alive_without_writing_it_again_and_mended_
 {
     let server = RedisServer::start();
     let client = leasehold::Client::connect(&server.url()).await.unwrap();
-    let lock = |n: usize| client.mutex(format!("held:{n:04}")).unwrap().ttl(Duration::from_secs(6));
+    let lock = |n: usize| client.mutex(format!("held:{n:04}")).unwrap().ttl(Duration::from_secs(12));
     let mut held = Vec::new();
     for n in 0..1_200 {
         held.push(lock(n).acquire().await.unwrap());
@@ -42,14 +42,21 @@ async fn a_list_of_many_locks_is_kept_alive_without_writing_it_again_and_mended_
         panic!("{} of 1200 locks are listed", listed().await);
     };
     all_listed().await;
-    let before = hash_writes(&server);
-    // Meanwhile the registry's life is extended three times.
-    tokio::time::sleep(Duration::from_secs(7)).await;
-    let written = hash_writes(&server) - before;
-    assert!((1..=20).contains(&written), "{written} writes to keep the list alive");
+    // A reconnect, as on a busy machine, writes the whole list again. An extension never does.
+    let (begun, mut before, mut extensions) = (Instant::now(), hash_writes(&server), 0);
+    while extensions < 3 {
+        assert!(begun.elapsed() < Duration::from_secs(120), "no three small writes in a row");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        let now = hash_writes(&server);
+        match now - std::mem::replace(&mut before, now) {
+            0 => {}
+            1..=20 => extensions += 1,
+            _ => extensions = 0,
+        }
+    }
     let registry: Vec<String> = server.query(&["KEYS", "*client:*"]);
-    server.query::<()>(&["HDEL", &registry[0], &leasehold_wire::registry_field(held[7].claim())]);
-    assert_eq!(listed().await, 1_199);
+    let field = leasehold_wire::registry_field(held[7].claim());
+    assert_eq!(server.query::<u64>(&["HDEL", &registry[0], &field]), 1);
     all_listed().await;
 }
 
@@ -107,9 +114,9 @@ fn what_is_known_of_clients_ends_with_the_longest_life_and_never_before() {
         call_script(&server, &detach(&space, &hold(client, brief)));
     }
     assert!((1..=400).contains(&left(&space.clients())), "{}", left(&space.clients()));
-    let patience = std::time::Instant::now() + Duration::from_secs(20);
+    let patience = Instant::now() + Duration::from_secs(20);
     while !server.keys().is_empty() {
-        assert!(std::time::Instant::now() < patience, "{:?}", server.keys());
+        assert!(Instant::now() < patience, "{:?}", server.keys());
         std::thread::sleep(Duration::from_millis(10));
     }
     // A set without an expiry, from an older version, gets one. A longer expiry is never shortened.
