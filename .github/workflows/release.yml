@@ -54,6 +54,50 @@ jobs:
       - name: Run all checks as root, since some tests act as other users
         run: sudo --preserve-env env "PATH=$PATH" .ci/run
 
+  # These runners have no Redis, so the store is SQLite.
+  native:
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [windows-2025, macos-15]
+    runs-on: ${{ matrix.system }}
+    defaults:
+      run:
+        shell: bash
+    env:
+      LEASEHOLD_PROGRAM: ${{ github.workspace }}/target/debug/leasehold${{ startsWith(matrix.system, 'windows') && '.exe' || '' }}
+    steps:
+      - run: git config --global core.autocrlf false
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.12"
+      - name: Run the unit tests
+        run: cargo test --locked --lib --bins
+      - run: cargo build --locked --package leasehold-cli
+      - name: Test `run` for its exit code, mutual exclusion, and the end of its command
+        run: |
+          exits() { local code=0; "$LEASEHOLD_PROGRAM" "${@:2}" || code=$?; test "$code" = "$1"; }
+          exits 3 run a -- python -c 'raise SystemExit(3)'
+          exits 0 acquire b --ttl 5m
+          exits 75 run b --wait 0s -- python -c pass
+          exits 70 run c --ttl 3s --no-renew -- python -c 'import time; time.sleep(6); open("late", "w")'
+          sleep 6
+          test ! -e late
+      - name: Run the client conformance suite
+        env:
+          PYTHONPATH: clients/python/src
+        run: python clients/check.py --driver --store sqlite -- python clients/python/tests/driver.py
+      - name: Run the end-to-end tests for Windows
+        if: runner.os == 'Windows'
+        env:
+          LEASEHOLD_WINDOWS_PROGRAM: ${{ env.LEASEHOLD_PROGRAM }}
+        working-directory: clients/windows
+        run: python -m pip install pytest hatchling && python -m pytest
+
+  # Also builds the files for Windows.
   linux:
     runs-on: ubuntu-24.04
     steps:
@@ -62,10 +106,11 @@ jobs:
           persist-credentials: false
       - run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
       - run: cargo xtask dist
-      - name: Collect the files of both processors
+      - name: Collect the files of all platforms
         run: |
           mkdir files
           find target/dist -maxdepth 2 -name '*.tar.gz*' -exec mv {} files ';'
+          find target/dist -maxdepth 2 -name '*.zip*' -exec mv {} files ';'
           find target/dist -maxdepth 2 -name '*.whl*' -exec mv {} files ';'
           cd files
           tar -czf leasehold-image.tar.gz -C ../target/dist image
@@ -127,7 +172,7 @@ jobs:
 
   # Each of these can be run again by itself, if its service was down.
   crates:
-    needs: [test, linux, macos]
+    needs: [test, native, linux, macos]
     if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     environment: release
@@ -150,7 +195,7 @@ jobs:
           CARGO_REGISTRY_TOKEN: ${{ steps.crates-io.outputs.token }}
 
   wheels:
-    needs: [test, linux, macos]
+    needs: [test, native, linux, macos]
     if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     environment: release
@@ -168,7 +213,7 @@ jobs:
           skip-existing: true
 
   jars:
-    needs: [test, linux, macos]
+    needs: [test, native, linux, macos]
     runs-on: ubuntu-24.04
     environment: release
     steps:
@@ -186,13 +231,14 @@ jobs:
         with:
           path: files
           merge-multiple: true
-      - name: Collect the binaries of all four platforms, and their licences
+      - name: Collect the binaries of all platforms, and their licences
         run: |
           for platform in linux-x86_64 linux-aarch64 macos-x86_64 macos-aarch64; do
             mkdir -p "binaries/$platform"
             tar -xzf files/leasehold-*-"${platform#*-}-${platform%-*}".tar.gz --strip-components 1 -C "binaries/$platform"
             test -x "binaries/$platform/leasehold"
           done
+          unzip -j files/leasehold-*-x86_64-windows.zip -d binaries/windows-x86_64
           cp binaries/linux-x86_64/LICENSE* binaries
       - name: Build the jars
         run: mvn -B -f clients/java deploy -Dquick -Ddist="$PWD/maven" -Dleasehold.binaries="$PWD/binaries"
@@ -206,7 +252,7 @@ jobs:
           MAVEN_GPG_PASSPHRASE: ${{ secrets.MAVEN_GPG_PASSPHRASE }}
 
   npm:
-    needs: [test, linux, macos]
+    needs: [test, native, linux, macos]
     runs-on: ubuntu-24.04
     environment: release
     permissions:
@@ -224,7 +270,7 @@ jobs:
         with:
           path: files
           merge-multiple: true
-      - name: Pack the client, and the binaries of all four platforms
+      - name: Pack the client, and the binaries of all platforms
         run: |
           binaries=()
           for platform in linux-x86_64 linux-aarch64 macos-x86_64 macos-aarch64; do
@@ -232,6 +278,8 @@ jobs:
             tar -xzf files/leasehold-[0-9]*-"${platform#*-}-${platform%-*}".tar.gz --strip-components 1 -C "binaries/$platform"
             binaries+=("$platform=binaries/$platform/leasehold")
           done
+          unzip -j files/leasehold-*-x86_64-windows.zip -d binaries/windows-x86_64
+          binaries+=(windows-x86_64=binaries/windows-x86_64/leasehold.exe)
           npm --prefix clients/node ci
           npm --prefix clients/node run dist -- tarballs "${binaries[@]}"
       - name: Publish the packages that are not there yet, the binaries first
@@ -239,14 +287,14 @@ jobs:
         run: |
           version=${GITHUB_REF_NAME#v}
           case $version in *-*) tag=next ;; *) tag=latest ;; esac
-          for package in leasehold-lock-{linux,darwin}-{x64,arm64} leasehold-lock; do
+          for package in leasehold-lock-{linux,darwin}-{x64,arm64} leasehold-lock-win32-x64 leasehold-lock; do
             if [ "$(npm view "$package@$version" version 2> /dev/null)" != "$version" ]; then
               npm publish "./tarballs/$package-$version.tgz" --tag "$tag"
             fi
           done
 
   files:
-    needs: [test, linux, macos]
+    needs: [test, native, linux, macos]
     if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     permissions:
