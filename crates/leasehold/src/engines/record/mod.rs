@@ -1,7 +1,7 @@
 //! One engine for all stores that can replace one small value atomically.
 //!
 //! A store keeps each lock's [`Record`](leasehold_core::table::Record) as text. The client applies
-//! core's rules, and the store only swaps. Each store is one file that implements [`RecordStore`].
+//! core's rules, and the store only swaps. Each store implements [`RecordStore`].
 //! Redis uses this engine too, for locks with several permits.
 
 mod access;

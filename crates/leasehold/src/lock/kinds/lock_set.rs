@@ -16,7 +16,7 @@ use std::time::Duration;
 /// Several locks that are held together, from [`Client::lock_all`](crate::Client::lock_all).
 ///
 /// They are acquired one by one in the order of their names. So clients that want some of the same
-/// locks never wait for each other in a circle, in whatever order they name them.
+/// locks cannot deadlock, in whatever order they name them.
 ///
 /// # Examples
 /// ```
