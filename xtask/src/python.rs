@@ -57,9 +57,12 @@ pub fn lint(root: &Path) -> io::Result<bool> {
         ruff.args(verb).args(style).args(folders).current_dir(root.join("clients"));
         tidy &= ruff.status()?.success();
     }
-    let mut mypy = Command::new(programs.join("mypy"));
-    mypy.arg("--cache-dir").arg(tree::target(root).join("mypy")).current_dir(root.join(PACKAGE));
-    Ok(mypy.status()?.success() && tidy)
+    for folder in [PACKAGE, "clients/windows"] {
+        let mut mypy = Command::new(programs.join("mypy"));
+        mypy.arg("--cache-dir").arg(tree::target(root).join("mypy").join(folder));
+        tidy &= mypy.current_dir(root.join(folder)).status()?.success();
+    }
+    Ok(tidy)
 }
 
 /// Builds the wheel for this processor, with the program inside, into `target/wheel`.
