@@ -48,7 +48,12 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Windows]:
             variables |= stack.enter_context(wine(cache, program))
             variables["PYTHONPYCACHEPREFIX"] = spell(cache / "bytecode")
             python = install_python(cache)
-        yield Windows(program, python, variables, tmp_path_factory.mktemp("windows"), stack)
+        machine = Windows(program, python, variables, tmp_path_factory.mktemp("windows"), stack)
+        # Without a user of its desktop, Wine starts Explorer again for most tests.
+        machine.start(
+            python, "-c", "import ctypes; ctypes.windll.user32.GetDesktopWindow(); input()"
+        )
+        yield machine
 
 
 @pytest.fixture

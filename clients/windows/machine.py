@@ -190,7 +190,9 @@ def wine(cache: Path, program: Path) -> Iterator[dict[str, str]]:
     prefix = cache / "prefix"
     prefix.mkdir(parents=True, exist_ok=True)
     variables = {"WINEPREFIX": str(prefix), "WINEDEBUG": "-all", "LC_ALL": "C.UTF-8"}
-    variables |= {"WINEDLLOVERRIDES": "mscoree,mshtml,winemenubuilder.exe=", "DISPLAY": ""}
+    # Python's `platform` crashes in the WMI of Wine 8, and the debugger exits with 0 after a crash.
+    disabled = "mscoree,mshtml,wbemprox,winedbg.exe,winemenubuilder.exe"
+    variables |= {"WINEDLLOVERRIDES": f"{disabled}=", "DISPLAY": ""}
 
     def run(*command: str) -> int:
         null = subprocess.DEVNULL  # Wine's services would keep a pipe open

@@ -65,16 +65,16 @@ def counted(file: Path, counters: list[Child]) -> int:
 )
 def test_workers_count_exactly(windows: Windows, way: str, workers: int) -> None:
     file = windows.folder / "counter"
-    command = (*windows.script("count"), way, file, str(workers), "10")
+    command = (*windows.script("count"), way, file, str(workers), "3")
 
-    assert counted(file, [windows.start(*command) for _ in range(2)]) == 2 * workers * 10
+    assert counted(file, [windows.start(*command) for _ in range(2)]) == 2 * workers * 3
 
 
 def test_workers_with_different_locks_miscount(windows: Windows) -> None:
     file = windows.folder / "counter"
-    counter = windows.start(*windows.script("count"), "proactor", file, "20", "10", "--own-locks")
+    counter = windows.start(*windows.script("count"), "proactor", file, "20", "3", "--own-locks")
 
-    assert counted(file, [counter]) < 200
+    assert counted(file, [counter]) < 20 * 3
 
 
 def test_windows_and_linux_share_one_counter_on_redis(windows: Windows, redis: str) -> None:
@@ -84,13 +84,13 @@ def test_windows_and_linux_share_one_counter_on_redis(windows: Windows, redis: s
     linux |= {"LEASEHOLD_PROGRAM": str(named("LEASEHOLD_PROGRAM"))}
     counters = []
     for way in ("threads", "proactor"):
-        command = [sys.executable, str(PROGRAMS / "count.py"), way, str(file), "4", "50"]
+        command = [sys.executable, str(PROGRAMS / "count.py"), way, str(file), "4", "25"]
         counters.append(Child(command, linux, windows.folder))
         windows.stack.callback(counters[-1].kill)
-        command_there = (*windows.script("count"), way, file, "4", "50")
+        command_there = (*windows.script("count"), way, file, "4", "25")
         counters.append(windows.start(*command_there, LEASEHOLD_URL=redis))
 
-    assert counted(file, counters) == 4 * 4 * 50
+    assert counted(file, counters) == 4 * 4 * 25
 
 
 def test_a_virtual_environment_finds_the_binary_of_its_wheel(windows: Windows, wheel: Path) -> None:

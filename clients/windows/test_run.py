@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from machine import LIMIT, PROGRAMS, Windows, Word
+from machine import IS_NATIVE, LIMIT, PROGRAMS, Windows, Word
 
 TRIALS = range(20)
 
@@ -127,6 +127,22 @@ def test_the_tree_is_gone_before_the_lease_in_a_locked_sqlite_file_expires(
     assert tree.run.finish().code == LOST
 
 
+def test_the_tree_is_gone_before_the_lock_of_a_suspended_run_passes_on(
+    windows: Windows, redis: str
+) -> None:
+    suspend = "import _winapi, ctypes; process = _winapi.OpenProcess(0x800, False, int(input())); "
+    suspend += "print(ctypes.windll.ntdll.NtSuspendProcess(process))"
+    rival, debugger = windows.agent(redis), windows.start(windows.python, "-c", suspend)
+    tree = Tree(windows, "run", "suspended", "--ttl", TTL, "--url", redis)
+    assert rival.ask("acquire", name="suspended", wait_ms=3000)["busy"]
+
+    debugger.tell(str(rival.ask("inspect", name="suspended")["lock"]["holders"][0]["pid"]))
+
+    assert debugger.line() == "0"
+    assert "token" in rival.ask("acquire", name="suspended")
+    assert tree.alive() == 0
+
+
 def test_a_healthy_run_outlasts_its_ttl_and_a_revoked_one_ends(windows: Windows) -> None:
     rival = windows.agent()
     tree = Tree(windows, "run", "a", "--ttl", TTL)
@@ -179,11 +195,14 @@ def test_a_program_gets_its_arguments_unchanged(windows: Windows) -> None:
 def test_a_batch_file_gets_its_arguments_as_text(windows: Windows, command: str) -> None:
     (windows.folder / "echo.py").write_text("import json, sys; print(json.dumps(sys.argv[1:]))")
     file = windows.folder / (command if "." in command else f"{command}.cmd")
-    file.write_bytes(b'@"%PYTHON%" echo.py %*\r\n')
+    file.write_bytes(b'@set OS=inside\r\n@"%PYTHON%" echo.py %*\r\n')
 
     ended = windows.leasehold("run", "a", "--", f".\\{command}", *ARGUMENTS, PYTHON=windows.python)
 
-    assert ended.json() == ARGUMENTS
+    # Wine expands `%*` twice. The value shows that `%OS%` reached the batch file as text.
+    assert ended.json() == [
+        each if IS_NATIVE else each.replace("%OS%", "inside") for each in ARGUMENTS
+    ]
     assert not (windows.folder / "injected").exists()
 
 

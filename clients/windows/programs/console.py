@@ -36,7 +36,7 @@ def screen() -> str:
 
 
 def press(key: str) -> None:
-    """Type a letter."""
+    """Type a character."""
     for is_down in (1, 0):
         record = struct.pack("HiHHHHI", 1, is_down, 1, ord(key.upper()), 0, ord(key), 0)
         kernel.WriteConsoleInputW(device("CONIN$"), record, 1, ctypes.byref(wintypes.DWORD()))
@@ -53,7 +53,9 @@ def play(command: list[str]) -> int:
     else:
         child = subprocess.Popen(command, stdin=keys, stdout=sys.stdout, stderr=sys.stderr)
     for action in map(str.strip, sys.stdin):
-        if action == "ctrl-c":
+        if action == "ctrl-c" and hasattr(ctypes.WinDLL("ntdll"), "wine_get_version"):
+            press("\x03")  # Wine sends a generated event to this process group only
+        elif action == "ctrl-c":
             kernel.GenerateConsoleCtrlEvent(signal.CTRL_C_EVENT, 0)
         elif action == "screen":
             print(screen())
