@@ -120,7 +120,7 @@ async def silent_hold_expires(stage: Stage) -> None:
 async def expired_grant_is_not_used(stage: Stage) -> None:
     """A waiter is stopped until its grant has come and gone. It must queue again."""
     await stage.rival.acquire(stage.name)
-    hold = stage.request()
+    hold = stage.request(**_ends_while_stopped(stage))
     await stage.queued(hold)
     await system.freeze(hold.pid)
     await stage.rival.release()
@@ -130,6 +130,11 @@ async def expired_grant_is_not_used(stage: Stage) -> None:
     await stage.rival.release()
     await hold.granted()
     require(await hold.check(), "held", "check")
+
+
+def _ends_while_stopped(stage: Stage) -> Message:
+    """Return the options with which the agent gives up the lock of a stopped client."""
+    return {} if system.AGENT_SEES_A_STOP else {"max_hold_ms": int(stage.ttl * 1000)}
 
 
 @scene(3, "tap")
@@ -164,7 +169,7 @@ async def second_wait_keeps_the_timeout(stage: Stage) -> None:
 @scene(4)
 async def holder_is_stopped(stage: Stage) -> None:
     """A holder that was stopped for longer than its TTL knows that it has lost the lock."""
-    hold = await stage.holder()
+    hold = await stage.holder(**_ends_while_stopped(stage))
     await system.freeze(hold.pid)
     successor = stage.rival.request(stage.name)
     await within(successor, "the lock did not pass on", stage.ttl + LIMIT)

@@ -160,18 +160,24 @@ class Stage:
         await hold.granted()
         return hold
 
-    async def contender(self, name: str | None = None, *, signal: bool = False) -> Hold | Holder:
+    async def contender(
+        self, name: str | None = None, *, signal: bool = False, **options: object
+    ) -> Hold | Holder:
         """Begin to acquire a lock, in a way that both drivers and holder programs support."""
         if not self._program.is_holder:
             signals = signal and "signal" not in self.driver.cannot
-            return self.request(name, signal=True) if signals else self.request(name)
+            return self.request(name, **options, **({"signal": True} if signals else {}))
+        if options:
+            raise Skipped(f"a holder program cannot set {', '.join(options)}")
         command = [*self._program.command, self._url, name or self.name, str(self.ttl)]
         process = await system.start(command, self._environment, self._stack)
         return Holder(process, name or self.name)
 
-    async def holder(self, name: str | None = None, *, signal: bool = False) -> Hold | Holder:
+    async def holder(
+        self, name: str | None = None, *, signal: bool = False, **options: object
+    ) -> Hold | Holder:
         """Return a `contender` that has been granted the lock."""
-        hold = await self.contender(name, signal=signal)
+        hold = await self.contender(name, signal=signal, **options)
         await hold.granted()
         return hold
 

@@ -18,6 +18,9 @@ from pathlib import Path
 
 from .verdicts import LONGEST_LINE, MARK, OnConnection, Skipped, Streams, until
 
+AGENT_SEES_A_STOP = sys.platform == "linux"
+"""Whether the agent lets the locks of a frozen client expire."""
+
 _HAS_PROC = os.path.exists("/proc/self/environ")
 
 

@@ -23,6 +23,9 @@ from typing import Any
 
 from .verdicts import LIMIT, LONGEST_LINE, MARK, OnConnection, Streams
 
+AGENT_SEES_A_STOP = False
+"""Whether the agent lets the locks of a frozen client expire."""
+
 _kernel, _nt = ctypes.WinDLL("kernel32", use_last_error=True), ctypes.WinDLL("ntdll")
 _kernel.CreateJobObjectW.restype = _kernel.OpenProcess.restype = wintypes.HANDLE
 

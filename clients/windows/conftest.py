@@ -113,7 +113,7 @@ def conformance(windows: Windows, request: pytest.FixtureRequest) -> Conformance
         store = "sqlite" if IS_NATIVE else request.getfixturevalue("redis")
         suite: list[Word] = [windows.python, CLIENTS / "check.py", "--driver", "--store", store]
         variables = {"LEASEHOLD_PROGRAM": windows.program} | variables
-        running = windows.start(*suite, "--jobs", "12", *options, "--", *driver, **variables)
+        running = windows.start(*suite, "--jobs", "20", *options, "--", *driver, **variables)
         lines = running.finish(1800).output().splitlines()
         sys.stdout.write(f"{lines[-1]}\n")
         return [line for line in lines if ": skipped: " in line]

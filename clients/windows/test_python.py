@@ -25,7 +25,7 @@ def _installed(windows: Windows, site: Path) -> None:
 
 
 def python(windows: Windows, code: str) -> tuple[Word, ...]:
-    return windows.python, "-X", "dev", "-c", PRELUDE + textwrap.dedent(code)
+    return windows.python, "-W", "default", "-c", PRELUDE + textwrap.dedent(code)
 
 
 def prints(windows: Windows, code: str, **variables: Word) -> list[str]:
