@@ -17,6 +17,11 @@ impl ResourceName {
     /// The longest legal name, in bytes.
     pub const MAX_BYTES: usize = 512;
 
+    /// The start of a notice's name. Earlier versions skip such a name as illegal, and the braces keep
+    /// all notices in one slot of a Redis Cluster.
+    #[doc(hidden)]
+    pub const NOTICE: &str = "\u{1}{notice}:";
+
     /// Takes `name` if it is legal.
     ///
     /// # Errors
@@ -39,6 +44,18 @@ impl ResourceName {
     #[doc(hidden)]
     pub fn reserved(name: &str) -> ResourceName {
         ResourceName(Arc::from(format!("\u{1}{name}")))
+    }
+
+    /// Takes a name that a store has: that of a lock, or of a notice.
+    ///
+    /// # Errors
+    /// Those of [`ResourceName::new`].
+    #[doc(hidden)]
+    pub fn stored(name: &str) -> Result<ResourceName, NameError> {
+        match name.strip_prefix(Self::NOTICE) {
+            Some(rest) => ResourceName::new(rest).map(|_| ResourceName(Arc::from(name))),
+            None => ResourceName::new(name),
+        }
     }
 
     /// Builds `business:resource:action`, the recommended form.

@@ -423,7 +423,7 @@ impl Listed {
             _ => return None,
         };
         let token = Token::new(0, u64::from_str_radix(words.next()?, 36).ok()?);
-        let resource = ResourceName::new(words.next()?).ok()?;
+        let resource = ResourceName::stored(words.next()?).ok()?;
         Some(Listed { since_ms, state, token, resource })
     }
 }

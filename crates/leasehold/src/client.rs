@@ -5,7 +5,9 @@ use crate::engine::{ClaimState, ClientInfo, Context, Engine, Inspection};
 use crate::engines::{self, FallbackOptions, fallback::Fallback};
 use crate::error::Error;
 use crate::lock::claimed::Claimed;
+use crate::lock::guard::Guard;
 use crate::lock::kinds::{Election, Lock, LockSet, RwLock};
+use crate::lock::notice::{Notice, Survey};
 use crate::lock::session::ClientSession;
 use crate::observers::observer::Observer;
 use crate::outcome::Released;
@@ -23,6 +25,9 @@ const CALL_LIMIT: Duration = Duration::from_secs(2);
 
 /// How long a list may take in all, while the store goes on answering.
 const LIST_LIMIT: Duration = Duration::from_secs(60);
+
+/// How long a notice stays visible: longer than a monitor pauses between two surveys.
+const NOTICE_LIFE: Duration = Duration::from_secs(30);
 
 /// The limit of [`ClientBuilder::label`] and [`ClientBuilder::program`], in bytes.
 const LONGEST_LABEL: usize = 4096;
@@ -199,10 +204,51 @@ impl Client {
     /// # Cancel safety
     /// Nothing is changed.
     pub async fn list(&self) -> Result<Vec<Inspection>, Error> {
+        Ok(self.read_all().await?.locks)
+    }
+
+    /// Returns [`Client::list`], and the evidence that a monitor needs to tell how holds ended.
+    ///
+    /// # Errors
+    /// Those of [`Client::list`].
+    ///
+    /// # Cancel safety
+    /// Nothing is changed.
+    pub async fn survey(&self) -> Result<Survey, Error> {
+        let driver = self.session.driver();
+        let generation = || driver.call(CALL_LIMIT, |limit| driver.engine().generation(limit));
+        let before = generation().await?;
+        let mut survey = self.read_all().await?;
+        let generation = generation().await?;
+        if generation != before {
+            // The locks may be those of the earlier generation.
+            survey = self.read_all().await?;
+        }
+        Ok(Survey { generation, ..survey })
+    }
+
+    async fn read_all(&self) -> Result<Survey, Error> {
         let driver = self.session.driver();
         let engine = Arc::clone(driver.engine());
         let io_deadline = driver.world().now() + CALL_LIMIT;
-        driver.call(LIST_LIMIT, |_| engine.list(io_deadline)).await
+        driver.call(LIST_LIMIT, |_| engine.list(io_deadline)).await.map(Survey::of)
+    }
+
+    /// Shows a notice in each [`Client::survey`] until the guard is released, and for at least 30 s.
+    /// Returns `None` on object storage, where each notice would leave an object behind.
+    ///
+    /// # Errors
+    /// Those of [`Lock::try_acquire`].
+    ///
+    /// # Cancel safety
+    /// The notice may be posted all the same.
+    pub async fn post(&self, notice: Notice) -> Result<Option<Guard>, Error> {
+        let driver = self.session.driver();
+        if driver.engine().capabilities().keeps_free_locks {
+            return Ok(None);
+        }
+        let name = ResourceName::stored(&notice.name(driver.world().random()))?;
+        Lock::of(&self.session, name, Want::ALL_OF_ONE)?.min_hold(NOTICE_LIFE).try_acquire().await
     }
 
     /// What endangers locks in this store, as found when the client connected: a setting of the

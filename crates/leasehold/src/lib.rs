@@ -98,6 +98,7 @@ pub use leasehold_core::{
 pub use lock::claimed::Claimed;
 pub use lock::guard::{Detached, Guard, TransactionCheck};
 pub use lock::kinds::{Election, GuardSet, LeaderChanges, Lock, LockSet, Mutex, RwLock};
+pub use lock::notice::{Notice, Survey};
 pub use lock::session::Owner;
 pub use observers::observer::{Observed, Observer, What};
 pub use outcome::{Failure, GuardState, LostWhy, Released};

@@ -96,6 +96,13 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// keys, sorted by name.
     fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>>;
 
+    /// Returns a text that changes when the store may have lost its data, as in a flush or a restart.
+    /// `None` if the store cannot tell. Only monitors use it.
+    fn generation(&self, deadline: Instant) -> Answer<Option<String>> {
+        let _ = deadline;
+        Box::pin(std::future::ready(Ok(None)))
+    }
+
     /// Waits until the holders of a resource are others than in `seen`, and returns them; at once if
     /// they are already. Implement it if the store notifies its clients of changes: the library
     /// then needs no polling. Dropping the future ends the wait.
@@ -185,6 +192,8 @@ pub struct Capabilities {
     pub detached_holds: bool,
     /// A grant can wait for replicas or for the disk; see [`Durability`].
     pub durability: bool,
+    /// The record of a lock stays in the store forever, also while the lock is free.
+    pub keeps_free_locks: bool,
     /// The longest heartbeat of a waiter, unless the user sets another one. Longer where requests cost
     /// money.
     pub longest_beat: Duration,
@@ -207,6 +216,7 @@ impl Capabilities {
             one_token_order,
             detached_holds: true,
             durability: false,
+            keeps_free_locks: false,
             longest_beat: HoldPolicy::LONGEST_BEAT,
         }
     }

@@ -3,6 +3,7 @@
 pub(crate) mod claimed;
 pub(crate) mod guard;
 pub(crate) mod kinds;
+pub(crate) mod notice;
 #[cfg(feature = "tracing")]
 mod self_wait;
 pub(crate) mod session;

@@ -445,7 +445,7 @@ impl RecordStore for Etcd {
         let records = kvs.chunk_by(|one, other| name(one) == name(other));
         // A name that is none was written by no client of ours.
         let records =
-            records.filter_map(|kvs| Some((ResourceName::new(&name(&kvs[0])).ok()?, kvs)));
+            records.filter_map(|kvs| Some((ResourceName::stored(&name(&kvs[0])).ok()?, kvs)));
         let stored = records.map(|(name, kvs)| async move {
             let age = self.age(&name, kvs).await;
             Ok((name.as_str().to_owned(), self.stored(&name, kvs, (revision, age)).await?))

@@ -162,6 +162,7 @@ impl Engine for FallbackEngine {
         let first = self.shared.first.get().map_or(second, |store| store.capabilities());
         Capabilities {
             durability: false,
+            keeps_free_locks: first.keeps_free_locks || second.keeps_free_locks,
             name: "fallback",
             reach: second.reach,
             queue: first.queue && second.queue,
@@ -245,6 +246,11 @@ impl Engine for FallbackEngine {
             let locks = store.list(deadline).await?;
             Ok(locks.into_iter().map(|lock| replies::with_epoch(lock, epoch)).collect())
         })
+    }
+
+    fn generation(&self, deadline: Instant) -> Answer<Option<String>> {
+        let shared = Arc::clone(&self.shared);
+        Box::pin(async move { shared.in_use(deadline).await?.0.generation(deadline).await })
     }
 
     fn resize(

@@ -381,7 +381,7 @@ impl RecordStore for Kubernetes {
         for lease in found["items"].as_array().into_iter().flatten().filter_map(Lease::read) {
             let name = lease.record.as_ref().map(|(name, _)| name.clone()).unwrap_or_default();
             // A name that is none was written by no client of ours.
-            let Ok(resource) = ResourceName::new(&name) else { continue };
+            let Ok(resource) = ResourceName::stored(&name) else { continue };
             if name.as_str() > after {
                 records.push((name, shared.verified(&resource, lease).await?));
             }

@@ -215,7 +215,7 @@ impl RecordStore for Mysql {
         // Beside other locks, the looks of a waiter must not delay their requests.
         let link = self.link(if self.claims.lanes().has_many() { 2 } else { 0 });
         let rows = self.query(link, &select(&condition), values.collect()).await?;
-        let name = |row| ResourceName::new(&column::<String>(row, 5)?).map_err(Error::from);
+        let name = |row| ResourceName::stored(&column::<String>(row, 5)?).map_err(Error::from);
         rows.iter().map(|row| Ok((name(row)?, stored(row)?))).collect()
     }
 

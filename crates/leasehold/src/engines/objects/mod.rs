@@ -256,6 +256,7 @@ async fn read(found: GetResult) -> Result<Object, Error> {
 impl RecordStore for Objects {
     const NAME: &'static str = "objects";
     const SWEEPS: Option<Duration> = None;
+    const KEEPS_FREE_LOCKS: bool = true;
     const ONE_TOKEN_ORDER: bool = false;
     const LONGEST_BEAT: Duration = Duration::from_secs(10);
     /// A lock that is held for a moment only is seen to be free soon. Each look costs money.

@@ -128,7 +128,14 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         let push = self.shared.locks.store.notifies();
         let (one_token_order, longest_beat) = (S::ONE_TOKEN_ORDER, S::LONGEST_BEAT);
         let with_queue = Capabilities::with_queue(S::NAME, Reach::Network);
-        Capabilities { permits: true, push, one_token_order, longest_beat, ..with_queue }
+        Capabilities {
+            permits: true,
+            push,
+            one_token_order,
+            longest_beat,
+            keeps_free_locks: S::KEEPS_FREE_LOCKS,
+            ..with_queue
+        }
     }
 
     fn send(&self, request: Request) -> Option<Reply> {
@@ -175,7 +182,7 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
                 after.clone_from(last);
                 for (name, stored) in records.iter().filter(|(_, stored)| !stored.text.is_empty()) {
                     // A name that is none was written by no client of ours.
-                    let Ok(name) = ResourceName::new(name) else { continue };
+                    let Ok(name) = ResourceName::stored(name) else { continue };
                     let lock = shared.locks.inspect(name.clone(), stored);
                     seen.push(lock.unwrap_or_else(|error| unreadable(name, &error)));
                 }

@@ -46,6 +46,9 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     /// [`in_other_queue`](RecordStore::in_other_queue).
     const HAS_OTHER_QUEUE: bool = false;
 
+    /// See [`Capabilities::keeps_free_locks`](crate::engine::Capabilities::keeps_free_locks).
+    const KEEPS_FREE_LOCKS: bool = false;
+
     /// See [`Capabilities::longest_beat`](crate::engine::Capabilities::longest_beat).
     const LONGEST_BEAT: Duration = HoldPolicy::LONGEST_BEAT;
 

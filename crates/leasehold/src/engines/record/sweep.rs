@@ -80,7 +80,7 @@ async fn sweep<S: RecordStore>(locks: &Locks<S>, after: &str) -> Result<(String,
     try_join_all(old.iter().map(|(name, stored)| locks.store.remove(name, stored.version))).await?;
     for (name, stored) in records.iter().filter(|(_, stored)| !stored.text.is_empty()) {
         // A record that cannot be read is the trouble of those who use its lock.
-        let Ok(resource) = ResourceName::new(name) else { continue };
+        let Ok(resource) = ResourceName::stored(name) else { continue };
         let Ok(mut record) = text::read(stored) else { continue };
         record.settle(stored.now, &mut Tokens::of_next_write());
         if record.is_idle() {

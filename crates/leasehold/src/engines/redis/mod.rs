@@ -166,6 +166,13 @@ impl Engine for RedisEngine {
         })
     }
 
+    fn generation(&self, deadline: Instant) -> Answer<Option<String>> {
+        let locks = Arc::clone(&self.locks);
+        Box::pin(async move {
+            lock::generation::read(&locks, deadline).await.map(Some).map_err(|error| error.on(NAME))
+        })
+    }
+
     fn resize(
         &self,
         resource: ResourceName,

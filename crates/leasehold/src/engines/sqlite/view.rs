@@ -66,7 +66,7 @@ fn entry<'m>(
     resource: &str,
 ) -> Option<&'m mut Inspection> {
     if !seen.contains_key(resource) {
-        let name = ResourceName::new(resource).ok()?;
+        let name = ResourceName::stored(resource).ok()?;
         seen.insert(resource.into(), Inspection::free(name));
     }
     seen.get_mut(resource)

@@ -358,7 +358,7 @@ impl RecordStore for Zookeeper {
         let mut records = Vec::with_capacity(page.len());
         for (name, found) in page.into_iter().zip(read) {
             // A name that is none was written by no client of ours.
-            let Ok(resource) = ResourceName::new(&name) else { continue };
+            let Ok(resource) = ResourceName::stored(&name) else { continue };
             let stored = match found {
                 Ok(found) => self.stored(&resource, found, &connection),
                 Err(ZooKeeperError::Refused(code::NO_NODE)) => Stored::absent(),
@@ -370,7 +370,7 @@ impl RecordStore for Zookeeper {
     }
 
     async fn remove(&self, name: &str, version: u64) -> Result<(), Error> {
-        let known = ResourceName::new(name).ok().and_then(|name| self.known(&name));
+        let known = ResourceName::stored(name).ok().and_then(|name| self.known(&name));
         let Some(known) = known.filter(|known| known.write == version) else { return Ok(()) };
         let request = Message::default().bytes(self.path(name)).int(known.count);
         match self.link.session().await?.session.send(operation::DELETE, request).await {

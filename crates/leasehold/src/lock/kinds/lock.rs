@@ -62,7 +62,15 @@ pub type Mutex = Lock;
 impl Lock {
     /// Fails if `name` is not legal, or if the store cannot grant a part of the permits.
     pub(crate) fn new(session: &Arc<ClientSession>, name: &str, want: Want) -> Result<Lock, Error> {
-        let resource = ResourceName::new(name)?;
+        Lock::of(session, ResourceName::new(name)?, want)
+    }
+
+    /// Fails if the store cannot grant a part of the permits.
+    pub(crate) fn of(
+        session: &Arc<ClientSession>,
+        resource: ResourceName,
+        want: Want,
+    ) -> Result<Lock, Error> {
         let capabilities = session.driver().engine().capabilities();
         if want != Want::ALL_OF_ONE && !capabilities.permits {
             let why = "this store grants a lock to one holder at a time: it has mutexes and elections only";

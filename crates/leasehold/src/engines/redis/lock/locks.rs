@@ -52,6 +52,8 @@ pub(crate) struct Locks {
     pub(crate) refuses_tracking: AtomicBool,
     /// True once a server has refused the script of a read-only client.
     pub(crate) refuses_scripts: AtomicBool,
+    /// True once a server has refused the `INFO` of a monitor.
+    pub(crate) refuses_info: AtomicBool,
     /// Warnings for the user about this server.
     pub(crate) warnings: Mutex<Vec<String>>,
     /// True once the engine takes no more requests.

@@ -61,6 +61,7 @@ impl Locks {
             pushes: AtomicBool::new(false),
             refuses_tracking: AtomicBool::new(false),
             refuses_scripts: AtomicBool::new(false),
+            refuses_info: AtomicBool::new(false),
             warnings: Mutex::default(),
             registry: Notify::new(),
             rewrite: AtomicBool::new(false),

@@ -1,0 +1,98 @@
+//! Notices for monitors: facts about a claim that no store records.
+//!
+//! A notice is an ordinary lock with a reserved name, so it needs no format of its own and expires
+//! by itself.
+
+use crate::engine::{ClaimInfo, Inspection};
+use leasehold_core::{ClaimId, ResourceName};
+
+/// The start of each notice's name.
+const PREFIX: &str = ResourceName::NOTICE;
+
+/// A fact about a claim, from [`Client::post`](crate::Client::post).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Notice {
+    /// An operator force-released this hold.
+    Revoked(ClaimId),
+    /// The holder crashed or hung, and another process released this hold for it.
+    Abandoned(ClaimId),
+    /// The holder has lost this hold, or has given it up because its lease was about to expire.
+    Lost(ClaimId),
+    /// The client of this claim keeps its locks until the client that posts the notice is done.
+    Inside(ClaimId),
+}
+
+/// What a monitor reads from a store, by [`Client::survey`](crate::Client::survey).
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Survey {
+    /// The result of [`Client::list`](crate::Client::list).
+    pub locks: Vec<Inspection>,
+    /// The current notices, each with the claim that posted it.
+    pub notices: Vec<(Notice, ClaimInfo)>,
+    /// Changes when the store may have lost its data; `None` if the store cannot tell.
+    pub generation: Option<String>,
+}
+
+impl Notice {
+    /// Returns the name of its lock. `nonce` keeps equal notices from waiting for each other.
+    pub(crate) fn name(self, nonce: u64) -> String {
+        let (kind, claim) = match self {
+            Notice::Revoked(claim) => ("revoked", claim),
+            Notice::Abandoned(claim) => ("abandoned", claim),
+            Notice::Lost(claim) => ("lost", claim),
+            Notice::Inside(claim) => ("inside", claim),
+        };
+        format!("{PREFIX}{kind}:{claim}:{nonce:x}")
+    }
+
+    /// Reads a name without its prefix. `None` for a notice of a later version.
+    fn parse(name: &str) -> Option<Notice> {
+        let mut parts = name.split(':');
+        let (kind, claim) = (parts.next()?, parts.next()?.parse().ok()?);
+        match kind {
+            "revoked" => Some(Notice::Revoked(claim)),
+            "abandoned" => Some(Notice::Abandoned(claim)),
+            "lost" => Some(Notice::Lost(claim)),
+            "inside" => Some(Notice::Inside(claim)),
+            _ => None,
+        }
+    }
+}
+
+impl Survey {
+    /// Separates the notices of a store from its locks.
+    pub(crate) fn of(mut locks: Vec<Inspection>) -> Survey {
+        let mut notices = Vec::new();
+        locks.retain_mut(|lock| {
+            let Some(name) = lock.resource.as_str().strip_prefix(PREFIX) else { return true };
+            notices.extend(Notice::parse(name).zip(lock.holders.pop()));
+            false
+        });
+        Survey { locks, notices, generation: None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notices_are_no_locks_and_unknown_ones_are_skipped() {
+        let claim = ClaimId::new(1, 2);
+        let notices =
+            [Notice::Revoked, Notice::Abandoned, Notice::Lost, Notice::Inside].map(|of| of(claim));
+        let others = [format!("{PREFIX}later:{claim}:7"), "order:1".into()];
+        let held = |name: String| Inspection {
+            holders: vec![ClaimInfo::default()],
+            ..Inspection::free(ResourceName::stored(&name).unwrap())
+        };
+
+        let names = notices.iter().map(|notice| notice.name(7)).chain(others);
+        let survey = Survey::of(names.map(held).collect());
+
+        assert_eq!(survey.notices, notices.map(|notice| (notice, ClaimInfo::default())));
+        assert_eq!(survey.locks, [held("order:1".into())]);
+    }
+}
