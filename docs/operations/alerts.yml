@@ -1,7 +1,7 @@
 # Alerts for Leasehold, for Prometheus: load it by `rule_files`. What each metric means is in operating.md, under "Metrics".
-# The thresholds are a beginning: a lock that is meant to be held for an hour wants another one.
+# The thresholds are starting points: adjust them to how long your locks are held.
 groups:
-  # What applications say that use the library with its metrics adapter.
+  # Metrics of applications that use the library's metrics adapter.
   - name: leasehold-clients
     rules:
       - alert: LeaseholdLockLost
@@ -65,7 +65,7 @@ groups:
         annotations:
           summary: "More than half of the attempts of {{ $labels.job }} find their lock held until they give up"
 
-  # What `leasehold serve` says of a store.
+  # Metrics of `leasehold serve`.
   - name: leasehold-store
     rules:
       - alert: LeaseholdStoreDown
@@ -74,7 +74,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The store that {{ $labels.instance }} looks into does not answer"
+          summary: "The store that {{ $labels.instance }} monitors is unreachable"
           description: "See docs/operations/on-call.md, 'Store outages'."
       - alert: LeaseholdServeDown
         expr: absent(leasehold_store_up)
@@ -84,6 +84,21 @@ groups:
         annotations:
           summary: "`leasehold serve` is not scraped, so alerts about the store are silent"
           description: "Start it, or correct its address in Prometheus."
+      - alert: LeaseholdStoreLockLost
+        expr: increase(leasehold_store_losses_total{cause!="revoked"}[5m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Locks were lost in the store of {{ $labels.instance }} ({{ $labels.cause }})"
+          description: "The dashboard names the locks and their holders. See docs/operations/on-call.md, 'Why a lock was lost'."
+      - alert: LeaseholdDeadlock
+        expr: leasehold_store_deadlocks > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Likely deadlock in the store of {{ $labels.instance }}"
+          description: "The dashboard shows the cycle. See docs/operations/on-call.md, 'Deadlocks'."
       - alert: LeaseholdQueueLong
         expr: leasehold_resource_waiters > 50
         for: 5m
@@ -101,7 +116,7 @@ groups:
           summary: "The lock {{ $labels.resource }} has been held for {{ $value | humanizeDuration }}, and others wait"
           description: "`leasehold inspect` shows the holder. See docs/operations/on-call.md, 'Find the lock holder'."
 
-  # What `leasehold run --metrics-file` says of a job.
+  # Metrics of `leasehold run --metrics-file`.
   - name: leasehold-jobs
     rules:
       - alert: LeaseholdJobLostItsLock

@@ -20,12 +20,13 @@ impl Needed {
     }
 }
 
-pub const NEEDED: [Needed; 11] = [
+pub const NEEDED: [Needed; 12] = [
     Needed { program: "chromium", package: "chromium" },
     Needed { program: "curl", package: "curl" },
     Needed { program: "etcd", package: "etcd-server" },
     Needed { program: "etcdctl", package: "etcd-client" },
     Needed { program: "faketime", package: "faketime" },
+    Needed { program: "nginx", package: "nginx" },
     Needed { program: "redis-server", package: "redis-server" },
     Needed { program: "initdb", package: "postgresql" },
     Needed { program: "pgbouncer", package: "pgbouncer" },

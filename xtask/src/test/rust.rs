@@ -118,6 +118,9 @@ impl GroupRun<'_> {
         if self.group.name == MIXED_FLEET {
             command.envs(last_release::programs(root)?);
         }
+        if self.setup.long && self.group.name == "page" {
+            command.env("LEASEHOLD_SHIPPED_PROGRAM", crate::dist::build(root, env::consts::ARCH)?);
+        }
         if self.setup.long {
             command.env("LEASEHOLD_FAULT_RUNS", LONG_RUNS);
             command.env("LEASEHOLD_CONTENTION_SECONDS", LONG_CONTENTION);

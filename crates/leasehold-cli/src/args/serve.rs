@@ -14,34 +14,33 @@ pub struct Serve {
     #[allow(missing_docs)]
     pub store: StoreArgs,
     /// Where to listen. /metrics has no password: every host that can connect can read the names of
-    /// all locks. The page answers other hosts only with --token-file
+    /// all locks. Other hosts need --token-file for the dashboard, but a proxy on this host
+    /// publishes it
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:9464")]
     pub listen: String,
-    /// Show at most this many locks one by one, those with the most waiters first; the totals count
-    /// all
+    /// Export per-lock metrics for at most this many locks, those with the most waiters first
     #[arg(long, value_name = "N", default_value_t = 1000)]
     pub max: usize,
-    /// Keep the history of the page in this file too, so that it outlives a restart
+    /// Save the dashboard's history in this file, and load it at startup
     #[arg(long, value_name = "FILE")]
     pub history: Option<PathBuf>,
-    /// Open the page to other hosts: people type the first line of this file there, 16 characters
-    /// or more
+    /// Require the token in this file's first line (16 or more ASCII characters), and open the
+    /// dashboard to other hosts
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Let people who have the token take locks away from their holders on the page
+    /// Let users with the token force-release locks on the dashboard
     #[arg(long, requires = "token_file")]
     pub allow_release: bool,
-    /// Another name of this host in the page's address, such as locks.example.com; may be given
-    /// more than once
+    /// Another host name for the dashboard, such as locks.example.com; may be repeated
     #[arg(long, value_name = "HOST")]
     pub page_host: Vec<String>,
 }
 
 const SERVE: &str = "\
-GET / is a page for people: all locks, live, with their holders, waiters, recent past and trouble. GET \
-/metrics looks into the store and shows what is held and waited for by all clients at that moment; GET \
-/healthz is 200 if the store answers, else 503. Nothing can be changed without --allow-release. While the \
-store does not answer, /metrics says leasehold_store_up 0. SIGTERM and SIGINT end it.
+GET / is the dashboard: all locks with their holders, waiters and timelines, lost locks, deadlocks and \
+outages. GET /metrics exports the locks of all clients for Prometheus; leasehold_store_up is 0 while the store \
+is down. GET /healthz returns 200 if the store answers, otherwise 503. The server is read-only without \
+--allow-release, and exits on SIGTERM or SIGINT.
 
 Examples:
   leasehold serve --url redis://localhost        # then open http://localhost:9464

@@ -28,8 +28,8 @@ WAIT       the number of waiters
 PERMITS    how many permits are held, as 2/5; only if one of the locks has several
 HAND-OFF/S changes of the holder per second, over the last 10 s or three refreshes. A refresh sees one change at most: \
 ≥ marks a lock that probably changed hands more often, and a shorter --every sees more.
-RAN OUT    leases that probably expired without a release: less than a third was left at a refresh, and the holder was \
-gone at the first refresh after the end. A release between the two looks the same.";
+RAN OUT    holds that ended without a release: the lease expired, the holder crashed, the store lost the lock, or it was \
+force-released. A release just before the lease expires may count too.";
 
 fn after_help() -> String {
     format!(

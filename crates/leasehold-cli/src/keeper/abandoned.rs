@@ -4,7 +4,8 @@ use super::messages::HeldLock;
 use crate::os::{now, runtime};
 use crate::output::fault::Fault;
 use crate::store::client::disconnect;
-use leasehold::{Client, Error, ErrorKind, Instant};
+use crate::store::notices;
+use leasehold::{Client, Error, ErrorKind, Instant, Notice};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -28,6 +29,10 @@ pub fn release(holds: &[HeldLock], is_done: bool) {
             }
         }
         if let Some(client) = client {
+            if !is_done && timeouts == 0 {
+                let claims = holds.iter().filter_map(|hold| hold.claim.parse().ok());
+                notices::post(&client, claims.map(Notice::Abandoned).collect()).await;
+            }
             disconnect(client).await;
         }
     });

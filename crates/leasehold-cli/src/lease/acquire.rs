@@ -11,10 +11,11 @@ use crate::output::stderr::print_message;
 use crate::output::view;
 use crate::store::Store;
 use crate::store::client::disconnect;
+use crate::store::notices::MOST_NOTICES;
 use crate::store::outages::Outages;
 use leasehold::{
-    Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, Guard, HoldPolicy, Inspection,
-    Instant, Lock, Observed, Observer, What,
+    ClaimId, Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, Guard, HoldPolicy,
+    Inspection, Instant, Lock, Notice, Observed, Observer, What,
 };
 use std::error::Error as _;
 use std::future::{Future, pending};
@@ -294,12 +295,25 @@ async fn report_wait<T>(
             ));
         }
         warn_of_deadlock(request, name, client).await;
+        let _posted = post_nesting(client).await;
         pending().await
     };
     tokio::select! {
         done = work => done,
         never = reporting => never,
     }
+}
+
+/// Tells monitors which runs wait for this one, so that they can find deadlocks among nested runs.
+async fn post_nesting(client: &Client) -> Vec<Guard> {
+    let claims = nested::outer_locks().iter().filter_map(|held| held.claim.parse().ok());
+    let mut outer_runs: Vec<ClaimId> = claims.collect();
+    outer_runs.dedup_by_key(|claim| claim.client());
+    let mut posted = Vec::new();
+    for claim in outer_runs.into_iter().take(MOST_NOTICES) {
+        posted.extend(client.post(Notice::Inside(claim)).await.ok().flatten());
+    }
+    posted
 }
 
 /// Names what the claim waits for: the holder, or what must have a durable lock first.

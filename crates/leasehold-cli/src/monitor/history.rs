@@ -1,9 +1,11 @@
-//! Finds events between two inspections: changed holders, leases that ran out, ended claims. Pure.
+//! Finds events between two inspections: changed holders, lost locks, ended claims. Pure.
 
+use super::ending::{ClaimEnd, EndCause, Ending, Interval};
+use super::look::Snapshot;
 use leasehold::engine::{ClaimInfo, ClaimState, Inspection};
 use leasehold::{ClaimId, ResourceName};
 use serde::{Deserialize, Serialize};
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
 /// How long the history of a free lock is kept.
@@ -18,6 +20,12 @@ const WINDOW: Duration = Duration::from_secs(10);
 /// The begin of one hold, or the end of one lease, as two inspections show it, differs by less than
 /// this.
 const JITTER: Duration = Duration::from_millis(300);
+
+/// A store is busy if more holders than this have changed within the window.
+const BUSY: u32 = 20;
+
+/// If the locks of this many clients vanish at once, and no lock stays, the store may have lost them.
+const WIPED_CLIENTS: usize = 3;
 
 /// The time of an inspection, on the caller's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,6 +57,12 @@ pub struct History {
     is_least: bool,
     hand_offs: u64,
     ran_out: u64,
+    /// The end of the last inspection of all locks.
+    answered: Duration,
+    generation: Option<String>,
+    /// True if an inspection has failed since the last successful one.
+    is_down: bool,
+    interval: Interval,
 }
 
 /// The history of one lock.
@@ -64,7 +78,7 @@ pub struct LockHistory {
     pub permits: Option<u32>,
     /// How often the holder or its token was seen to change.
     pub hand_offs: u64,
-    /// How often its lease probably ran out.
+    /// How often it was lost or revoked.
     pub ran_out: u32,
     changes: VecDeque<(Duration, u32)>,
     /// The last inspection of all locks that showed this one.
@@ -82,10 +96,16 @@ pub struct SeenClaim {
     pub began: Duration,
     /// When its lease ends, unless it is renewed.
     pub lease_end: Option<Duration>,
+    /// Its lease cannot expire before this.
+    pub(super) valid_until: Option<Duration>,
+    /// How it ends, if that is known while the store still shows it.
+    pub(super) ending: Option<Ending>,
+    /// The end of the last inspection that showed it.
+    pub(super) answered: Duration,
     /// The longest remaining lease that any inspection showed.
     most: Duration,
-    /// The end of the last inspection that showed it.
-    answered: Duration,
+    /// True once an inspection has shown that its lease was extended.
+    was_renewed: bool,
 }
 
 /// The two ways in which a claim uses a lock.
@@ -96,22 +116,6 @@ pub enum ClaimRole {
     Holds,
     /// It waits.
     Waits,
-}
-
-/// How a hold or a wait ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum ClaimEnd {
-    /// The hold was released, as far as two inspections can tell.
-    Released,
-    /// The lease of the hold probably ran out.
-    Lost,
-    /// An operator took the hold away.
-    Revoked,
-    /// The wait ended with a grant.
-    Granted,
-    /// The waiter gave up, or held the lock only between two inspections.
-    Gone,
 }
 
 /// A hold or a wait that an inspection does not show any more.
@@ -126,7 +130,7 @@ pub struct EndedClaim {
     /// When it ended, or when that was noticed.
     pub at: Duration,
     /// How it ended.
-    pub end: ClaimEnd,
+    pub ending: Ending,
 }
 
 impl History {
@@ -140,12 +144,21 @@ impl History {
             is_least: false,
             hand_offs: 0,
             ran_out: 0,
+            answered: Duration::ZERO,
+            generation: None,
+            is_down: false,
+            interval: Interval::default(),
         }
     }
 
     /// Compares an inspection with the one before, and returns the claims that have ended. The first
     /// inspection counts nothing.
-    pub fn absorb(&mut self, when: SnapshotTime, all: &[Inspection]) -> Vec<EndedClaim> {
+    pub fn absorb(&mut self, snapshot: &Snapshot) -> Vec<EndedClaim> {
+        let (when, all) = (snapshot.when, &snapshot.all);
+        self.take_notices(snapshot);
+        let interval = Interval { wiped: self.wiped(snapshot), ..self.interval_until(when) };
+        (self.interval, self.answered) = (interval, when.answered);
+        self.generation.clone_from(&snapshot.generation);
         let is_first = self.first.is_none();
         self.first.get_or_insert(when.requested);
         let (mut changes, mut ended) = (0, Vec::new());
@@ -155,7 +168,7 @@ impl History {
             if trace.is_newer_than(when) {
                 continue;
             }
-            let changed = trace.absorb(when, lock, &mut ended);
+            let changed = trace.absorb(interval, lock, &mut ended);
             if !is_first {
                 trace.count(when, changed);
                 changes += changed;
@@ -163,7 +176,7 @@ impl History {
         }
         for (resource, trace) in &mut self.traces {
             if trace.seen != when.answered && !trace.is_free() && !trace.is_newer_than(when) {
-                trace.absorb(when, &Inspection::free(resource.clone()), &mut ended);
+                trace.absorb(interval, &Inspection::free(resource.clone()), &mut ended);
             }
             forget(&mut trace.changes, when.answered, self.window);
         }
@@ -180,9 +193,9 @@ impl History {
     /// Takes an inspection of one lock, made between two of all locks. Returns its claims that have
     /// ended.
     pub fn absorb_one(&mut self, when: SnapshotTime, lock: &Inspection) -> Vec<EndedClaim> {
-        let mut ended = Vec::new();
+        let (interval, mut ended) = (self.interval_until(when), Vec::new());
         let trace = self.traces.entry(lock.resource.clone()).or_default();
-        let changes = trace.absorb(when, lock, &mut ended);
+        let changes = trace.absorb(interval, lock, &mut ended);
         trace.count(when, changes);
         trace.alone = Some(when.answered);
         trace.seen = trace.seen.max(when.requested);
@@ -190,14 +203,23 @@ impl History {
         ended
     }
 
-    /// Notes that this lock was taken away from its holders, who may be gone before the next look.
-    pub fn revoke(&mut self, resource: &ResourceName) {
-        for hold in self.traces.get_mut(resource).into_iter().flat_map(|lock| &mut lock.holds) {
-            hold.info.state = ClaimState::Revoked;
-        }
+    /// Notes that an inspection has failed.
+    pub fn fail(&mut self) {
+        self.is_down = true;
     }
 
-    /// Returns changes per second of one lock, and how often its lease ran out.
+    /// Returns true if the last inspection of all locks showed that the store has lost its data.
+    pub fn was_wiped(&self) -> bool {
+        self.interval.wiped == Some(ClaimEnd::Lost)
+    }
+
+    /// Counts a loss that became known after its hold had ended.
+    pub fn count_loss(&mut self, resource: &ResourceName) {
+        self.ran_out += 1;
+        self.traces.get_mut(resource).into_iter().for_each(|lock| lock.ran_out += 1);
+    }
+
+    /// Returns changes per second of one lock, and how often it was lost or revoked.
     pub fn of(&self, resource: &ResourceName, now: Duration) -> (ChangeRate, u32) {
         self.lock(resource)
             .map_or_else(Default::default, |trace| (self.rate_of(trace, now), trace.ran_out))
@@ -237,7 +259,56 @@ impl History {
     fn count(&mut self, when: SnapshotTime, changes: u32, ended: &[EndedClaim]) {
         self.changes.push_back((when.answered, changes));
         self.hand_offs += u64::from(changes);
-        self.ran_out += ended.iter().filter(|claim| claim.end == ClaimEnd::Lost).count() as u64;
+        self.ran_out += ended.iter().filter(|claim| claim.ending.end.is_loss()).count() as u64;
+    }
+
+    /// Returns what is known about the time up to this successful inspection.
+    fn interval_until(&mut self, when: SnapshotTime) -> Interval {
+        if std::mem::take(&mut self.is_down) {
+            self.interval.recovered = Some(when.answered);
+        }
+        let is_busy = self.changes.iter().map(|(_, count)| count).sum::<u32>() > BUSY;
+        Interval { when, is_busy, wiped: None, recovered: self.interval.recovered }
+    }
+
+    /// Marks the holds whose ending a notice reports.
+    fn take_notices(&mut self, snapshot: &Snapshot) {
+        let noticed = snapshot.notices.iter().filter_map(|(notice, _)| Ending::noticed(*notice));
+        for (claim, ending) in noticed {
+            let mut holds = self.traces.values_mut().flat_map(|lock| &mut lock.holds);
+            if let Some(hold) = holds.find(|hold| hold.info.claim == Some(claim))
+                && (ending.end == ClaimEnd::Revoked
+                    || !hold.ending.is_some_and(|it| it.end.is_loss()))
+            {
+                hold.ending = Some(ending);
+            }
+        }
+    }
+
+    /// Returns how the holds ended if the store has lost its data since the last inspection.
+    fn wiped(&self, snapshot: &Snapshot) -> Option<ClaimEnd> {
+        let generations = self.generation.as_ref().zip(snapshot.generation.as_ref());
+        if generations.is_some_and(|(before, now)| before == now) {
+            return None;
+        }
+        // A hold that is still there proves that the data has survived.
+        let has_survivor = |lock: &Inspection| {
+            let holds = self.lock(&lock.resource).into_iter().flat_map(|trace| &trace.holds);
+            let mut earlier = holds.filter(|hold| hold.began <= self.answered);
+            earlier.any(|hold| lock.holders.iter().any(|holder| hold.is_of(holder)))
+        };
+        if snapshot.all.iter().any(has_survivor) {
+            return None;
+        }
+        if generations.is_some() {
+            return Some(ClaimEnd::Lost);
+        }
+        let holds = self.traces.values().flat_map(|lock| &lock.holds);
+        let lasting =
+            holds.filter(|hold| hold.ending.is_none() && hold.began + self.window <= hold.answered);
+        let clients: HashSet<u64> =
+            lasting.filter_map(|hold| Some(hold.info.claim?.client())).collect();
+        (clients.len() >= WIPED_CLIENTS).then_some(ClaimEnd::Unknown)
     }
 
     /// Returns true if more than half of the inspections showed a change of a lock, and there were
@@ -275,11 +346,11 @@ impl LockHistory {
     /// Returns how many holders changed. Adds the claims that have ended to `ended`.
     fn absorb(
         &mut self,
-        when: SnapshotTime,
+        interval: Interval,
         lock: &Inspection,
         ended: &mut Vec<EndedClaim>,
     ) -> u32 {
-        let resource = &lock.resource;
+        let (resource, when) = (&lock.resource, interval.when);
         self.permits = lock.permits;
         let mut before = std::mem::take(&mut self.holds);
         let mut changed = 0;
@@ -291,7 +362,13 @@ impl LockHistory {
                 other => (None, other),
             };
             changed += u32::from(same.is_none());
+            let ending = match holder.state {
+                ClaimState::Revoked => Some(ClaimEnd::Revoked.into()),
+                ClaimState::Cooldown => same.as_ref().map(|hold| hold.cools_down(holder, interval)),
+                _ => None,
+            };
             let mut hold = SeenClaim::new(when, holder, same);
+            hold.ending = hold.ending.or(ending);
             if let Some(wait) = self.waits.iter().find(|wait| wait.is_of(holder)) {
                 // Some stores tell only since when it waited, and correct that a moment later.
                 hold.began = hold.began.max(wait.answered);
@@ -300,15 +377,20 @@ impl LockHistory {
                 // The claim passed the lock on inside its client, or acquired it again.
                 hold.follow(&earlier);
                 let at = hold.began;
-                ended.push(earlier.ended((resource, ClaimRole::Holds), at, ClaimEnd::Released));
+                ended.push(earlier.ended(
+                    (resource, ClaimRole::Holds),
+                    at,
+                    ClaimEnd::Released.into(),
+                ));
             }
             self.holds.push(hold);
         }
         for hold in before {
-            let end = hold.end_by(when);
-            self.ran_out += u32::from(end == ClaimEnd::Lost);
-            let at = self.end_of(&hold, when);
-            ended.push(hold.ended((resource, ClaimRole::Holds), at, end));
+            let ending = Ending::of(&hold, interval);
+            self.ran_out += u32::from(ending.end.is_loss());
+            let expiry = hold.lease_end.filter(|_| ending.end == ClaimEnd::Lost);
+            let at = self.end_of(&hold, when).min(expiry.unwrap_or(Duration::MAX));
+            ended.push(hold.ended((resource, ClaimRole::Holds), at, ending));
         }
         self.absorb_waiters(when, lock, ended);
         self.idle = match lock.holders.is_empty() && !lock.waiters.is_empty() {
@@ -336,7 +418,7 @@ impl LockHistory {
                 Some(hold) => (hold.began.max(wait.began), ClaimEnd::Granted),
                 None => (when.answered, ClaimEnd::Gone),
             };
-            ended.push(wait.ended((&lock.resource, ClaimRole::Waits), at, end));
+            ended.push(wait.ended((&lock.resource, ClaimRole::Waits), at, end.into()));
         }
     }
 
@@ -350,16 +432,32 @@ impl LockHistory {
 }
 
 impl SeenClaim {
+    /// Returns true if a holder that renewed its lease before has stopped doing so.
+    pub fn has_stopped_renewing(&self) -> bool {
+        let is_overdue = self.info.lease_left.is_some_and(|left| left < self.most / 3);
+        self.info.state == ClaimState::Live && self.was_renewed && is_overdue
+    }
+
+    /// Returns true if its lease was running out. A holder renews when two thirds are left.
+    pub(super) fn has_missed_renewal(&self) -> bool {
+        let least = self.most / if self.was_renewed { 2 } else { 3 };
+        self.info.lease_left.is_some_and(|left| left < least)
+    }
+
     /// Takes the data of an inspection. `before` is the same claim in the inspection before.
     fn new(when: SnapshotTime, info: &ClaimInfo, before: Option<SeenClaim>) -> SeenClaim {
         let left = info.lease_left.unwrap_or_default();
         let lease_end = info.lease_left.map(|left| when.answered + left);
+        let valid_until = info.lease_left.map(|left| when.requested + left);
         let began = when.answered.saturating_sub(info.since.unwrap_or_default());
         let Some(mut seen) = before else {
             return SeenClaim {
                 info: info.clone(),
                 began,
                 lease_end,
+                valid_until,
+                ending: None,
+                was_renewed: false,
                 most: left,
                 answered: when.answered,
             };
@@ -377,8 +475,10 @@ impl SeenClaim {
             seen.began = began;
         }
         if !is_near(seen.lease_end, lease_end) {
+            seen.was_renewed |= valid_until > seen.lease_end;
             seen.lease_end = lease_end;
         }
+        seen.valid_until = valid_until;
         seen.most = seen.most.max(left);
         seen.answered = when.answered;
         seen
@@ -398,16 +498,16 @@ impl SeenClaim {
         self.began = self.began.max(earlier.answered).min(self.answered);
     }
 
-    /// Returns how this hold, which a later inspection does not show, probably ended.
-    fn end_by(&self, later: SnapshotTime) -> ClaimEnd {
-        let is_alive = matches!(self.info.state, ClaimState::Live | ClaimState::Detached);
-        let ran_out = |left: Duration| {
-            is_alive && left < self.most / 3 && self.answered + left <= later.requested
-        };
-        match self.info.state {
-            ClaimState::Revoked => ClaimEnd::Revoked,
-            _ if self.info.lease_left.is_some_and(ran_out) => ClaimEnd::Lost,
-            _ => ClaimEnd::Released,
+    /// Returns how this hold ended, now that the store shows it in cooldown.
+    fn cools_down(&self, cooldown: &ClaimInfo, interval: Interval) -> Ending {
+        let end = cooldown.lease_left.map(|left| interval.when.answered + left);
+        // On Redis, a lease includes its lock delay, so an expiry leaves the end where it was. A
+        // `min_hold` that is as long as the TTL does so too.
+        let has_same_end = self.info.state != ClaimState::Cooldown && is_near(self.lease_end, end);
+        match has_same_end {
+            true if self.was_renewed => ClaimEnd::Lost.by(EndCause::Expired),
+            true => ClaimEnd::Unknown.into(),
+            false => Ending::of(self, interval),
         }
     }
 
@@ -415,9 +515,9 @@ impl SeenClaim {
         self,
         (resource, role): (&ResourceName, ClaimRole),
         at: Duration,
-        end: ClaimEnd,
+        ending: Ending,
     ) -> EndedClaim {
-        EndedClaim { resource: resource.clone(), role, claim: self, at, end }
+        EndedClaim { resource: resource.clone(), role, claim: self, at, ending }
     }
 }
 
@@ -444,6 +544,10 @@ mod tests {
         SnapshotTime { requested: at, answered: at }
     }
 
+    fn snapshot(when: SnapshotTime, all: &[Inspection]) -> Snapshot {
+        Snapshot { when, all: all.to_vec(), ..Snapshot::default() }
+    }
+
     fn name() -> ResourceName {
         ResourceName::new("a").unwrap()
     }
@@ -461,21 +565,13 @@ mod tests {
     fn history(looks: &[(u64, Vec<Inspection>)]) -> History {
         let mut history = History::new(Duration::from_secs(1));
         for (ms, all) in looks {
-            history.absorb(at(*ms), all);
+            history.absorb(&snapshot(at(*ms), all));
         }
         history
     }
 
     fn rate(history: &History, ms: u64) -> f64 {
         history.of(&name(), Duration::from_millis(ms)).0.per_second
-    }
-
-    #[test]
-    fn a_hold_that_was_taken_away_was_not_released() {
-        let mut history = history(&[(0, held(1, 1, 10_000))]);
-        history.revoke(&name());
-        let ended = history.absorb(at(500), &[]);
-        assert_eq!(ended[0].end, ClaimEnd::Revoked);
     }
 
     #[test]
@@ -542,9 +638,9 @@ mod tests {
     #[test]
     fn changes_are_forgotten_after_the_window() {
         let mut history = history(&[(0, held(1, 1, 900)), (1000, held(2, 2, 900))]);
-        history.absorb(at(10_000), &held(2, 2, 900));
+        history.absorb(&snapshot(at(10_000), &held(2, 2, 900)));
         assert_eq!(rate(&history, 10_000), 0.1);
-        history.absorb(at(11_000), &held(2, 2, 900));
+        history.absorb(&snapshot(at(11_000), &held(2, 2, 900)));
         assert_eq!(
             (rate(&history, 11_000), history.of_all(Duration::from_secs(11)).0),
             (0.0, ChangeRate::default())
@@ -555,12 +651,12 @@ mod tests {
     fn a_lease_that_shrank_to_its_end_ran_out() {
         let looks = [(0, held(1, 1, 3000)), (1000, held(1, 1, 2000)), (2500, held(1, 1, 500))];
         let mut gone = history(&looks);
-        gone.absorb(at(3500), &[]);
+        gone.absorb(&snapshot(at(3500), &[]));
         assert_eq!((gone.of(&name(), Duration::ZERO).1, gone.of_all(Duration::ZERO).1), (1, 1));
         let mut taken = history(&looks);
-        taken.absorb(at(3500), &held(2, 2, 3000));
+        taken.absorb(&snapshot(at(3500), &held(2, 2, 3000)));
         assert_eq!(taken.of(&name(), Duration::ZERO).1, 1);
-        taken.absorb(at(4500), &held(2, 2, 3000));
+        taken.absorb(&snapshot(at(4500), &held(2, 2, 3000)));
         assert_eq!(taken.of_all(Duration::ZERO).1, 1);
     }
 
@@ -587,12 +683,12 @@ mod tests {
         let mut next = held(2, 2, 3000);
         next[0].holders[0].since = Some(Duration::from_millis(300));
 
-        let ended = history.absorb(at(10_500), &next);
+        let ended = history.absorb(&snapshot(at(10_500), &next));
 
         let seconds = |at: Duration| at.as_secs_f64();
         let found: Vec<_> = ended
             .iter()
-            .map(|one| (one.role, one.end, seconds(one.claim.began), seconds(one.at)))
+            .map(|one| (one.role, one.ending.end, seconds(one.claim.began), seconds(one.at)))
             .collect();
         assert_eq!(
             found,
@@ -616,7 +712,7 @@ mod tests {
         let began = |history: &History| history.lock(&name()).unwrap().holds[0].began.as_secs();
 
         assert_eq!(began(&history), 9);
-        history.absorb(at(13_000), &held_since(3));
+        history.absorb(&snapshot(at(13_000), &held_since(3)));
         assert_eq!(began(&history), 10);
     }
 
@@ -627,7 +723,7 @@ mod tests {
 
         let late =
             SnapshotTime { requested: Duration::from_millis(1200), answered: at(1400).answered };
-        assert!(history.absorb(late, &held(1, 1, 900)).is_empty());
+        assert!(history.absorb(&snapshot(late, &held(1, 1, 900))).is_empty());
 
         assert_eq!(history.lock(&name()).unwrap().holds[0].info.claim, Some(ClaimId::new(1, 2)));
         assert_eq!(history.hand_offs(), 1);
@@ -640,7 +736,7 @@ mod tests {
         let mut history = history(&[(1000, lock.clone()), (2000, lock)]);
 
         assert_eq!(history.lock(&name()).unwrap().idle, Some(Duration::from_secs(1)));
-        history.absorb(at(3000), &held(1, 1, 900));
+        history.absorb(&snapshot(at(3000), &held(1, 1, 900)));
         assert_eq!(history.lock(&name()).unwrap().idle, None);
     }
 
@@ -648,7 +744,7 @@ mod tests {
     fn gone_locks_are_forgotten_in_the_end() {
         let mut history = history(&[(0, held(1, 1, 900)), (1000, vec![])]);
         assert_eq!(history.traces.len(), 1);
-        history.absorb(at(601_000), &[]);
+        history.absorb(&snapshot(at(601_000), &[]));
         assert_eq!(history.traces.len(), 0);
     }
 }

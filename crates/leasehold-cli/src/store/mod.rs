@@ -1,6 +1,7 @@
 //! The choice of a store: its URL, the secrets in it, and the connection to it.
 
 pub mod client;
+pub mod notices;
 pub mod outages;
 pub mod revoke;
 mod url_file;

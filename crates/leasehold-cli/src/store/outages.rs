@@ -30,6 +30,11 @@ impl Outages {
         }
     }
 
+    /// Returns true if the last request has failed.
+    pub fn is_down(&self) -> bool {
+        self.is_told.load(Ordering::Relaxed)
+    }
+
     /// The store has answered.
     pub fn answered(&self) {
         self.is_told.store(false, Ordering::Relaxed);

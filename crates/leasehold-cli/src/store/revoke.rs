@@ -1,6 +1,8 @@
 //! Force-releases a lock, for `release --force` and the web page.
 
-use leasehold::{Client, Error};
+use super::notices;
+use futures_util::future::join;
+use leasehold::{ClaimState, Client, Error, Notice};
 
 /// The result of taking a lock away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,11 +23,25 @@ pub const FOREIGN: &str = "another program's key holds it, and leasehold changes
 /// # Errors
 /// Errors of [`Client::revoke`].
 pub async fn revoke(client: &Client, name: &str, now: bool) -> Result<Revoked, Error> {
-    let holds = client.revoke(name, now).await?;
+    let holds = revoke_holds(client, name, now).await?;
     let is_foreign = holds == 0
         && client.inspect(name).await?.holders.iter().any(|holder| holder.foreign.is_some());
     let was_closed = !now && holds > 0 && client.reopen(name).await?;
     Ok(Revoked { holds, is_foreign, was_closed })
+}
+
+/// Calls [`Client::revoke`], and posts a notice: a holder may let go before any monitor has seen that
+/// it was revoked.
+///
+/// # Errors
+/// Errors of [`Client::revoke`].
+pub async fn revoke_holds(client: &Client, name: &str, now: bool) -> Result<usize, Error> {
+    let (before, holds) = join(client.inspect(name), client.revoke(name, now)).await;
+    let (holders, holds) = (before.map(|lock| lock.holders).unwrap_or_default(), holds?);
+    let at_work = holders.iter().filter(|holder| holds > 0 && holder.state != ClaimState::Cooldown);
+    let claims = at_work.filter_map(|holder| holder.claim);
+    notices::post(client, claims.map(Notice::Revoked).collect()).await;
+    Ok(holds)
 }
 
 /// Describes the result for people, unless the key is foreign.

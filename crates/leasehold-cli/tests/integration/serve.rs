@@ -108,6 +108,29 @@ fn holders_and_waiters_are_shown_as_they_are_on_sqlite() {
 }
 
 #[test]
+fn a_force_release_that_leaves_no_trace_in_the_lock_is_counted_and_a_release_is_not() {
+    let place = Place::new();
+    let site = Site { url: place.url(), place };
+    let served = site.serve(&[]);
+    let run = |words: &[&str]| site.leasehold(words).output().unwrap();
+    let metric = |name, cause| served.metrics().find(name, cause);
+    let mut released = site.start("released", &["run", "a", "--ttl", "5m", "--", "sleep", "300"]);
+    run(&["acquire", "b", "--ttl", "1h"]);
+    for name in ["a", "b"] {
+        until(name, || metric("leasehold_resource_ran_out_total", Some(("resource", name))));
+    }
+
+    released.signal("TERM");
+    released.end();
+    assert_eq!(code(&run(&["release", "b", "--force", "--now"])), 0);
+
+    let revoked = || metric("leasehold_store_losses_total", Some(("cause", "revoked")));
+    until("the count", || (revoked() == Some(1.0)).then_some(()));
+    assert_eq!(metric("leasehold_store_ran_out_total", None), Some(1.0));
+    assert_eq!(run(&["list", "--json"]).stdout.trim_ascii(), b"[]");
+}
+
+#[test]
 fn only_what_matches_is_shown_and_no_more_than_wanted() {
     let place = Place::new();
     let site = Site { url: place.url(), place };

@@ -2,9 +2,10 @@
 
 use super::requests::AcquireOrder;
 use crate::os::now;
+use crate::store::notices;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use leasehold::{Client, Error, Guard, GuardSet, Instant, LostWhy, Released};
+use leasehold::{Client, Error, Guard, GuardSet, Instant, LostWhy, Notice, Released};
 use std::fmt;
 use std::time::Duration;
 
@@ -168,7 +169,7 @@ impl AgentHold {
 
     /// Gives the locks up as lost ones: `lock_delay` keeps others out, since the client may have left
     /// work behind.
-    pub async fn abandon(self, client: Client) {
+    async fn abandon(self, client: &Client) {
         if self.lock_delay.is_zero() {
             // The drop of the guards releases the locks, and applies `min_hold`.
             return;
@@ -184,4 +185,14 @@ impl AgentHold {
         };
         join_all(self.guards().iter().map(end)).await;
     }
+}
+
+/// Gives up the holds of a client that did not release them, and tells monitors so.
+pub async fn abandon_all(holds: Vec<AgentHold>, client: Client) {
+    let held =
+        holds.iter().flat_map(AgentHold::guards).filter(|guard| !guard.remaining().is_zero());
+    let abandoned = held.map(|guard| Notice::Abandoned(guard.claim())).collect();
+    // All at once: a lock that the store cannot release now would delay the others.
+    join_all(holds.into_iter().map(|hold| hold.abandon(&client))).await;
+    notices::post(&client, abandoned).await;
 }

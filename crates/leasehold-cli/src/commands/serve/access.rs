@@ -1,4 +1,4 @@
-//! Decides which requests may read the page's data, and which may take locks away.
+//! Decides which requests may read the page's data, and which may force-release locks.
 
 use super::listener::Peer;
 use crate::args::Serve;
@@ -15,6 +15,9 @@ const TOKEN_MIN: usize = 16;
 /// A proxy in front of this server names its client in one of these.
 const PROXIED: [&str; 2] = ["forwarded", "x-forwarded-for"];
 
+/// Carries the token. `Authorization` does too, but a proxy with basic authentication needs that.
+const TOKEN_HEADER: &str = "x-leasehold-token";
+
 /// Why a request is refused: a status, and a line for people.
 pub type Refusal = (StatusCode, String);
 
@@ -24,7 +27,7 @@ pub struct Access {
     /// Names of this host, in small letters.
     hosts: Vec<String>,
     token: Option<String>,
-    /// True if locks can be taken away.
+    /// True if locks can be force-released.
     pub allows_release: bool,
 }
 
@@ -60,7 +63,7 @@ impl Access {
             return Ok(());
         }
         let why = format!(
-            "this page does not answer to the host name {name:?}; use an address, or start `leasehold serve` with --page-host"
+            "the dashboard does not accept the host name {name:?}; use an IP address, or start `leasehold serve` with --page-host"
         );
         Err((StatusCode::FORBIDDEN, why))
     }
@@ -81,7 +84,7 @@ impl Access {
         self.check_token(headers)
     }
 
-    /// Checks a request to take a lock away.
+    /// Checks a request to force-release a lock.
     ///
     /// # Errors
     /// The refusal.
@@ -89,7 +92,7 @@ impl Access {
         self.check_page(headers)?;
         check_site(headers)?;
         if !self.allows_release {
-            let why = "start `leasehold serve` with --allow-release to take locks away here";
+            let why = "start `leasehold serve` with --allow-release to force-release locks here";
             return Err((StatusCode::FORBIDDEN, why.into()));
         }
         self.check_token(headers)
@@ -97,15 +100,20 @@ impl Access {
 
     fn check_token(&self, headers: &HeaderMap) -> Result<(), Refusal> {
         let Some(token) = &self.token else {
-            let why = "start `leasehold serve` with --token-file to open this page to other hosts";
+            let why =
+                "start `leasehold serve` with --token-file to open the dashboard to other hosts";
             return Err((StatusCode::FORBIDDEN, why.into()));
         };
-        let given = text(headers, AUTHORIZATION.as_str()).and_then(|it| it.strip_prefix("Bearer "));
-        match given {
-            Some(given) if is_equal(given.trim(), token) => Ok(()),
-            Some(_) => Err((StatusCode::UNAUTHORIZED, "this is not the token".into())),
-            None => Err((StatusCode::UNAUTHORIZED, "this page needs its token".into())),
-        }
+        let bearer = || headers.get(AUTHORIZATION)?.as_bytes().strip_prefix(b"Bearer ");
+        let why = match headers.get(TOKEN_HEADER).map(|given| given.as_bytes()).or_else(bearer) {
+            Some(given) if is_equal(given.trim_ascii(), token) => return Ok(()),
+            Some(given) if !given.is_ascii() => "wrong token: a token has only ASCII characters",
+            Some(_) => "wrong token",
+            None => "the dashboard needs its token, in the header X-Leasehold-Token",
+        };
+        // After a 401, a browser forgets the password that it has for a proxy.
+        let is_browser = headers.contains_key(TOKEN_HEADER);
+        Err((if is_browser { StatusCode::FORBIDDEN } else { StatusCode::UNAUTHORIZED }, why.into()))
     }
 }
 
@@ -117,10 +125,15 @@ fn check_site(headers: &HeaderMap) -> Result<(), Refusal> {
         site.is_some_and(|site| site.eq_ignore_ascii_case(host))
     };
     let sender = text(headers, "sec-fetch-site").unwrap_or("none");
-    let is_foreign = !["none", "same-origin"].contains(&sender)
-        || headers.contains_key(ORIGIN) && !text(headers, ORIGIN.as_str()).is_some_and(is_own);
-    if is_foreign {
+    if !["none", "same-origin"].contains(&sender) {
         return Err((StatusCode::FORBIDDEN, "a page of another site sent this request".into()));
+    }
+    let origin = text(headers, ORIGIN.as_str()).unwrap_or_default();
+    if headers.contains_key(ORIGIN) && !is_own(origin) {
+        let why = format!(
+            "the request's Origin {origin:?} does not match its Host header {host:?}; a reverse proxy must forward the Host header (in nginx: proxy_set_header Host $http_host;)"
+        );
+        return Err((StatusCode::FORBIDDEN, why));
     }
     Ok(())
 }
@@ -144,9 +157,9 @@ fn host_of(address: &str) -> &str {
 }
 
 /// Compares in a time that does not tell how much of the token is right.
-fn is_equal(given: &str, token: &str) -> bool {
+fn is_equal(given: &[u8], token: &str) -> bool {
     let differences =
-        given.bytes().zip(token.bytes()).fold(0, |sum, (one, other)| sum | (one ^ other));
+        given.iter().zip(token.bytes()).fold(0, |sum, (one, other)| sum | (one ^ other));
     given.len() == token.len() && differences == 0
 }
 
@@ -158,7 +171,9 @@ fn token(file: &Path) -> Result<String, Fault> {
         return Err(wrong(&format!("its first line needs {TOKEN_MIN} characters or more")));
     }
     if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(wrong("use letters, digits and signs of ASCII, without spaces"));
+        return Err(wrong(
+            "the token is sent in an HTTP header, so use only ASCII letters, digits and punctuation",
+        ));
     }
     Ok(token.into())
 }

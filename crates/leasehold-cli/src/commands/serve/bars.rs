@@ -1,6 +1,7 @@
 //! Holds and waits as the page gets them and a file keeps them: bars of a timeline.
 
-use crate::monitor::{ClaimEnd, ClaimRole, EndedClaim, SeenClaim};
+use crate::monitor::{ClaimEnd, ClaimRole, EndCause, EndedClaim, Ending, SeenClaim};
+use crate::output::stderr::printable;
 use crate::output::view::millis;
 use leasehold::ClaimState;
 use serde::{Deserialize, Serialize};
@@ -15,12 +16,21 @@ pub struct ClaimBar {
     /// When it ended. If it is under way: when its lease ends, unless that is renewed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<u64>,
-    /// How it ended.
+    /// How it ended. Version 0.1 knows no [`ClaimEnd::Unknown`], so that is [`ClaimEnd::Gone`] here.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end: Option<ClaimEnd>,
-    state: ClaimState,
+    /// How a hold ended.
     #[serde(skip_serializing_if = "Option::is_none")]
-    claim: Option<String>,
+    pub outcome: Option<ClaimEnd>,
+    /// Why a hold was lost, or why its ending is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<EndCause>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_overdue: bool,
+    state: ClaimState,
+    /// The id of the claim.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub claim: Option<String>,
     /// A text, since it may be larger than the numbers of JavaScript.
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
@@ -48,6 +58,9 @@ impl ClaimBar {
             from: millis(seen.began),
             to: seen.lease_end.map(millis),
             end: None,
+            outcome: None,
+            cause: None,
+            is_overdue: role == ClaimRole::Holds && seen.has_stopped_renewing(),
             state: info.state,
             claim: info.claim.map(|claim| claim.to_string()),
             token: info.token.map(|token| token.to_string()),
@@ -63,7 +76,34 @@ impl ClaimBar {
     /// Returns the bar of a claim that has ended.
     pub fn of_ended(ended: &EndedClaim) -> ClaimBar {
         let to = Some(millis(ended.at.max(ended.claim.began)));
-        ClaimBar { to, end: Some(ended.end), ..ClaimBar::of(ended.role, &ended.claim) }
+        let mut bar = ClaimBar { to, is_overdue: false, ..ClaimBar::of(ended.role, &ended.claim) };
+        bar.set_ending(ended.ending);
+        bar
+    }
+
+    /// Notes how the claim ended.
+    pub fn set_ending(&mut self, Ending { end, cause }: Ending) {
+        self.end = Some(if end == ClaimEnd::Unknown { ClaimEnd::Gone } else { end });
+        self.outcome = (self.role == ClaimRole::Holds).then_some(end);
+        self.cause = cause;
+    }
+
+    /// Returns true for a hold that was lost or revoked.
+    pub fn is_loss(&self) -> bool {
+        self.end.is_some_and(ClaimEnd::is_loss)
+    }
+
+    /// Names the process of the claim.
+    pub fn process(&self) -> String {
+        let (Some(program), Some(host), Some(pid)) = (&self.program, &self.host, self.pid) else {
+            return if self.foreign.is_some() { "a foreign client" } else { "an unknown client" }
+                .into();
+        };
+        // The process that acquired a detached lock has exited.
+        let pid =
+            if self.state == ClaimState::Detached { String::new() } else { format!(" pid {pid}") };
+        let label = self.label.as_ref().map_or(String::new(), |label| format!(" {label:?}"));
+        format!("{}{pid} on {}{label}", printable(program), printable(host))
     }
 
     /// Returns how long an ended claim lasted, in milliseconds.

@@ -2,6 +2,8 @@
 
 use super::bars::ClaimBar;
 use super::past::Past;
+use super::records::{Kept, Records};
+use super::samples::Samples;
 use super::troubles::{Trouble, Troubles};
 use crate::output::fault::Fault;
 use crate::output::file::write_file;
@@ -15,17 +17,23 @@ use std::path::{Path, PathBuf};
 /// Only this user may read which process held which lock.
 const PRIVATE: u32 = 0o600;
 
-/// The content of the file.
+/// The content of the file. Version 0.1 skips unknown fields, but refuses unknown kinds of trouble.
 #[derive(Serialize)]
 struct StoredHistory<'r> {
     locks: &'r HashMap<String, VecDeque<ClaimBar>>,
     troubles: Vec<&'r Trouble>,
+    other_troubles: Vec<&'r Trouble>,
+    samples: &'r Samples,
 }
 
 #[derive(Deserialize)]
 struct ReadHistory {
     locks: HashMap<String, VecDeque<ClaimBar>>,
     troubles: Vec<Trouble>,
+    #[serde(default)]
+    other_troubles: Vec<Trouble>,
+    #[serde(default)]
+    samples: Samples,
 }
 
 /// A file with the past of all locks.
@@ -40,7 +48,7 @@ impl HistoryFile {
     ///
     /// # Errors
     /// Bad usage, if the file cannot be read or is another program's: it would be replaced.
-    pub fn open(path: &Path) -> Result<(HistoryFile, Past, Troubles), Fault> {
+    pub fn open(path: &Path) -> Result<(HistoryFile, Kept), Fault> {
         let wrong = |why: String| Fault::usage(format!("--history {}: {why}", path.display()));
         let file = HistoryFile { path: path.to_owned(), has_failed: false };
         let text = match fs::read(path) {
@@ -51,16 +59,21 @@ impl HistoryFile {
             text => text.map_err(|error| wrong(error.to_string()))?,
         };
         if text.is_empty() {
-            return Ok((file, Past::default(), Troubles::default()));
+            return Ok((file, Kept::default()));
         }
-        let read: ReadHistory = serde_json::from_slice(&text)
+        let mut read: ReadHistory = serde_json::from_slice(&text)
             .map_err(|error| wrong(format!("not a history of this program ({error})")))?;
-        Ok((file, Past::kept(read.locks), Troubles::kept(read.troubles)))
+        read.troubles.append(&mut read.other_troubles);
+        let (past, troubles) = (Past::kept(read.locks), Troubles::kept(read.troubles));
+        Ok((file, Kept { past, troubles, samples: read.samples }))
     }
 
     /// Returns the text that the file is to have.
-    pub fn text(past: &Past, troubles: &Troubles) -> Vec<u8> {
-        let stored = StoredHistory { locks: past.all(), troubles: troubles.sorted() };
+    pub fn text(records: &Records) -> Vec<u8> {
+        let (troubles, other_troubles) =
+            records.troubles.sorted().into_iter().partition(|one| one.kind.is_in_first_format());
+        let (locks, samples) = (records.past.all(), &records.samples);
+        let stored = StoredHistory { locks, troubles, other_troubles, samples };
         serde_json::to_vec(&stored).expect("texts and numbers always serialise")
     }
 

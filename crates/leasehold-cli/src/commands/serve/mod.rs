@@ -1,7 +1,8 @@
-//! `leasehold serve`: shows the holders and waiters of a store on a page, and to Prometheus.
+//! `leasehold serve`: shows the holders and waiters of a store on a dashboard, and to Prometheus.
 
 mod access;
 mod bars;
+mod deadlocks;
 mod history_file;
 mod listener;
 mod monitor;
@@ -9,6 +10,7 @@ mod order;
 mod page;
 mod past;
 mod records;
+mod samples;
 mod state;
 mod store_metrics;
 mod troubles;
@@ -75,7 +77,7 @@ async fn run(args: Serve, access: Access, store: Store) -> Result<Code, Fault> {
     let (watcher, file) = Watcher::new(monitor, args.pattern, args.history.as_deref())?;
     if !args.store.quiet {
         print_message(format_args!("serving http://{address}/metrics"));
-        print_message(format_args!("the page is http://{address}/"));
+        print_message(format_args!("the dashboard is at http://{address}/"));
     }
     let server = ServerState {
         watcher: Arc::clone(&watcher),

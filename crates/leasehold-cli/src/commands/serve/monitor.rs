@@ -115,10 +115,11 @@ impl StoreMonitor {
     /// The reason why the store does not answer.
     pub async fn look(&self, clock: SteadyClock) -> Result<Snapshot, String> {
         let request = |client| async move { look(&client, || clock.now()).await };
-        self.request_within(LIST_LIMIT, request).await
+        let probe = format!(" (resource {:?})", crate::monitor::PROBE);
+        self.request_within(LIST_LIMIT, request).await.map_err(|why| why.replace(&probe, ""))
     }
 
-    /// Takes a lock away from its holders.
+    /// Force-releases a lock.
     ///
     /// # Errors
     /// The reason why the store does not answer, or refuses.

@@ -2,7 +2,7 @@
 
 use super::bars::ClaimBar;
 use super::order::in_order;
-use crate::monitor::{ClaimEnd, ClaimRole, EndedClaim};
+use crate::monitor::{ClaimRole, EndedClaim, Ending};
 use crate::output::view::millis;
 use serde::Serialize;
 use std::collections::{HashMap, VecDeque};
@@ -57,6 +57,29 @@ impl Past {
         }
     }
 
+    /// Corrects the ending of holds that did not count as losses. Of each claim, `ending` gets only
+    /// the newest hold. Returns the corrected bars, each with its lock.
+    pub fn amend(
+        &mut self,
+        ending: &dyn Fn(&ClaimBar) -> Option<Ending>,
+    ) -> Vec<(String, ClaimBar)> {
+        let mut amended = Vec::new();
+        for (name, bars) in &mut self.locks {
+            let mut done = Vec::new();
+            for bar in bars.iter_mut().rev().filter(|bar| bar.role == ClaimRole::Holds) {
+                let Some(ending) = ending(bar).filter(|_| !done.contains(&bar.claim)) else {
+                    continue;
+                };
+                done.push(bar.claim.clone());
+                if !bar.is_loss() {
+                    bar.set_ending(ending);
+                    amended.push((name.clone(), bar.clone()));
+                }
+            }
+        }
+        amended
+    }
+
     /// Forgets the bars that ended too long ago.
     pub fn forget_old(&mut self, now: Duration) {
         let (oldest, share) = (millis(now.saturating_sub(KEPT)), self.share());
@@ -106,10 +129,10 @@ impl Past {
     }
 }
 
-/// Removes the oldest bars beyond `share`. Lost leases stay longer, up to half of the share.
+/// Removes the oldest bars beyond `share`. Losses stay longer, up to half of the share.
 fn shorten(bars: &mut VecDeque<ClaimBar>, share: usize) {
     while bars.len() > share {
-        let ordinary = bars.iter().position(|bar| bar.end != Some(ClaimEnd::Lost));
+        let ordinary = bars.iter().position(|bar| !bar.is_loss());
         bars.remove(ordinary.filter(|&at| at < share / 2).unwrap_or(0));
     }
 }
@@ -117,21 +140,21 @@ fn shorten(bars: &mut VecDeque<ClaimBar>, share: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::monitor::{History, SnapshotTime};
+    use crate::monitor::{ClaimEnd, History, Snapshot, SnapshotTime};
     use leasehold::{ClaimId, ClaimInfo, Inspection, ResourceName};
 
     /// Returns a hold of `name` that lasted from second `from` to second `to`.
     fn hold(name: &str, from: u64, to: u64) -> EndedClaim {
         let at = |seconds| {
             let at = Duration::from_secs(seconds);
-            SnapshotTime { requested: at, answered: at }
+            Snapshot { when: SnapshotTime { requested: at, answered: at }, ..Snapshot::default() }
         };
         let mut lock = Inspection::free(ResourceName::new(name).unwrap());
         lock.holders.push(ClaimInfo::default());
         lock.holders[0].claim = Some(ClaimId::new(1, from));
         let mut history = History::new(Duration::from_secs(1));
-        history.absorb(at(from), &[lock]);
-        history.absorb(at(to), &[]).remove(0)
+        history.absorb(&Snapshot { all: vec![lock], ..at(from) });
+        history.absorb(&at(to)).remove(0)
     }
 
     #[test]
@@ -150,7 +173,7 @@ mod tests {
     #[test]
     fn a_busy_lock_keeps_its_lost_leases_and_takes_nothing_from_others() {
         let mut past = Past::default();
-        let lost = EndedClaim { end: ClaimEnd::Lost, ..hold("busy", 1, 2) };
+        let lost = EndedClaim { ending: ClaimEnd::Lost.into(), ..hold("busy", 1, 2) };
         past.add(&[hold("quiet", 1, 2), lost]);
         for at in 10..10_010 {
             past.add(&[EndedClaim { at: Duration::from_secs(at), ..hold("busy", 9, 10) }]);

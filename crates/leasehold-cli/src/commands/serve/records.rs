@@ -1,13 +1,19 @@
 //! All that is known about a store's locks: now, and in the last hours. Pure.
 
+use super::bars::ClaimBar;
+use super::deadlocks::{Deadlocks, WaitsFor};
 use super::past::Past;
+use super::samples::Samples;
 use super::troubles::{Sighting, TroubleKind, Troubles};
 use crate::monitor::{
-    ClaimEnd, ClaimRole, EndedClaim, History, LockHistory, SeenClaim, Snapshot, SnapshotTime,
+    ClaimEnd, ClaimRole, EndCause, EndedClaim, Ending, History, LockHistory, SeenClaim, Snapshot,
+    SnapshotTime,
 };
-use crate::output::view;
+use crate::output::view::{self, millis};
 use leasehold::diagnose::text::humane;
-use leasehold::{ClaimState, Inspection, ResourceName};
+use leasehold::{ClaimState, Inspection, Notice, ResourceName};
+use serde::Serialize;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 /// This many waiters are many.
@@ -25,6 +31,20 @@ const FAR: u32 = 3;
 /// The least number of holds that say what is usual.
 const ENOUGH: usize = 5;
 
+/// A shorter lease may run out between two slow inspections.
+const EXPIRING: Duration = Duration::from_secs(3);
+
+/// What a history file keeps.
+#[derive(Debug, Default)]
+pub struct Kept {
+    /// The holds and waits that have ended.
+    pub past: Past,
+    /// The troubles of the last hours.
+    pub troubles: Troubles,
+    /// The totals of the last hour.
+    pub samples: Samples,
+}
+
 /// The locks of a store: as the last inspection showed them, and their past.
 #[derive(Debug)]
 pub struct Records {
@@ -34,24 +54,66 @@ pub struct Records {
     pub past: Past,
     /// The troubles of the last hours.
     pub troubles: Troubles,
+    /// The totals of the last hour.
+    pub samples: Samples,
+    /// The likely deadlocks in the last inspection.
+    pub deadlocks: Vec<Vec<DeadlockStep>>,
+    /// How many holds had each ending other than a release, since the start.
+    pub endings: Vec<(Ending, u64)>,
     /// The last successful inspection, and the round trip to the store.
     pub last: Option<(SnapshotTime, Duration)>,
     /// Since when inspections fail, and the reason.
     pub down: Option<(Duration, String)>,
+    detector: Deadlocks,
+    /// The notices of the last inspection.
+    notices: HashSet<Notice>,
+}
+
+/// A lock in the cycle of a deadlock. Its holder is blocked by the waiter of the next step.
+#[derive(Debug, Serialize)]
+pub struct DeadlockStep {
+    /// The lock.
+    pub name: String,
+    waiter: ClaimBar,
+    holder: ClaimBar,
 }
 
 impl Records {
     /// Begins with the past that a file has kept. `every` is the time between two inspections.
-    pub fn new(every: Duration, past: Past, troubles: Troubles) -> Records {
-        Records { history: History::new(every), past, troubles, last: None, down: None }
+    pub fn new(every: Duration, Kept { past, troubles, samples }: Kept) -> Records {
+        Records {
+            history: History::new(every),
+            past,
+            troubles,
+            samples,
+            deadlocks: Vec::new(),
+            endings: Vec::new(),
+            last: None,
+            down: None,
+            detector: Deadlocks::default(),
+            notices: HashSet::new(),
+        }
     }
 
     /// Takes an inspection of all locks.
     pub fn absorb(&mut self, snapshot: &Snapshot) {
-        let ended = self.history.absorb(snapshot.when, &snapshot.all);
+        let ended = self.history.absorb(snapshot);
         let now = snapshot.when.answered;
+        if let Some((before, _)) = self.last.filter(|_| self.history.was_wiped()) {
+            // An inspection of one lock may have seen the data loss first.
+            let is_since = |bar: &ClaimBar| bar.to > Some(millis(before.answered));
+            self.amend(now, &|bar| is_since(bar).then(|| ClaimEnd::Lost.by(EndCause::DataLoss)));
+        }
         self.add(now, &ended);
-        self.troubles.update(now, self.sightings(now));
+        self.take_late_notices(snapshot);
+        let mut sightings = self.sightings(now);
+        self.detector.absorb(snapshot, &self.history);
+        let cycles = self.detector.cycles(&self.history, now);
+        sightings.extend(cycles.iter().map(|cycle| deadlock(cycle)));
+        self.deadlocks = cycles.iter().map(|cycle| cycle.iter().map(step).collect()).collect();
+        self.troubles.update(now, sightings);
+        let ((held, waiting), sample) = (self.totals(), self.samples.at(now));
+        (sample.held, sample.waiting) = (sample.held.max(held), sample.waiting.max(waiting));
         self.last = Some((snapshot.when, snapshot.round_trip));
         self.down = None;
     }
@@ -69,6 +131,7 @@ impl Records {
         let (kind, name) = (TroubleKind::StoreDown, String::new());
         self.troubles.note(now, Sighting { kind, name, since, text: why.clone() });
         self.down = Some((since, why));
+        self.history.fail();
     }
 
     /// Returns how many locks are held, and how many claims wait.
@@ -77,16 +140,60 @@ impl Records {
         (held, self.history.locks().map(|(_, lock)| lock.waits.len()).sum())
     }
 
+    /// Returns true if a late inspection could miss the expiry of a lease, or the end of an outage.
+    pub fn is_urgent(&self) -> bool {
+        let mut holds = self.history.locks().flat_map(|(_, lock)| &lock.holds);
+        self.down.is_some()
+            || holds.any(|hold| hold.info.lease_left.is_some_and(|left| left < EXPIRING))
+    }
+
     fn add(&mut self, now: Duration, ended: &[EndedClaim]) {
-        for one in ended.iter().filter(|one| one.end == ClaimEnd::Lost) {
-            let text = format!(
-                "the lease of {} ran out without a release",
-                view::client_text(&one.claim.info)
-            );
-            let (kind, name) = (TroubleKind::Lost, one.resource.to_string());
-            self.troubles.note(now, Sighting { kind, name, since: one.at, text });
+        for one in ended.iter().filter(|one| one.role == ClaimRole::Holds) {
+            if one.ending.end != ClaimEnd::Released {
+                self.note_ending(now, one.resource.to_string(), &ClaimBar::of_ended(one));
+            }
         }
         self.past.add(ended);
+    }
+
+    /// Applies the notices that were posted after their holds had ended.
+    fn take_late_notices(&mut self, snapshot: &Snapshot) {
+        let notices = snapshot.notices.iter().map(|(notice, _)| *notice).collect();
+        let before = std::mem::replace(&mut self.notices, notices);
+        let mut endings = HashMap::new();
+        for (claim, ending) in
+            self.notices.difference(&before).filter_map(|it| Ending::noticed(*it))
+        {
+            let mut holders = snapshot.all.iter().flat_map(|lock| &lock.holders);
+            if !holders.any(|holder| holder.claim == Some(claim)) {
+                endings.insert(claim.to_string(), ending);
+            }
+        }
+        if !endings.is_empty() {
+            self.amend(snapshot.when.answered, &|bar| endings.get(bar.claim.as_ref()?).copied());
+        }
+    }
+
+    fn amend(&mut self, now: Duration, ending: &dyn Fn(&ClaimBar) -> Option<Ending>) {
+        for (name, bar) in self.past.amend(ending) {
+            ResourceName::new(&name).iter().for_each(|resource| self.history.count_loss(resource));
+            self.note_ending(now, name, &bar);
+        }
+    }
+
+    /// Counts a hold that was not released, or perhaps not, and reports it.
+    fn note_ending(&mut self, now: Duration, name: String, bar: &ClaimBar) {
+        let ending = Ending { end: bar.outcome.unwrap_or(ClaimEnd::Unknown), cause: bar.cause };
+        match self.endings.iter_mut().find(|(known, _)| *known == ending) {
+            Some((_, count)) => *count += 1,
+            None => self.endings.push((ending, 1)),
+        }
+        self.samples.at(now).lost += u64::from(bar.is_loss());
+        if let Some((kind, what)) = trouble_of(ending) {
+            let since = bar.to.map_or(now, Duration::from_millis);
+            let text = format!("{what}; holder: {}", bar.process());
+            self.troubles.note(now, Sighting { kind, name, since, text });
+        }
     }
 
     fn sightings(&self, now: Duration) -> Vec<Sighting> {
@@ -96,11 +203,15 @@ impl Records {
                 found.push(Sighting { kind, name: resource.to_string(), since, text });
             };
             if let Some(first) = lock.waits.first().filter(|_| lock.waits.len() >= MANY) {
-                add(TroubleKind::ManyWait, first.began, format!("{} wait", lock.waits.len()));
+                add(TroubleKind::ManyWait, first.began, format!("{} waiters", lock.waits.len()));
             }
             if let Some(idle) = lock.idle.filter(|&idle| idle + SLOW <= now) {
-                let text = "free, but the next in line does not get it".into();
+                let text = "the lock is free, but the first waiter has not acquired it".into();
                 add(TroubleKind::SlowHandOver, idle, text);
+            }
+            if let Some(hold) = lock.holds.iter().find(|hold| hold.has_stopped_renewing()) {
+                let text = format!("{} has stopped renewing", view::client_text(&hold.info));
+                add(TroubleKind::NotRenewing, now, text);
             }
             if let Some((hold, usual)) = self.held_too_long(resource, lock, now) {
                 let text = format!(
@@ -134,6 +245,38 @@ impl Records {
     }
 }
 
+/// Returns the trouble that an ending is, and what happened. An unknown ending is none while the
+/// store is healthy: leases that are shorter than the polling interval always end so.
+fn trouble_of(Ending { end, cause }: Ending) -> Option<(TroubleKind, &'static str)> {
+    use TroubleKind::{Crashed, Lost, Revoked, Unknown};
+    Some(match (end, cause) {
+        (ClaimEnd::Revoked, _) => (Revoked, "an operator force-released the lock"),
+        (_, None) => return None,
+        (_, Some(EndCause::Crashed)) => (Crashed, "the holder crashed or hung"),
+        (_, Some(EndCause::Expired)) => (Lost, "the lease expired without a release"),
+        (_, Some(EndCause::Reported)) => (Lost, "the holder reported that it lost the lock"),
+        (ClaimEnd::Lost, Some(EndCause::Outage)) => (Lost, "the lease expired during an outage"),
+        (ClaimEnd::Lost, Some(EndCause::DataLoss)) => (Lost, "the store lost its data"),
+        (_, Some(EndCause::Outage)) => (Unknown, "released or lost during an outage"),
+        (_, Some(EndCause::DataLoss)) => (Unknown, "released, or lost when all locks vanished"),
+    })
+}
+
+fn deadlock(cycle: &[WaitsFor]) -> Sighting {
+    let since = cycle.iter().map(|step| step.waiter.began).max().unwrap_or_default();
+    let names = cycle.iter().chain(&cycle[..1]).map(|step| step.resource.as_str());
+    let text = format!("the holders wait in a cycle: {}", names.collect::<Vec<_>>().join(" → "));
+    Sighting { kind: TroubleKind::Deadlock, name: cycle[0].resource.to_string(), since, text }
+}
+
+fn step(step: &WaitsFor) -> DeadlockStep {
+    DeadlockStep {
+        name: step.resource.to_string(),
+        waiter: ClaimBar::of(ClaimRole::Waits, step.waiter),
+        holder: ClaimBar::of(ClaimRole::Holds, step.holder),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -153,12 +296,11 @@ mod tests {
     }
 
     fn records(looks: &[(u64, Vec<Inspection>)]) -> Records {
-        let mut records =
-            Records::new(Duration::from_secs(1), Past::default(), Troubles::default());
+        let mut records = Records::new(Duration::from_secs(1), Kept::default());
         for (seconds, all) in looks {
             let at = Duration::from_secs(*seconds);
             let when = SnapshotTime { requested: at, answered: at };
-            records.absorb(&Snapshot { when, round_trip: Duration::ZERO, all: all.clone() });
+            records.absorb(&Snapshot { when, all: all.clone(), ..Snapshot::default() });
         }
         records
     }
@@ -193,9 +335,28 @@ mod tests {
     }
 
     #[test]
+    fn a_late_notice_corrects_a_release_once() {
+        let mut records = records(&[(1, lock(Some(1), 0)), (2, lock(Some(2), 0))]);
+        let notices = vec![(Notice::Revoked(ClaimId::new(1, 1)), ClaimInfo::default())];
+
+        for at in [3, 4].map(Duration::from_secs) {
+            let (when, notices) = (SnapshotTime { requested: at, answered: at }, notices.clone());
+            records.absorb(&Snapshot {
+                when,
+                notices,
+                all: lock(Some(2), 0),
+                ..Snapshot::default()
+            });
+        }
+
+        assert_eq!(records.past.of("a").next().unwrap().end, Some(ClaimEnd::Revoked));
+        assert_eq!(troubles(&records), [(TroubleKind::Revoked, false)]);
+        assert_eq!((records.samples.lost(), records.history.of_all(Duration::ZERO).1), (1, 1));
+    }
+
+    #[test]
     fn busy_locks_take_no_more_room_after_a_day() {
-        let mut records =
-            Records::new(Duration::from_secs(1), Past::default(), Troubles::default());
+        let mut records = Records::new(Duration::from_secs(1), Kept::default());
         let mut room = Vec::new();
         for look in 0..400 {
             // Each lock has another holder at each look.
@@ -206,7 +367,7 @@ mod tests {
             });
             let at = Duration::from_secs(look * 216);
             let when = SnapshotTime { requested: at, answered: at };
-            records.absorb(&Snapshot { when, round_trip: Duration::ZERO, all: all.collect() });
+            records.absorb(&Snapshot { when, all: all.collect(), ..Snapshot::default() });
             room.push(records.past.all().values().map(|bars| bars.len()).sum::<usize>());
         }
         assert_eq!((room[250], room[399]), (40_000, 40_000));

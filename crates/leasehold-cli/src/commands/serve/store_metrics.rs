@@ -3,6 +3,7 @@
 
 use super::monitor::StoreSnapshot;
 use super::records::Records;
+use crate::monitor::{ClaimEnd, EndCause, Ending};
 use crate::output::metrics::{label, rendered as render};
 use leasehold::{ClaimInfo, Inspection};
 use metrics::{counter, describe_counter, describe_gauge, gauge};
@@ -20,9 +21,11 @@ pub fn rendered(snapshot: &StoreSnapshot, records: &Records, max: usize) -> Stri
         describe_gauge!("leasehold_build_info", "1, with the version of this program");
         gauge!("leasehold_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
         past(records);
+        endings(records);
         if let Ok(seen) = &snapshot.seen {
             let mut locks: Vec<&Inspection> = seen.iter().collect();
             totals(&locks, max);
+            deadlocks(records, max);
             // If there are too many locks, those with waiters matter more.
             locks.sort_by_key(|lock| Reverse(lock.waiters.len()));
             for lock in locks.into_iter().take(max) {
@@ -40,11 +43,46 @@ fn past(records: &Records) {
         "Changes of a lock's holder or token, at most one for each lock and look"
     );
     counter!("leasehold_store_hand_offs_total").absolute(records.history.hand_offs());
-    describe_counter!(
-        "leasehold_store_ran_out_total",
-        "Leases that probably ended without a release"
-    );
+    describe_counter!("leasehold_store_ran_out_total", "Holds that were lost or revoked");
     counter!("leasehold_store_ran_out_total").absolute(records.history.of_all(Duration::ZERO).1);
+}
+
+fn endings(records: &Records) {
+    let count = |is_wanted: &dyn Fn(Ending) -> bool| -> u64 {
+        records
+            .endings
+            .iter()
+            .filter(|(ending, _)| is_wanted(*ending))
+            .map(|(_, count)| count)
+            .sum()
+    };
+    describe_counter!("leasehold_store_losses_total", "Holds that were lost or revoked, by cause");
+    for (cause, ending) in [
+        ("expired", ClaimEnd::Lost.by(EndCause::Expired)),
+        ("outage", ClaimEnd::Lost.by(EndCause::Outage)),
+        ("data_loss", ClaimEnd::Lost.by(EndCause::DataLoss)),
+        ("crashed", ClaimEnd::Lost.by(EndCause::Crashed)),
+        ("reported", ClaimEnd::Lost.by(EndCause::Reported)),
+        ("revoked", ClaimEnd::Revoked.into()),
+    ] {
+        counter!("leasehold_store_losses_total", "cause" => cause)
+            .absolute(count(&|other| other == ending));
+    }
+    describe_counter!(
+        "leasehold_store_unknown_endings_total",
+        "Holds that may have been released or lost"
+    );
+    counter!("leasehold_store_unknown_endings_total")
+        .absolute(count(&|ending| ending.end == ClaimEnd::Unknown));
+}
+
+fn deadlocks(records: &Records, max: usize) {
+    describe_gauge!("leasehold_store_deadlocks", "Likely deadlocks: cycles of waiting processes");
+    gauge!("leasehold_store_deadlocks").set(records.deadlocks.len() as f64);
+    for step in records.deadlocks.iter().flatten().take(max) {
+        describe_gauge!("leasehold_resource_deadlocked", "1 if the lock is in a likely deadlock");
+        gauge!("leasehold_resource_deadlocked", "resource" => label(&step.name)).set(1.0);
+    }
 }
 
 fn past_of(lock: &Inspection, records: &Records) {
@@ -58,7 +96,7 @@ fn past_of(lock: &Inspection, records: &Records) {
         .absolute(history.hand_offs);
     describe_counter!(
         "leasehold_resource_ran_out_total",
-        "Leases of the lock that probably ended without a release"
+        "Holds of the lock that were lost or revoked"
     );
     counter!("leasehold_resource_ran_out_total", "resource" => name)
         .absolute(u64::from(history.ran_out));

@@ -3,8 +3,8 @@
 use super::bars::ClaimBar;
 use super::order::in_order;
 use super::past::UsualTime;
-use super::records::Records;
-use super::troubles::{Trouble, TroubleKind};
+use super::records::{DeadlockStep, Records};
+use super::troubles::{Trouble, TroubleGroup, TroubleKind, grouped};
 use crate::monitor::{ChangeRate, ClaimRole, Filter, LockHistory};
 use crate::output::view::millis;
 use leasehold::ResourceName;
@@ -19,7 +19,7 @@ const NAMED: usize = 3;
 /// The number of troubles that the page shows.
 const TROUBLES: usize = 30;
 
-/// A lock has a mark for this long after its trouble.
+/// A lock has a mark for this long after a loss.
 const LATELY: Duration = Duration::from_secs(600);
 
 /// The number of ended holds and waits that the page of a lock shows.
@@ -46,6 +46,10 @@ pub struct Overview<'r> {
     lost: u64,
     troubles: Vec<&'r Trouble>,
     more_troubles: usize,
+    /// The troubles, with like ones folded.
+    events: Vec<TroubleGroup<'r>>,
+    deadlocks: &'r [Vec<DeadlockStep>],
+    lost_last_hour: u64,
     /// How many locks match the search.
     matching: usize,
     rows: Vec<LockRow<'r>>,
@@ -71,6 +75,8 @@ pub struct LockRow<'r> {
     hand_offs: RateView,
     lost: u32,
     permits: Option<u32>,
+    /// The permits of all holders.
+    permits_held: u32,
     trouble: Option<TroubleKind>,
 }
 
@@ -87,8 +93,10 @@ pub struct LockPage<'r> {
     hand_offs: RateView,
     lost: u32,
     permits: Option<u32>,
+    permits_held: u32,
     troubles: Vec<&'r Trouble>,
-    /// The command that takes the lock away.
+    deadlocks: Vec<&'r [DeadlockStep]>,
+    /// The command that force-releases the lock.
     release: String,
 }
 
@@ -105,10 +113,16 @@ impl<'r> Overview<'r> {
         let troubles = records.troubles.sorted();
         let lately = millis(now.saturating_sub(LATELY));
         let mut worst: HashMap<&str, TroubleKind> = HashMap::new();
-        for trouble in troubles.iter().filter(|trouble| trouble.is_now || trouble.to > lately) {
+        let is_marked = |one: &&&Trouble| one.is_now || one.kind.is_instant() && one.to > lately;
+        for trouble in troubles.iter().filter(is_marked) {
             let kind = worst.entry(trouble.name.as_str()).or_insert(trouble.kind);
             *kind = trouble.kind.min(*kind);
         }
+        for step in records.deadlocks.iter().flatten() {
+            worst.insert(&step.name, TroubleKind::Deadlock);
+        }
+        let mut events = grouped(&troubles);
+        events.truncate(TROUBLES);
         let search = Filter::new(&wanted.search);
         let found: Vec<Found> = records
             .history
@@ -135,6 +149,9 @@ impl<'r> Overview<'r> {
             waiting,
             hand_offs: hand_offs.into(),
             lost,
+            events,
+            deadlocks: &records.deadlocks[..records.deadlocks.len().min(TROUBLES)],
+            lost_last_hour: records.samples.lost(),
             more_troubles: troubles.len().saturating_sub(TROUBLES),
             troubles: troubles.into_iter().take(TROUBLES).collect(),
             matching,
@@ -178,9 +195,14 @@ impl<'r> Found<'r> {
             hand_offs: self.hand_offs.into(),
             lost: self.lock.ran_out,
             permits: self.lock.permits,
+            permits_held: permits_held(self.lock),
             trouble: self.trouble,
         }
     }
+}
+
+fn permits_held(lock: &LockHistory) -> u32 {
+    lock.holds.iter().map(|hold| hold.info.permits.unwrap_or(1)).sum()
 }
 
 fn holders(lock: &LockHistory, most: usize) -> Vec<ClaimBar> {
@@ -199,6 +221,7 @@ impl<'r> LockPage<'r> {
         let lock = records.history.lock(resource).unwrap_or(&free);
         let now = records.last.map_or(Duration::ZERO, |(when, _)| when.answered);
         let troubles = records.troubles.sorted();
+        let cycles = records.deadlocks.iter().map(Vec::as_slice);
         LockPage {
             name,
             holders: holders(lock, BARS),
@@ -210,6 +233,8 @@ impl<'r> LockPage<'r> {
             lost: lock.ran_out,
             permits: lock.permits,
             troubles: troubles.into_iter().filter(|trouble| trouble.name == name).collect(),
+            permits_held: permits_held(lock),
+            deadlocks: cycles.filter(|cycle| cycle.iter().any(|step| step.name == name)).collect(),
             release: release_command(url, name),
         }
     }
@@ -234,6 +259,8 @@ pub struct StoreView<'r> {
     round_trip: Option<f64>,
     down_since: Option<u64>,
     why: Option<&'r str>,
+    /// The start and the end of the last outages that are over.
+    outages: Vec<[u64; 2]>,
 }
 
 impl<'r> StoreView<'r> {
@@ -246,6 +273,7 @@ impl<'r> StoreView<'r> {
             took: last.map(|(when, _)| millis(when.answered.saturating_sub(when.requested))),
             round_trip: last.map(|(_, trip)| (trip.as_secs_f64() * 10_000.0).round() / 10.0),
             down_since: records.down.as_ref().map(|(since, _)| millis(*since)),
+            outages: records.troubles.outages().take(TROUBLES).collect(),
             why: records.down.as_ref().map(|(_, why)| why.as_str()),
         }
     }
@@ -254,8 +282,7 @@ impl<'r> StoreView<'r> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::serve::past::Past;
-    use crate::commands::serve::troubles::Troubles;
+    use crate::commands::serve::records::Kept;
     use crate::monitor::{Snapshot, SnapshotTime};
     use leasehold::{ClaimId, ClaimInfo, Inspection};
 
@@ -273,11 +300,10 @@ mod tests {
     }
 
     fn records(all: Vec<Inspection>) -> Records {
-        let mut records =
-            Records::new(Duration::from_secs(1), Past::default(), Troubles::default());
+        let mut records = Records::new(Duration::from_secs(1), Kept::default());
         let at = Duration::from_secs(1000);
         let when = SnapshotTime { requested: at, answered: at };
-        records.absorb(&Snapshot { when, round_trip: Duration::ZERO, all });
+        records.absorb(&Snapshot { when, all, ..Snapshot::default() });
         records
     }
 

@@ -2,9 +2,7 @@
 
 use super::history_file::HistoryFile;
 use super::monitor::StoreMonitor;
-use super::past::Past;
-use super::records::Records;
-use super::troubles::Troubles;
+use super::records::{Kept, Records};
 use crate::monitor::{SnapshotTime, matches};
 use crate::os;
 use crate::output::fault::Fault;
@@ -21,7 +19,7 @@ use tokio::time::{sleep, timeout};
 /// tenth of its time.
 const EVERY: Duration = Duration::from_millis(500);
 
-/// Without an open page, the pause is this many times as long.
+/// Without an open page, that time is this many times as long.
 const UNWATCHED: u32 = 4;
 
 /// The time between two inspections of a lock whose holder changes all the time.
@@ -82,17 +80,12 @@ impl Watcher {
         pattern: Option<String>,
         file: Option<&Path>,
     ) -> Result<(Arc<Watcher>, Option<HistoryFile>), Fault> {
-        let (file, past, troubles) = match file {
-            None => (None, Past::default(), Troubles::default()),
-            Some(path) => {
-                let (file, past, troubles) = HistoryFile::open(path)?;
-                (Some(file), past, troubles)
-            }
-        };
+        let (file, kept) = file.map(HistoryFile::open).transpose()?.unzip();
+        let kept: Kept = kept.unwrap_or_default();
         let watcher = Watcher {
             monitor,
             clock: SteadyClock::new(),
-            records: Mutex::new(Records::new(EVERY * UNWATCHED, past, troubles)),
+            records: Mutex::new(Records::new(EVERY * UNWATCHED, kept)),
             pattern,
             news: watch::Sender::new(PageNews::Looked),
             opened: Notify::new(),
@@ -196,21 +189,19 @@ impl Watcher {
         self.news.send_if_modified(|news| *news == PageNews::Looked);
     }
 
-    /// Waits this long; without an open page longer, until one is opened.
+    /// Waits this long; longer if no page is open and nothing is urgent.
     async fn pause(&self, pause: Duration) {
         sleep(pause).await;
         // One receiver is that of the loop itself.
-        if self.news.receiver_count() <= 1 {
-            let _ = timeout(pause * (UNWATCHED - 1), self.opened.notified()).await;
+        if self.news.receiver_count() <= 1 && !self.records().is_urgent() {
+            let _ =
+                timeout((EVERY * UNWATCHED).saturating_sub(pause), self.opened.notified()).await;
         }
     }
 
     async fn save(&self, file: &mut Option<HistoryFile>) {
         if let Some(file) = file {
-            let text = {
-                let records = self.records();
-                HistoryFile::text(&records.past, &records.troubles)
-            };
+            let text = HistoryFile::text(&self.records());
             file.write(text).await;
         }
     }

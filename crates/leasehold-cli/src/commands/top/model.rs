@@ -19,7 +19,7 @@ pub struct Row {
     pub lock: Inspection,
     /// Observed changes of its holder or token per second.
     pub hand_offs: ChangeRate,
-    /// How often its lease probably expired.
+    /// How often it was lost or revoked.
     pub ran_out: u32,
 }
 
@@ -126,7 +126,7 @@ impl Model {
 
     /// Takes the result of an inspection.
     pub fn absorb(&mut self, look: Snapshot) {
-        self.history.absorb(look.when, &look.all);
+        self.history.absorb(&look);
         self.health = StoreHealth { last: Some((look.when, look.round_trip)), down: None };
         if let Pane::Lock(seen) = &mut self.pane {
             let free = || Inspection::free(seen.resource.clone());
@@ -149,6 +149,7 @@ impl Model {
     pub fn fail(&mut self, requested: Duration, why: String) {
         let since = self.health.down.as_ref().map_or(requested, |(since, _)| *since);
         self.health.down = Some((since, why));
+        self.history.fail();
     }
 
     /// Returns how many locks are held, and how many claims wait, in all.
@@ -382,6 +383,7 @@ mod tests {
             when: SnapshotTime { requested: at, answered: at },
             round_trip: Duration::from_millis(1),
             all,
+            ..Snapshot::default()
         }
     }
 

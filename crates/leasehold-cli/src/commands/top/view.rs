@@ -373,6 +373,7 @@ mod tests {
             when: SnapshotTime::default(),
             round_trip: Duration::from_micros(250),
             all,
+            ..Snapshot::default()
         });
         model
     }
@@ -506,6 +507,7 @@ mod tests {
                 when: SnapshotTime { requested: at, answered: at },
                 round_trip: Duration::ZERO,
                 all,
+                ..Snapshot::default()
             });
         }
         let lines = text(&drawn(&mut model, (120, 24), &context()));

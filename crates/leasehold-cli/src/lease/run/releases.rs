@@ -1,15 +1,20 @@
 //! Releases the locks of a run, and reports the store's answers.
 
+use super::plan::RunPlan;
 use super::report::RunReport;
 use crate::lease::acquire::LockClient;
 use crate::lease::set::{LeaseSet, LeaseSource};
 use crate::os::now;
+use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
 use crate::output::released::{sentence, word};
 use crate::output::stderr::print_message;
+use crate::store::notices;
 use crate::store::outages::Outages;
 use futures_util::{StreamExt, stream};
-use leasehold::{ClaimInfo, ClaimState, Client, Error, ErrorKind, Guard, Released};
+use leasehold::{
+    ClaimInfo, ClaimState, Client, Error, ErrorKind, Guard, LostWhy, Notice, Released,
+};
 use std::cell::Cell;
 use std::future::ready;
 use std::time::Duration;
@@ -43,6 +48,34 @@ pub async fn release_leases(
         report.keep_worse_release(earlier);
     }
     !is_silent.get()
+}
+
+/// Returns the notice for a run whose release would look like an ordinary one to a monitor: it has
+/// lost its only lock, or it was a leader whose command crashed.
+pub fn notice_of_end(
+    plan: &RunPlan,
+    set: &LeaseSet,
+    report: &RunReport,
+    code: Code,
+) -> Option<Notice> {
+    let LeaseSource::Own(guard) = &set.first().source else { return None };
+    let has_failed = ![exit::OK, Code::CTRL_C, Code::CTRL_C_FOR_JOB].contains(&code);
+    match &report.lost {
+        // The operator's command has posted its own notice.
+        Some(why) if plan.names.len() > 1 || *why == LostWhy::Revoked.to_string() => None,
+        Some(_) => Some(Notice::Lost(guard.claim())),
+        None => (plan.is_candidate && has_failed && !report.told_to_end)
+            .then(|| Notice::Abandoned(guard.claim())),
+    }
+}
+
+/// Posts the notice, unless the store is down.
+pub async fn post_notice(client: &LockClient<'_>, notice: Option<Notice>) {
+    if let Some((notice, connected)) = notice.zip(client.connected())
+        && !client.outages.is_down()
+    {
+        notices::post(connected, vec![notice]).await;
+    }
 }
 
 /// Releases one lease. Returns the word for the report; `None` if the store did not answer.

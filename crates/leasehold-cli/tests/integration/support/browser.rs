@@ -2,7 +2,6 @@
 
 use super::{LONG, Place, Running};
 use serde_json::{Value, json};
-use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -13,18 +12,6 @@ use std::time::{Duration, Instant};
 
 /// The names of the program. Its makers' own build works as well.
 const PROGRAMS: &str = "command -v chromium || command -v google-chrome";
-
-/// The folder for pictures, if they are wanted.
-fn pictures() -> Option<OsString> {
-    std::env::var_os("LEASEHOLD_PICTURES")
-}
-
-/// Waits for some seconds if pictures are wanted, so that they show bars of some length.
-pub fn pose() {
-    if pictures().is_some() {
-        thread::sleep(Duration::from_secs(12));
-    }
-}
 
 /// A browser with one page.
 pub struct Browser {
@@ -98,28 +85,35 @@ impl Browser {
         answer["result"]["value"].clone()
     }
 
-    /// Returns the visible text of the page.
-    pub fn text(&mut self) -> String {
-        self.evaluate("document.body?.innerText ?? ''").as_str().unwrap().to_owned()
-    }
-
     /// Waits until the page shows all these texts.
     pub fn expect(&mut self, texts: &[&str]) {
+        self.expect_in("body", texts);
+    }
+
+    /// Waits until an element that matches `selector` shows all these texts. Any white space counts as
+    /// one space.
+    pub fn expect_in(&mut self, selector: &str, texts: &[&str]) {
+        let elements = format!("[...document.querySelectorAll({})]", json!(selector));
+        let read = format!("{elements}.map((it) => it.innerText.replace(/\\s+/g, ' '))");
         let begun = Instant::now();
         loop {
-            let shown = self.text();
-            if texts.iter().all(|text| shown.contains(text)) {
+            let shown: Vec<String> = serde_json::from_value(self.evaluate(&read)).unwrap();
+            if shown.iter().any(|shown| texts.iter().all(|text| shown.contains(text))) {
                 return;
             }
-            assert!(begun.elapsed() < LONG, "{texts:?} are not on the page:\n{shown}");
-            thread::sleep(Duration::from_millis(20));
+            assert!(begun.elapsed() < LONG, "{texts:?} are not in {selector}:\n{shown:#?}");
+            thread::sleep(Duration::from_millis(50));
         }
     }
 
-    /// Writes a picture of the page into the documents, if `LEASEHOLD_PICTURES` names their folder.
-    pub fn picture(&mut self, name: &str) {
-        let Some(folder) = pictures() else { return };
-        let order = json!({"format": "png", "optimizeForSpeed": false});
+    /// Writes a picture of the whole page in a color scheme, if `LEASEHOLD_PICTURES` names a folder.
+    pub fn picture(&mut self, name: &str, scheme: &str) {
+        let Some(folder) = std::env::var_os("LEASEHOLD_PICTURES") else { return };
+        let features = json!([{"name": "prefers-color-scheme", "value": scheme}]);
+        self.call("Emulation.setEmulatedMedia", json!({"features": features}));
+        let size =
+            "({x: 0, y: 0, width: innerWidth, height: document.body.offsetHeight, scale: 1})";
+        let order = json!({"clip": self.evaluate(size), "captureBeyondViewport": true});
         let picture = self.call("Page.captureScreenshot", order);
         let text = picture["data"].as_str().unwrap();
         let mut decode = Command::new("base64");

@@ -9,7 +9,7 @@ use super::answers::{
 };
 use super::claims::{SessionClaim, SessionClaims};
 use super::clients::StoreClients;
-use super::hold::{AgentHold, LossReason};
+use super::hold::{AgentHold, LossReason, abandon_all};
 use super::host::ClientProcess;
 use super::lines::{Outbox, RequestReader};
 use super::link::{Connected, StoreLink};
@@ -18,6 +18,7 @@ use super::requests::{
 };
 use crate::os::now;
 use crate::output::view::{LockView, millis};
+use crate::store::revoke::revoke_holds;
 use futures_util::future::join_all;
 use leasehold::{
     ClaimId, ClaimState, Client, ClientInfo, Error, GuardSet, Inspection, Instant, LostWhy,
@@ -134,8 +135,8 @@ impl Session {
             AgentRequest::Inspect(OfName { name }) => self.call(id, async |client| {
                 Ok(StoreAnswer::Lock(LockView::from(&client.inspect(name).await?)))
             }),
-            AgentRequest::Revoke(OfName { name }) => self.call(id, async |client| {
-                Ok(StoreAnswer::Revoked(client.revoke(name, false).await?))
+            AgentRequest::Revoke(OfName { name }) => self.call(id, async move |client| {
+                Ok(StoreAnswer::Revoked(revoke_holds(client, &name, false).await?))
             }),
             AgentRequest::Resize(ResizeOrder { name, permits }) => {
                 self.call(id, async move |client| {
@@ -373,15 +374,16 @@ impl Session {
 
     /// Cancels the waits and watches of a client that has gone, and gives up its holds.
     async fn end(&self) {
-        let mut abandoned = Vec::new();
+        let mut holds = Vec::new();
         for claim in self.claims.take().into_claims() {
             match claim {
-                SessionClaim::Holds(hold) => abandoned.push(hold.abandon(self.client())),
+                SessionClaim::Holds(hold) => holds.push(*hold),
                 SessionClaim::Waits(task) | SessionClaim::Watches(task) => task.abort(),
             }
         }
-        // All at once: a lock that the store cannot release now would delay the others.
-        join_all(abandoned).await;
+        if !holds.is_empty() {
+            abandon_all(holds, self.client()).await;
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::Session;
 use crate::commands::agent::claims::SessionClaim;
-use crate::commands::agent::hold::LossReason;
+use crate::commands::agent::hold::{LossReason, abandon_all};
 use crate::commands::agent::host::{ClientProcess, ProcessState, state_of};
 use crate::os::now;
 use leasehold::{Client, Instant, LostWhy};
@@ -74,7 +74,7 @@ impl Session {
         for (id, reason) in over {
             if let Some(SessionClaim::Holds(mut hold)) = claims.remove(id) {
                 self.report_loss(id, &mut hold, reason);
-                spawn_local(hold.abandon(self.client()));
+                spawn_local(abandon_all(vec![*hold], self.client()));
             }
         }
     }

@@ -1,7 +1,8 @@
-//! The page for people: its files, its stream of events, and its one action.
+//! The dashboard: its files, its stream of events, and its one action.
 
 use super::access::Refusal;
 use super::listener::Peer;
+use super::samples::Sample;
 use super::state::ServerState;
 use super::views::{LockPage, Overview, StoreView, Wanted};
 use super::watcher::PageNews;
@@ -34,8 +35,12 @@ const CSS: &str = "text/css; charset=utf-8";
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The files of the page, each with its path and type.
-const FILES: [(&str, &str, &str); 7] = [
+const FILES: [(&str, &str, &str); 11] = [
     ("/", HTML, include_str!("page.html")),
+    ("/chart.js", JAVASCRIPT, include_str!("chart.js")),
+    ("/events.js", JAVASCRIPT, include_str!("events.js")),
+    ("/lock.js", JAVASCRIPT, include_str!("lock.js")),
+    ("/overview.js", JAVASCRIPT, include_str!("overview.js")),
     ("/page.css", CSS, include_str!("page.css")),
     ("/page.js", JAVASCRIPT, include_str!("page.js")),
     ("/release.js", JAVASCRIPT, include_str!("release.js")),
@@ -128,6 +133,8 @@ struct PageStream {
     following: Pin<Box<dyn Future<Output = Infallible> + Send>>,
     /// The view as it was sent last.
     sent: String,
+    /// The newest sample that was sent.
+    sample: Option<Sample>,
 }
 
 /// Streams a view: an event after each inspection of the store. The view itself is only in an event
@@ -156,7 +163,7 @@ fn events(server: Arc<ServerState>, request: &Parts) -> Result<Response, Refusal
         PageView::One(resource) => Box::pin(Arc::clone(&server.watcher).follow(resource.clone())),
     };
     let news = server.watcher.open_page();
-    let stream = PageStream { server, news, view, following, sent: String::new() };
+    let stream = PageStream { server, news, view, following, sent: String::new(), sample: None };
     let events = unfold(stream, |mut stream| async move {
         let event = stream.next().await?;
         Some((Ok::<_, Infallible>(event), stream))
@@ -188,13 +195,23 @@ impl PageStream {
             return None;
         }
         let (store, view) = self.read();
-        let text = if view == self.sent {
-            format!("data: {{\"store\":{store}}}\n\n")
-        } else {
-            format!("data: {{\"store\":{store},\"view\":{view}}}\n\n")
-        };
+        let mut event = format!("data: {{\"store\":{store}");
+        if view != self.sent {
+            event.extend([",\"view\":", &view]);
+        }
+        if let Some(samples) = self.changed_samples() {
+            event.extend([",\"samples\":", &samples]);
+        }
         self.sent = view;
-        Some(text)
+        Some(event + "}\n\n")
+    }
+
+    /// Returns the data of the overview's chart, if it has changed.
+    fn changed_samples(&mut self) -> Option<String> {
+        let records = self.server.watcher.records();
+        let before = std::mem::replace(&mut self.sample, records.samples.last());
+        (matches!(self.view, PageView::All(_)) && before != self.sample)
+            .then(|| text(&records.samples))
     }
 
     fn read(&self) -> (String, String) {
@@ -262,7 +279,7 @@ impl ServerState {
     }
 }
 
-/// Takes the lock `name` away, and logs the name of the person. With `now`, others may hold it at
+/// Force-releases the lock `name`, and logs the name of the person. With `now`, others may hold it at
 /// once.
 async fn release(server: &ServerState, request: &Parts) -> Result<Response, Refusal> {
     server.access.check_release(&request.headers)?;
@@ -270,23 +287,20 @@ async fn release(server: &ServerState, request: &Parts) -> Result<Response, Refu
     let (name, by, now) = (query("name"), query("by"), query("now") == "true");
     let by = by.trim();
     if by.is_empty() || by.chars().count() > PERSON_MAX {
-        return Err(bad(format!("give your name, for the log: {PERSON_MAX} characters at most")));
+        return Err(bad(format!(
+            "enter your name for the audit log: {PERSON_MAX} characters at most"
+        )));
     }
     if !server.watcher.shows(&name) {
         return Err(bad("this server does not show locks of this name".into()));
     }
     let shown = query("holders");
     if !shown.is_empty() && !server.is_held_by(&name, &shown) {
-        let why = "its holder has changed, so it was not taken away: close this, and look again";
+        let why = "the lock has another holder now, so it was not released";
         return Err((StatusCode::CONFLICT, why.into()));
     }
     let holders = server.holders(&name);
     let answer = server.watcher.monitor.revoke(name.clone(), now).await;
-    if answer.as_ref().is_ok_and(|revoked| !revoked.is_foreign)
-        && let Ok(resource) = ResourceName::new(&name)
-    {
-        server.watcher.records().history.revoke(&resource);
-    }
     let result = match &answer {
         Ok(revoked) if revoked.is_foreign => FOREIGN,
         Ok(revoked) => revoked_text(*revoked, now),

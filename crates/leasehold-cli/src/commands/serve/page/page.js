@@ -1,45 +1,31 @@
-// The page of `leasehold serve`: all locks, or one of them, as the server's stream shows them.
+// The dashboard of `leasehold serve`: follows the server's stream, and shows all locks or one of them.
 
+import { drawChart } from "./chart.js";
+import { showLock } from "./lock.js";
+import { showOverview, showTiles } from "./overview.js";
 import { confirmRelease } from "./release.js";
-import { cell, clock, find, make, permits, printable, process, rate, span, tick, ticking, update } from "./show.js";
+import { badge, clock, count, find, make, printable, span, tick, update } from "./show.js";
 import { Refused, Stream, hasToken, keepToken, request } from "./stream.js";
-import { pastRows } from "./timeline.js";
+import { drawTimeline } from "./timeline.js";
 
-/** @typedef {import("./show.js").Bar} Bar */
-/** @typedef {{per_second: number, is_least: boolean}} Rate */
+/** @typedef {import("./overview.js").Overview} Overview */
+/** @typedef {import("./lock.js").LockPage} LockPage */
+/** @typedef {import("./chart.js").Sample} Sample */
 /**
- * @typedef {{kind: "store_down" | "lost" | "slow_hand_over" | "held_long" | "many_wait", name: string, from: number, to: number,
- *   times: number, is_now: boolean, text: string}} Trouble
- */
-/**
- * @typedef {{name: string, holders: Bar[], held: number, waiters: Bar[], waiting: number, hand_offs: Rate, lost: number,
- *   permits: number | null, trouble: Trouble["kind"] | null}} Row
- */
-/**
- * @typedef {{locks: number, held: number, waiting: number, hand_offs: Rate, lost: number, troubles: Trouble[],
- *   more_troubles: number, matching: number, rows: Row[]}} Overview
- */
-/** @typedef {{count: number, median: number, p99: number}} Usual */
-/**
- * @typedef {{name: string, holders: Bar[], waiters: Bar[], past: Bar[], holds: Usual | null, waits: Usual | null,
- *   hand_offs: Rate, lost: number, permits: number | null, troubles: Trouble[], release: string}} LockPage
- */
-/**
- * @typedef {{now: number, seen: number | null, took: number | null, round_trip: number | null, down_since: number | null,
- *   why: string | null}} Store
+ * @typedef {{now: number, seen: number | null, round_trip: number | null, down_since: number | null, why: string | null,
+ *   outages: [number, number][]}} Store
  */
 /**
  * @typedef {{title: string, allows_release: boolean, error: string | null,
  *   findings: {id: string, severity: string, title: string, seen: string, means: string | null, do: string | null}[]}} Checked
  */
 
-const KINDS = {
-  store_down: "The store did not answer",
-  lost: "Lost",
-  slow_hand_over: "Slow hand-over",
-  held_long: "Held far longer than usual",
-  many_wait: "Many wait",
-};
+/** The severities of findings, each with its label and color. */
+const SEVERITIES = /** @type {const} */ ([
+  ["danger", "Danger", "red"],
+  ["warning", "Warning", "amber"],
+  ["note", "Note", "gray"],
+]);
 
 const all = find("all", HTMLElement);
 const one = find("one", HTMLElement);
@@ -47,74 +33,71 @@ const alarm = find("alarm", HTMLElement);
 const login = find("login", HTMLFormElement);
 const search = find("search", HTMLInputElement);
 const sort = find("sort", HTMLSelectElement);
-const range = find("range", HTMLSelectElement);
 
 /** @type {Stream | undefined} */
 let stream;
 /** @type {Store | undefined} */
 let store;
-/** @type {LockPage | undefined} */
-let lock;
+/** @type {Overview | LockPage | undefined} */
+let view;
+/** @type {Sample[]} */
+let samples = [];
 /** The server's clock against this computer's. */
 let ahead = 0;
 /** When the last event came, by this computer's clock. */
 let heard = 0;
-/** The time between the last two looks at the store, in milliseconds. */
+/** The time between the last two polls of the store, in milliseconds. */
 let interval = 0;
 let rows = 200;
 let error = "";
-
-const now = () => Date.now() + ahead;
 
 /** Returns the lock that the address names; empty for all locks. */
 function chosen() {
   return new URLSearchParams(location.hash.slice(1).replaceAll("+", "%2B")).get("lock") ?? "";
 }
 
-/** @param {string} name */
-function address(name) {
-  return `#lock=${encodeURIComponent(name)}`;
-}
-
 function open() {
   stream?.close();
-  // A browser opens six connections to a server at most, and a hidden page needs none.
-  if (document.hidden) return;
   const name = chosen();
-  const query = name
-    ? `lock=${encodeURIComponent(name)}`
-    : `search=${encodeURIComponent(search.value)}&sort=${sort.value}&rows=${rows}`;
-  stream = new Stream(`events?${query}`, receive, fail);
+  const query = name ? `lock=${encodeURIComponent(name)}` : `search=${encodeURIComponent(search.value)}&sort=${sort.value}&rows=${rows}`;
+  // A browser opens six connections to a server at most, so a hidden tab only polls, for its title.
+  stream = new Stream(`events?${query}`, receive, fail, document.hidden);
 }
 
 /** @param {string} text */
 function receive(text) {
-  /** @type {{store: Store, view?: Overview | LockPage}} */
+  /** @type {{store: Store, view?: Overview | LockPage, samples?: Sample[]}} */
   const event = JSON.parse(text);
-  if (store?.seen && event.store.seen && event.store.seen > store.seen) interval = event.store.seen - store.seen;
   const isBack = store?.down_since && !event.store.down_since;
+  if (store?.seen && event.store.seen && event.store.seen > store.seen && !isBack) interval = event.store.seen - store.seen;
+  const isFirst = !store?.seen;
   store = event.store;
+  samples = event.samples ?? samples;
   ahead = store.now - Date.now();
   heard = Date.now();
   error = "";
   login.hidden = true;
-  const { view } = event;
-  if (view && "release" in view) {
-    lock = view;
-    showLock(view);
-  } else if (view) {
-    lock = undefined;
-    showAll(view);
+  view = event.view ?? view;
+  if (view && (event.view || isFirst)) {
+    all.hidden = "release" in view;
+    one.hidden = !all.hidden;
+    if ("release" in view) showLock(view);
+    else if (store.seen) showOverview(view, search.value, showMore);
   }
   // The last check may have found only that the store was down.
   if (isBack) check().catch(() => {});
   refresh();
 }
 
+function showMore() {
+  rows *= 5;
+  open();
+}
+
 /** @param {unknown} problem */
 function fail(problem) {
-  error = problem instanceof Refused ? problem.message : "no connection to `leasehold serve`";
-  const needsToken = problem instanceof Refused && problem.status === 401;
+  error = problem instanceof Refused ? problem.message : "no connection to leasehold serve";
+  const needsToken = problem instanceof Refused && problem.needsToken;
   if (needsToken && login.hidden) {
     login.hidden = false;
     find("token", HTMLInputElement).focus();
@@ -123,193 +106,79 @@ function fail(problem) {
   refresh();
 }
 
-/** Shows the state of the store and of the connection, and all times. */
+/** Shows the state of the store and of the connection, and all that depends on the time. */
 function refresh() {
+  const now = Date.now() + ahead;
   const silence = heard ? Date.now() - heard : 0;
-  const isSilent = silence > 5000 + 3 * interval;
-  const shown = store?.seen ? ` Shown is what was seen at ${clock(store.seen)}.` : "";
+  const isOffline = error !== "" || (!document.hidden && Boolean(store?.seen) && silence > 5000 + 3 * interval);
+  const shown = store?.seen ? ` Showing the state at ${clock(store.seen)}.` : "";
   let text = "";
-  if (error || isSilent) {
-    text = `${error || "no news from `leasehold serve`"}${heard ? ` for ${span(silence)}` : ""}.${shown}`;
+  if (isOffline) {
+    const why = error || "no update from leasehold serve";
+    text = `${why.charAt(0).toUpperCase()}${why.slice(1)}${heard ? ` for ${span(silence)}` : ""}.${shown}`;
   } else if (store?.down_since) {
-    text = `The store does not answer since ${clock(store.down_since)}: ${printable(store.why ?? "")}.${shown}`;
+    text = `The store has been down since ${clock(store.down_since)}: ${printable(store.why ?? "")}.${shown}`;
   }
-  if (alarm.textContent !== text) alarm.textContent = text;
+  update(alarm, [new Text(text)]);
   alarm.hidden = !text;
-  for (const part of [all, one]) part.classList.toggle("old", text !== "");
-  const every = interval ? ` · looked at every ${(interval / 1000).toFixed(1)} s` : "";
-  const state = text || !store ? "" : `live${every} · round trip ${store.round_trip} ms`;
+  for (const part of [all, one]) part.classList.toggle("old", text !== "" || !store?.seen);
+  const fault = isOffline ? "Disconnected" : text && "Store down";
   const status = find("state", HTMLElement);
-  if (status.textContent !== state) status.textContent = state;
-  if (lock) showPast(lock);
-  tick(now());
-}
-
-/** @param {Trouble} trouble */
-function troubleItem(trouble) {
-  const item = make("li", "", trouble.is_now ? "now" : trouble.kind === "lost" ? "lost" : "");
-  item.append(make("b", KINDS[trouble.kind]), " ");
-  if (trouble.name) {
-    const link = make("a", printable(trouble.name));
-    link.href = address(trouble.name);
-    item.append(link, " ");
+  const live = store?.seen ? `Live${interval ? ` · polling every ${(interval / 1000).toFixed(1)} s` : ""}` : "Live · reading the store…";
+  update(status, [new Text(login.hidden ? fault || (store ? live : "Connecting…") : "Signed out")]);
+  status.classList.toggle("live", !fault && store !== undefined);
+  showTitle(fault);
+  if (!view || !store || document.hidden) return;
+  /** @type {[number, number][]} */
+  const outages = store.down_since ? [[store.down_since, now], ...store.outages] : store.outages;
+  if ("release" in view) {
+    drawTimeline([...view.holders, ...view.waiters, ...view.past], outages, now);
+  } else {
+    showTiles(view, store);
+    drawChart(samples, outages, now);
   }
-  const times = trouble.times > 1 ? `${trouble.times} times, ` : "";
-  const when = trouble.is_now ? "since " : trouble.times > 1 ? "last " : "";
-  item.append(make("span", `${times}${when}${clock(trouble.is_now ? trouble.from : trouble.to)}`, "soft"));
-  item.append(` · ${printable(trouble.text)}`);
-  return item;
+  tick(now);
 }
-
-/** @param {Overview} view */
-function showAll(view) {
-  all.hidden = false;
-  one.hidden = true;
-  document.title = "Leasehold";
-  const troubles = view.troubles.map(troubleItem);
-  if (troubles.length === 0) troubles.push(make("li", "None in the last 24 hours."));
-  if (view.more_troubles) troubles.push(make("li", `and ${view.more_troubles} older ones`));
-  update(find("troubles", HTMLElement), troubles);
-  const each = rate(view.hand_offs);
-  find("totals", HTMLElement).textContent =
-    `${view.held} held · ${view.waiting} waiting` + (each && ` · ${each} hand-offs/s`) + (view.lost ? ` · ${view.lost} lost` : "");
-  replaceRows(find("locks", HTMLTableElement), view.rows);
-  const left = view.matching - view.rows.length;
-  const more = find("more", HTMLElement);
-  more.replaceChildren(
-    view.locks === 0 ? "No lock is held or waited for." : view.matching === 0 ? "No lock matches." : left ? `${left} more locks are not shown: search, or ` : "",
-  );
-  if (view.matching === 0 && search.value) {
-    const past = make("a", `The past of ${printable(search.value)}`);
-    past.href = address(search.value);
-    more.append(" ", past);
-  }
-  if (left) {
-    const button = make("button", "show more");
-    button.addEventListener("click", () => {
-      rows *= 5;
-      open();
-    });
-    more.append(button);
-  }
-}
-
-/** @type {Map<string, {text: string, row: HTMLTableRowElement}>} */
-let known = new Map();
 
 /**
- * Builds the rows that have changed, so that the keyboard's focus and a selected text stay.
- * @param {HTMLTableElement} table
- * @param {Row[]} views
+ * Puts the state into the tab's title and icon.
+ * @param {string} fault
  */
-function replaceRows(table, views) {
-  const before = known;
-  known = new Map();
-  for (const view of views) {
-    const text = JSON.stringify(view);
-    const same = before.get(view.name);
-    known.set(view.name, same?.text === text ? same : { text, row: lockRow(view) });
-  }
-  const body = table.tBodies[0];
-  const next = [...known.values()].map(({ row }) => row);
-  if (!body || (body.rows.length === next.length && next.every((row, at) => body.rows[at] === row))) return;
-  const focused = document.activeElement;
-  const name = body.contains(focused) ? focused?.getAttribute("href") : undefined;
-  body.replaceChildren(...next);
-  for (const link of name ? body.querySelectorAll("a") : []) {
-    if (link.getAttribute("href") === name) link.focus({ preventScroll: true });
-  }
+function showTitle(fault) {
+  const lost = view && !("release" in view) && view.lost_last_hour ? `${count(view.lost_last_hour)} lost` : "";
+  const problems = fault ? [fault] : [view?.deadlocks.length ? "Deadlock" : "", lost].filter(Boolean);
+  let figures = "";
+  if (view && "release" in view) figures = `${printable(view.name)}: ${view.holders.length ? "held" : "free"}, ${count(view.waiters.length)} waiting`;
+  else if (view && !fault && store?.seen) figures = `${count(view.held)} held, ${count(view.waiting)} waiting`;
+  document.title = (problems.length ? "⚠ " : "") + [...problems, figures, "Leasehold"].filter(Boolean).join(" · ");
+  const color = problems.length ? "%23e0364b" : "%233f7cf5";
+  const padlock = `<rect x="3" y="10" width="18" height="13" rx="3" fill="${color}"/><path d="M7.5 11V7a4.5 4.5 0 0 1 9 0v4" fill="none" stroke="${color}" stroke-width="3"/>`;
+  const href = `data:image/svg+xml,<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 24 24">${padlock}</svg>`;
+  const icon = find("icon", HTMLLinkElement);
+  if (icon.getAttribute("href") !== href) icon.href = href;
 }
 
-/** @param {Row} view */
-function lockRow(view) {
-  const row = make("tr", "", view.trouble ? "trouble" : "");
-  const link = make("a", printable(view.name));
-  link.href = address(view.name);
-  const first = view.holders[0];
-  const share = permits(view.holders, view.permits);
-  const others = view.held > 1 ? ` +${view.held - 1}` : "";
-  const holder = first ? process(first) + others + (share && view.held <= view.holders.length ? ` · permits: ${share}` : "") : "free";
-  const waiters = make("span", String(view.waiting));
-  waiters.title = view.waiters.map(process).join("\n");
-  if (view.waiters[0]) waiters.append(" · first ", make("span", process(view.waiters[0]), "soft"));
-  row.append(
-    cell("", link),
-    cell("held by", holder),
-    cell("for", first ? ticking("since", first.from) : "", "number"),
-    cell("left", first ? ticking("until", first.to) : "", "number"),
-    cell("waiting", view.waiting ? waiters : ""),
-    cell("hand-offs/s", [rate(view.hand_offs), view.lost ? `lost ${view.lost}` : ""].filter(Boolean).join(" · "), view.lost ? "bad" : "number"),
-  );
-  return row;
-}
-
-/** @param {LockPage} view */
-function showLock(view) {
-  all.hidden = true;
-  one.hidden = false;
-  document.title = `${printable(view.name)} · Leasehold`;
-  find("name", HTMLElement).textContent = printable(view.name);
-  const usual = (/** @type {string} */ verb, /** @type {Usual | null} */ times) =>
-    times ? [`${verb} ${span(times.median)} in the median, ${span(times.p99)} at p99 (of the last ${times.count})`] : [];
-  const each = rate(view.hand_offs);
-  const figures = [...usual("held for", view.holds), ...usual("waited for", view.waits), ...(each ? [`${each} hand-offs/s`] : [])];
-  find("figures", HTMLElement).textContent = figures.join(" · ");
-  update(find("own-troubles", HTMLElement), view.troubles.map(troubleItem));
-  const claims = [...view.holders, ...view.waiters].map((bar, at) => {
-    const row = make("tr");
-    const place = at - view.holders.length + 1;
-    row.append(
-      cell("", bar.role === "holds" ? "holds" : `waits, ${place}.`),
-      cell("", process(bar)),
-      cell("since", ticking("since", bar.from), "number"),
-      cell("left", ticking("until", bar.to), "number"),
-      cell("token", bar.token ?? "", "number"),
-      cell("permits", permits([bar], view.permits) || "1", "number"),
-    );
-    return row;
-  });
-  if (claims.length === 0) {
-    const row = make("tr");
-    const free = cell("", "free");
-    free.colSpan = 6;
-    row.append(free);
-    claims.push(row);
-  }
-  find("claims", HTMLTableElement).tBodies[0]?.replaceChildren(...claims);
-  update(find("command", HTMLElement), [new Text(view.release)]);
-}
-
-/** @param {LockPage} view */
-function showPast(view) {
-  const width = Number(range.value);
-  const shown = pastRows([...view.holders, ...view.waiters, ...view.past], now() - width, now());
-  find("past", HTMLTableElement).tBodies[0]?.replaceChildren(...shown);
-  const oldest = view.past.at(-1);
-  const begin = oldest ? `The history begins at ${clock(oldest.from)}. ` : "";
-  find("gap", HTMLElement).textContent = `${begin}Holds that were shorter than the time between two looks may be missing.`;
-}
-
-/** Shows what `leasehold doctor` finds, and whether locks can be taken away here. */
+/** Shows what `leasehold doctor` finds, and whether locks can be force-released here. */
 async function check() {
   /** @type {Checked} */
   const checked = await (await request("doctor")).json();
   find("store", HTMLElement).textContent = printable(checked.title);
   find("take", HTMLButtonElement).hidden = !checked.allows_release;
-  const findings = ["danger", "warning", "note"].flatMap((severity) => checked.findings.filter((one) => one.severity === severity));
-  const items = findings.map((finding) => {
-    const item = make("li", "", finding.severity);
-    item.append(make("b", finding.severity), ` ${printable(finding.title)} `, make("span", finding.id, "soft"));
-    item.append(make("div", printable([finding.seen, finding.means].filter(Boolean).join(" · "))));
-    if (finding.do) item.append(make("pre", finding.do));
-    return item;
-  });
-  if (checked.error) items.push(make("li", printable(checked.error), "danger"));
-  const details = find("doctor", HTMLDetailsElement);
-  details.hidden = items.length === 0;
-  details.open = checked.findings.some((finding) => finding.severity === "danger");
-  const summary = details.querySelector("summary");
-  if (summary) summary.textContent = `leasehold doctor: ${items.length} ${items.length === 1 ? "finding" : "findings"}`;
+  const [items, totals] = [/** @type {HTMLElement[]} */ ([]), /** @type {HTMLElement[]} */ ([])];
+  for (const [severity, label, tone] of SEVERITIES) {
+    const findings = checked.findings.filter((finding) => finding.severity === severity);
+    if (findings.length) totals.push(badge(`${findings.length} ${severity}${findings.length > 1 ? "s" : ""}`, tone));
+    for (const finding of findings) {
+      const item = make("li", "", "event");
+      item.append(badge(label, tone), make("b", printable(finding.title)), make("code", finding.id, "soft"));
+      item.append(make("p", printable([finding.seen, finding.means].filter(Boolean).join(" · "))));
+      if (finding.do) item.append(make("pre", finding.do));
+      items.push(item);
+    }
+  }
+  if (checked.error) items.push(make("li", printable(checked.error), "note"));
+  find("doctor", HTMLDetailsElement).hidden = items.length === 0;
+  find("severities", HTMLElement).replaceChildren(...totals);
   find("findings", HTMLElement).replaceChildren(...items);
 }
 
@@ -325,18 +194,21 @@ search.addEventListener("input", () => {
   typed = setTimeout(open, 200);
 });
 sort.addEventListener("change", open);
-range.addEventListener("change", refresh);
+find("range", HTMLSelectElement).addEventListener("change", refresh);
 login.addEventListener("submit", (event) => {
   event.preventDefault();
   keepToken(find("token", HTMLInputElement).value.trim());
   begin();
 });
 find("take", HTMLButtonElement).addEventListener("click", () => {
-  confirmRelease(chosen(), (lock?.holders ?? []).flatMap((bar) => bar.claim ?? []));
+  const holders = view && "release" in view ? view.holders : [];
+  confirmRelease(chosen(), holders.flatMap((bar) => bar.claim ?? []));
 });
 addEventListener("hashchange", open);
+addEventListener("resize", refresh);
 addEventListener("online", () => stream?.revive(1000));
 document.addEventListener("visibilitychange", () => {
+  heard &&= Date.now();
   open();
 });
 document.addEventListener("keydown", (event) => {

@@ -1,4 +1,4 @@
-// The dialog that takes a lock away from its holder.
+// The dialog that force-releases a lock.
 
 import { find, printable } from "./show.js";
 import { hasToken, keepToken, request } from "./stream.js";
@@ -15,7 +15,7 @@ let name = "";
 let holders = [];
 
 /**
- * Asks whether the lock is to be taken away from these claims.
+ * Asks whether the lock is to be force-released, if these claims still hold it.
  * @param {string} lock
  * @param {string[]} claims
  */
@@ -28,12 +28,12 @@ export function confirmRelease(lock, claims) {
   find("token-again", HTMLElement).hidden = hasToken();
   answer.textContent = "";
   go.hidden = false;
-  find("cancel", HTMLButtonElement).textContent = "Keep it";
+  find("cancel", HTMLButtonElement).textContent = "Cancel";
   dialog.showModal();
   person.focus();
 }
 
-async function takeAway() {
+async function release() {
   if (token.value) keepToken(token.value.trim());
   go.disabled = true;
   try {
@@ -54,4 +54,4 @@ atOnce.addEventListener("change", () => {
   find("danger", HTMLElement).hidden = !atOnce.checked;
 });
 find("cancel", HTMLButtonElement).addEventListener("click", () => dialog.close());
-go.addEventListener("click", () => void takeAway());
+go.addEventListener("click", () => void release());

@@ -3,9 +3,12 @@
 /**
  * A hold or a wait. Times are milliseconds since 1970.
  * @typedef {{role: "holds" | "waits", from: number, to?: number, end?: "released" | "lost" | "revoked" | "granted" | "gone",
+ *   outcome?: "released" | "lost" | "revoked" | "unknown", cause?: "expired" | "outage" | "data_loss" | "crashed" | "reported",
  *   state: string, claim?: string, token?: string, permits?: number, host?: string, pid?: number, program?: string,
- *   label?: string, foreign?: string}} Bar
+ *   label?: string, foreign?: string, is_overdue?: boolean}} Bar
  */
+/** @typedef {{per_second: number, is_least: boolean}} Rate */
+/** @typedef {"blue" | "green" | "amber" | "red" | "violet" | "gray"} Tone */
 
 /** Characters that move a cursor, turn text or hide it. */
 const ACTING = /[\p{Cc}\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff]/gu;
@@ -13,13 +16,23 @@ const ACTING = /[\p{Cc}\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff]
 /** The permits of a read-write lock. Its writer has all of them. */
 const ALL_PERMITS = 65536;
 
-/** What the state of a claim means, if it is no ordinary one. */
-const STATES = new Map([
-  ["detached", "detached"],
-  ["cooldown", "gone, others kept out"],
-  ["revoked", "taken away"],
-  ["unreachable", "its server does not answer"],
-]);
+/**
+ * The label and the color of each state of a holder.
+ * @type {Record<string, [string, Tone]>}
+ */
+const STATES = {
+  detached: ["Detached", "blue"],
+  cooldown: ["Cooldown", "gray"],
+  revoked: ["Revoking", "violet"],
+  unreachable: ["Unreachable", "red"],
+};
+
+/** The distances of the ticks on a time axis, in seconds. */
+const TICKS = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200];
+
+const NUMBER = new Intl.NumberFormat("en");
+const DAY = new Intl.DateTimeFormat("en", { month: "short", day: "numeric" });
+const ZONE = new Intl.DateTimeFormat("en", { timeZoneName: "short" });
 
 /**
  * Returns text with its acting characters written out.
@@ -84,40 +97,122 @@ export function span(ms) {
 }
 
 /**
- * Formats a time of day, on this computer's clock.
+ * Formats a time in this computer's zone, with the date unless it is today.
  * @param {number} at
  */
 export function clock(at) {
-  return new Date(at).toLocaleTimeString([], { hour12: false });
+  const date = new Date(at);
+  const day = date.toDateString() === new Date().toDateString() ? "" : `${DAY.format(date)} `;
+  return day + date.toTimeString().slice(0, 8);
+}
+
+/** Names this computer's time zone. */
+export function zone() {
+  return ZONE.formatToParts().find((part) => part.type === "timeZoneName")?.value ?? "";
 }
 
 /**
- * Names the process of a claim.
- * @param {Bar} bar
+ * Returns round times between two others, as many as fit into `width` pixels.
+ * @param {number} from
+ * @param {number} to
+ * @param {number} width
  */
-export function process(bar) {
-  let text = "an unknown client";
-  if (bar.host !== undefined) {
-    const pid = bar.state === "detached" ? "" : ` pid ${bar.pid}`;
-    const label = bar.label === undefined ? "" : ` “${bar.label}”`;
-    text = `${bar.program}${pid} on ${bar.host}${label}`;
-  } else if (bar.foreign !== undefined) {
-    text = `another program’s client (${bar.foreign})`;
+export function timeTicks(from, to, width) {
+  const least = (to - from) / Math.max(width / 72, 1);
+  const step = 1000 * (TICKS.find((seconds) => seconds * 1000 >= least) ?? Math.ceil(least / 86_400_000) * 86_400);
+  const offset = new Date(to).getTimezoneOffset() * 60_000;
+  const ticks = [];
+  for (let at = Math.ceil((from - offset) / step) * step + offset; at <= to; at += step) {
+    ticks.push({ at, label: step >= 86_400_000 ? DAY.format(at) : new Date(at).toTimeString().slice(0, step < 60_000 ? 8 : 5) });
   }
-  const state = STATES.get(bar.state);
-  return printable(text) + (state ? ` [${state}]` : "");
+  return ticks;
+}
+
+/** @param {number} number */
+export function count(number) {
+  return NUMBER.format(number);
 }
 
 /**
- * Formats the permits of some claims, of `all`. Empty if each has one of one.
- * @param {Bar[]} bars
- * @param {number | null} [all]
+ * Returns the name of a claim's process, and where it runs.
+ * @param {Bar} bar
+ * @returns {[string, string]}
  */
-export function permits(bars, all) {
-  const sum = bars.reduce((sum, bar) => sum + (bar.permits ?? 1), 0);
-  if (sum >= ALL_PERMITS) return "all (a writer)";
-  if (all && all < ALL_PERMITS) return `${sum}/${all}`;
-  return bars.length > 1 || sum > 1 ? String(sum) : "";
+function processParts(bar) {
+  if (bar.host === undefined) return bar.foreign === undefined ? ["unknown client", ""] : ["foreign client", bar.foreign];
+  // The process that acquired a detached lock has exited.
+  const place = `${bar.state === "detached" ? "" : `pid ${bar.pid} `}on ${bar.host}`;
+  return bar.label === undefined ? [bar.program ?? "", place] : [bar.label, `${bar.program} ${place}`];
+}
+
+/** @param {Bar} bar */
+export function processText(bar) {
+  return printable(processParts(bar).join(" · "));
+}
+
+/** @param {Bar} bar */
+export function process(bar) {
+  const [name, place] = processParts(bar);
+  const element = make("span", `${printable(name)} `);
+  element.append(make("span", printable(place), "soft"));
+  return element;
+}
+
+/**
+ * @param {string} label
+ * @param {Tone} tone
+ */
+export function badge(label, tone) {
+  return make("span", label, `badge ${tone}`);
+}
+
+/** @param {Bar | undefined} holder */
+export function stateBadge(holder) {
+  if (!holder) return badge("Free", "gray");
+  return badge(...(STATES[holder.state] ?? (holder.is_overdue ? ["Expiring", "amber"] : ["Held", "green"])));
+}
+
+/**
+ * Returns the badges for the kind of a lock and its use: "5/5", "3 readers".
+ * @param {{permits: number | null, permits_held: number, held: number}} lock
+ */
+export function lockKind({ permits: all, permits_held: taken, held }) {
+  if (all === null) return held ? [badge("Mutex", "gray")] : [];
+  if (all < ALL_PERMITS) return [badge("Semaphore", "gray"), new Text(" "), badge(`${taken}/${all}`, taken >= all ? "amber" : "blue")];
+  return [badge("Read-write", "gray"), new Text(" "), badge(taken >= all ? "writer" : `${count(held)} ${held === 1 ? "reader" : "readers"}`, "blue")];
+}
+
+/**
+ * Formats the permits of one claim, of `all`.
+ * @param {number} own
+ * @param {number | null} all
+ */
+export function permits(own, all) {
+  if (own >= ALL_PERMITS) return "writer";
+  return all === null ? String(own) : all < ALL_PERMITS ? `${own}/${all}` : "reader";
+}
+
+/**
+ * Returns a link to the view of a lock.
+ * @param {string} name
+ * @param {string} [kind]
+ */
+export function lockLink(name, kind) {
+  const link = make("a", printable(name), kind);
+  link.href = `#lock=${encodeURIComponent(name)}`;
+  return link;
+}
+
+/**
+ * Returns a tile with one figure.
+ * @param {string} label
+ * @param {string} value
+ * @param {string} unit
+ */
+export function tile(label, value, unit, isBad = false) {
+  const element = make("div", "", isBad ? "card tile red" : "card tile");
+  element.append(make("span", label), make("strong", value), make("span", unit));
+  return element;
 }
 
 /**
@@ -125,7 +220,7 @@ export function permits(bars, all) {
  * @param {{per_second: number, is_least: boolean}} rate
  */
 export function rate(rate) {
-  return rate.per_second === 0 ? "" : (rate.is_least ? "≥ " : "") + rate.per_second.toFixed(1);
+  return rate.per_second === 0 ? "" : (rate.is_least ? "≥ " : "") + (rate.per_second < 100 ? rate.per_second.toFixed(1) : count(Math.round(rate.per_second)));
 }
 
 /**
@@ -136,7 +231,7 @@ export function rate(rate) {
  */
 export function cell(name, content, kind = "") {
   const cell = make("td", "", kind);
-  cell.append(content);
+  if (content) cell.append(content);
   if (name) cell.dataset.name = name;
   return cell;
 }
@@ -149,7 +244,7 @@ export function cell(name, content, kind = "") {
 export function ticking(kind, at) {
   const element = make("span");
   if (at === undefined) {
-    element.textContent = kind === "until" ? "no end" : "";
+    element.textContent = kind === "until" ? "no expiry" : "";
   } else {
     element.dataset[kind] = String(at);
   }

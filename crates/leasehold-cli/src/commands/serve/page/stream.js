@@ -6,18 +6,16 @@ const SILENCE = 20_000;
 /** The pause before another attempt. */
 const RETRY = 1000;
 
+/** The pause between two events of a stream that polls. */
+const POLL = 10_000;
+
 /** Where the browser keeps the token until its window is closed. */
 const KEY = "leasehold-token";
 
 /** A request that the server refused. */
 export class Refused extends Error {
-  /**
-   * @param {number} status
-   * @param {string} why
-   */
-  constructor(status, why) {
-    super(why);
-    this.status = status;
+  get needsToken() {
+    return this.message.startsWith("wrong token");
   }
 }
 
@@ -37,10 +35,13 @@ export function hasToken() {
  */
 export async function request(path, options = {}) {
   const token = sessionStorage.getItem(KEY);
-  const headers = token === null ? undefined : { authorization: `Bearer ${token}` };
-  const answer = await fetch(path, { ...options, headers, cache: "no-store" });
-  if (!answer.ok) throw new Refused(answer.status, await answer.text());
-  return answer;
+  if (token && /[^ -~]/.test(token)) throw new Refused("wrong token: a token has only ASCII characters");
+  // A proxy may need `Authorization` for its own login, and `fetch` refuses an address with a password.
+  const headers = { "x-leasehold-token": token || "none" };
+  const answer = await fetch(new URL(path, location.origin + location.pathname), { ...options, headers, cache: "no-store" });
+  if (answer.ok) return answer;
+  const isOwn = answer.headers.get("content-type")?.startsWith("text/plain");
+  throw new Refused(isOwn ? await answer.text() : `the proxy in front of leasehold serve answered ${answer.status} ${answer.statusText}`.trim());
 }
 
 /** Reads one stream after another, until it is closed. */
@@ -53,8 +54,10 @@ export class Stream {
    * @param {string} path
    * @param {(text: string) => void} onEvent
    * @param {(error: unknown) => void} onError
+   * @param {boolean} polls True to read one event at a time, and keep no connection in between.
    */
-  constructor(path, onEvent, onError) {
+  constructor(path, onEvent, onError, polls) {
+    this.polls = polls;
     this.path = path;
     this.onEvent = onEvent;
     this.onError = onError;
@@ -84,14 +87,14 @@ export class Stream {
       this.#ending = new AbortController();
       try {
         await this.#read();
-        this.onError(new Error("the stream has ended"));
+        if (!this.polls) this.onError(new Error("the stream has ended"));
       } catch (error) {
         if (this.#closed) return;
         this.onError(error);
         // Without the right token, another attempt is useless.
-        if (error instanceof Refused && error.status === 401) return this.close();
+        if (error instanceof Refused && error.needsToken) return this.close();
       }
-      await new Promise((resolve) => setTimeout(resolve, RETRY));
+      await new Promise((resolve) => setTimeout(resolve, this.polls ? POLL : RETRY));
     }
   }
 
@@ -109,6 +112,7 @@ export class Stream {
       for (const event of events) {
         if (event.startsWith("data: ")) this.onEvent(event.slice(6));
       }
+      if (this.polls && events.length) return this.#ending.abort();
     }
   }
 }

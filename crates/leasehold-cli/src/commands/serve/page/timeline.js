@@ -1,19 +1,29 @@
 // The timeline of one lock: a row for each claim, with a bar for each of its waits and holds.
 
-import { cell, clock, make, permits, process, span } from "./show.js";
+import { badge, cell, clock, count, find, make, process, span, stateBadge, timeTicks, update, zone } from "./show.js";
 
 /** @typedef {import("./show.js").Bar} Bar */
 
 /** The most rows. */
 const ROWS = 60;
 
-const ENDS = {
-  released: "released",
-  lost: "lost: its lease ran out",
-  revoked: "taken away",
-  granted: "",
-  gone: "gave up, or held it between two looks",
-};
+/** The shortest time range. */
+const SHORTEST = 5000;
+
+/** For this long after a hold, the server may yet learn that it was not released. */
+const UNSETTLED = 1000;
+
+/** The label, the color and the explanation of each ending. */
+const ENDS = /** @type {const} */ ({
+  released: ["Released", "gray", "It ended while its lease was valid and the store was healthy"],
+  lost: ["Lost", "red", "It ended without a release"],
+  revoked: ["Revoked", "violet", "An operator force-released it"],
+  unknown: ["Unknown", "gray", "It was either released or lost between two polls"],
+  granted: ["Granted", "gray", ""],
+  gone: ["Left queue", "gray", "It gave up, or held the lock only between two polls"],
+});
+
+const CAUSES = { expired: "expired", outage: "outage", data_loss: "data loss", crashed: "crashed", reported: "reported by holder" };
 
 /**
  * Returns the end of a bar; that of a claim under way is now.
@@ -25,59 +35,95 @@ function end(bar, now) {
 }
 
 /**
- * Returns the rows of all claims that were there between two times, the latest first.
+ * Returns the bars of each claim that was there after `from`, in the order of `bars`.
  * @param {Bar[]} bars
  * @param {number} from
- * @param {number} to
+ * @param {number} now
  */
-export function pastRows(bars, from, to) {
+function byClaim(bars, from, now) {
   /** @type {Map<string, Bar[]>} */
   const claims = new Map();
-  for (const bar of bars.filter((bar) => end(bar, to) >= from)) {
+  for (const bar of bars.filter((bar) => end(bar, now) >= from)) {
     const claim = bar.claim ?? bar.foreign ?? "";
     claims.set(claim, [...(claims.get(claim) ?? []), bar]);
   }
-  const latest = (/** @type {Bar[]} */ own) => Math.max(...own.map((bar) => bar.from));
-  const sorted = [...claims.values()].sort((a, b) => latest(b) - latest(a));
-  const rows = sorted.slice(0, ROWS).map((own) => claimRow(own, from, to));
-  if (sorted.length > ROWS) {
-    const row = make("tr");
-    row.append(cell("", `and ${sorted.length - ROWS} earlier ones`));
-    rows.push(row);
+  return [...claims.values()];
+}
+
+/**
+ * @param {Bar[]} bars Holders, waiters, then ended claims with the latest first.
+ * @param {[number, number][]} outages
+ * @param {number} now
+ */
+export function drawTimeline(bars, outages, now) {
+  const range = Number(find("range", HTMLSelectElement).value);
+  const claims = byClaim(bars, range ? now - range : 0, now);
+  const shown = claims.slice(0, ROWS);
+  const to = range || shown.length === 0 ? now : Math.max(...shown.flat().map((bar) => end(bar, now)));
+  const from = range ? now - range : Math.min(to - SHORTEST, ...shown.flat().map((bar) => bar.from));
+  /** @type {(kind: string, start: number, stop: number) => HTMLElement} */
+  const piece = (kind, start, stop) => {
+    const element = make("i", "", kind);
+    const share = (/** @type {number} */ at) => (Math.max(Math.min(at, to) - from, 0) / (to - from)) * 100;
+    element.style.left = `${share(start)}%`;
+    element.style.width = `${share(stop) - share(start)}%`;
+    return element;
+  };
+  const axis = find("axis", HTMLElement);
+  const ticks = timeTicks(from, to, axis.clientWidth - 64);
+  const scale = make("div", "", "scale");
+  for (const { at, label } of ticks) {
+    const tick = make("span", label, "tick");
+    tick.style.left = `${((at - from) / (to - from)) * 100}%`;
+    scale.append(tick);
   }
-  return rows;
+  update(axis, [scale]);
+  const rows = shown.map((own) => {
+    const track = make("div", "", "scale");
+    track.append(...ticks.map(({ at }) => piece("rule", at, at)), ...outages.map(([start, stop]) => piece("band outage", start, stop)));
+    for (const bar of own) {
+      const element = piece(`bar ${bar.role} ${bar.outcome ?? bar.end ?? ""}`, bar.from, end(bar, now));
+      element.title = `${bar.role === "holds" ? "Held" : "Waited"} from ${clock(bar.from)} to ${bar.end ? clock(end(bar, now)) : "now"}`;
+      track.append(element);
+    }
+    return claimRow(own, track, now);
+  });
+  const body = find("past", HTMLTableElement).tBodies[0];
+  if (body) update(body, rows);
+  const period = shown.length ? `${clock(from)} to ${clock(to)} ${zone()}.` : "No holds in this range.";
+  const earlier = claims.length > ROWS ? ` ${count(claims.length - ROWS)} more claims are not shown.` : "";
+  update(find("gap", HTMLElement), [new Text(`${period}${earlier} Holds shorter than the polling interval may be missing.`)]);
+}
+
+/**
+ * Returns the state of a claim, or how it ended.
+ * @param {Bar} bar
+ * @param {number} now
+ */
+function outcome(bar, now) {
+  const ending = bar.outcome ?? bar.end;
+  if (!ending) return [bar.role === "holds" ? stateBadge(bar) : badge("Waiting", "amber")];
+  if (ending === "released" && now - end(bar, now) < UNSETTLED) return [badge("Ended", "gray")];
+  const [label, tone, meaning] = ENDS[ending];
+  const mark = badge(label, tone);
+  mark.title = meaning;
+  return bar.cause ? [mark, make("span", ` (${CAUSES[bar.cause]})`, "soft")] : [mark];
 }
 
 /**
  * @param {Bar[]} own
- * @param {number} from
- * @param {number} to
+ * @param {HTMLElement} track
+ * @param {number} now
  */
-function claimRow(own, from, to) {
+function claimRow(own, track, now) {
   const sum = (/** @type {Bar["role"]} */ role) => {
-    const times = own.filter((bar) => bar.role === role).map((bar) => end(bar, to) - bar.from);
+    const times = own.filter((bar) => bar.role === role).map((bar) => end(bar, now) - bar.from);
     return times.length ? span(times.reduce((sum, time) => sum + time, 0)) : "";
   };
-  const last = own.reduce((last, bar) => (end(bar, to) > end(last, to) || bar.role === "holds" ? bar : last));
-  const isLost = own.some((bar) => bar.end === "lost");
-  const share = permits(own.filter((bar) => bar.role === "holds").slice(0, 1));
-  const track = make("div", "", "track");
-  for (const bar of own) {
-    const piece = make("i", "", `bar ${bar.role} ${bar.end ?? ""}`);
-    const left = Math.max(bar.from - from, 0);
-    piece.style.left = `${(left / (to - from)) * 100}%`;
-    piece.style.width = `${((end(bar, to) - from - left) / (to - from)) * 100}%`;
-    piece.title = `${bar.role} from ${clock(bar.from)} to ${bar.end ? clock(end(bar, to)) : "now"}`;
-    track.append(piece);
-  }
+  const last = own.reduce((last, bar) => (last.end && last.role === "waits" && bar.role === "holds" ? bar : last));
+  const ending = cell("", "", "badges");
+  ending.append(...outcome(last, now));
   const row = make("tr");
-  row.append(
-    cell("", process(last) + (share && ` · permits: ${share}`)),
-    cell("from", clock(Math.min(...own.map((bar) => bar.from))), "number"),
-    cell("waited", sum("waits"), "number"),
-    cell("held", sum("holds"), "number"),
-    cell("", last.end ? ENDS[isLost ? "lost" : last.end] : last.role === "holds" ? "holds it now" : "waits for it now", isLost ? "bad" : ""),
-    cell("", track, "line"),
-  );
+  row.append(cell("", process(last)), ending, cell("Waited", sum("waits"), "number"), cell("Held", sum("holds"), "number"), cell("", track, "line"));
   return row;
 }

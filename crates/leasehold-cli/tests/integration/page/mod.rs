@@ -1,22 +1,24 @@
-//! The page of `leasehold serve`: in a real browser, and for requests that must not get through.
+//! The dashboard of `leasehold serve`: in a real browser, and for requests that must not get through.
 
-use crate::support::browser::{Browser, pose};
+mod incident;
+mod load;
+mod proxy;
+
+use crate::support::browser::Browser;
 use crate::support::metrics::Served;
 use crate::support::server::Server;
 use crate::support::{LONG, Place, Running, code, err, until};
-use leasehold::Client;
+use leasehold::{Client, Guard};
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use tokio::runtime::Runtime;
 
 const TOKEN: &str = "correct-horse-battery";
 
-const WIDE: (u32, u32) = (1100, 540);
-
-/// Shows the last minute in the timeline of a lock.
-const LAST_MINUTE: &str = "{ const range = document.getElementById('range'); range.value = '60000'; range.dispatchEvent(new Event('change')) }";
+const WIDE: (u32, u32) = (1280, 800);
 
 /// A store, and a server with a page.
 struct Site {
@@ -58,8 +60,24 @@ impl Site {
 fn open(site: &Site, served: &Served) -> Browser {
     let mut browser = Browser::start(&site.place, WIDE);
     browser.open(&format!("http://{}/", served.address));
-    browser.expect(&["Locks", "live"]);
+    browser.expect(&["Locks", "Live"]);
     browser
+}
+
+fn sign_in(browser: &mut Browser, token: &str) {
+    browser.expect(&["Sign in"]);
+    browser.evaluate(&format!("document.getElementById('token').value = '{token}'"));
+    browser.evaluate("document.querySelector('#login button').click()");
+}
+
+/// Force-releases the lock that the browser shows, as Ann.
+fn force_release(browser: &mut Browser) {
+    browser.expect_in("#claims", &["Held"]);
+    browser.expect(&["Force-release…"]);
+    browser.evaluate("document.getElementById('take').click()");
+    browser.expect(&["The holder is notified"]);
+    browser.evaluate("document.getElementById('person').value = 'Ann'");
+    browser.evaluate("document.getElementById('go').click()");
 }
 
 /// Ends a run as an operator does, who wants its command to end.
@@ -69,7 +87,7 @@ fn end(mut run: Running) {
 }
 
 #[test]
-fn a_lock_its_hand_over_and_its_loss_are_shown_at_once() {
+fn a_lock_its_hand_off_and_its_expiry_are_shown_at_once() {
     let site = Site::new();
     let served = site.serve(&[]);
     let mut browser = open(&site, &served);
@@ -90,35 +108,17 @@ fn a_lock_its_hand_over_and_its_loss_are_shown_at_once() {
     let backup = site.run("host-a", "nightly-backup");
     site.until_held("host-a");
     let next = site.run("host-b", "nightly-backup");
-    browser.expect(&["sh pid", "“host-a”", "1 · first", "“host-b”"]);
-    pose();
-    browser.picture("page-held");
-    end(backup);
-    site.until_held("host-b");
-    until("the hand-over", || {
-        let row = browser.evaluate("document.querySelector('#locks tbody tr')?.innerText");
-        let row = row.as_str()?;
-        (row.contains("“host-b”") && !row.contains("first")).then_some(())
-    });
+    browser.expect_in("#locks tr:has([title*='host-b'])", &["Mutex Held host-a sh pid"]);
     browser.open(&format!("http://{}/#lock=nightly-backup", served.address));
-    browser.expect(&["“host-a”", "“host-b”", "released", "holds it now"]);
-    browser.evaluate(LAST_MINUTE);
-    pose();
-    browser.picture("page-hand-over");
+    browser.expect_in("#past tr", &["host-b", "Waiting"]);
+    end(backup);
+    browser.expect_in("#past tr", &["host-a", "Released"]);
+    browser.expect_in("#past tr", &["host-b", "Held"]);
 
-    // The lease is lost if the store shows its last third, and then another holder or none.
-    until("a loss", || {
-        let words =
-            ["acquire", "nightly-report", "--ttl", "3s", "--wait", "0s", "--label", "host-c"];
-        site.start("lost", &words).end();
-        browser.open(&format!("http://{}/#lock=nightly-report", served.address));
-        std::thread::sleep(Duration::from_secs(5));
-        browser.text().contains("lost: its lease ran out").then_some(())
-    });
-    browser.evaluate(LAST_MINUTE);
-    browser.picture("page-loss");
+    // The lease has expired if the store shows its last third, and then another holder or none.
     browser.open(&format!("http://{}/#", served.address));
-    browser.expect(&["Lost nightly-report", "ran out without a release"]);
+    site.start("lost", &["acquire", "nightly-report", "--ttl", "15s"]).end();
+    browser.expect(&["Lost nightly-report", "expired without a release"]);
     assert_eq!(browser.errors, Vec::<String>::new());
     end(next);
 }
@@ -135,7 +135,7 @@ fn texts_of_users_stay_texts() {
         ("a\u{202e}b/../?#%41", "a\\u{202e}b/../?#%41"),
     ];
     let label = "<script>alert(1)</script>\u{1b}[31m";
-    let shown_label = "“<script>alert(1)</script>\\u{1b}[31m”";
+    let shown_label = "<script>alert(1)</script>\\u{1b}[31m";
     let mut holders = Vec::new();
     for (at, (name, _)) in names.iter().enumerate() {
         let words = ["run", name, "--label", label, "--", "sleep", "300"];
@@ -151,9 +151,9 @@ fn texts_of_users_stay_texts() {
             serde_json::to_string(shown).unwrap()
         );
         browser.evaluate(&click);
-        browser.expect(&[shown, "Lately", "holds it now", shown_label]);
+        browser.expect(&[shown, "Timeline", shown_label]);
         browser.evaluate("history.back()");
-        browser.expect(&["Trouble"]);
+        browser.expect(&["Last hour"]);
     }
     let foreign = "document.querySelectorAll('img, b > b, td b, td script, h2 b').length";
     assert_eq!(browser.evaluate(foreign), 0);
@@ -171,57 +171,58 @@ fn the_permits_of_a_semaphore_are_shown() {
     let holders =
         [share("two", &["pool", "--permits", "2/5"]), share("one", &["pool", "--permits", "1/5"])];
     let mut browser = open(&site, &served);
-    browser.expect(&["+1 · permits: 3/5"]);
+    browser.expect(&["Semaphore 3/5", "+1"]);
     browser.open(&format!("http://{}/#lock=pool", served.address));
     let permits = "[...document.querySelectorAll('#claims tr td:last-child')].map((td) => td.textContent).sort().join()";
     until("both holders", || (browser.evaluate(permits) == "1/5,2/5").then_some(()));
     holders.into_iter().for_each(end);
 }
 
-#[test]
-fn of_20000_locks_the_page_shows_some_and_finds_any() {
-    let site = Site::new();
+/// Holds this many locks until the result is dropped.
+fn hold_many(site: &Site, count: usize) -> (Vec<Guard>, Runtime) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let (client, guards) = runtime.block_on(async {
+    let guards = runtime.block_on(async {
         let client = Client::connect(&site.redis.url()).await.unwrap();
         let mut guards = Vec::new();
-        for at in 0..20_000 {
+        for at in 0..count {
             let lock = client.mutex(format!("order:{at}")).unwrap();
             guards.push(lock.ttl(Duration::from_secs(3600)).acquire().await.unwrap());
         }
         // The client notes its locks in the store a moment later.
-        while client.list().await.unwrap().len() < guards.len() {}
-        (client, guards)
+        while !client.list().await.is_ok_and(|all| all.len() == count) {}
+        guards
     });
+    (guards, runtime)
+}
+
+#[test]
+fn many_like_events_are_one_line() {
+    let site = Site::new();
+    let _held = hold_many(&site, 250);
     let served = site.serve(&[]);
     let mut browser = open(&site, &served);
-    browser.expect(&["20000 held", "19800 more locks are not shown"]);
+    browser.expect(&["Held 250"]);
+
+    site.redis.query("FLUSHALL");
+
+    browser.expect_in("#events > li", &["Lost 250 locks", "lost its data"]);
+    browser.evaluate("document.querySelector('#events summary').click()");
+    browser.expect(&["and 230 more"]);
+}
+
+#[test]
+fn of_20000_locks_the_page_shows_some_and_finds_any() {
+    let site = Site::new();
+    let _held = hold_many(&site, 20_000);
+    let served = site.serve(&[]);
+    let mut browser = open(&site, &served);
+    browser.expect(&["Held 20,000", "19,800 more locks are not shown"]);
     browser.evaluate(
         "const box = document.getElementById('search'); box.value = 'order:1999'; box.dispatchEvent(new Event('input'))",
     );
     browser.expect(&["order:19990", "order:19999"]);
     let rows = browser.evaluate("document.querySelectorAll('#locks tbody tr').length");
     assert_eq!(rows, 11);
-    drop((guards, client));
-}
-
-#[test]
-fn a_store_that_is_down_is_told_and_the_last_state_stays() {
-    let site = Site::new();
-    let served = site.serve(&[]);
-    let holder = site.run("holder", "order:1");
-    let mut browser = open(&site, &served);
-    browser.expect(&["order:1"]);
-
-    site.redis.freeze();
-    browser.expect(&["The store does not answer since", "Shown is what was seen at", "order:1"]);
-    site.redis.thaw();
-
-    browser.expect(&["live", "The store did not answer"]);
-    until("an end of the alarm", || {
-        (browser.evaluate("document.getElementById('alarm').hidden") == true).then_some(())
-    });
-    end(holder);
 }
 
 #[test]
@@ -239,17 +240,17 @@ fn a_page_comes_back_after_its_server_was_away() {
             .then_some(())
     });
     assert!(served.end("TERM") < Duration::from_secs(8), "an open page delays the end");
-    browser.expect(&["no connection to `leasehold serve`"]);
+    browser.expect(&["No connection to leasehold serve"]);
 
     let address = served.address.to_string();
     let words = ["serve", "--listen", &address, "--history", "history.json"];
     let mut again = site.start("again", &words);
     let holder = site.run("second", "order:2");
 
-    browser.expect(&["order:2", "live"]);
+    browser.expect(&["order:2", "Live"]);
     // The history of the time before is still there.
     browser.open(&format!("http://{address}/#lock=order:1"));
-    browser.expect(&["“first”", "released", "held for"]);
+    browser.expect(&["first sh pid", "Median hold", "last 1"]);
     end(holder);
     again.signal("TERM");
     assert_eq!(again.end().code(), Some(0));
@@ -262,15 +263,9 @@ fn a_lock_is_taken_away_with_the_token_and_the_log_says_by_which_person() {
     let mut holder = site.run("holder", "order:1");
     let mut browser = Browser::start(&site.place, WIDE);
     browser.open(&format!("http://{}/#lock=order:1", served.address));
-    browser.expect(&["Token of this page"]);
-    browser.evaluate(&format!("document.getElementById('token').value = '{TOKEN}'"));
-    browser.evaluate("document.querySelector('#login button').click()");
-    browser.expect(&["holds it now", "Take it away"]);
-    browser.evaluate("document.getElementById('take').click()");
-    browser.expect(&["Its holder is told"]);
+    sign_in(&mut browser, TOKEN);
 
-    browser.evaluate("document.getElementById('person').value = 'Ann'");
-    browser.evaluate("document.getElementById('go').click()");
+    force_release(&mut browser);
 
     browser.expect(&["revoked; free when its holder lets go"]);
     assert_eq!(holder.end().code(), Some(70));
@@ -351,9 +346,11 @@ fn without_the_option_no_lock_can_be_taken_away() {
 fn wrong_options_are_told_and_no_other_file_is_replaced() {
     let place = Place::new();
     fs::write(place.path("short"), "secret\n").unwrap();
+    fs::write(place.path("accents"), "pässwörd-0123456789\n").unwrap();
     fs::write(place.path("notes"), "my notes").unwrap();
     for (words, why) in [
         (["--token-file", "short"], "16 characters"),
+        (["--token-file", "accents"], "only ASCII letters"),
         (["--token-file", "missing"], "--token-file missing: "),
         (["--history", "notes"], "not a history of this program"),
     ] {

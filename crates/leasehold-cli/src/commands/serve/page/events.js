@@ -1,0 +1,123 @@
+// Events: lost locks, outages and other problems, and the cycles of deadlocks.
+
+import { badge, clock, count, lockLink, make, printable, process, processText, span, ticking } from "./show.js";
+
+/** @typedef {import("./show.js").Bar} Bar */
+/** @typedef {keyof typeof KINDS} Kind */
+/** @typedef {{kind: Kind, name: string, from: number, to: number, times: number, is_now: boolean, text: string}} Trouble */
+/** @typedef {{from: number, count: number, troubles: Trouble[]}} Group */
+/** @typedef {{name: string, waiter: Bar, holder: Bar}[]} Cycle */
+
+/** The label and the color of each kind of event. */
+const KINDS = /** @type {const} */ ({
+  store_down: ["Outage", "red"],
+  deadlock: ["Deadlock", "red"],
+  lost: ["Lost", "red"],
+  crashed: ["Crashed", "red"],
+  revoked: ["Revoked", "violet"],
+  not_renewing: ["Not renewing", "amber"],
+  slow_hand_over: ["Slow hand-off", "amber"],
+  held_long: ["Long hold", "amber"],
+  many_wait: ["Long queue", "amber"],
+  unknown: ["Unknown", "gray"],
+});
+
+/** More like events than this are folded into one line. */
+const UNFOLDED = 4;
+
+/** The folded lines that the user has opened. */
+const opened = new Set();
+
+/** The kinds that are the ending of a hold, and do not last. */
+const ENDINGS = ["lost", "crashed", "revoked", "unknown"];
+
+/** @param {Kind} kind */
+function kindBadge(kind) {
+  const [label, tone] = KINDS[kind];
+  return badge(label, tone);
+}
+
+/**
+ * Returns the badge that marks a lock with a current or recent problem.
+ * @param {Kind} kind
+ */
+export function problemBadge(kind) {
+  const [label, tone] = KINDS[kind];
+  return badge(ENDINGS.includes(kind) ? `${label} earlier` : label, tone);
+}
+
+/** @param {Trouble} trouble */
+function when(trouble) {
+  return make("time", trouble.is_now ? `since ${clock(trouble.from)}` : clock(trouble.kind === "store_down" ? trouble.from : trouble.to));
+}
+
+/** @param {Trouble} trouble */
+export function eventItem(trouble) {
+  const item = make("li", "", "event");
+  const subject = make("span");
+  if (trouble.kind === "store_down") {
+    const length = make("b", trouble.is_now ? "Store down for " : `Store was down for ${span(trouble.to - trouble.from)}`);
+    if (trouble.is_now) length.append(ticking("since", trouble.from));
+    subject.append(length);
+  } else {
+    subject.append(lockLink(trouble.name));
+    if (trouble.times > 1) subject.append(make("span", ` · ${count(trouble.times)} times`, "soft"));
+    if (!ENDINGS.includes(trouble.kind) && !trouble.is_now) subject.append(make("span", " · resolved", "soft"));
+  }
+  const period = trouble.kind === "store_down" && !trouble.is_now ? `From ${clock(trouble.from)} to ${clock(trouble.to)} · ` : "";
+  item.append(kindBadge(trouble.kind), subject, when(trouble), make("p", period + printable(trouble.text), trouble.kind === "not_renewing" ? "" : "sentence"));
+  return item;
+}
+
+/**
+ * Returns a line for each event of a group, or one for all of them.
+ * @param {Group} group
+ */
+export function groupItems(group) {
+  const [latest] = group.troubles;
+  if (!latest || group.troubles.length <= UNFOLDED) return group.troubles.map(eventItem);
+  const key = `${latest.kind} ${latest.is_now || group.from}`;
+  const summary = make("summary", "", "event");
+  const names = group.troubles.slice(0, 3).map((trouble) => printable(trouble.name));
+  const cause = ENDINGS.includes(latest.kind) ? `${latest.text.split(";")[0]}: ` : "";
+  const period = make("time", latest.is_now ? `since ${clock(group.from)}` : [...new Set([group.from, latest.to].map(clock))].join(" to "));
+  summary.append(kindBadge(latest.kind), make("b", `${count(group.count)} locks`), period);
+  summary.append(make("p", `${cause}${names.join(", ")}, …`, cause && "sentence"));
+  const list = make("ul", "", "events");
+  list.append(...group.troubles.map(eventItem));
+  const hidden = group.count - group.troubles.reduce((sum, trouble) => sum + trouble.times, 0);
+  if (hidden > 0) list.append(make("li", `and ${count(hidden)} more`, "note"));
+  const details = make("details");
+  // `update` keeps an equal element, and with it the listener that knows this key.
+  details.dataset.key = key;
+  details.open = opened.has(key);
+  summary.addEventListener("click", () => opened[details.open ? "delete" : "add"](key));
+  details.append(summary, list);
+  const item = make("li");
+  item.append(details);
+  return [item];
+}
+
+/**
+ * Draws a deadlock: from a lock to its holder, to the lock that this waits for, and back to the first.
+ * @param {Cycle} cycle
+ */
+export function deadlockCard(cycle) {
+  const path = make("div", "", "cycle");
+  cycle.forEach((step, at) => {
+    const next = cycle[(at + 1) % cycle.length] ?? step;
+    const node = make("div", "", "node");
+    node.append(process(step.holder));
+    const isNested = next.waiter.claim?.slice(0, 16) !== step.holder.claim?.slice(0, 16);
+    if (isNested) node.append(make("small", `nested run: ${processText(next.waiter)}`));
+    path.append(lockLink(step.name, "node"), make("span", "held by", "edge"), node, make("span", "waits for", "edge"));
+  });
+  path.append(lockLink(cycle[0]?.name ?? "", "node again"));
+  const age = make("span", "Stuck for ", "legend");
+  age.append(ticking("since", Math.max(...cycle.map((step) => step.waiter.from))), " · Stop one process or force-release one lock to break the cycle");
+  const head = make("div", "", "head");
+  head.append(make("h2", "Likely deadlock"), age);
+  const card = make("section", "", "card deadlock");
+  card.append(head, path);
+  return card;
+}

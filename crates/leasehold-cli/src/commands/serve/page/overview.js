@@ -1,0 +1,108 @@
+// The overview: tiles, deadlocks, events and the table of all locks.
+
+import { deadlockCard, groupItems, problemBadge } from "./events.js";
+import { cell, count, find, lockKind, lockLink, make, process, processText, rate, stateBadge, ticking, tile, update } from "./show.js";
+
+/** @typedef {import("./show.js").Bar} Bar */
+/** @typedef {import("./show.js").Rate} Rate */
+/**
+ * @typedef {{name: string, holders: Bar[], held: number, waiters: Bar[], waiting: number, hand_offs: Rate,
+ *   permits: number | null, permits_held: number, trouble: import("./events.js").Kind | null}} Row
+ */
+/**
+ * @typedef {{locks: number, held: number, waiting: number, hand_offs: Rate, lost_last_hour: number, matching: number,
+ *   events: import("./events.js").Group[], deadlocks: import("./events.js").Cycle[], rows: Row[]}} Overview
+ */
+
+/**
+ * @param {Overview} view
+ * @param {string} search
+ * @param {() => void} showMore
+ */
+export function showOverview(view, search, showMore) {
+  update(find("deadlocks", HTMLElement), view.deadlocks.map(deadlockCard));
+  const events = view.events.flatMap(groupItems);
+  update(find("events", HTMLElement), events.length ? events : [make("li", "No lost locks, deadlocks or outages.", "empty")]);
+  replaceRows(find("locks", HTMLTableElement), view.rows);
+  const left = view.matching - view.rows.length;
+  /** @type {Node[]} */
+  const more = [];
+  if (view.matching === 0) more.push(new Text(search ? "No lock matches. " : "No lock is held or waited for."));
+  if (view.matching === 0 && search) more.push(new Text("Show the history of "), lockLink(search));
+  if (left) {
+    const button = make("button", "Show more");
+    button.addEventListener("click", showMore);
+    more.push(new Text(`${count(left)} more locks are not shown. `), button);
+  }
+  update(find("more", HTMLElement), more);
+}
+
+/**
+ * @param {Overview} view
+ * @param {{down_since: number | null, round_trip: number | null}} store
+ */
+export function showTiles(view, { down_since: downSince, round_trip: trip }) {
+  // Without a round trip, the store has never been read.
+  const known = (/** @type {string} */ figure) => (trip === null ? "–" : figure);
+  const latency = trip === null ? "–" : `${trip < 10 ? trip.toFixed(1) : count(Math.round(trip))} ms`;
+  update(find("tiles", HTMLElement), [
+    tile("Held", known(count(view.held)), "locks right now"),
+    tile("Waiting", known(count(view.waiting)), "clients in queues"),
+    tile("Hand-offs", known(rate(view.hand_offs) || "0"), "per second"),
+    tile("Lost", count(view.lost_last_hour), "in the last hour", view.lost_last_hour > 0),
+    tile("Deadlocks", known(count(view.deadlocks.length)), "right now", view.deadlocks.length > 0),
+    tile("Store latency", downSince ? "Down" : latency, "round trip", downSince !== null),
+  ]);
+}
+
+/** @type {Map<string, {text: string, row: HTMLTableRowElement}>} */
+let known = new Map();
+
+/**
+ * Builds the rows that have changed, so that the keyboard's focus and a selected text stay.
+ * @param {HTMLTableElement} table
+ * @param {Row[]} views
+ */
+function replaceRows(table, views) {
+  const before = known;
+  known = new Map();
+  for (const view of views) {
+    const text = JSON.stringify(view);
+    const same = before.get(view.name);
+    known.set(view.name, same?.text === text ? same : { text, row: lockRow(view) });
+  }
+  const body = table.tBodies[0];
+  const next = [...known.values()].map(({ row }) => row);
+  if (!body || (body.rows.length === next.length && next.every((row, at) => body.rows[at] === row))) return;
+  const focused = document.activeElement;
+  const name = body.contains(focused) ? focused?.getAttribute("href") : undefined;
+  body.replaceChildren(...next);
+  for (const link of name ? body.querySelectorAll("a") : []) {
+    if (link.getAttribute("href") === name) link.focus({ preventScroll: true });
+  }
+}
+
+/** @param {Row} view */
+function lockRow(view) {
+  const [first] = view.holders;
+  const holder = cell("", first ? process(first) : "");
+  if (view.held > 1) holder.append(make("span", ` +${count(view.held - 1)}`, "soft"));
+  const state = cell("", stateBadge(first), "badges");
+  if (view.trouble) state.append(" ", problemBadge(view.trouble));
+  const waiters = cell("Waiters", view.waiting ? count(view.waiting) : "", "number");
+  waiters.title = view.waiters.map(processText).join("\n");
+  const kind = cell("", "", "badges");
+  kind.append(...lockKind(view));
+  const row = make("tr");
+  row.append(
+    cell("", lockLink(view.name)),
+    kind,
+    state,
+    holder,
+    cell("Held for", first ? ticking("since", first.from) : "", "number"),
+    cell("Lease left", first ? ticking("until", first.to) : "", "number"),
+    waiters,
+    cell("Hand-offs/s", rate(view.hand_offs), "number"),
+  );
+  return row;
+}

@@ -1,0 +1,66 @@
+//! The totals of the last hour, for the chart. Pure.
+
+use crate::output::view::millis;
+use serde::{Deserialize, Serialize};
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// The time that one sample covers, in milliseconds.
+const STEP: u64 = 5000;
+
+/// How long a sample is kept, in milliseconds.
+const KEPT: u64 = 3_600_000;
+
+/// The totals of some seconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sample {
+    /// The start, in milliseconds since 1970.
+    pub at: u64,
+    /// The most locks that were held.
+    pub held: usize,
+    /// The most waiters.
+    pub waiting: usize,
+    /// The holds that were lost or revoked.
+    pub lost: u64,
+}
+
+/// The samples of the last hour, the oldest first. There are none while the store is down.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Samples(VecDeque<Sample>);
+
+impl Samples {
+    /// Returns the sample that covers `now`, and forgets old ones.
+    pub fn at(&mut self, now: Duration) -> &mut Sample {
+        let at = millis(now) / STEP * STEP;
+        if self.0.back().is_none_or(|last| last.at != at) {
+            self.0.retain(|sample| sample.at < at && sample.at + KEPT > at);
+            self.0.push_back(Sample { at, ..Sample::default() });
+        }
+        self.0.back_mut().expect("it was just added")
+    }
+
+    /// Returns the newest sample.
+    pub fn last(&self) -> Option<Sample> {
+        self.0.back().copied()
+    }
+
+    /// Returns how many holds were lost or revoked.
+    pub fn lost(&self) -> u64 {
+        self.0.iter().map(|sample| sample.lost).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loss_counts_for_an_hour() {
+        let mut samples = Samples::default();
+        for second in 0..7200 {
+            samples.at(Duration::from_secs(second)).lost += 1;
+        }
+
+        assert_eq!((samples.lost(), samples.0.len()), (3600, 720));
+    }
+}
