@@ -76,7 +76,8 @@ func absoluteURL(store string) (string, error) {
 	if err != nil {
 		return "", errorf(ErrInvalid, "the URL has a relative path: %v", err)
 	}
-	return "sqlite:" + (&url.URL{Path: dir}).EscapedPath() + "/" + path, nil
+	escaped := (&url.URL{Path: filepath.ToSlash(dir)}).EscapedPath()
+	return "sqlite:" + filepath.FromSlash(escaped) + "/" + path, nil
 }
 
 // Lock waits for the mutex called name. Waiters are served in arrival order.

@@ -1,6 +1,6 @@
 // The options of a client and of a lock, and their validation.
 
-import { basename, isAbsolute, resolve } from "node:path";
+import { basename, isAbsolute, resolve, sep } from "node:path";
 import { inspect } from "node:util";
 import { InvalidRequestError } from "./errors.js";
 
@@ -102,7 +102,8 @@ function setting(what: string, value: unknown, variable: string): string | undef
 function absolute(url: string): string {
   const [, path] = /^\s*sqlite:([^?:].*)/is.exec(url) ?? [];
   if (path === undefined || isAbsolute(path)) return url;
-  return `sqlite:${process.cwd().split("/").map(encodeURIComponent).join("/")}/${path}`;
+  const folder = process.cwd().split(sep).map(encodeURIComponent).join(sep);
+  return `sqlite:${folder.replace(/^(\w)%3A/, "$1:")}/${path}`; // a drive keeps its colon
 }
 
 /** @internal */

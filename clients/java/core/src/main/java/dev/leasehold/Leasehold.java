@@ -331,10 +331,11 @@ public final class Leasehold implements AutoCloseable {
         return url;
       }
       String directory = URLEncoder.encode(System.getProperty("user.dir"), StandardCharsets.UTF_8);
-      return "sqlite:"
-          + directory.replace("+", "%20").replace("%2F", "/")
-          + "/"
-          + relative.group(1);
+      directory = directory.replace("+", "%20").replace("%2F", "/");
+      if (Windows.IS_CURRENT) {
+        directory = directory.replace("%3A", ":").replace("%5C", "\\");
+      }
+      return "sqlite:" + directory + "/" + relative.group(1);
     }
   }
 }
