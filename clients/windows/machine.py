@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 import time
+import uuid
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
@@ -162,6 +163,14 @@ class Windows:
         agent = self.start(self.program, "agent")
         assert "version" in agent.ask("hello", version=2, **({"url": url} if url else {}))
         return agent
+
+    def shared_agent(self) -> str:
+        """Start an agent on a named pipe, and return the pipe once it exists."""
+        pipe = rf"\\.\pipe\leasehold-test-{uuid.uuid4()}"
+        self.start(self.program, "agent", "--socket", pipe)
+        probe = f"open({pipe!r}, 'r+b', buffering=0).close()"
+        eventually(lambda: self.run(self.python, "-IS", "-c", probe).code == 0)
+        return pipe
 
 
 def install(folder: Path, *packages: str) -> Path:

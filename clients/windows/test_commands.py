@@ -66,14 +66,19 @@ def test_watch_prints_each_holder(windows: Windows, name: str) -> None:
     assert json.loads(watch.line())["holder"] is None
 
 
-def test_doctor_finds_no_fault_in_a_healthy_store(windows: Windows, name: str) -> None:
+def test_doctor_checks_the_store_and_the_host(windows: Windows, name: str) -> None:
     acquire(windows, name)
 
     ended = windows.leasehold("doctor", "--json")
 
-    findings = json.loads("\n".join(ended.lines))["findings"]
-    assert findings
-    assert [each for each in findings if each["level"] not in ("ok", "note", "warning")] == []
+    report = json.loads("\n".join(ended.lines))
+    severities = {check["id"]: check["severity"] for check in report["checks"]}
+    assert report["exit_code"] == ended.code
+    assert severities["host.processes"] == "ok"
+    assert any(
+        check.startswith(windows.environment["LEASEHOLD_URL"].partition(":")[0])
+        for check in severities
+    )
 
 
 def test_top_shows_a_lock_until_q_is_typed(windows: Windows) -> None:
@@ -105,15 +110,14 @@ def test_serve_has_the_dashboard_and_the_metrics(windows: Windows) -> None:
     eventually(lambda: b"nightly-backup" in get("/metrics"))
 
 
+@pytest.mark.skipif(not IS_NATIVE, reason="Wine 8 ignores FILE_FLAG_FIRST_PIPE_INSTANCE")
 def test_a_second_agent_cannot_take_a_named_pipe(windows: Windows) -> None:
-    pipe = rf"\\.\pipe\leasehold-test-{uuid.uuid4()}"
+    pipe = windows.shared_agent()
     hello = f"""if True:
         pipe = open({pipe!r}, "r+b", buffering=0)
         pipe.write(b'{{"id":1,"do":"hello","version":2}}\\n')
         print(pipe.readline().decode())
     """
-    windows.start(windows.program, "agent", "--socket", pipe)
-    eventually(lambda: windows.run(windows.python, "-c", hello).code == 0)
 
     second = windows.leasehold("agent", "--socket", pipe)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 import textwrap
-import uuid
 from pathlib import Path
 
 import pytest
@@ -205,10 +204,9 @@ def test_a_killed_holder_frees_its_lock_long_before_the_ttl(windows: Windows) ->
 
 
 def test_processes_share_an_agent_on_a_named_pipe(windows: Windows) -> None:
-    pipe = rf"\\.\pipe\leasehold-test-{uuid.uuid4()}"
-    windows.start(windows.program, "agent", "--socket", pipe, LEASEHOLD_URL="memory:")
-    del windows.environment["LEASEHOLD_URL"]
-    code = "with locks.lock('a', timeout=100): input('held\\n')"
+    pipe = windows.shared_agent()
+    windows.environment["LEASEHOLD_URL"] = "memory:"  # which only one agent shares
+    code = "with locks.lock('a'): input('held\\n')"
     holder = windows.start(*python(windows, code), LEASEHOLD_AGENT=pipe)
     assert holder.line() == "held"
 
