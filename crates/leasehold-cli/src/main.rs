@@ -1,4 +1,8 @@
 //! The program: puts any command under a distributed lock.
+#![cfg_attr(
+    windows,
+    allow(dead_code, unused_imports, reason = "`bench` and job control are left out")
+)]
 
 mod args;
 mod checkup;
@@ -24,8 +28,8 @@ fn main() -> ExitCode {
     if words.get(1).is_some_and(|word| word == keeper::standby::HIDDEN) {
         return keeper::standby::main(&words[2..]);
     }
-    if words.get(1).is_some_and(|word| word == commands::bench::buyer::HIDDEN) {
-        return commands::bench::buyer::main(&words[2..]);
+    if let Some(code) = commands::bench::hidden(&words) {
+        return code;
     }
     match args::Cli::try_parse_from(&words) {
         Ok(cli) => commands::perform(cli.command).exit(),

@@ -358,6 +358,7 @@ impl Client {
     /// # use leasehold::{Client, Error};
     /// # async fn work(_: &Client) -> Result<(), Error> { Ok(()) }
     /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[cfg(unix)] {
     /// use tokio::signal::unix::{SignalKind, signal};
     ///
     /// let mut sigterm = signal(SignalKind::terminate())?;
@@ -365,6 +366,7 @@ impl Client {
     ///     done = work(&client) => done?,
     ///     _ = sigterm.recv() => {}
     /// }
+    /// # }
     /// client.shutdown().await;
     /// # Ok(())
     /// # }

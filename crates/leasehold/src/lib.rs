@@ -45,6 +45,10 @@
     all(test, not(feature = "_simulation")),
     allow(unused, reason = "some unit tests need all engines")
 )]
+#![cfg_attr(
+    windows,
+    allow(clippy::missing_const_for_thread_local, reason = "it misses `const` on this target")
+)]
 
 pub mod blocking;
 mod client;

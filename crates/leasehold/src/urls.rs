@@ -142,6 +142,9 @@ mod tests {
         ("mysql://u:pw@h/app?ssl-mode=PREFERRED", Err("ssl-mode=PREFERRED protects nothing")),
         ("mysql://u:pw@writer,reader/app", Err("the one that takes the writes")),
         ("mysql://u:pw@h", Err("the URL names no database")),
+        #[cfg(windows)]
+        ("sqlite:///C:/app/locks.db", Ok(r"C:\app\locks.db")),
+        #[cfg(unix)]
         ("sqlite:///var/lib/app/locks.db", Ok("/var/lib/app/locks.db")),
         ("sqlite://locks.db", Err("sqlite:PATH")),
         ("sqlite::memory:", Err("memory:")),

@@ -1,4 +1,5 @@
 //! Metrics of three processes with known traffic: every count is exact, and all sums agree.
+#![cfg(unix)]
 
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::memory::MemoryStore;

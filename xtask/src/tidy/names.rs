@@ -6,8 +6,12 @@ use super::source::Source;
 /// The blocking twins of the library's types have the same names.
 const TWINS: &str = "crates/leasehold/src/blocking";
 
-/// Each operating system has a file for its own code.
-const PLATFORMS: &str = "crates/leasehold/src/world/";
+/// Each operating system has files for its own code in these folders.
+const PLATFORMS: [&str; 3] = [
+    "crates/leasehold/src/world/",
+    "crates/leasehold-cli/src/os/",
+    "crates/leasehold-cli/src/keeper/",
+];
 
 const ENGINES: &str = "crates/leasehold/src/engines/";
 
@@ -41,7 +45,7 @@ fn types(source: &Source) -> impl Iterator<Item = Type<'_>> {
 fn mixed_up(one: &Type, other: &Type) -> bool {
     let exempt = one.path == other.path
         || [one, other].iter().any(|named| named.path.starts_with(TWINS))
-        || [one, other].iter().all(|named| named.path.starts_with(PLATFORMS));
+        || PLATFORMS.iter().any(|folder| [one, other].iter().all(|it| it.path.starts_with(folder)));
     one.name == other.name && !exempt && sees(one.path, other.path)
 }
 
@@ -109,7 +113,7 @@ mod tests {
 
         assert!(found(("crates/a/src/x.rs", alternatives), ("crates/a/src/y.rs", "")).is_empty());
         assert!(!is_caught(&format!("{TWINS}/kinds.rs"), "crates/leasehold/src/client.rs"));
-        let system = |name: &str| format!("{PLATFORMS}{name}.rs");
+        let system = |name: &str| format!("crates/leasehold/src/world/{name}.rs");
         assert!(!is_caught(&system("linux"), &system("other")));
         assert!(is_caught(&system("linux"), "crates/leasehold/src/client.rs"));
     }

@@ -1,6 +1,7 @@
 //! The options of `leasehold agent`.
 
 use super::StoreArgs;
+use crate::os::listener::IS_INHERITED;
 use clap::Args;
 use std::path::PathBuf;
 
@@ -11,8 +12,8 @@ pub struct Agent {
     #[command(flatten)]
     #[allow(missing_docs)]
     pub store: StoreArgs,
-    /// Serve every client that connects to this Unix socket, until SIGTERM
-    #[arg(long, value_name = "PATH", conflicts_with = "detach")]
+    /// Serve every client that connects to this Unix socket, or named pipe on Windows, until SIGTERM
+    #[arg(long, value_name = "PATH", conflicts_with_all = IS_INHERITED.then_some("detach"))]
     pub socket: Option<PathBuf>,
     /// The permissions of the socket: a user who may write to it may use the agent [default: 600]
     #[arg(long, value_name = "MODE", requires = "socket", value_parser = mode)]

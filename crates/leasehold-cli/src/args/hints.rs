@@ -1,10 +1,10 @@
 //! The right form of a command line that is wrong, if it is plain what the user meant.
 
 use crate::args::Cli;
+use crate::os::shell::{BUILTINS, RUN_LINE, quoted};
 use crate::output::stderr::printable;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser};
-use leasehold::diagnose::text::quoted;
 use std::ffi::OsString;
 
 /// Options of `flock`, of lock libraries and of similar programs, then the option that does the same
@@ -148,8 +148,6 @@ fn claim_or_force(words: &[OsString], error: &clap::Error) -> Option<String> {
 /// Returns how a shell runs these words, if they are no program with its arguments but a line for a
 /// shell.
 pub fn by_shell(words: &[OsString]) -> Option<String> {
-    // A shell does these itself, and most systems have no programs for them.
-    const BUILTINS: [&str; 7] = ["cd", "eval", "exec", "export", "source", "ulimit", "umask"];
     let first = words.first()?.to_str()?;
     let is_line = first.contains(|c: char| c.is_whitespace() || "|&;<>()$`=".contains(c));
     if !is_line && !BUILTINS.contains(&first) {
@@ -157,7 +155,7 @@ pub fn by_shell(words: &[OsString]) -> Option<String> {
     }
     let rest = words[1..].iter().map(|word| quoted(&word.to_string_lossy()));
     let line: Vec<String> = std::iter::once(first.to_owned()).chain(rest).collect();
-    Some(printable(&format!("sh -c {}", quoted(&line.join(" ")))))
+    Some(printable(&format!("{RUN_LINE} {}", quoted(&line.join(" ")))))
 }
 
 #[cfg(test)]
@@ -168,6 +166,7 @@ mod tests {
         words.iter().map(OsString::from).collect()
     }
 
+    #[cfg(unix)]
     #[test]
     fn a_line_for_a_shell_is_told_from_a_program_with_arguments() {
         let lines: [(&[&str], &str); 3] = [

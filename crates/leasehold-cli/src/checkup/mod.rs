@@ -1,7 +1,8 @@
 //! The checks of a store and of this host, and their report, for `doctor` and `serve`.
 
 #[cfg_attr(target_os = "linux", path = "host/mod.rs")]
-#[cfg_attr(not(target_os = "linux"), path = "host/other.rs")]
+#[cfg_attr(windows, path = "host/windows.rs")]
+#[cfg_attr(not(any(target_os = "linux", windows)), path = "host/other.rs")]
 mod host;
 pub mod report;
 

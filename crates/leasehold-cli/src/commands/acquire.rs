@@ -12,7 +12,6 @@ use crate::output::view::millis;
 use crate::store::Store;
 use crate::store::client::{disconnect, on_runtime};
 use leasehold::Detached;
-use rustix::fs::{FileType, fstat};
 use serde::Serialize;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -79,8 +78,7 @@ async fn give_back(answer: &AcquireOutput) -> Result<(), Fault> {
 /// on without the lock.
 pub fn fail_eval(code: Code) -> Result<(), Fault> {
     // A shell reads the output through a pipe. A terminal and a file get nothing.
-    let kind = fstat(rustix::stdio::stdout()).map(|stat| FileType::from_raw_mode(stat.st_mode));
-    if !matches!(kind, Ok(FileType::Fifo | FileType::Socket)) {
+    if !os::files::is_output_piped() {
         return Ok(());
     }
     // With `--busy-exit 0` the script itself must end, without a failure.

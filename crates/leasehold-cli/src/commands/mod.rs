@@ -2,6 +2,7 @@
 
 pub mod acquire;
 pub mod agent;
+#[cfg_attr(windows, path = "bench/windows.rs")]
 pub mod bench;
 pub mod completions;
 pub mod doctor;

@@ -1,7 +1,6 @@
 //! The messages between `leasehold` and its keeper: first the setup, then orders and events.
 
 use super::rules::EndingTimes;
-use super::signal_target::SignalTarget;
 use crate::store::Store;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -69,8 +68,8 @@ pub enum KeeperOrder {
 /// An event that the keeper reports to `leasehold`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeeperEvent {
-    /// The command runs. If the keeper dies, these processes are killed beside those of the tree.
-    Started(SignalTarget),
+    /// The command runs. If the keeper dies, this process group is killed beside the tree.
+    Started(i32),
     /// The command could not be started, with this error number of the system.
     NotStarted(i32),
     /// The command shares the job's process group, so the terminal signals it directly.
@@ -120,6 +119,8 @@ impl CommandEnd {
             CommandEnd::Exited(0) => true,
             // This is how a shell reports that a signal ended its program.
             CommandEnd::Exited(129..=159) => false,
+            // On Windows, these are the codes of a crash and of Ctrl-C.
+            CommandEnd::Exited(code) if code as u32 >> 16 == 0xC000 => false,
             CommandEnd::Exited(_) => with_failures,
             CommandEnd::Killed(_) | CommandEnd::NotStarted(_) => false,
         }

@@ -3,14 +3,11 @@
 //! The keeper does this once the command runs, but it starts only after the last grant.
 
 use super::abandoned;
-use super::handle::catch_child_exits;
 use super::messages::HeldLock;
-use crate::os::child_process;
-use nix::sys::signal::SigSet;
+use crate::os::child_process::{self, ProcessLink};
+use crate::os::{json_lines, signals};
 use std::ffi::OsString;
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt;
 use std::process::{Child, ExitCode, Stdio};
 
 /// The hidden command that makes this program a standby: `leasehold __standby FD`.
@@ -21,7 +18,7 @@ pub const HIDDEN: &str = "__standby";
 #[derive(Debug)]
 pub struct Standby {
     process: Child,
-    socket: UnixStream,
+    socket: ProcessLink,
 }
 
 impl Standby {
@@ -30,19 +27,16 @@ impl Standby {
     /// # Errors
     /// Errors of the operating system, if it refuses a process or a socket.
     pub fn start(hold: &HeldLock) -> io::Result<Standby> {
-        catch_child_exits()?;
-        let (process, socket) = child_process::start(HIDDEN, hold, |standby| {
-            // A signal to the process group of the run must not reach it.
-            standby.process_group(0).stdin(Stdio::null()).stdout(Stdio::null());
+        // A signal to the process group of the run must not reach it.
+        let (process, socket) = child_process::start_apart(HIDDEN, hold, |standby| {
+            standby.stdin(Stdio::null()).stdout(Stdio::null());
         })?;
-        let socket = socket.into_std()?;
-        socket.set_nonblocking(false)?;
         Ok(Standby { process, socket })
     }
 
     /// Adds a lock. If the standby is gone, that lock expires by itself after a kill.
     pub fn add(&mut self, hold: &HeldLock) {
-        let _ = self.socket.write_all(&child_process::line(hold));
+        let _ = self.socket.write_all(&json_lines::line(hold));
     }
 }
 
@@ -64,7 +58,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
         }
     };
     // No command has run, so neither `--min-hold` nor `--lock-delay` applies.
-    let holds = std::iter::from_fn(|| child_process::next::<HeldLock>(&mut received));
+    let holds = std::iter::from_fn(|| json_lines::next::<HeldLock>(&mut received));
     let holds: Vec<_> = holds.map(|hold| HeldLock { delay_ms: 0, ..hold }).collect();
     abandoned::release(&holds, false);
     ExitCode::SUCCESS
@@ -72,7 +66,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
 
 fn read_until_parent_dies(args: &[OsString]) -> io::Result<Vec<u8>> {
     let mut socket = child_process::parent(args.first().ok_or(ErrorKind::InvalidInput)?)?;
-    SigSet::all().thread_block()?;
+    signals::block_all()?;
     let mut received = Vec::new();
     socket.read_to_end(&mut received)?;
     Ok(received)

@@ -273,7 +273,7 @@ fn is_futile(error: &Error) -> bool {
         .filter_map(|error| error.downcast_ref::<io::Error>())
         .any(|error| {
             matches!(error.kind(), IoKind::StorageFull | IoKind::QuotaExceeded)
-                || error.raw_os_error() == Some(libc::EMFILE)
+                || error.raw_os_error() == Some(crate::os::TOO_MANY_FILES)
         })
 }
 

@@ -5,9 +5,9 @@
 //! keeper among its own ancestors. That keeper ends all its descendants before the lease ends.
 
 use crate::keeper::tree;
+use crate::os::{Pid, own_pid};
 use crate::store::Store;
 use leasehold::ClaimId;
-use rustix::process::{Pid, getpid};
 use serde::{Deserialize, Serialize};
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -118,7 +118,7 @@ impl OuterRun {
         let held =
             outer_locks().iter().rfind(|held| held.name == name && is_in_store(held))?.clone();
         let keeper =
-            tree::ancestors(getpid()).into_iter().find(|&pid| tree::keeps(pid, &held.claim))?;
+            tree::ancestors(own_pid()).into_iter().find(|&pid| tree::keeps(pid, &held.claim))?;
         Some(OuterRun { held, keeper })
     }
 
@@ -134,16 +134,14 @@ impl OuterRun {
 
     /// Waits until the outer keeper has ended. May be dropped at any await.
     pub async fn ended(&self) {
-        while tree::ancestors(getpid()).contains(&self.keeper) {
+        while tree::is_above(self.keeper) {
             sleep(BEAT).await;
         }
     }
 
     /// Does the same, also if the outer run has lost the lock and goes on.
     pub async fn lost(&self) {
-        while tree::ancestors(getpid()).contains(&self.keeper)
-            && tree::keeps(self.keeper, &self.held.claim)
-        {
+        while tree::is_above(self.keeper) && tree::keeps(self.keeper, &self.held.claim) {
             sleep(BEAT).await;
         }
     }
@@ -153,7 +151,7 @@ impl OuterRun {
 pub fn is_outer(claim: ClaimId) -> bool {
     let claim = claim.to_string();
     outer_locks().iter().any(|held| held.claim == claim)
-        && tree::ancestors(getpid()).into_iter().any(|pid| tree::keeps(pid, &claim))
+        && tree::ancestors(own_pid()).into_iter().any(|pid| tree::keeps(pid, &claim))
 }
 
 /// Waits until no inner run below `keeper` uses one of `claims`. May be dropped at any await.

@@ -33,9 +33,10 @@ pub const NOT_FOUND: Code = Code::new(127);
 
 /// An exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[serde(from = "u8", into = "u8")]
+#[serde(from = "i32", into = "i32")]
 pub struct Code {
-    number: u8,
+    /// 0 to 255, except for a command on Windows.
+    number: i32,
     /// True if Ctrl-C ended the command, or the wait.
     by_ctrl_c: bool,
     /// True if the rest of the job has not seen that Ctrl-C.
@@ -45,23 +46,23 @@ pub struct Code {
 impl Code {
     /// After Ctrl-C on the terminal.
     pub const CTRL_C: Code =
-        Code { number: 128 + libc::SIGINT as u8, by_ctrl_c: true, is_for_job: false };
+        Code { number: 128 + signals::INTERRUPT, by_ctrl_c: true, is_for_job: false };
 
     /// After a Ctrl-C that reached only the command. A script around this process must get it too.
     pub const CTRL_C_FOR_JOB: Code = Code { is_for_job: true, ..Code::CTRL_C };
 
-    const fn new(number: u8) -> Code {
+    const fn new(number: i32) -> Code {
         Code { number, by_ctrl_c: false, is_for_job: false }
     }
 
     /// Returns the exit code of the command itself.
     pub fn of_command(code: i32) -> Code {
-        Code::new((code & 0xff) as u8)
+        Code::new(code)
     }
 
     /// Returns the exit code that the user chose.
     pub fn asked(code: u8) -> Code {
-        Code::new(code)
+        Code::new(code.into())
     }
 
     /// Returns the exit code for a signal that ended the command.
@@ -74,9 +75,9 @@ impl Code {
         if signal.is_ctrl_c() { Code::CTRL_C } else { Code::of_signal(signal.signal) }
     }
 
-    /// Returns the exit code for a SIGINT that ended a service, which is no error unless it was Ctrl-C.
-    pub fn of_interrupted_service() -> Code {
-        if io::stdin().is_terminal() { Code::CTRL_C } else { OK }
+    /// Returns the exit code for a signal that ended a service, which is no error unless it was Ctrl-C.
+    pub fn of_service(is_interrupt: bool) -> Code {
+        if is_interrupt && io::stdin().is_terminal() { Code::CTRL_C } else { OK }
     }
 
     /// Ends this process. After Ctrl-C it dies of SIGINT: a shell goes on with its loop or script
@@ -85,12 +86,19 @@ impl Code {
         if self.by_ctrl_c {
             signals::die_of_interrupt(self.is_for_job);
         }
+        if u8::try_from(self.number).is_err() {
+            std::process::exit(self.number);
+        }
         self.into()
     }
 
     /// Returns the exit code for the system's error when the command was to be started.
     pub fn of_start(errno: i32) -> Code {
-        if errno == libc::ENOENT { NOT_FOUND } else { NOT_EXECUTABLE }
+        if io::Error::from_raw_os_error(errno).kind() == io::ErrorKind::NotFound {
+            NOT_FOUND
+        } else {
+            NOT_EXECUTABLE
+        }
     }
 
     /// Returns the exit code for an error of the library. It tells the caller how to react.
@@ -110,20 +118,20 @@ impl std::fmt::Display for Code {
     }
 }
 
-impl From<u8> for Code {
-    fn from(number: u8) -> Code {
+impl From<i32> for Code {
+    fn from(number: i32) -> Code {
         Code::new(number)
     }
 }
 
-impl From<Code> for u8 {
-    fn from(code: Code) -> u8 {
+impl From<Code> for i32 {
+    fn from(code: Code) -> i32 {
         code.number
     }
 }
 
 impl From<Code> for ExitCode {
     fn from(code: Code) -> ExitCode {
-        ExitCode::from(code.number)
+        u8::try_from(code.number).map_or(ExitCode::FAILURE, ExitCode::from)
     }
 }

@@ -1,8 +1,8 @@
 //! Atomic writes of the files that the user asks for.
 
+use crate::os::files;
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 /// Writes `text` to `file` in one step: a reader sees either the whole text or the file before.
@@ -13,21 +13,8 @@ use std::path::Path;
 /// # Errors
 /// Errors of the operating system.
 pub fn write_file(file: &Path, text: &[u8], mode: Option<u32>) -> io::Result<()> {
-    // Many programs name their output so.
-    let file = if file == Path::new("-") { Path::new("/dev/stdout") } else { file };
-    if let Ok(found) = fs::metadata(file) {
-        // `/dev/stdout` may be a log, with all that the command has printed.
-        if let Some(mut output) = output_to(&found) {
-            return output.write_all(text);
-        }
-        if !found.is_file() {
-            // A pipe without a reader is an error, not a wait.
-            return fs::OpenOptions::new()
-                .write(true)
-                .custom_flags(libc::O_NONBLOCK)
-                .open(file)?
-                .write_all(text);
-        }
+    if let Some(stream) = files::stream(file) {
+        return stream?.write_all(text);
     }
     // A link to a file that does not exist yet is followed, too.
     let linked =
@@ -44,23 +31,6 @@ pub fn write_file(file: &Path, text: &[u8], mode: Option<u32>) -> io::Result<()>
     written
 }
 
-/// Returns the output of this process that goes to the file with this metadata, if there is one.
-fn output_to(found: &fs::Metadata) -> Option<fs::File> {
-    let outputs = [rustix::stdio::stdout(), rustix::stdio::stderr()];
-    let files = outputs.into_iter().filter_map(|output| output.try_clone_to_owned().ok());
-    files.map(fs::File::from).find(|output| {
-        output.metadata().is_ok_and(|own| (own.dev(), own.ino()) == (found.dev(), found.ino()))
-    })
-}
-
 fn write_new(file: &Path, text: &[u8], mode: Option<u32>) -> io::Result<()> {
-    let mut out = fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(mode.unwrap_or(0o666))
-        .open(file)?;
-    if let Some(mode) = mode {
-        out.set_permissions(fs::Permissions::from_mode(mode))?;
-    }
-    out.write_all(text)
+    files::create(file, mode)?.write_all(text)
 }

@@ -7,6 +7,7 @@ pub mod revoke;
 mod url_file;
 
 use crate::args::options::StoreOptions;
+use crate::os::shell::STATE_VARIABLE;
 use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
 use leasehold::engines::sqlite::default_path;
@@ -85,7 +86,9 @@ impl Store {
             return Store::given(url, options.quiet);
         }
         let path = default_path().map_err(|_| {
-            Fault::usage("no store: set LEASEHOLD_URL, or HOME for a store of this user")
+            Fault::usage(format!(
+                "no store: set LEASEHOLD_URL, or {STATE_VARIABLE} for a store of this user"
+            ))
         })?;
         if !options.quiet {
             print_message(format_args!(
@@ -314,13 +317,13 @@ pub fn is_relative(url: &str) -> bool {
 /// Makes the relative path of a `sqlite:` URL absolute.
 fn from_root(url: &str) -> Option<String> {
     let rest = url.strip_prefix("sqlite:")?;
-    if rest.is_empty() || rest.starts_with(['/', '?', ':']) {
+    if rest.is_empty() || rest.starts_with(['/', '?', ':']) || Path::new(rest).is_absolute() {
         return None;
     }
     // `absolute` also removes redundant parts at the start of a path, such as `./`.
     let (relative, options) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
     let here = std::env::current_dir().ok()?;
-    let whole = path::absolute(format!("{}/{relative}", encoded(&here))).ok()?;
+    let whole = path::absolute(Path::new(&encoded(&here)).join(relative)).ok()?;
     Some(format!("sqlite:{}{options}", whole.display()))
 }
 
@@ -475,7 +478,7 @@ mod tests {
     fn a_relative_path_becomes_absolute_and_keeps_its_options() {
         assert_eq!(
             from_root("sqlite:./a%3f.db?fs=any"),
-            Some(format!("sqlite:{}/a%3f.db?fs=any", cwd()))
+            Some(format!("sqlite:{}{}a%3f.db?fs=any", cwd(), path::MAIN_SEPARATOR))
         );
         for other in ["sqlite:/a.db", "sqlite:///a.db", "sqlite:", "sqlite::memory:", "redis://h"] {
             assert_eq!(from_root(other), None, "{other}");

@@ -77,9 +77,24 @@ const MOST_BYTES: u64 = 1 << 17;
 
 /// Reads the first line, or all lines of a libpq string: a later one may name the database.
 fn read_url(file: &Path) -> Result<String, String> {
-    let mut text = Vec::new();
     let opened = File::open(file).map_err(|error| error.to_string())?;
     let mut reader = BufReader::new(opened.take(MOST_BYTES));
+    // Windows PowerShell writes UTF-16, with a byte order mark.
+    let unit = match reader.fill_buf().map_err(|error| error.to_string())? {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => return url_in(reader),
+    };
+    let mut bytes = Vec::new();
+    reader.read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+    let (pairs, rest) = bytes.as_chunks();
+    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
+    let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
+    url_in(text.ok_or("it is not UTF-8 or UTF-16")?.as_bytes())
+}
+
+fn url_in(mut reader: impl BufRead) -> Result<String, String> {
+    let mut text = Vec::new();
     reader.read_until(b'\n', &mut text).map_err(|error| error.to_string())?;
     if starts_with_keyword(&String::from_utf8_lossy(&text)) {
         reader.read_to_end(&mut text).map_err(|error| error.to_string())?;
@@ -113,6 +128,20 @@ mod tests {
         ] {
             std::fs::write(file.path(), text).unwrap();
             assert_eq!(read_url(file.path()).unwrap(), url);
+        }
+    }
+
+    #[test]
+    fn a_file_in_utf16_is_read_as_powershell_writes_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "\u{feff}redis://h/0?prefix=größe\r\nsecond line\r\n";
+        for bytes_of in [u16::to_le_bytes, u16::to_be_bytes] {
+            let bytes: Vec<u8> = text.encode_utf16().flat_map(bytes_of).collect();
+            std::fs::write(file.path(), &bytes).unwrap();
+            assert_eq!(read_url(file.path()).unwrap(), "redis://h/0?prefix=größe");
+
+            std::fs::write(file.path(), &bytes[..bytes.len() - 1]).unwrap();
+            assert_eq!(read_url(file.path()).unwrap_err(), "it is not UTF-8 or UTF-16");
         }
     }
 }

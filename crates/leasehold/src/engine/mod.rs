@@ -321,7 +321,7 @@ pub struct ClientInfo {
 impl ClientInfo {
     /// This process.
     pub fn this_process(label: Option<String>) -> ClientInfo {
-        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let host = crate::world::system::host_name();
         let path = std::env::current_exe().ok();
         let program = path.as_deref().and_then(|path| path.file_name()).unwrap_or_default();
         ClientInfo {

@@ -115,6 +115,7 @@ mod tests {
         assert_eq!(secret, "leasehold inspect -- a    # with the store's URL in LEASEHOLD_URL");
     }
 
+    #[cfg(unix)]
     #[test]
     fn a_shell_reads_each_word_as_it_was_meant() {
         assert_eq!(

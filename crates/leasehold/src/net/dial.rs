@@ -64,9 +64,11 @@ pub(crate) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
 pub(crate) fn keep_alive(socket: &TcpStream) -> io::Result<()> {
     let (idle, pause, count) = KEEP_ALIVE;
     sockopt::set_socket_keepalive(socket, true)?;
-    sockopt::set_tcp_keepidle(socket, idle)?;
-    sockopt::set_tcp_keepintvl(socket, pause)?;
-    Ok(sockopt::set_tcp_keepcnt(socket, count)?)
+    // Some systems have fixed timings.
+    let _ = sockopt::set_tcp_keepidle(socket, idle);
+    let _ = sockopt::set_tcp_keepintvl(socket, pause);
+    let _ = sockopt::set_tcp_keepcnt(socket, count);
+    Ok(())
 }
 
 /// Says that there is no connection to a place, and why. A place that begins with a slash is a

@@ -27,6 +27,8 @@ pub use clean::clean_url;
 pub use credentials::Credentials;
 pub(crate) use credentials::{CredentialSource, Provider};
 pub use parse::Url;
+#[cfg(feature = "sqlite")]
+pub(crate) use parse::from_drive;
 pub(crate) use parse::is_same_option;
 pub(crate) use redact::with_options;
 pub use scheme::Scheme;

@@ -1,6 +1,7 @@
 //! Splits a URL into scheme, login, hosts, path and options.
 
 use super::scheme::Scheme;
+use crate::world::system::places;
 
 /// The options that hold a user or a password. Their values may contain an `@`.
 pub(super) const LOGIN_OPTIONS: [&str; 9] = [
@@ -96,7 +97,8 @@ impl<'a> Url<'a> {
 
     /// Returns the path with its leading slash, or the file of a `sqlite:` URL. It may be empty.
     pub fn path(&self) -> &'a str {
-        &self.place[self.hosts().len()..]
+        let path = &self.place[self.hosts().len()..];
+        from_drive(path).filter(|_| places::HAS_DRIVES && self.is_local()).unwrap_or(path)
     }
 
     /// Returns all that follows the `?`.
@@ -138,4 +140,10 @@ pub(crate) fn is_same_option(one: &str, other: &str) -> bool {
         name.chars().filter(|c| !matches!(c, '-' | '_')).map(|c| c.to_ascii_lowercase())
     }
     letters(one).eq(letters(other))
+}
+
+/// Returns the path from its drive letter on, if it has one: `/C:/a` is how URLs write `C:/a`.
+pub(crate) fn from_drive(path: &str) -> Option<&str> {
+    let path = path.strip_prefix('/').unwrap_or(path);
+    matches!(path.as_bytes(), [b'A'..=b'Z' | b'a'..=b'z', b':', b'/' | b'\\', ..]).then_some(path)
 }

@@ -1,14 +1,16 @@
 //! For authors of engines: clock, timers, threads and random numbers.
 
-// No other module names one of these. Each operating system has a file for its own code.
+// No other module names one of these. Each kind of operating system has a folder for its own code.
 
 #[cfg(any(test, not(target_os = "linux")))]
 mod alarm;
+#[cfg(feature = "sqlite")]
+pub(crate) mod disk;
 #[cfg(feature = "_simulation")]
 pub(crate) mod simulation;
-#[cfg_attr(target_os = "linux", path = "linux.rs")]
-#[cfg_attr(not(target_os = "linux"), path = "other.rs")]
-mod system;
+#[cfg_attr(unix, path = "unix/mod.rs")]
+#[cfg_attr(windows, path = "windows/mod.rs")]
+pub(crate) mod system;
 
 // The unit tests run the portable alarm, also on Linux; all other tests run that of the system.
 #[cfg(any(test, not(target_os = "linux")))]
@@ -19,11 +21,9 @@ pub(crate) use system::Alarm;
 pub(crate) use system::boot;
 
 use leasehold_core::Instant;
-use rustix::time::clock_gettime;
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::io;
-use std::os::unix::net::UnixStream;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -88,10 +88,7 @@ impl World {
     /// # Errors
     /// Those of the operating system, if too many files are open.
     pub fn check_files() -> io::Result<()> {
-        // A poller, its waker and copies of both, and the two ends of a socket for signals.
-        let pair = UnixStream::pair;
-        let _files = (pair()?, pair()?, pair()?);
-        Ok(())
+        system::check_files()
     }
 
     /// Ends the driver's thread and drops the tasks that still run on it.
@@ -263,10 +260,7 @@ pub(crate) fn boottime() -> Instant {
     if let Some(simulator) = simulation::current() {
         return simulator.now();
     }
-    let now = clock_gettime(system::CLOCK);
-    let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
-    let nanos = u64::try_from(now.tv_nsec).unwrap_or(0);
-    Instant::from_nanos(seconds.saturating_mul(1_000_000_000).saturating_add(nanos))
+    system::now()
 }
 
 /// 64 bits from the operating system's random source.

@@ -123,6 +123,7 @@ impl UnwrittenLines {
             self.has_room.notify_waiters();
             if !lines.is_empty() {
                 let _ = output.write_all(&lines).await;
+                let _ = output.flush().await;
                 lines.clear();
                 lines.shrink_to(KEPT);
             } else if self.is_closed.get() {

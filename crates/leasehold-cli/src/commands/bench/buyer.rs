@@ -3,7 +3,7 @@
 use super::messages::{BuyerMessage, BuyerSetup, ShopMessage};
 use super::protocols::{BenchHold, BenchLock, Connection, believed_until};
 use super::shop::Proof;
-use crate::os::{self, child_process, signals};
+use crate::os::{self, child_process, json_lines, signals};
 use crate::output::exit;
 use crate::output::fault::{Fault, refused};
 use crate::store::Store;
@@ -211,7 +211,7 @@ async fn write_messages(
     mut messages: UnboundedReceiver<BuyerMessage>,
 ) {
     while let Some(message) = messages.recv().await {
-        if writing.write_all(&child_process::line(&message)).await.is_err() {
+        if writing.write_all(&json_lines::line(&message)).await.is_err() {
             return;
         }
     }

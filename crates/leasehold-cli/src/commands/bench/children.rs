@@ -2,8 +2,7 @@
 
 use super::buyer::HIDDEN;
 use super::messages::{BuyerMessage, BuyerSetup, ShopMessage};
-use crate::keeper::handle::catch_child_exits;
-use crate::os::{self, child_process};
+use crate::os::{self, child_process, json_lines};
 use nix::sys::signal::SigSet;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io;
@@ -39,7 +38,6 @@ impl BuyerProcesses {
     /// # Errors
     /// Errors of the operating system, if it refuses a process or a socket.
     pub fn start(count: u32, setup: &BuyerSetup) -> io::Result<BuyerProcesses> {
-        catch_child_exits()?;
         let (sender, messages) = unbounded_channel();
         let mut children = BuyerProcesses { members: Vec::new(), messages };
         for number in 0..count as usize {
@@ -61,7 +59,7 @@ impl BuyerProcesses {
     /// separately.
     pub fn send(&self, number: usize, message: &ShopMessage) {
         if let Some(writer) = &self.members[number].writer {
-            let _ = writer.try_write(&child_process::line(message));
+            let _ = writer.try_write(&json_lines::line(message));
         }
     }
 

@@ -1,6 +1,6 @@
 //! `leasehold bench`: measures a store, or verifies its promises while holders fail.
 
-pub mod buyer;
+mod buyer;
 mod children;
 mod contended;
 mod faults;
@@ -44,6 +44,11 @@ pub fn bench(args: Bench) -> Result<Code, Fault> {
         found.is_ok()
     };
     Ok(if is_ok { exit::OK } else { exit::VIOLATED })
+}
+
+/// Runs the hidden command of `bench`, if the words name it.
+pub fn hidden(words: &[std::ffi::OsString]) -> Option<std::process::ExitCode> {
+    (words.get(1)? == buyer::HIDDEN).then(|| buyer::main(&words[2..]))
 }
 
 fn signals() -> Result<Signals, Fault> {

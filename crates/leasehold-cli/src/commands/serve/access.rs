@@ -37,7 +37,7 @@ impl Access {
     /// # Errors
     /// Bad usage, if there is no good token in its file.
     pub fn new(args: &Serve) -> Result<Access, Fault> {
-        let own = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let own = leasehold::ClientInfo::this_process(None).host;
         let names = [host_of(&args.listen).to_owned(), own];
         let hosts = args.page_host.iter().chain(&names).filter(|name| !name.is_empty());
         Ok(Access {

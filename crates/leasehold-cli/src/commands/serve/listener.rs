@@ -1,8 +1,8 @@
 //! Limits the number of connections and their time, so that no client keeps others out.
 
+use crate::os::service::file_limit;
 use axum::extract::connect_info::Connected;
 use axum::serve::{IncomingStream, Listener};
-use rustix::process::{Resource, getrlimit};
 use std::collections::VecDeque;
 use std::future::Future;
 use std::io::{self, ErrorKind};
@@ -35,7 +35,7 @@ pub struct LimitedListener {
 impl LimitedListener {
     /// Accepts the connections of a listener.
     pub fn new(listener: TcpListener) -> LimitedListener {
-        let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let files = file_limit().unwrap_or(u64::MAX);
         let room = (files / 2).clamp(1, ROOM) as usize;
         LimitedListener { listener, room, inside: VecDeque::new() }
     }

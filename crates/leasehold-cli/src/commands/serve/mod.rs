@@ -18,6 +18,7 @@ mod views;
 mod watcher;
 
 use crate::args::Serve;
+use crate::os::service::end_signal;
 use crate::output::exit::{self, Code};
 use crate::output::fault::{Fault, refused};
 use crate::output::stderr::print_message;
@@ -36,7 +37,6 @@ use state::ServerState;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 use watcher::Watcher;
@@ -69,7 +69,7 @@ fn check_address(listen: &str) -> Result<(), Fault> {
 }
 
 async fn run(args: Serve, access: Access, store: Store) -> Result<Code, Fault> {
-    let ended = ended().map_err(refused)?;
+    let ended = end_signal().map_err(refused)?;
     let wrong = |error| Fault::usage(format!("--listen {}: {error}", args.listen));
     let listener = TcpListener::bind(&args.listen).await.map_err(wrong)?;
     let address = listener.local_addr().map_err(wrong)?;
@@ -91,7 +91,7 @@ async fn run(args: Serve, access: Access, store: Store) -> Result<Code, Fault> {
     let code = Arc::new(OnceLock::new());
     let found = Arc::clone(&code);
     let graceful = async move {
-        let _ = found.set(ended.await);
+        let _ = found.set(Code::of_service(ended.await));
         ending.end();
         // A request in progress may be answered, but must not delay the end.
         let _ = notify.send(());
@@ -115,17 +115,6 @@ async fn run(args: Serve, access: Access, store: Store) -> Result<Code, Fault> {
     done.map_err(refused)?;
     watcher.monitor.disconnect().await;
     Ok(code.get().copied().unwrap_or(exit::OK))
-}
-
-/// Waits for the first SIGTERM or SIGINT from now on. Returns the exit code.
-fn ended() -> std::io::Result<impl Future<Output = Code>> {
-    let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    Ok(async move {
-        tokio::select! {
-            _ = term.recv() => exit::OK,
-            _ = int.recv() => Code::of_interrupted_service(),
-        }
-    })
 }
 
 fn routes(server: ServerState) -> Router {

@@ -8,7 +8,7 @@ mod view;
 
 use crate::args::Top;
 use crate::monitor::Snapshot;
-use crate::os::signals::{self, ReceivedSignal, SignalFile};
+use crate::os::signals::{self, ReceivedSignal};
 use crate::output::exit::{self, Code};
 use crate::output::fault::{Fault, refused};
 use crate::output::stderr::printable;
@@ -16,18 +16,12 @@ use crate::store::Store;
 use inspector::{Inspector, InspectorSetup};
 use model::{KeyEffect, Model};
 use ratatui::crossterm::event;
-use rustix::event::{PollFd, PollFlags, poll};
-use rustix::termios::isatty;
 use screen::Screen;
-use std::io;
+use std::io::{self, IsTerminal};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 use view::ScreenContext;
-
-/// The handled signals, so that the terminal is restored whenever we stop or end.
-const SIGNALS: [i32; 6] =
-    [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT, libc::SIGTSTP, libc::SIGCONT];
 
 /// How long the store has for its first answer before the screen is used: an error is best printed
 /// on the normal screen.
@@ -63,7 +57,7 @@ pub fn top(args: Top) -> Result<Code, Fault> {
     needs_a_terminal()?;
     let store = Store::choose(&args.store.options())?;
     // Signals are blocked before any thread is started, so that they interrupt none.
-    signals::block(&SIGNALS).map_err(refused)?;
+    signals::block(&signals::OF_SCREEN).map_err(refused)?;
     let begun = Instant::now();
     let (sender, events) = mpsc::channel();
     read_signals(sender.clone()).map_err(refused)?;
@@ -93,10 +87,10 @@ fn needs_a_terminal() -> Result<(), Fault> {
             "top needs a terminal, and {what}; use `leasehold list --json`, or `watch leasehold list`"
         )))
     };
-    if !isatty(rustix::stdio::stdout()) {
+    if !io::stdout().is_terminal() {
         return wrong("its output goes elsewhere");
     }
-    if !isatty(rustix::stdio::stdin()) {
+    if !io::stdin().is_terminal() {
         return wrong("its input comes from elsewhere");
     }
     if std::env::var_os("TERM").is_some_and(|term| term == "dumb") {
@@ -167,11 +161,9 @@ impl App {
             Event::Failed(requested, why) => self.model.fail(requested, why),
             Event::Refused(fault) => return Some(Err(fault)),
             Event::TerminalGone(error) => return Some(Err(terminal_gone(error))),
-            Event::Signal(received) => match received.signal {
-                libc::SIGTSTP => return stop(screen, false),
-                libc::SIGCONT => return resume(screen),
-                _ => return Some(Ok(Code::of_received(received))),
-            },
+            Event::Signal(received) if received.suspends() => return stop(screen, false),
+            Event::Signal(received) if received.resumes() => return resume(screen),
+            Event::Signal(received) => return Some(Ok(Code::of_received(received))),
             Event::Typed(event::Event::Key(key)) => match self.model.press(key) {
                 KeyEffect::Stay => {}
                 KeyEffect::Quit => return Some(Ok(exit::OK)),
@@ -224,18 +216,16 @@ fn read_keys(sender: Sender<Event>) {
 
 /// Sends every signal as an event. The thread ends with the process.
 fn read_signals(sender: Sender<Event>) -> io::Result<()> {
-    let signals = SignalFile::open(&SIGNALS)?;
+    let next = signals::reader(&signals::OF_SCREEN)?;
     thread::Builder::new().name("leasehold-top-signals".into()).spawn(move || {
         loop {
-            let _ = poll(&mut [PollFd::new(&signals, PollFlags::IN)], None);
-            while let Some(arrival) = signals.next() {
-                let _ = sender.send(Event::Signal(arrival));
-                if ![libc::SIGTSTP, libc::SIGCONT].contains(&arrival.signal) {
-                    // A terminal that takes no output would delay the end forever.
-                    thread::sleep(STUCK + GOODBYE);
-                    screen::restore_modes();
-                    std::process::exit(128 + arrival.signal);
-                }
+            let arrival = next();
+            let _ = sender.send(Event::Signal(arrival));
+            if arrival.ends() {
+                // A terminal that takes no output would delay the end forever.
+                thread::sleep(STUCK + GOODBYE);
+                screen::restore_modes();
+                std::process::exit(128 + arrival.signal);
             }
         }
     })?;

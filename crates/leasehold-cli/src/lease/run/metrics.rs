@@ -50,7 +50,7 @@ fn of_run(report: &RunReport) -> String {
         (
             "leasehold_run_exit_code",
             "The exit code of the last run",
-            report.exit_code.map_or(0.0, |code| u8::from(code).into()),
+            report.exit_code.map_or(0.0, |code| i32::from(code).into()),
         ),
         ("leasehold_run_timestamp_seconds", "When the last run ended, since 1970", seconds(now)),
     ];

@@ -16,8 +16,8 @@ use crate::args::options::Share;
 use crate::keeper::handle::KeeperHandle;
 use crate::keeper::messages::{HeldLock, KeeperSetup};
 use crate::keeper::rules::EndingTimes;
-use crate::os;
 use crate::os::signals::{self, Signals};
+use crate::os::{self, Pid};
 use crate::output::exit::Code;
 use crate::output::fault::{Fault, refused};
 use crate::output::stderr::print_message;
@@ -27,7 +27,6 @@ use crate::store::client::on_runtime;
 use releases::{notice_of_end, post_notice, release_leases};
 use report::RunReport;
 use running::{RunState, RunningCommand};
-use rustix::process::{Pid, getpid};
 use std::io;
 use std::path::Path;
 
@@ -51,7 +50,7 @@ fn prepare(plan: &RunPlan, report: &mut RunReport) -> Result<Code, Fault> {
     let mask = signals::block(&signals::FORWARDED).map_err(refused)?;
     // While the command has the terminal, we write from the background. With `stty tostop` that
     // would stop us.
-    signals::block(&[libc::SIGTTOU]).map_err(refused)?;
+    signals::block(&signals::BACKGROUND_OUTPUT).map_err(refused)?;
     let store = Store::choose(&plan.store)?;
     on_runtime(async {
         loop {
@@ -166,13 +165,14 @@ fn start_keeper(
     set: &LeaseSet,
 ) -> io::Result<KeeperHandle> {
     let shortest_ttl = set.iter().map(|lease| lease.ttl).min().unwrap_or_default();
+    let (job_group, leads) = os::shell_job();
     let setup = KeeperSetup {
         deadline_ns: set.next_end().1.as_nanos(),
         times: EndingTimes::of(shortest_ttl, plan.grace.unwrap_or(EndingTimes::DEFAULT_GRACE)),
         kills: plan.kills,
         max_runtime: plan.max_runtime,
-        job_group: os::group().map_or(0, |group| group.as_raw_nonzero().get()),
-        leads: os::group() == Some(getpid()),
+        job_group,
+        leads,
         mask,
         holds: set.iter().filter_map(|lease| held_lock(plan, store, lease)).collect(),
         more_claims: set.claims().split_off(1),

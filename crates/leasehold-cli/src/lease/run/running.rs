@@ -112,7 +112,7 @@ impl RunningCommand<'_> {
             }
             KeeperEvent::Exited(code) => self.command_ended(CommandEnd::Exited(code)),
             KeeperEvent::Killed { signal, in_front, borrowed } => {
-                let is_interrupt = signal == libc::SIGINT;
+                let is_interrupt = signal == signals::INTERRUPT;
                 let code = if borrowed { Code::CTRL_C_FOR_JOB } else { Code::CTRL_C };
                 self.state.by_ctrl_c =
                     (is_interrupt && in_front && !self.state.interrupted).then_some(code);
@@ -187,12 +187,12 @@ impl RunningCommand<'_> {
 
     fn pass_on(&mut self, arrival: ReceivedSignal, keeper: &mut KeeperHandle) {
         self.report.told_to_end |= arrival.ends();
-        self.state.interrupted |= arrival.signal == libc::SIGINT && !arrival.from_terminal;
+        self.state.interrupted |= arrival.signal == signals::INTERRUPT && !arrival.from_terminal;
         // In a shared group, the terminal has already signalled the command itself.
         if !(self.state.shared && arrival.from_terminal) {
             keeper.send(KeeperOrder::Signal(arrival.signal));
         }
-        if self.state.shared && arrival.signal == libc::SIGTSTP {
+        if self.state.shared && arrival.suspends() {
             signals::stop(false);
         }
     }

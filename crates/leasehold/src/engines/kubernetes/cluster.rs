@@ -7,6 +7,7 @@ use crate::net::http::HttpRoute;
 use crate::net::tls::{self, Pem, Remedies, Roots, Verifier};
 use crate::net::{Verify, file};
 use crate::url::settings::{StoreUrl, place};
+use crate::world::system::places;
 use reqwest::Url;
 use reqwest::header::{HOST, HeaderMap, HeaderValue};
 use rustls::pki_types::ServerName;
@@ -128,7 +129,7 @@ impl Cluster {
         account: &Path,
     ) -> Result<Cluster, Error> {
         let named = address.kubeconfig.clone().or_else(|| variable("KUBECONFIG"));
-        let at_home = || variable("HOME").unwrap_or_default() + "/.kube/config";
+        let at_home = || places::home(&variable).unwrap_or_default() + "/.kube/config";
         let paths = named.clone().unwrap_or_else(at_home);
         // Several files are one. Some may not exist.
         let files: Vec<PathBuf> = env::split_paths(&paths).filter(|file| file.exists()).collect();
@@ -314,7 +315,8 @@ users:
         let missing =
             "clusters: [{name: two, cluster: {server: 'http://b', proxy-url: 'socks5://p'}}]";
         fs::write(&other, missing).unwrap();
-        let files = format!("{}:/no/file:{}", file.display(), other.display());
+        let files = env::join_paths([file, "/no/file".into(), other]).unwrap();
+        let files = files.into_string().unwrap();
         Cluster::find(&Address { kubeconfig: Some(files), ..read(url)? })
     }
 

@@ -249,6 +249,7 @@ fn printed(output: &[u8]) -> Option<Printed> {
 }
 
 #[cfg(test)]
+#[cfg(unix)]
 mod tests {
     use super::*;
     use std::fs;

@@ -2,6 +2,7 @@
 
 use crate::error::Error;
 use crate::net::file;
+use crate::world::system::places;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 use std::collections::HashMap;
@@ -25,7 +26,8 @@ impl Profile {
     /// The profile that AWS's own programs would use, or the one with this name, or in this file.
     pub(super) fn find(file: Option<&str>, name: Option<&str>) -> Profile {
         let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
-        let at_home = |name: &str| Path::new(&variable("HOME").unwrap_or_default()).join(name);
+        let at_home =
+            |name: &str| Path::new(&places::home(variable).unwrap_or_default()).join(name);
         let or_at_home =
             |path: Option<String>, name| path.map_or_else(|| at_home(name), PathBuf::from);
         let named = name.map(str::to_owned).or_else(|| variable("AWS_PROFILE"));

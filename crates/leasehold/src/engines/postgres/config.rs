@@ -8,6 +8,7 @@ use crate::error::Error;
 use crate::net::dial;
 use crate::url::settings::{StoreUrl, decoded, host_and_port, place};
 use crate::url::{CredentialSource, Credentials};
+use crate::world::system::places;
 use percent_encoding::percent_decode_str;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -32,6 +33,8 @@ pub(super) struct Target {
 /// One of the hosts that the URL names.
 #[derive(Clone)]
 pub(super) struct Host {
+    /// Its name, or the folder of its socket.
+    name: String,
     /// For messages.
     pub(super) place: String,
     pub(super) config: Config,
@@ -100,7 +103,7 @@ impl Target {
         let encrypted = own.wants_tls(wants_tls(own.get("sslmode"))?)?;
         let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
         let named = own.get("passfile").map(str::to_owned).or_else(|| variable("PGPASSFILE"));
-        let password_file = named.or_else(|| Some(variable("HOME")? + "/.pgpass")).map(Into::into);
+        let password_file = named.or_else(|| places::pgpass(variable)).map(Into::into);
         let mut common = common(&own, variable).ok_or_else(unreadable)?;
         secure(&mut common, &own, encrypted)?;
         let hosts = hosts(&own, &common).ok_or_else(unreadable)?;
@@ -135,12 +138,8 @@ impl Target {
             fresh.map(|Credentials { user, password, .. }| (user, password)).unzip();
         let user = user.flatten().filter(|user| !user.is_empty()).unwrap_or(own_user);
         let in_file = || {
-            let name = match host.plain.get_hosts().first()? {
-                PgHost::Tcp(name) => name.as_str(),
-                PgHost::Unix(folder) => folder.to_str()?,
-            };
             let port = host.plain.get_ports().first()?.to_string();
-            pgpass::password(self.password_file.as_ref()?, [name, &port, &database, &user])
+            pgpass::password(self.password_file.as_ref()?, [&host.name, &port, &database, &user])
         };
         let password = password.flatten().or_else(|| host.plain.get_password().map(Into::into));
         let password = password.or_else(in_file);
@@ -279,7 +278,7 @@ impl Host {
         };
         let mut config = plain.clone();
         config.options(plain.get_options().unwrap_or_default().to_owned() + SETTINGS);
-        Host { place, config, plain }
+        Host { name: name.into(), place, config, plain }
     }
 
     /// Its addresses. None for a socket, and if the URL has the address.

@@ -1,13 +1,13 @@
 //! The password file of libpq: `~/.pgpass`, or the one that `PGPASSFILE` names.
 
 use crate::net::file;
-use std::os::unix::fs::PermissionsExt;
+use crate::world::system::places;
 use std::path::Path;
 
 /// Returns the password of the first line that matches host, port, database and user. Like libpq,
 /// it ignores a file that other users may access.
 pub(super) fn password(path: &Path, wanted: [&str; 4]) -> Option<Vec<u8>> {
-    let is_private = |it: std::fs::Metadata| it.is_file() && it.permissions().mode() & 0o077 == 0;
+    let is_private = |it: std::fs::Metadata| it.is_file() && places::is_private(&it);
     let text = path.metadata().is_ok_and(is_private).then(|| file::read_text(path))?.ok()?;
     text.lines().find_map(|line| in_line(line, wanted)).map(Into::into)
 }
@@ -41,7 +41,7 @@ fn field(text: &str) -> (String, Option<&str>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::fs::{self, Permissions};
+    use std::fs;
 
     #[test]
     fn the_first_matching_line_of_a_private_file_has_the_password() {
@@ -55,7 +55,16 @@ mod tests {
         assert_eq!(found(["/run/postgresql", "1", "d", "u"]).unwrap(), "local");
         assert_eq!(found(["h", "2", "d", "u"]).unwrap(), "any");
         assert_eq!(found(["h", "1", "d", "other"]), None);
-        fs::set_permissions(file.path(), Permissions::from_mode(0o644)).unwrap();
-        assert_eq!(found(["h", "1", "d", "u"]), None);
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_file_that_others_may_read_is_ignored() {
+        use std::os::unix::fs::PermissionsExt;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(file.path(), "*:*:*:u:any\n").unwrap();
+        fs::set_permissions(file.path(), fs::Permissions::from_mode(0o644)).unwrap();
+
+        assert_eq!(password(file.path(), ["h", "1", "d", "u"]), None);
     }
 }

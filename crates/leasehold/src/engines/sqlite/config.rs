@@ -1,10 +1,9 @@
 //! Reads the URL of a lock database and finds the default one.
 
 use crate::error::Error;
-use crate::url::clean_url;
+use crate::url::{clean_url, from_drive};
+use crate::world::system::places;
 use std::env;
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 /// The content of a `sqlite:` URL.
@@ -35,30 +34,18 @@ impl Config {
 }
 
 /// The lock database that is used when no URL is given: `$XDG_STATE_HOME/leasehold/locks.db`, else
-/// `~/.local/state/leasehold/locks.db`.
+/// `~/.local/state/leasehold/locks.db`; on Windows `%LOCALAPPDATA%\leasehold\locks.db`.
 ///
 /// # Errors
-/// [`ErrorKind::Config`](crate::ErrorKind::Config) if neither `XDG_STATE_HOME` nor `HOME` is an
-/// absolute path.
+/// [`ErrorKind::Config`](crate::ErrorKind::Config) if none of these variables is an absolute path.
 pub fn default_path() -> Result<PathBuf, Error> {
-    default_path_in(env::var_os("XDG_STATE_HOME"), env::var_os("HOME"))
-}
-
-fn default_path_in(state: Option<OsString>, home: Option<OsString>) -> Result<PathBuf, Error> {
-    // The XDG base directory specification: a path that is not absolute is to be ignored. A line
-    // end, which an `.env` file may leave, would make another lock.
-    let absolute = |value: Option<OsString>| {
-        let bytes = value.map(OsString::into_vec).unwrap_or_default();
-        let path = PathBuf::from(OsString::from_vec(bytes.trim_ascii_end().to_vec()));
-        Some(path).filter(|path| path.is_absolute())
+    let Some(state) = places::state(|name| env::var_os(name)) else {
+        return Err(Error::config(format!(
+            "no home directory for the default lock database: set {} or a url",
+            places::STATE_VARIABLES
+        )));
     };
-    let state = absolute(state).or_else(|| absolute(home).map(|home| home.join(".local/state")));
-    match state {
-        Some(state) => Ok(state.join("leasehold").join("locks.db")),
-        None => Err(Error::config(
-            "no home directory for the default lock database: set HOME, XDG_STATE_HOME or a url",
-        )),
-    }
+    Ok(state.join("leasehold").join("locks.db"))
 }
 
 fn parse_path(text: &str) -> Result<PathBuf, Error> {
@@ -70,17 +57,21 @@ fn parse_path(text: &str) -> Result<PathBuf, Error> {
             "a lock database is a file; the url of locks inside one process is memory:",
         ));
     }
-    let path = match text.strip_prefix("//") {
-        Some(path) if !path.starts_with('/') => {
-            return Err(Error::config(
-                "a lock database has no host: write sqlite:PATH or sqlite:///abs/path",
-            ));
-        }
-        Some(path) => path,
-        None => text,
-    };
-    let path = PathBuf::from(OsString::from_vec(decode(path)?));
-    absolute(&path)
+    let path = places::from_bytes(decode(without_slashes(text, places::HAS_DRIVES)?)?);
+    absolute(&path.ok_or_else(|| Error::config("the path of a lock database is not UTF-8"))?)
+}
+
+/// Removes the slashes that belong to the URL, not to the path.
+fn without_slashes(text: &str, has_drives: bool) -> Result<&str, Error> {
+    let after_slashes = text.strip_prefix("//");
+    let path = after_slashes.unwrap_or(text);
+    match from_drive(path).filter(|_| has_drives) {
+        Some(path) => Ok(path),
+        None if after_slashes.is_some() && !path.starts_with('/') => Err(Error::config(
+            "a lock database has no host: write sqlite:PATH or sqlite:///abs/path",
+        )),
+        None => Ok(path),
+    }
 }
 
 // Make the path absolute now, so that a later change of the working directory has no effect.
@@ -88,7 +79,7 @@ fn absolute(path: &Path) -> Result<PathBuf, Error> {
     let path = std::path::absolute(path).map_err(|error| {
         Error::config("the path of a lock database is not usable").caused_by(error)
     })?;
-    if path.file_name().is_none() || path.as_os_str().as_encoded_bytes().ends_with(b"/") {
+    if path.file_name().is_none() || path.to_string_lossy().ends_with(std::path::is_separator) {
         return Err(Error::config(format!(
             "{} names a directory, not a lock database",
             path.display()
@@ -142,6 +133,7 @@ mod tests {
         Config::parse(url).unwrap().path
     }
 
+    #[cfg(unix)]
     #[test]
     fn both_spellings_of_an_absolute_path_name_the_same_file() {
         assert_eq!(path("sqlite:/var/lib/locks.db"), Path::new("/var/lib/locks.db"));
@@ -149,10 +141,11 @@ mod tests {
         assert_eq!(path("sqlite:locks.db"), env::current_dir().unwrap().join("locks.db"));
     }
 
+    #[cfg(unix)]
     #[test]
     fn a_path_may_hold_any_byte_by_percent_encoding() {
         assert_eq!(path("sqlite:/a%20b/%3f%25"), Path::new("/a b/?%"));
-        assert_eq!(path("sqlite:/%ff").into_os_string().into_vec(), b"/\xff");
+        assert_eq!(path("sqlite:/%ff").into_os_string().into_encoded_bytes(), b"/\xff");
         for url in ["sqlite:/%", "sqlite:/%2", "sqlite:/%zz", "sqlite:/%00", "sqlite:/é%é"] {
             assert!(Config::parse(url).is_err(), "{url}");
         }
@@ -175,15 +168,27 @@ mod tests {
     }
 
     #[test]
-    fn the_default_path_follows_the_state_directory_then_the_home() {
-        let given = |text: &str| Some(OsString::from(text));
-        assert_eq!(
-            default_path_in(given("/s"), given("/h")).unwrap(),
-            Path::new("/s/leasehold/locks.db")
-        );
-        let in_home = Path::new("/h/.local/state/leasehold/locks.db");
-        assert_eq!(default_path_in(None, given("/h")).unwrap(), in_home);
-        assert_eq!(default_path_in(given("relative"), given("/h\r\n")).unwrap(), in_home);
-        assert!(default_path_in(given(""), None).is_err());
+    fn a_drive_letter_may_follow_any_usual_number_of_slashes() {
+        for (text, path) in [
+            (r"C:\a b\ö.db", r"C:\a b\ö.db"),
+            ("/C:/a.db", "C:/a.db"),
+            (r"//c:\a.db", r"c:\a.db"),
+            ("///C:/a.db", "C:/a.db"),
+            ("////server/share/a.db", "//server/share/a.db"),
+            (r"\\server\share\a.db", r"\\server\share\a.db"),
+        ] {
+            assert_eq!(without_slashes(text, true).unwrap(), path);
+        }
+        assert!(without_slashes("//host/a.db", true).is_err());
+        assert_eq!(without_slashes("///C:/a.db", false).unwrap(), "/C:/a.db");
+    }
+
+    #[cfg(windows)]
+    #[test]
+    fn all_spellings_of_a_path_on_a_drive_name_the_same_file() {
+        for url in [r"sqlite:C:\a b\ö.db", "sqlite:C:/a%20b/%c3%b6.db", "sqlite:///C:/a b/ö.db"] {
+            assert_eq!(path(url), Path::new(r"C:\a b\ö.db"));
+        }
+        assert!(Config::parse("sqlite:C:/%ff").is_err() && Config::parse(r"sqlite:C:\a\").is_err());
     }
 }

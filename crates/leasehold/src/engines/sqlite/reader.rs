@@ -8,12 +8,12 @@ use super::view;
 use super::worker::{NAME, closed};
 use crate::engine::{Answer, Capabilities, Engine, Inspection, Reach, Reply, Request};
 use crate::error::Error;
+use crate::world::system::files;
 use crate::world::{self, World};
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use rusqlite::{Connection, OpenFlags, Result as SqlResult};
 use std::fs;
 use std::io::ErrorKind;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -61,7 +61,7 @@ impl Reader {
 
     fn read<T>(&self, deadline: Instant, query: &Query<'_, T>) -> Result<Option<T>, Error> {
         loop {
-            let path = match fs::canonicalize(&self.path) {
+            let path = match files::canonical(&self.path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
                 path => path.map_err(|error| io_error(error, &self.path))?,
             };
@@ -95,8 +95,8 @@ impl Reader {
             return Err(Refusal::Other(Error::config(format!("{} is not a file", path.display()))));
         }
         let encoded: String =
-            path.as_os_str().as_bytes()[1..].iter().map(|byte| format!("%{byte:02x}")).collect();
-        let uri = format!("file:/{encoded}?immutable={}", u8::from(is_immutable));
+            path.as_os_str().as_encoded_bytes().iter().map(|byte| format!("%{byte:02x}")).collect();
+        let uri = format!("file:{encoded}?immutable={}", u8::from(is_immutable));
         let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
         let db = Connection::open_with_flags(uri, flags)?;
         db.busy_timeout(Duration::ZERO)?;

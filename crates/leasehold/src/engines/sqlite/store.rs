@@ -8,6 +8,7 @@ use super::sweep::Sweep;
 use crate::engine::Context;
 use crate::engine::labels::Labels;
 use crate::error::{Error, ErrorKind};
+use crate::world::system::files;
 use crate::world::{self, World};
 use leasehold_core::Token;
 use rusqlite::config::DbConfig;
@@ -386,17 +387,12 @@ fn is_disk_full(code: ErrorCode, path: &Path) -> bool {
     // The log and its index begin with 36 KB.
     const LEAST: u64 = 64 << 10;
     matches!(code, ErrorCode::SystemIoFailure | ErrorCode::CannotOpen)
-        && rustix::fs::statvfs(path).is_ok_and(|found| {
-            found.f_blocks > 0 && found.f_bavail.saturating_mul(found.f_frsize) < LEAST
-        })
+        && files::free_space(path).is_ok_and(|free| free.has_size && free.bytes < LEAST)
 }
 
 fn is_accessible(path: &Path) -> bool {
-    let access = rustix::fs::Access::READ_OK | rustix::fs::Access::WRITE_OK;
-    let directory = path.parent().unwrap_or(Path::new("/"));
-    [path, directory]
-        .into_iter()
-        .all(|path| rustix::fs::access(path, access) != Err(rustix::io::Errno::ACCESS))
+    let is_denied = |error: io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+    path.ancestors().take(2).all(|path| !files::check_access(path).is_err_and(is_denied))
 }
 
 #[cfg(test)]
@@ -424,6 +420,6 @@ mod tests {
     fn the_clock_of_this_boot_has_a_name() {
         let name = world::boot().unwrap();
         assert_eq!(name, world::boot().unwrap());
-        assert!(name.len() > 36, "{name}");
+        assert!(name.len() > 20, "{name}");
     }
 }

@@ -5,63 +5,44 @@ use super::record::Push;
 use crate::engine::{Event, EventSender};
 use crate::error::Error;
 use crate::world::World;
-use futures_util::future::{Either, select};
+use crate::world::system::datagrams::{SocketFolder, SocketName};
+use futures_util::future::select;
 use leasehold_core::{ClaimId, Grant, LeaseSpan, ReqNo, Token};
-use rustix::fs::{AtFlags, Mode, OFlags, open, unlinkat};
-use std::fs::{self, Permissions};
-use std::io::ErrorKind as IoKind;
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::fs::PermissionsExt;
-use std::os::unix::net::UnixDatagram;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// Longer than any message there is.
-const LONGEST: usize = 256;
-
 /// The directory of all clients' sockets.
-// A socket's address has at most 107 bytes. On Linux the directory is reached by its descriptor, so
-// that the address is short however long the path is. Elsewhere a path that is too long is an
-// error.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct Post {
     path: PathBuf,
-    directory: Arc<OwnedFd>,
-    out: Arc<UnixDatagram>,
+    sockets: SocketFolder,
 }
 
 /// A client's own socket. Dropping it removes it.
 #[derive(Debug)]
 pub(super) struct Mailbox {
-    post: Post,
-    client: u64,
+    path: PathBuf,
+    _name: SocketName,
     _stop: oneshot::Sender<()>,
 }
 
 impl Post {
     /// Opens the directory, and removes the sockets that killed processes left in it.
     pub(super) fn open(directory: &Path) -> Result<Post, Error> {
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let descriptor = open(directory, flags, Mode::empty())
-            .map_err(|error| io_error(error.into(), directory))?;
-        let out = UnixDatagram::unbound().and_then(|out| out.set_nonblocking(true).map(|()| out));
-        let out = out.map_err(|error| io_error(error, directory))?;
-        let post =
-            Post { path: directory.into(), directory: Arc::new(descriptor), out: Arc::new(out) };
-        post.sweep();
-        Ok(post)
+        let sockets = SocketFolder::open(directory).map_err(|error| io_error(error, directory))?;
+        let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        for client in names.filter_map(|name| client_of(&name)) {
+            sockets.remove_if_dead(&file_name(client));
+        }
+        Ok(Post { path: directory.into(), sockets })
     }
 
     /// Sends a message to a client of another process. A lost message costs its waiter one heartbeat.
     pub(super) fn send(&self, push: Push) {
-        let client = push.claim().client();
-        match self.out.send_to(encode(push).as_bytes(), self.address(client)) {
-            // No process has the socket open: its own was killed.
-            Err(error) if error.kind() == IoKind::ConnectionRefused => self.remove(client),
-            _ => {}
-        }
+        self.sockets.send(&file_name(push.claim().client()), encode(push).as_bytes());
     }
 
     /// Opens a client's socket. Its messages go to `events`.
@@ -71,73 +52,26 @@ impl Post {
         world: &World,
         events: EventSender,
     ) -> Result<Mailbox, Error> {
-        let address = self.address(client);
-        self.remove(client);
-        let socket = UnixDatagram::bind(&address)
-            .and_then(|socket| socket.set_nonblocking(true).map(|()| socket));
-        let socket = socket.map_err(|error| io_error(error, &address))?;
-        // The mode of the directory decides which users can send. So a client that runs as root
-        // gets messages from the owner of the database. If this call fails, waiters poll once per
-        // heartbeat.
-        fs::set_permissions(&address, Permissions::from_mode(0o666)).ok();
+        let path = self.path.join(file_name(client));
+        let (name, datagrams) =
+            self.sockets.bind(&file_name(client)).map_err(|error| io_error(error, &path))?;
         let (stop, stopped) = oneshot::channel();
-        world.spawn(receive(socket, stopped, events));
-        Ok(Mailbox { post: self.clone(), client, _stop: stop })
-    }
-
-    fn sweep(&self) {
-        let Ok(entries) = fs::read_dir(&self.path) else { return };
-        let names =
-            entries.filter_map(Result::ok).filter_map(|entry| entry.file_name().into_string().ok());
-        for client in names.filter_map(|name| client_of(&name)) {
-            let probe =
-                UnixDatagram::unbound().and_then(|probe| probe.connect(self.address(client)));
-            if probe.is_err_and(|error| error.kind() == IoKind::ConnectionRefused) {
-                self.remove(client);
+        let pass_on = move |message: &[u8]| {
+            if let Some(event) = decode(message) {
+                events.send(event);
             }
-        }
-    }
-
-    fn address(&self, client: u64) -> PathBuf {
-        let by_descriptor =
-            || PathBuf::from(format!("/proc/self/fd/{}", self.directory.as_raw_fd()));
-        let directory = if cfg!(target_os = "linux") { by_descriptor() } else { self.path.clone() };
-        directory.join(file_name(client))
-    }
-
-    fn remove(&self, client: u64) {
-        // It is no error if the socket has gone already.
-        unlinkat(&*self.directory, file_name(client), AtFlags::empty()).ok();
+        };
+        world.spawn(async move {
+            select(pin!(datagrams.receive(pass_on)), stopped).await;
+        });
+        Ok(Mailbox { path, _name: name, _stop: stop })
     }
 }
 
 impl Mailbox {
     /// True while other clients can find this socket by its name.
     pub(super) fn is_found(&self) -> bool {
-        fs::symlink_metadata(self.post.path.join(file_name(self.client))).is_ok()
-    }
-}
-
-impl Drop for Mailbox {
-    fn drop(&mut self) {
-        self.post.remove(self.client);
-    }
-}
-
-/// Passes messages on until the mailbox or its reader is dropped.
-async fn receive(socket: UnixDatagram, stopped: oneshot::Receiver<()>, events: EventSender) {
-    let Ok(socket) = tokio::net::UnixDatagram::from_std(socket) else { return };
-    let mut stopped = stopped;
-    let mut buffer = [0; LONGEST];
-    loop {
-        let received = match select(pin!(socket.recv(&mut buffer)), &mut stopped).await {
-            Either::Left((received, _)) => received,
-            Either::Right(_) => return,
-        };
-        let event = received.ok().and_then(|bytes| decode(&buffer[..bytes]));
-        if let Some(event) = event {
-            events.send(event);
-        }
+        fs::symlink_metadata(&self.path).is_ok()
     }
 }
 

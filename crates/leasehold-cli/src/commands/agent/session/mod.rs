@@ -10,13 +10,13 @@ use super::answers::{
 use super::claims::{SessionClaim, SessionClaims};
 use super::clients::StoreClients;
 use super::hold::{AgentHold, LossReason, abandon_all};
-use super::host::ClientProcess;
 use super::lines::{Outbox, RequestReader};
 use super::link::{Connected, StoreLink};
 use super::requests::{
     AcquireOrder, AgentRequest, CheckOrder, CredentialsOrder, OfHold, OfName, ResizeOrder,
 };
 use crate::os::now;
+use crate::os::peer::ClientProcess;
 use crate::output::view::{LockView, millis};
 use crate::store::revoke::revoke_holds;
 use futures_util::future::join_all;

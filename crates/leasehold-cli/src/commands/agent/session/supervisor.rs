@@ -3,8 +3,9 @@
 use super::Session;
 use crate::commands::agent::claims::SessionClaim;
 use crate::commands::agent::hold::{LossReason, abandon_all};
-use crate::commands::agent::host::{ClientProcess, ProcessState, state_of};
 use crate::os::now;
+use crate::os::peer::{ClientProcess, ProcessState};
+use crate::os::service::state_of;
 use leasehold::{Client, Instant, LostWhy};
 use std::rc::Rc;
 use std::time::Duration;

@@ -741,6 +741,8 @@ mod tests {
         server.read(&mut [0]).await
     }
 
+    // Wine closes a socket without a reset.
+    #[cfg(unix)]
     #[tokio::test]
     async fn what_an_abandoned_connection_has_not_delivered_is_discarded() {
         // The system sends a reset if it discards unsent data.
@@ -751,6 +753,7 @@ mod tests {
         assert_eq!(end_of(Connection::close).await.unwrap(), 0, "a release must be delivered");
     }
 
+    #[cfg(unix)]
     #[tokio::test]
     async fn another_thread_can_close_while_the_runtime_is_blocked() {
         let (client, mut server) = std::os::unix::net::UnixStream::pair().unwrap();

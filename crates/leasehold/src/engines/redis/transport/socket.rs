@@ -2,13 +2,14 @@
 
 use super::config::{Address, Target};
 use crate::net::dial;
+use crate::world::system::{LocalStream, connect_local};
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 
 /// A byte stream in both directions.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -29,7 +30,7 @@ impl Socket for TcpStream {
     }
 }
 
-impl Socket for UnixStream {}
+impl Socket for LocalStream {}
 
 impl Socket for Box<dyn Stream> {}
 
@@ -64,7 +65,7 @@ pub(crate) async fn open(target: &Target, at: Option<SocketAddr>) -> io::Result<
         Address::Tls(host, _, config) => {
             super::tls::handshake(host, config.clone(), tcp().await?).await
         }
-        Address::Unix(path) => Ok(Box::new(UnixStream::connect(path).await?)),
+        Address::Unix(path) => Ok(Box::new(connect_local(path).await?)),
         Address::Given(connect) => Ok(Box::new(connect().await?)),
         // The node asks the sentinels first.
         Address::Primary(_) => Err(io::ErrorKind::AddrNotAvailable.into()),

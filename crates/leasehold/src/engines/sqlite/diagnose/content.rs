@@ -7,7 +7,7 @@ use crate::finding::text;
 use crate::world::World;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -20,7 +20,7 @@ const LIMIT: Duration = Duration::from_secs(3);
 
 /// Runs all checks of the content; none if there is no file yet.
 pub(super) fn checks(path: &Path, world: &World) -> Vec<Finding> {
-    let Ok(path) = fs::canonicalize(path) else { return Vec::new() };
+    let Ok(path) = crate::world::system::files::canonical(path) else { return Vec::new() };
     // Opening anything but a regular file, such as a pipe, could wait forever.
     if !path.is_file() {
         return Vec::new();

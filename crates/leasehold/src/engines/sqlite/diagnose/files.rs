@@ -5,17 +5,12 @@ use crate::engines::sqlite::file;
 use crate::error::Error;
 use crate::finding::Finding;
 use crate::finding::text;
-use rustix::fs::statvfs;
-use rustix::process::{getegid, geteuid};
+use crate::world::disk::{FileSystem, FreeSpace, Ownership};
+use crate::world::system::files;
 use std::fs::{self, Metadata};
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// File systems in memory.
-const IN_MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58F6];
-/// The upper layer of a container.
-const OVERLAY: i64 = 0x794C_7630;
 /// The size of a log that is never written back, because the database is always being read.
 const LARGE_LOG: u64 = 64 << 20;
 /// The size of a database that no load of locks explains.
@@ -39,31 +34,31 @@ pub(super) fn checks(config: &Config, url: &str) -> Result<Vec<Finding>, Error> 
     let directory = existing(&config.path);
     // A client creates missing directories for this user only.
     let is_whole = config.path.parent().is_some_and(Path::is_dir);
-    let mut checks =
-        vec![file_system(config, &directory), way(&directory, is_whole), space(&directory)];
+    // Windows has access control lists instead, which are not checked.
+    let me = files::user_and_group();
+    let mut checks = vec![file_system(config, &directory)];
+    checks.extend(me.map(|me| way(&directory, is_whole, me)));
+    checks.push(space(&directory));
     match found {
         None => checks.push(absent(config, &directory)),
         Some(found) if !found.is_file() => checks.push(one_name(config, &found)),
-        Some(found) => checks.extend([
-            owner(config, url),
-            mode(config),
-            writable(config, &directory),
-            one_name(config, &found),
-            size(config, &found),
-        ]),
+        Some(found) => {
+            checks
+                .extend(me.into_iter().flat_map(|(me, _)| [owner(config, url, me), mode(config)]));
+            checks.push(writable(config, &directory));
+            checks.extend([one_name(config, &found), size(config, &found)]);
+        }
     }
     Ok(checks)
 }
 
 /// Returns the nearest directory that exists.
 fn existing(path: &Path) -> PathBuf {
-    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    let mut at = path.parent().unwrap_or(Path::new("/"));
-    while !at.is_dir() {
-        at = at.parent().unwrap_or(Path::new("/"));
-    }
+    let path = files::canonical(path).unwrap_or_else(|_| path.to_owned());
+    let is_last = |at: &&Path| at.is_dir() || at.parent().is_none();
+    let at = path.ancestors().skip(1).find(is_last).unwrap_or(&path);
     // The mode of a link has no meaning.
-    fs::canonicalize(at).unwrap_or_else(|_| at.to_owned())
+    files::canonical(at).unwrap_or_else(|_| at.to_owned())
 }
 
 fn shown(words: &[&str], path: &Path) -> String {
@@ -85,10 +80,7 @@ fn absent(config: &Config, directory: &Path) -> Finding {
         return broken("the lock database is a link that leads nowhere", seen)
             .remedy(shown(&["rm"], &config.path));
     }
-    let may =
-        rustix::fs::access(directory, rustix::fs::Access::WRITE_OK | rustix::fs::Access::EXEC_OK)
-            .is_ok();
-    if may {
+    if files::check_access(directory).is_ok() {
         let title = if config.path.parent().is_some_and(Path::exists) {
             "no lock database yet"
         } else {
@@ -109,60 +101,51 @@ fn absent(config: &Config, directory: &Path) -> Finding {
 
 fn file_system(config: &Config, directory: &Path) -> Finding {
     let id = "sqlite.file_system";
-    match file::magic(directory) {
-        Ok(magic) => judge_file_system(magic, config.any_fs, directory),
+    match files::file_system(directory) {
+        Ok(found) => judge_file_system(&found, config.any_fs, directory),
         Err(error) => Finding::warning(id, "the file system cannot be told", error.to_string())
             .remedy(shown(&["df", "-T"], directory)),
     }
 }
 
-fn judge_file_system(magic: i64, is_taken: bool, directory: &Path) -> Finding {
+fn judge_file_system(found: &FileSystem, is_taken: bool, directory: &Path) -> Finding {
     let id = "sqlite.file_system";
     let at = directory.display();
-    if !file::is_local(magic) {
-        let name = file::name_of(magic)
-            .map_or_else(|| format!("of an unknown type (0x{magic:x})"), String::from);
-        let taken = if is_taken { ", taken because of ?fs=any" } else { "" };
-        return Finding::danger(id, "the file system is not known to be local", format!("{at} is {name}{taken}"))
+    let taken = if is_taken { ", taken because of ?fs=any" } else { "" };
+    match found {
+        FileSystem::Unsafe(name) => Finding::danger(id, "the file system is not known to be local", format!("{at} is {name}{taken}"))
             .means("its locks and memory maps may not be shared by all who open the file: two may hold the lock, and the file may be damaged")
-            .remedy("# put the file on a local disk, or use redis:// to share locks between hosts");
-    }
-    if IN_MEMORY.contains(&magic) {
-        return Finding::warning(id, "the file system is lost at boot", format!("{at} is in memory (tmpfs)"))
+            .remedy("# put the file on a local disk, or use redis:// to share locks between hosts"),
+        FileSystem::InMemory => Finding::warning(id, "the file system is lost at boot", format!("{at} is in memory (tmpfs)"))
             .means("locks stay safe: a boot ends all holders too; but holds of `leasehold acquire` are forgotten, and tokens rest on the wall clock from then on")
-            .remedy("export LEASEHOLD_URL=sqlite:/var/lib/NAME/locks.db    # a path on a disk");
-    }
-    if magic == OVERLAY {
-        return Finding::note(id, "the file system goes with its container", format!("{at} is an overlay"))
+            .remedy("export LEASEHOLD_URL=sqlite:/var/lib/NAME/locks.db    # a path on a disk"),
+        FileSystem::Overlay => Finding::note(id, "the file system goes with its container", format!("{at} is an overlay"))
             .means("locks stay safe inside this container; other containers and the host have another file, so two may hold the lock")
-            .remedy("# mount one directory into all that share the locks, or use redis://");
+            .remedy("# mount one directory into all that share the locks, or use redis://"),
+        FileSystem::Local(kind) => Finding::ok(id, "the file system is local", format!("{at}, {kind}")),
     }
-    Finding::ok(id, "the file system is local", format!("{at}, magic number 0x{magic:x}"))
 }
 
 /// Checks which users could replace the file, from its directory to the root. `is_whole` is true if
 /// every directory in between exists.
-fn way(directory: &Path, is_whole: bool) -> Finding {
+fn way(directory: &Path, is_whole: bool, (me, my_group): (u32, u32)) -> Finding {
     let id = "sqlite.directory";
-    let me = geteuid().as_raw();
     for at in directory.ancestors() {
-        let Ok(found) = fs::symlink_metadata(at) else { continue };
-        let (mode, is_sticky) = (found.mode(), found.mode() & 0o1000 != 0);
-        let seen =
-            format!("{} has mode {:04o}, owner {}", at.display(), mode & 0o7777, found.uid());
+        let Some(found) = files::ownership(at) else { continue };
+        let (mode, is_sticky) = (found.mode, found.mode & 0o1000 != 0);
+        let seen = format!("{} has mode {:04o}, owner {}", at.display(), mode & 0o7777, found.user);
         let means = "whoever may write there can replace the file while it is in use: two may hold the lock until the next renewal";
         if mode & 0o002 != 0 && !is_sticky {
             return Finding::danger(id, "everybody may replace the lock database", seen)
                 .means(means)
                 .remedy(shown(&["chmod", "o-w"], at));
         }
-        if mode & 0o020 != 0 && !is_sticky && found.gid() != 0 && found.gid() != getegid().as_raw()
-        {
+        if mode & 0o020 != 0 && !is_sticky && found.group != 0 && found.group != my_group {
             return Finding::warning(id, "a group may replace the lock database", seen)
                 .means(means)
                 .remedy(shown(&["chmod", "g-w"], at));
         }
-        if found.uid() != 0 && found.uid() != me {
+        if found.user != 0 && found.user != me {
             return Finding::warning(id, "another user may replace the lock database", seen)
                 .means(means)
                 .remedy("# put the file into a directory of this user, below directories of this user or of root");
@@ -178,21 +161,17 @@ fn way(directory: &Path, is_whole: bool) -> Finding {
 
 fn space(directory: &Path) -> Finding {
     let id = "sqlite.space";
-    let found = match statvfs(directory) {
+    let FreeSpace { bytes: free, files, .. } = match files::free_space(directory) {
         Ok(found) => found,
         Err(error) => {
             return Finding::warning(id, "the free space cannot be told", error.to_string())
                 .remedy(shown(&["df", "-h"], directory));
         }
     };
-    let (free, files) = (found.f_bavail.saturating_mul(found.f_frsize), found.f_favail);
-    // Some file systems have no fixed number of files, and report 0 of 0.
-    let no_files = found.f_files > 0 && files < 16;
-    let seen = format!(
-        "{} MB and {} free",
-        free >> 20,
-        if found.f_files > 0 { format!("{files} files") } else { "any number of files".into() }
-    );
+    let no_files = files.is_some_and(|files| files < 16);
+    let files =
+        files.map_or_else(|| "any number of files".into(), |files| format!("{files} files"));
+    let seen = format!("{} MB and {files} free", free >> 20);
     let means = "locks stay safe; but nothing is granted, renewed or released once the space is used up, and holders lose their locks by time";
     let remedy = shown(&["df", "-h"], directory) + "\n" + &shown(&["df", "-i"], directory);
     judge_space(free, no_files, seen).map_or_else(|ok| ok, |bad| bad.means(means).remedy(remedy))
@@ -212,30 +191,34 @@ fn judge_space(free: u64, no_files: bool, seen: String) -> Result<Finding, Findi
 
 /// Returns the files of the database that exist.
 fn parts(path: &Path) -> Vec<(PathBuf, Metadata)> {
-    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    let path = files::canonical(path).unwrap_or_else(|_| path.to_owned());
     let named = ["", "-wal", "-shm", "-wake"].into_iter().map(|suffix| file::beside(&path, suffix));
     named.filter_map(|path| fs::symlink_metadata(&path).ok().map(|found| (path, found))).collect()
 }
 
-fn owner(config: &Config, url: &str) -> Finding {
+fn owners(path: &Path) -> Vec<(PathBuf, Ownership)> {
+    let owned = |(path, _): (PathBuf, Metadata)| files::ownership(&path).map(|found| (path, found));
+    parts(path).into_iter().filter_map(owned).collect()
+}
+
+fn owner(config: &Config, url: &str, me: u32) -> Finding {
     let id = "sqlite.owner";
-    let me = geteuid().as_raw();
-    let parts = parts(&config.path);
-    let Some((path, found)) = parts.iter().find(|(_, found)| found.uid() != me) else {
+    let parts = owners(&config.path);
+    let Some((path, found)) = parts.iter().find(|(_, found)| found.user != me) else {
         return Finding::ok(
             id,
             "the files are this user's",
             format!("owner {me}, {} files", parts.len()),
         );
     };
-    let seen = format!("{} belongs to user {}, this is user {me}", path.display(), found.uid());
+    let seen = format!("{} belongs to user {}, this is user {me}", path.display(), found.user);
     if me == 0 {
         return Finding::warning(id, "the lock database is another user's", seen)
             .means("files that root makes beside it shut its owner out: locks then do not work for the owner")
             .remedy(format!(
                 "setpriv --reuid={} --regid={} --clear-groups {}",
-                found.uid(),
-                found.gid(),
+                found.user,
+                found.group,
                 text::leasehold(url, "doctor", [""; 0])
             ));
     }
@@ -248,13 +231,13 @@ fn owner(config: &Config, url: &str) -> Finding {
 
 fn mode(config: &Config) -> Finding {
     let id = "sqlite.mode";
-    let parts = parts(&config.path);
-    let with = |bits: u32| parts.iter().find(|(_, found)| found.mode() & bits != 0);
-    let seen = |(path, found): &(PathBuf, Metadata)| {
-        format!("{} has mode {:04o}", path.display(), found.mode() & 0o7777)
+    let parts = owners(&config.path);
+    let with = |bits: u32| parts.iter().find(|(_, found)| found.mode & bits != 0);
+    let seen = |(path, found): &(PathBuf, Ownership)| {
+        format!("{} has mode {:04o}", path.display(), found.mode & 0o7777)
     };
     let base = text::quoted(
-        &fs::canonicalize(&config.path)
+        &files::canonical(&config.path)
             .unwrap_or_else(|_| config.path.clone())
             .display()
             .to_string(),
@@ -284,13 +267,8 @@ fn mode(config: &Config) -> Finding {
 
 /// Checks that this user can take a lock.
 fn writable(config: &Config, directory: &Path) -> Finding {
-    use rustix::fs::{Access, access};
     let parts: Vec<PathBuf> = parts(&config.path).into_iter().map(|(path, _)| path).collect();
-    let may = |path: &Path| {
-        let enter = if path.is_dir() { Access::EXEC_OK } else { Access::READ_OK };
-        access(path, Access::WRITE_OK | enter).is_ok()
-    };
-    judge_rights(&parts, directory, may)
+    judge_rights(&parts, directory, |path| files::check_access(path).is_ok())
 }
 
 fn judge_rights(parts: &[PathBuf], directory: &Path, may_write: impl Fn(&Path) -> bool) -> Finding {
@@ -320,8 +298,9 @@ fn one_name(config: &Config, found: &Metadata) -> Finding {
         .means("locks do not work: it cannot be opened")
         .remedy(shown(&["ls", "-ld"], &config.path));
     }
-    if found.nlink() > 1 {
-        return Finding::danger(id, "the lock database has several names", format!("{} hard links", found.nlink()))
+    let names = files::facts(&config.path).map_or(1, |found| found.names);
+    if names > 1 {
+        return Finding::danger(id, "the lock database has several names", format!("{names} hard links"))
             .means("locks do not work: SQLite keeps a log for each name, so that the file would be damaged, and Leasehold refuses it")
             .remedy(format!("find / -xdev -samefile {}", text::quoted(&config.path.display().to_string())));
     }
@@ -360,25 +339,15 @@ mod tests {
 
     #[test]
     fn a_network_file_system_is_a_danger_also_where_it_is_taken() {
-        let of = |magic, is_taken| judge_file_system(magic, is_taken, Path::new("/x"));
-        for (magic, name) in [
-            (0x6969, "NFS"),
-            (0x517B, "SMB"),
-            (0xFF53_4D42, "CIFS"),
-            (0x6573_5546, "FUSE"),
-            (0x1234, "0x1234"),
-        ] {
-            for is_taken in [false, true] {
-                let check = of(magic, is_taken);
-                assert!(
-                    check.severity == Severity::Danger && check.seen.contains(name),
-                    "{check:?}"
-                );
-            }
+        let of = |found, is_taken| judge_file_system(&found, is_taken, Path::new("/x"));
+        for is_taken in [false, true] {
+            let check = of(FileSystem::Unsafe("NFS".into()), is_taken);
+            assert!(check.severity == Severity::Danger && check.seen.contains("NFS"), "{check:?}");
         }
-        let severity = |magic| of(magic, false).severity;
+        let severity = |found| of(found, false).severity;
+        let local = FileSystem::Local(String::new());
         assert_eq!(
-            (severity(0xEF53), severity(0x0102_1994), severity(OVERLAY)),
+            (severity(local), severity(FileSystem::InMemory), severity(FileSystem::Overlay)),
             (Severity::Ok, Severity::Warning, Severity::Note)
         );
     }

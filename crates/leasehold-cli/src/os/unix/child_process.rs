@@ -2,9 +2,9 @@
 //! Both sides have a socket, on which each message is one line of JSON.
 
 use crate::os;
+use crate::os::json_lines::line;
 use rustix::io::{FdFlags, fcntl_setfd};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsRawFd;
@@ -12,6 +12,26 @@ use std::os::unix::net::UnixStream as StdStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command};
 use tokio::net::UnixStream;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// The connection between a process and its child. It blocks.
+pub type ProcessLink = StdStream;
+
+/// Starts the hidden command `name` in a process group of its own, and sends it `setup`. `complete`
+/// adds to the command.
+///
+/// # Errors
+/// Errors of the operating system, if it refuses a process or a socket.
+pub fn start_apart(
+    name: &str,
+    setup: &impl Serialize,
+    complete: impl FnOnce(&mut Command),
+) -> io::Result<(Child, ProcessLink)> {
+    let (process, socket) = start(name, setup, |command| complete(command.process_group(0)))?;
+    let socket = socket.into_std()?;
+    socket.set_nonblocking(false)?;
+    Ok((process, socket))
+}
 
 /// Starts the hidden command `name`, and sends it `setup`. `complete` adds to the command.
 ///
@@ -22,6 +42,7 @@ pub fn start(
     setup: &impl Serialize,
     complete: impl FnOnce(&mut Command),
 ) -> io::Result<(Child, UnixStream)> {
+    catch_child_exits()?;
     let (mut ours, its) = StdStream::pair()?;
     // No other process is started meanwhile that could inherit the descriptor. The new process
     // closes it to its own children.
@@ -40,41 +61,14 @@ pub fn start(
 ///
 /// # Errors
 /// Errors of the operating system, if there is no such socket.
-pub fn parent(fd: &OsStr) -> io::Result<StdStream> {
+pub fn parent(fd: &OsStr) -> io::Result<ProcessLink> {
     let fd = fd.to_str().and_then(|fd| fd.parse().ok()).ok_or(ErrorKind::InvalidInput)?;
     os::inherited(fd).map(StdStream::from)
 }
 
-/// Returns a message as a line.
-pub fn line(message: &impl Serialize) -> Vec<u8> {
-    let mut line = serde_json::to_vec(message).expect("texts and numbers always serialise");
-    line.push(b'\n');
-    line
-}
-
-/// Takes the next message out of the bytes that have arrived. Skips lines that are none.
-pub fn next<T: DeserializeOwned>(received: &mut Vec<u8>) -> Option<T> {
-    while let Some(end) = received.iter().position(|byte| *byte == b'\n') {
-        let line: Vec<u8> = received.drain(..=end).collect();
-        if let Ok(message) = serde_json::from_slice(&line) {
-            return Some(message);
-        }
-    }
-    None
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn messages_are_read_in_order_and_a_part_of_one_is_kept() {
-        let mut received =
-            [line(&"a\nb"), b"no JSON\n".to_vec(), line(&"c"), b"\"d".to_vec()].concat();
-        assert_eq!(next::<String>(&mut received).as_deref(), Some("a\nb"));
-        assert_eq!(next::<String>(&mut received).as_deref(), Some("c"));
-        assert_eq!(next::<String>(&mut received), None);
-        received.extend(b"\"\n");
-        assert_eq!(next::<String>(&mut received).as_deref(), Some("d"));
-    }
+/// Makes the system report the end of children, even if this process inherited an ignored SIGCHLD:
+/// then the system would reap them unseen.
+fn catch_child_exits() -> io::Result<()> {
+    // The handler stays when the stream is dropped.
+    signal(SignalKind::child()).map(drop)
 }

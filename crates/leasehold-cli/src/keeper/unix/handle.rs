@@ -1,9 +1,9 @@
 //! The keeper as seen by `leasehold`: start, orders, events, and the cleanup after its death.
 
-use super::messages::{KeeperEvent, KeeperOrder, KeeperSetup};
 use super::signal_target::SignalTarget;
 use super::{HIDDEN, tree};
-use crate::os::{self, child_process};
+use crate::keeper::messages::{KeeperEvent, KeeperOrder, KeeperSetup};
+use crate::os::{self, child_process, json_lines};
 use rustix::process::{Pid, Signal, WaitOptions, getpid, waitpid};
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -13,7 +13,6 @@ use std::process::Child;
 use std::time::Duration;
 use tokio::io::Interest;
 use tokio::net::UnixStream;
-use tokio::signal::unix::{SignalKind, signal};
 
 /// A running keeper.
 #[derive(Debug)]
@@ -39,7 +38,6 @@ impl KeeperHandle {
         command: &[OsString],
         env: &[(String, String)],
     ) -> io::Result<KeeperHandle> {
-        catch_child_exits()?;
         // If the keeper dies, the command's orphans become our children instead of those of init.
         os::adopt_orphans()?;
         let spared = tree::children_of(getpid());
@@ -64,7 +62,7 @@ impl KeeperHandle {
     /// Sends an order. If the socket does not take all of it now, [`KeeperHandle::event`] sends the
     /// rest. A new socket takes nothing until the runtime has looked at it.
     pub fn send(&mut self, order: KeeperOrder) {
-        self.unsent.extend(child_process::line(&order));
+        self.unsent.extend(json_lines::line(&order));
         self.flush();
     }
 
@@ -81,9 +79,9 @@ impl KeeperHandle {
     /// orders. May be dropped at any await without losing an event or an order.
     pub async fn event(&mut self) -> Option<KeeperEvent> {
         loop {
-            if let Some(event) = child_process::next(&mut self.received) {
-                if let KeeperEvent::Started(target) = event {
-                    self.target = target;
+            if let Some(event) = json_lines::next(&mut self.received) {
+                if let KeeperEvent::Started(group) = event {
+                    self.target = SignalTarget::Group(group);
                 }
                 return Some(event);
             }
@@ -128,16 +126,6 @@ impl KeeperHandle {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
-}
-
-/// Makes the system report the end of children, even if this process inherited an ignored SIGCHLD:
-/// then the system would reap them unseen.
-///
-/// # Errors
-/// Errors of the operating system.
-pub fn catch_child_exits() -> io::Result<()> {
-    // The handler stays when the stream is dropped.
-    signal(SignalKind::child()).map(drop)
 }
 
 #[cfg(test)]

@@ -6,10 +6,9 @@ use rustix::process::{
     Pid, Signal, WaitOptions, kill_process_group, test_kill_process, test_kill_process_group,
     waitpgid,
 };
-use serde::{Deserialize, Serialize};
 
 /// The processes of a command that are known without its tree.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SignalTarget {
     /// None: the command has not started, or the system shows the tree.
     Nothing,

@@ -103,6 +103,11 @@ pub fn ancestors(pid: Pid) -> Vec<Pid> {
     }
 }
 
+/// Returns true while `keeper` lives above this process.
+pub fn is_above(keeper: Pid) -> bool {
+    ancestors(getpid()).contains(&keeper)
+}
+
 /// Returns all current descendants of `root`.
 pub fn below(root: Pid) -> HashSet<Pid> {
     let mut found = HashSet::new();

@@ -3,6 +3,7 @@
 use crate::os::{self, SIGNAL_RECORD};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill, raise};
 use nix::unistd::Pid;
+use rustix::event::{PollFd, PollFlags, poll};
 use std::fs::File;
 use std::future::pending;
 use std::io::{self, Read};
@@ -20,6 +21,16 @@ pub const FORWARDED: [i32; 8] = [
     libc::SIGWINCH,
     libc::SIGTSTP,
 ];
+
+/// The number of Ctrl-C.
+pub const INTERRUPT: i32 = libc::SIGINT;
+
+/// Signals that would stop a process that writes to its terminal from the background.
+pub const BACKGROUND_OUTPUT: [i32; 1] = [libc::SIGTTOU];
+
+/// Signals after which a program must restore its terminal, or set it up again.
+pub const OF_SCREEN: [i32; 6] =
+    [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT, libc::SIGTSTP, libc::SIGCONT];
 
 /// A received signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +50,16 @@ impl ReceivedSignal {
     /// True for signals that end a program, or a wait.
     pub fn ends(self) -> bool {
         matches!(self.signal, libc::SIGINT | libc::SIGTERM | libc::SIGHUP | libc::SIGQUIT)
+    }
+
+    /// True for a signal that asks a job to stop.
+    pub fn suspends(self) -> bool {
+        self.signal == libc::SIGTSTP
+    }
+
+    /// True for a signal that continues a stopped job.
+    pub fn resumes(self) -> bool {
+        self.signal == libc::SIGCONT
     }
 
     /// Reads the fields `ssi_signo` and `ssi_code`.
@@ -62,6 +83,14 @@ pub fn block(signals: &[i32]) -> io::Result<Vec<i32>> {
     let wanted = signals.iter().copied().filter(|signal| !os::ignores(*signal));
     let before = set_of(wanted).thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
     Ok(before.iter().map(|signal| signal as i32).collect())
+}
+
+/// Blocks all signals, in a process that must outlive the others.
+///
+/// # Errors
+/// Errors of the operating system.
+pub fn block_all() -> io::Result<()> {
+    Ok(SigSet::all().thread_block()?)
 }
 
 /// The set of these signals. Leaves out real-time signals, which have no names.
@@ -130,11 +159,28 @@ impl Signals {
             if received.ends() {
                 return received;
             }
-            if received.signal == libc::SIGTSTP {
+            if received.suspends() {
                 stop(false);
             }
         }
     }
+}
+
+/// Returns a function that blocks until the next of these signals, which must be blocked in every
+/// thread.
+///
+/// # Errors
+/// Errors of the operating system.
+pub fn reader(signals: &[i32]) -> io::Result<impl Fn() -> ReceivedSignal + Send + use<>> {
+    let file = SignalFile::open(signals)?;
+    Ok(move || {
+        loop {
+            if let Some(arrival) = file.next() {
+                return arrival;
+            }
+            let _ = poll(&mut [PollFd::new(&file, PollFlags::IN)], None);
+        }
+    })
 }
 
 /// Stops this process by SIGTSTP, with its whole process group if `group`. Returns when it is

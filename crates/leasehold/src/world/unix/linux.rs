@@ -65,8 +65,8 @@ impl Alarm {
 
 #[cfg(test)]
 mod tests {
-    use super::super::boottime;
     use super::*;
+    use crate::world::boottime;
     use std::time::Duration;
 
     #[test]

@@ -1,0 +1,88 @@
+//! The keeper as seen by `leasehold`: start, orders, events, and the cleanup after its death.
+
+use super::tree::{self, KeeperSigns};
+use super::{HIDDEN, claims, read_messages};
+use crate::keeper::messages::{KeeperEvent, KeeperOrder, KeeperSetup};
+use crate::os::Pid;
+use crate::os::child_process::{self, ProcessLink};
+use crate::os::json_lines::line;
+use std::ffi::OsString;
+use std::io::{self, BufReader, Write};
+use std::process::Child;
+use std::sync::mpsc::{Sender, channel};
+use std::thread::Builder;
+use std::time::Duration;
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+
+/// A running keeper.
+#[derive(Debug)]
+pub struct KeeperHandle {
+    process: Child,
+    signs: KeeperSigns,
+    orders: Sender<KeeperOrder>,
+    events: UnboundedReceiver<KeeperEvent>,
+}
+
+impl KeeperHandle {
+    /// Starts a keeper. The keeper starts `command` with these additions to the environment.
+    ///
+    /// # Errors
+    /// Errors of the operating system, if it refuses a process, a job or a pipe.
+    pub fn start(
+        setup: &KeeperSetup,
+        command: &[OsString],
+        env: &[(String, String)],
+    ) -> io::Result<KeeperHandle> {
+        let (process, ProcessLink { input, mut output }) =
+            child_process::spawn_apart(HIDDEN, |keeper| {
+                keeper.arg("--").args(command).envs(env.iter().map(|(key, value)| (key, value)));
+            })?;
+        let signs = KeeperSigns::create(process.id(), claims(setup, env))?;
+        signs.job.assign(&process)?;
+        // These pipes block, so each has a thread.
+        let ((orders, unsent), (sender, events)) = (channel(), unbounded_channel());
+        Builder::new().spawn(move || {
+            read_messages(BufReader::new(input), |event| _ = sender.send(event));
+        })?;
+        // The keeper starts nothing before its setup, so all its descendants are in the job.
+        let lines = [line(setup)].into_iter().chain(unsent.into_iter().map(|order| line(&order)));
+        Builder::new().spawn(move || { lines }.try_for_each(|line| output.write_all(&line)))?;
+        Ok(KeeperHandle { process, signs, orders, events })
+    }
+
+    /// Returns the keeper's process id.
+    pub fn pid(&self) -> Pid {
+        self.process.id()
+    }
+
+    /// Returns the names of the command's processes.
+    pub fn names(&self) -> Vec<String> {
+        tree::names_below(self.pid())
+    }
+
+    /// Sends an order. If the keeper is dead, the next event tells that.
+    pub fn send(&mut self, order: KeeperOrder) {
+        let _ = self.orders.send(order);
+    }
+
+    /// Returns the next event; `None` once the keeper is dead. May be dropped at any await.
+    pub async fn event(&mut self) -> Option<KeeperEvent> {
+        self.events.recv().await
+    }
+
+    /// Waits for the end of a keeper that has sent its last event.
+    pub fn finish(mut self) {
+        let _ = self.process.wait();
+    }
+
+    /// Waits until the processes of a dead keeper are gone. Returns how many cannot be terminated:
+    /// none, since a job ends all of its processes.
+    pub async fn clean_up(self) -> usize {
+        self.signs.mark_as_lost();
+        while !self.signs.job.is_empty() {
+            self.signs.job.terminate();
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        0
+    }
+}

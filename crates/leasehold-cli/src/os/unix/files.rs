@@ -1,0 +1,47 @@
+//! The files that the program writes on Unix.
+
+use rustix::fs::{FileType, fstat};
+use std::fs::{self, File, Metadata, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::Path;
+
+/// Opens a file that must be written to, not replaced: an output of this process, a pipe or a
+/// device. `None` for any other.
+pub fn stream(file: &Path) -> Option<io::Result<File>> {
+    // Many programs name their output so.
+    let file = if file == Path::new("-") { Path::new("/dev/stdout") } else { file };
+    let found = fs::metadata(file).ok()?;
+    // A pipe without a reader is an error, not a wait.
+    let open = || File::options().write(true).custom_flags(libc::O_NONBLOCK).open(file);
+    // `/dev/stdout` may be a log, with all that the command has printed.
+    output_to(&found).map(Ok).or_else(|| (!found.is_file()).then(open))
+}
+
+/// Returns the output of this process that goes to the file with this metadata, if there is one.
+fn output_to(found: &Metadata) -> Option<File> {
+    let outputs = [rustix::stdio::stdout(), rustix::stdio::stderr()];
+    let files = outputs.into_iter().filter_map(|output| output.try_clone_to_owned().ok());
+    files.map(File::from).find(|output| {
+        output.metadata().is_ok_and(|own| (own.dev(), own.ino()) == (found.dev(), found.ino()))
+    })
+}
+
+/// Creates a file that does not exist. `mode` applies even if the umask is stricter.
+///
+/// # Errors
+/// Errors of the operating system.
+pub fn create(file: &Path, mode: Option<u32>) -> io::Result<File> {
+    let new =
+        File::options().write(true).create_new(true).mode(mode.unwrap_or(0o666)).open(file)?;
+    if let Some(mode) = mode {
+        new.set_permissions(Permissions::from_mode(mode))?;
+    }
+    Ok(new)
+}
+
+/// Returns true if another process reads the standard output.
+pub fn is_output_piped() -> bool {
+    let kind = fstat(rustix::stdio::stdout()).map(|stat| FileType::from_raw_mode(stat.st_mode));
+    matches!(kind, Ok(FileType::Fifo | FileType::Socket))
+}

@@ -1,0 +1,152 @@
+//! The Unix socket of an agent.
+
+use crate::os;
+use crate::os::peer::{ClientConnection, ClientProcess};
+use std::fs::{self, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
+use std::os::unix::net::{UnixListener as StdListener, UnixStream as StdStream};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use tokio::net::UnixListener;
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+
+/// True if a client passes a listening socket to its own agent. Otherwise it names one in `--socket`.
+pub const IS_INHERITED: bool = true;
+
+/// The permissions of a socket, unless the user chooses others: this user only.
+const OWN_USER: u32 = 0o600;
+
+/// The connection of a client.
+pub type Accepted = ClientConnection<OwnedReadHalf, OwnedWriteHalf>;
+
+/// Where the clients of an agent connect.
+pub struct AgentListener {
+    listener: UnixListener,
+    /// Its path and inode, if this agent made it.
+    file: Option<(PathBuf, u64)>,
+}
+
+impl AgentListener {
+    /// Returns the standard input as a listener, if it is one.
+    ///
+    /// # Errors
+    /// Errors of the operating system.
+    pub fn inherited() -> io::Result<Option<AgentListener>> {
+        let socket = StdStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+        // A connected socket has a peer, and a pipe is no socket.
+        let listens =
+            socket.peer_addr().is_err_and(|error| error.kind() == ErrorKind::NotConnected);
+        if !listens {
+            return Ok(None);
+        }
+        let listener = StdListener::from(OwnedFd::from(socket));
+        listener.set_nonblocking(true)?;
+        Ok(Some(AgentListener { listener: UnixListener::from_std(listener)?, file: None }))
+    }
+
+    /// Listens at `path`. Replaces the socket of an earlier agent there.
+    ///
+    /// # Errors
+    /// Errors of the operating system, and if another kind of file is there.
+    pub fn bind(path: &Path, mode: Option<u32>) -> io::Result<AgentListener> {
+        if fs::symlink_metadata(path).is_ok_and(|file| !file.file_type().is_socket()) {
+            return Err(io::Error::other("there is a file that is no socket"));
+        }
+        // The path gets the socket in one step, and only once its permissions are set.
+        let mut unfinished = path.as_os_str().to_owned();
+        unfinished.push(format!(".{}", std::process::id()));
+        let listener = UnixListener::bind(&unfinished)?;
+        let placed =
+            fs::set_permissions(&unfinished, Permissions::from_mode(mode.unwrap_or(OWN_USER)))
+                .and_then(|()| fs::metadata(&unfinished))
+                .and_then(|file| fs::rename(&unfinished, path).map(|()| file.ino()));
+        match placed {
+            Ok(inode) => Ok(AgentListener { listener, file: Some((path.into(), inode)) }),
+            Err(error) => {
+                let _ = fs::remove_file(&unfinished);
+                Err(error)
+            }
+        }
+    }
+
+    /// Waits for the next client. May be dropped at any await.
+    ///
+    /// # Errors
+    /// Errors of the operating system.
+    pub async fn accept(&mut self) -> io::Result<Accepted> {
+        let (stream, _) = self.listener.accept().await?;
+        let (peer, user) = (stream.peer_cred()?, rustix::process::geteuid().as_raw());
+        let (input, output) = stream.into_split();
+        let process = ClientProcess { pid: peer.pid(), is_client: true };
+        let other_than = (peer.uid() != user && peer.uid() != 0).then_some(user);
+        Ok(ClientConnection { input, output, process, other_than })
+    }
+
+    /// Removes the folder that a client made for the socket of its own agent, where sockets need a
+    /// path.
+    pub fn remove_private(self) {
+        let address = self.listener.local_addr().ok();
+        let Some(path) = address.as_ref().and_then(|address| address.as_pathname()) else { return };
+        let _ = fs::remove_file(path);
+        // A folder with other files stays.
+        let _ = path.parent().map(fs::remove_dir);
+    }
+}
+
+impl Drop for AgentListener {
+    /// Removes the file, unless another agent has replaced it.
+    fn drop(&mut self) {
+        let Some((path, inode)) = &self.file else { return };
+        if fs::metadata(path).is_ok_and(|file| file.ino() == *inode) {
+            let _ = fs::remove_file(path);
+        }
+    }
+}
+
+/// Continues in the background. Returns true if another process has taken over: the same command, as
+/// no child of the caller. Ctrl-C does not reach it. It has no output, so that the caller's ends with
+/// the caller.
+///
+/// # Errors
+/// Errors of the operating system.
+#[allow(
+    clippy::zombie_processes,
+    reason = "this process ends at once, so init takes the child over"
+)]
+pub fn detach() -> io::Result<bool> {
+    let words = std::env::args_os().skip(1).filter(|word| word != "--detach");
+    // By its own path, the agent has the program's name in lists of processes. That needs /proc.
+    let mut command = Command::new(std::env::current_exe().unwrap_or_else(|_| os::own_program()));
+    command.args(words).stdin(Stdio::inherit()).stdout(os::null()?).stderr(os::null()?);
+    command.process_group(0).spawn()?;
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::runtime::Builder;
+
+    #[test]
+    fn an_agent_replaces_the_socket_of_an_earlier_one_and_no_other_file() {
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        let _inside = runtime.enter();
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("agent.sock");
+
+        let first = AgentListener::bind(&path, Some(0o660)).unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o660);
+        let second = AgentListener::bind(&path, None).unwrap();
+        drop(first);
+        assert!(path.exists(), "the first agent removed the socket of the second");
+        drop(second);
+        assert!(!path.exists());
+
+        fs::write(&path, "text").unwrap();
+        assert!(AgentListener::bind(&path, None).is_err());
+        assert_eq!(fs::read_to_string(&path).unwrap(), "text");
+    }
+}

@@ -1,0 +1,273 @@
+//! The system calls of Unix.
+//!
+//! Linux has calls of its own for some of them. `portable` does the same with the calls of every
+//! Unix.
+
+pub mod child_process;
+pub mod files;
+#[cfg(target_os = "linux")]
+mod linux;
+pub mod listener;
+mod portable;
+pub mod service;
+pub mod shell;
+pub mod signals;
+
+#[cfg(target_os = "linux")]
+pub use linux::clock_correction;
+pub use rustix::process::{Pid, getpid as own_pid};
+
+use leasehold::Instant;
+use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
+use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::process::{getpriority_process, setpriority_process};
+use rustix::time::{ClockId, clock_gettime};
+use std::ffi::{CStr, CString};
+use std::fs::File;
+use std::io;
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+/// The clock of all deadlines. It also counts while the host is suspended.
+#[cfg(target_os = "linux")]
+const CLOCK: ClockId = ClockId::Boottime;
+#[cfg(not(target_os = "linux"))]
+const CLOCK: ClockId = ClockId::Monotonic;
+
+/// The error number for too many open files.
+pub const TOO_MANY_FILES: i32 = libc::EMFILE;
+
+/// The length of a record about a signal, that of Linux.
+pub const SIGNAL_RECORD: usize = 128;
+
+/// True if this process uses the calls of Linux. In a debug build, tests turn them off to run the
+/// portable ones.
+pub fn uses_linux() -> bool {
+    cfg!(target_os = "linux")
+        && !(cfg!(debug_assertions) && std::env::var_os("LEASEHOLD_PORTABLE").is_some())
+}
+
+/// Returns the current time on the clock of the deadlines.
+pub fn now() -> Instant {
+    let now = clock_gettime(CLOCK);
+    Instant::from_nanos(now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64)
+}
+
+/// Returns the path of this program.
+pub fn own_program() -> PathBuf {
+    // On Linux, this also works if the file was replaced meanwhile.
+    let running = PathBuf::from("/proc/self/exe");
+    if running.exists() {
+        return running;
+    }
+    let called = || std::env::args_os().next().unwrap_or_default().into();
+    std::env::current_exe().unwrap_or_else(|_| called())
+}
+
+/// Opens the device that has no input and drops all output.
+///
+/// # Errors
+/// Errors of the operating system, with the name of the device: a small container may lack it.
+pub fn null() -> io::Result<File> {
+    let opened = File::options().read(true).write(true).open("/dev/null");
+    opened.map_err(|error| io::Error::new(error.kind(), format!("/dev/null: {error}")))
+}
+
+/// Takes over the descriptor that the parent process left open for this one. Programs that are
+/// started later do not inherit it.
+///
+/// # Errors
+/// Errors of the operating system, if there is no such descriptor.
+pub fn inherited(fd: i32) -> io::Result<OwnedFd> {
+    // SAFETY: the call only asks whether there is such a descriptor.
+    if unsafe { libc::fcntl(fd, libc::F_GETFD) } < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the descriptor is open, and by the protocol of the hidden command nothing else in
+    // this process has it.
+    let fd = unsafe { OwnedFd::from_raw_fd(fd) };
+    fcntl_setfd(&fd, FdFlags::CLOEXEC)?;
+    Ok(fd)
+}
+
+/// Makes `command` start with this mask, after `prepare` has run in the new process. On Linux, the
+/// kernel kills the command if this process is killed.
+///
+/// `prepare` runs between fork and exec. If this process has other threads, it must only make system
+/// calls: no allocation, no lock.
+pub fn before_exec(
+    command: &mut Command,
+    mask: SigSet,
+    prepare: impl Fn() + Send + Sync + 'static,
+) {
+    #[cfg(target_os = "linux")]
+    let uses_linux = uses_linux();
+    let work = move || {
+        #[cfg(target_os = "linux")]
+        if uses_linux {
+            linux::die_with_parent();
+        }
+        prepare();
+        Ok(mask.thread_set_mask()?)
+    };
+    // SAFETY: by this function's rule, `work` only makes system calls.
+    unsafe { command.pre_exec(work) };
+}
+
+/// Sets these variables to the id of this process, for the program that it executes next.
+///
+/// Runs between fork and exec of a process with one thread. So no lock is held that this needs.
+pub fn set_to_own_pid(variables: &[&CStr]) {
+    if variables.is_empty() {
+        return;
+    }
+    let pid = CString::new(std::process::id().to_string()).expect("digits have no zero byte");
+    for name in variables {
+        // SAFETY: both are C strings, and no other thread reads the environment.
+        unsafe { libc::setenv(name.as_ptr(), pid.as_ptr(), 1) };
+    }
+    // It says the same as LISTEN_PID in another way, and is optional.
+    // SAFETY: as above.
+    unsafe { libc::unsetenv(c"LISTEN_PIDFDID".as_ptr()) };
+}
+
+/// Gives a process the highest priority if this user may do that; `None` means this process.
+/// Returns its earlier niceness.
+pub fn raise_priority(pid: Option<Pid>) -> i32 {
+    let niceness = getpriority_process(pid).unwrap_or(0);
+    // Most users may not do this. Then the process keeps its normal priority.
+    let _ = setpriority_process(pid, -20);
+    niceness
+}
+
+/// Restores the earlier niceness of this process. Makes a plain system call only, so it may run
+/// between fork and exec.
+pub fn restore_priority(niceness: i32) {
+    // A lower priority is always allowed. The higher one was only set where that is allowed, too.
+    let _ = setpriority_process(None, niceness);
+}
+
+/// Returns this process's group. `None` if the group is outside of our pid namespace, as for the
+/// first process of a container. Makes a plain system call only, so it may run between fork and
+/// exec.
+pub fn group() -> Option<Pid> {
+    Pid::from_raw(nix::unistd::getpgrp().as_raw())
+}
+
+/// Returns the shell's process group for this job, and whether this process leads it.
+pub fn shell_job() -> (i32, bool) {
+    (group().map_or(0, |group| group.as_raw_nonzero().get()), group() == Some(own_pid()))
+}
+
+/// Makes the orphans below this process its children, where the system can do that.
+///
+/// # Errors
+/// Errors of the operating system.
+pub fn adopt_orphans() -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    rustix::process::set_child_subreaper(Some(rustix::process::getpid())).map_err(|error| {
+        let why = "without it the command could outlive the lock, and some emulators lack it";
+        io::Error::other(format!("PR_SET_CHILD_SUBREAPER: {error}; {why}"))
+    })?;
+    Ok(())
+}
+
+/// Returns true if this process ignores a signal.
+pub fn ignores(signal: i32) -> bool {
+    // SAFETY: numbers and a set of signals, for which zero is a value.
+    let mut action: libc::sigaction = unsafe { MaybeUninit::zeroed().assume_init() };
+    // SAFETY: the structure is valid for the call, which writes it. Without a new action, the call
+    // only asks.
+    let asked = unsafe { libc::sigaction(signal, std::ptr::null(), &mut action) };
+    asked == 0 && action.sa_sigaction == libc::SIG_IGN
+}
+
+/// Performs `work` while a signal has its default effect on this process, unless it is ignored.
+pub fn with_default_effect(signal: Signal, work: impl FnOnce()) {
+    if ignores(signal as i32) {
+        return work();
+    }
+    let default = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
+    // SAFETY: the default effect is no handler.
+    let before = unsafe { sigaction(signal, &default) };
+    work();
+    if let Ok(before) = before {
+        // SAFETY: this action was in force before.
+        let _ = unsafe { sigaction(signal, &before) };
+    }
+}
+
+/// Opens a file from which these signals can be read, as records whose first field is the number.
+/// They must be blocked in every thread, or not have arrived yet.
+///
+/// # Errors
+/// Errors of the operating system.
+pub fn signal_file(signals: &SigSet) -> io::Result<File> {
+    #[cfg(target_os = "linux")]
+    if uses_linux() {
+        return linux::signal_file(signals);
+    }
+    portable::signal_file(signals)
+}
+
+/// Returns true if a key of the terminal sent this signal. `code` is the third field of its record.
+pub fn is_from_terminal(signal: i32, code: i32) -> bool {
+    #[cfg(target_os = "linux")]
+    if uses_linux() {
+        return code == libc::SI_KERNEL;
+    }
+    let _ = code;
+    portable::is_from_terminal(signal)
+}
+
+/// Wakes a `poll` at an instant, on the clock that counts suspend.
+#[derive(Debug)]
+pub struct PollTimer {
+    /// `None` where the system has no such timer.
+    file: Option<OwnedFd>,
+}
+
+impl PollTimer {
+    /// The longest wait without a timer of that clock. A `poll` is at most this much late after a
+    /// suspend.
+    const SLICE: Duration = Duration::from_millis(250);
+
+    /// A timer that is not set.
+    ///
+    /// # Errors
+    /// Errors of the operating system.
+    pub fn new() -> io::Result<PollTimer> {
+        #[cfg(target_os = "linux")]
+        if uses_linux() {
+            return Ok(PollTimer { file: Some(linux::timer()?) });
+        }
+        Ok(PollTimer { file: None })
+    }
+
+    /// Sets the timer. Returns how long the `poll` may take at most, if the timer cannot wake it.
+    pub fn set(&self, at: Instant) -> Option<Duration> {
+        #[cfg(target_os = "linux")]
+        if let Some(file) = &self.file {
+            linux::set_timer(file, at);
+            return None;
+        }
+        (at != Instant::FAR).then(|| at.since(now()).min(PollTimer::SLICE))
+    }
+
+    /// The file to wait for, beside the others.
+    pub fn file(&self) -> Option<BorrowedFd<'_>> {
+        self.file.as_ref().map(AsFd::as_fd)
+    }
+}
+
+/// Gives this process another name in the lists of processes, where the system can do that.
+pub fn rename(name: &str) {
+    #[cfg(target_os = "linux")]
+    linux::rename(name);
+    #[cfg(not(target_os = "linux"))]
+    let _ = name;
+}

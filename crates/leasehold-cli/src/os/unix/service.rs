@@ -1,0 +1,159 @@
+//! What `agent` and `serve` need of Unix as processes.
+
+use crate::os::peer::{ClientConnection, ClientProcess, ProcessState};
+use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
+use rustix::io::Errno;
+use rustix::process::{
+    Pid, Resource, Rlimit, getppid, getrlimit, setpgid, setrlimit, test_kill_process,
+};
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use tokio::net::unix::pipe::{Receiver, Sender};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Returns how many files this process may open; `None` without a limit.
+pub fn file_limit() -> Option<u64> {
+    getrlimit(Resource::Nofile).current
+}
+
+/// Raises that limit as far as this user may.
+pub fn raise_file_limit() {
+    let files = getrlimit(Resource::Nofile);
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
+}
+
+/// Leaves the caller's process group.
+pub fn leave_group() {
+    let _ = setpgid(None, None);
+}
+
+/// Waits for the first SIGTERM or SIGINT from now on. Returns true if it is SIGINT.
+///
+/// # Errors
+/// Errors of the operating system.
+pub fn end_signal() -> io::Result<impl Future<Output = bool>> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => false,
+            _ = interrupt.recv() => true,
+        }
+    })
+}
+
+/// Does the same, also for SIGHUP, and keeps all other usual signals from ending the process.
+///
+/// # Errors
+/// Errors of the operating system.
+pub fn any_end_signal() -> io::Result<impl Future<Output = bool>> {
+    let (end, mut hang_up) = (end_signal()?, signal(SignalKind::hangup())?);
+    // Java's thread dumps, and the reloads of gunicorn, uWSGI and Node. The handlers stay installed.
+    for ignored in [SignalKind::quit(), SignalKind::user_defined1(), SignalKind::user_defined2()] {
+        drop(signal(ignored)?);
+    }
+    Ok(async move {
+        tokio::select! {
+            is_interrupt = end => is_interrupt,
+            _ = hang_up.recv() => false,
+        }
+    })
+}
+
+/// The standard input and output, as a connection.
+pub struct StandardStreams {
+    // Dropped first: if both are one terminal, the input knows how it was.
+    output: Unblocked,
+    input: Unblocked,
+}
+
+impl StandardStreams {
+    /// Prepares them for a runtime, until this is dropped.
+    ///
+    /// # Errors
+    /// Errors of the operating system.
+    pub fn new() -> io::Result<StandardStreams> {
+        let input = Unblocked::new(io::stdin().as_fd())?;
+        Ok(StandardStreams { output: Unblocked::new(io::stdout().as_fd())?, input })
+    }
+
+    /// Returns the connection to the process that started this one.
+    ///
+    /// # Errors
+    /// Permission denied for a file: the operating system cannot wait for one.
+    pub fn connection(&self) -> io::Result<ClientConnection<Receiver, Sender>> {
+        let pid = getppid().map(|pid| pid.as_raw_nonzero().get());
+        Ok(ClientConnection {
+            input: Receiver::from_file_unchecked(self.input.file()?)?,
+            output: Sender::from_file_unchecked(self.output.file()?)?,
+            process: ClientProcess { pid, is_client: false },
+            other_than: None,
+        })
+    }
+}
+
+/// An input or output that does not block while this exists. A terminal is shared, and the programs
+/// that use it afterwards would lose output.
+struct Unblocked {
+    copy: OwnedFd,
+    flags: OFlags,
+}
+
+impl Unblocked {
+    fn new(fd: BorrowedFd<'_>) -> io::Result<Unblocked> {
+        let copy = fd.try_clone_to_owned()?;
+        let flags = fcntl_getfl(&copy)?;
+        fcntl_setfl(&copy, flags | OFlags::NONBLOCK)?;
+        Ok(Unblocked { copy, flags })
+    }
+
+    fn file(&self) -> io::Result<File> {
+        Ok(File::from(self.copy.try_clone()?))
+    }
+}
+
+impl Drop for Unblocked {
+    fn drop(&mut self) {
+        let _ = fcntl_setfl(&self.copy, self.flags);
+    }
+}
+
+/// Returns the state of a process.
+pub fn state_of(pid: i32) -> ProcessState {
+    let Some(process) = Pid::from_raw(pid.max(0)) else { return ProcessState::Running };
+    if test_kill_process(process) == Err(Errno::SRCH) {
+        return ProcessState::Exited;
+    }
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    // The name of the program comes first, in parentheses, and may contain any character.
+    let mut fields = stat.rsplit_once(") ").map_or("", |(_, rest)| rest).split(' ');
+    let (state, threads) = (fields.next(), fields.nth(16));
+    match (state, threads) {
+        (Some("T" | "t"), _) => ProcessState::Stopped,
+        // A process whose main thread has exited looks like a zombie while other threads run.
+        (Some("Z"), Some("1")) => ProcessState::Exited,
+        _ => ProcessState::Running,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::Command;
+
+    #[test]
+    fn this_process_runs_and_an_unknown_one_counts_as_running() {
+        for pid in [std::process::id().try_into().unwrap(), 0, -1] {
+            assert_eq!(state_of(pid), ProcessState::Running);
+        }
+    }
+
+    #[test]
+    fn a_child_that_was_waited_for_has_exited() {
+        let mut child = Command::new("true").spawn().unwrap();
+        child.wait().unwrap();
+
+        assert_eq!(state_of(child.id().try_into().unwrap()), ProcessState::Exited);
+    }
+}

@@ -1,0 +1,105 @@
+//! Starts processes that run a hidden command of this program.
+//! Two pipes connect both sides, on which each message is one line of JSON.
+
+use super::{checked, owned};
+use crate::os::json_lines::line;
+use serde::Serialize;
+use std::ffi::OsStr;
+use std::io::{self, ErrorKind, PipeReader, PipeWriter, Read, Write};
+use std::os::windows::io::{AsRawHandle, OwnedHandle, RawHandle};
+use std::os::windows::process::CommandExt;
+use std::process::{Child, Command};
+use windows_sys::Win32::Foundation::{HANDLE_FLAG_INHERIT, SetHandleInformation};
+use windows_sys::Win32::System::Console::GetConsoleProcessList;
+use windows_sys::Win32::System::Threading::{CREATE_NEW_PROCESS_GROUP, CREATE_NO_WINDOW};
+
+/// The connection between a process and its child. It blocks.
+#[derive(Debug)]
+pub struct ProcessLink {
+    /// Ends when the other process does.
+    pub input: PipeReader,
+    /// Leads to the other process.
+    pub output: PipeWriter,
+}
+
+impl Read for ProcessLink {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.input.read(buffer)
+    }
+}
+
+impl Write for ProcessLink {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.output.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Starts the hidden command `name` in a process group of its own, and sends it `setup`. `complete`
+/// adds to the command.
+///
+/// # Errors
+/// Errors of the operating system, if it refuses a process or a pipe.
+pub fn start_apart(
+    name: &str,
+    setup: &impl Serialize,
+    complete: impl FnOnce(&mut Command),
+) -> io::Result<(Child, ProcessLink)> {
+    let (process, mut link) = spawn_apart(name, complete)?;
+    link.write_all(&line(setup))?;
+    Ok((process, link))
+}
+
+/// Does the same, and sends nothing yet.
+///
+/// # Errors
+/// Errors of the operating system, if it refuses a process or a pipe.
+pub fn spawn_apart(
+    name: &str,
+    complete: impl FnOnce(&mut Command),
+) -> io::Result<(Child, ProcessLink)> {
+    let ((input, its_output), (its_input, output)) = (io::pipe()?, io::pipe()?);
+    // No other process is started meanwhile that could inherit the handles. The new process closes
+    // them to its own children.
+    let its = [its_input.as_raw_handle(), its_output.as_raw_handle()];
+    its.into_iter().try_for_each(|handle| set_inherited(handle, true))?;
+    let mut command = Command::new(std::env::current_exe()?);
+    command.arg(name).arg(format!("{},{}", its[0] as usize, its[1] as usize));
+    // The child of a process without a console would open a window.
+    let window = if has_console() { 0 } else { CREATE_NO_WINDOW };
+    command.creation_flags(CREATE_NEW_PROCESS_GROUP | window);
+    complete(&mut command);
+    Ok((command.spawn()?, ProcessLink { input, output }))
+}
+
+/// Returns the link to the parent process, from the first argument of the hidden command.
+///
+/// # Errors
+/// Errors of the operating system, if there are no such pipes.
+pub fn parent(handles: &OsStr) -> io::Result<ProcessLink> {
+    let pair = handles.to_str().and_then(|text| text.split_once(','));
+    let (input, output) = pair.filter(|(a, b)| a != b).ok_or(ErrorKind::InvalidInput)?;
+    Ok(ProcessLink { input: inherited(input)?.into(), output: inherited(output)?.into() })
+}
+
+fn inherited(number: &str) -> io::Result<OwnedHandle> {
+    let handle = number.parse::<usize>().map_err(|_| ErrorKind::InvalidInput)? as RawHandle;
+    set_inherited(handle, false)?;
+    // SAFETY: the handle is open, and by the protocol of the hidden command nothing else in this
+    // process has it.
+    unsafe { owned(handle) }
+}
+
+fn set_inherited(handle: RawHandle, is_inherited: bool) -> io::Result<()> {
+    let flags = if is_inherited { HANDLE_FLAG_INHERIT } else { 0 };
+    // SAFETY: the call changes one flag, and fails if there is no such handle.
+    checked(unsafe { SetHandleInformation(handle, HANDLE_FLAG_INHERIT, flags) })
+}
+
+fn has_console() -> bool {
+    // SAFETY: the buffer has room for one id.
+    unsafe { GetConsoleProcessList(&mut 0, 1) > 0 }
+}

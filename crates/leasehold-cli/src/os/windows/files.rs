@@ -1,0 +1,32 @@
+//! The files that the program writes on Windows.
+
+use std::fs::File;
+use std::io;
+use std::os::windows::io::{AsHandle, AsRawHandle};
+use std::path::Path;
+use windows_sys::Win32::Storage::FileSystem::{FILE_TYPE_PIPE, GetFileType};
+
+/// Opens a file that must be written to, not replaced: the output of this process, a pipe or a
+/// device. `None` for any other.
+pub fn stream(file: &Path) -> Option<io::Result<File>> {
+    if file == Path::new("-") {
+        return Some(io::stdout().as_handle().try_clone_to_owned().map(File::from));
+    }
+    // `NUL` becomes `\\.\NUL`.
+    let is_device = std::path::absolute(file).ok()?.to_string_lossy().starts_with(r"\\.\");
+    is_device.then(|| File::options().write(true).open(file))
+}
+
+/// Creates a file that does not exist. It inherits the access rights of its directory.
+///
+/// # Errors
+/// Errors of the operating system.
+pub fn create(file: &Path, _mode: Option<u32>) -> io::Result<File> {
+    File::create_new(file)
+}
+
+/// Returns true if another process reads the standard output.
+pub fn is_output_piped() -> bool {
+    // SAFETY: the call only inspects the handle, and fails if there is none.
+    unsafe { GetFileType(io::stdout().as_raw_handle()) == FILE_TYPE_PIPE }
+}

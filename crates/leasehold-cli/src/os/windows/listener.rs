@@ -1,0 +1,180 @@
+//! The named pipe of an agent, which only its user can open.
+
+use super::{checked, owned, wide};
+use crate::os::peer::{ClientConnection, ClientProcess};
+use std::io::{self, ErrorKind};
+use std::os::windows::io::AsRawHandle;
+use std::path::{Path, PathBuf};
+use std::ptr::null_mut;
+use tokio::io::{ReadHalf, WriteHalf};
+use tokio::net::windows::named_pipe::{NamedPipeServer, ServerOptions};
+use windows_sys::Win32::Foundation::LocalFree;
+use windows_sys::Win32::Security::Authorization::{
+    ConvertSidToStringSidW, ConvertStringSecurityDescriptorToSecurityDescriptorW, SDDL_REVISION_1,
+};
+use windows_sys::Win32::Security::{
+    GetTokenInformation, SECURITY_ATTRIBUTES, TOKEN_QUERY, TOKEN_USER, TokenUser,
+};
+use windows_sys::Win32::System::Pipes::{GetNamedPipeClientProcessId, WaitNamedPipeW};
+use windows_sys::Win32::System::Threading::{GetCurrentProcess, OpenProcessToken};
+
+/// True if a client passes a listening socket to its own agent. Otherwise it names one in `--socket`.
+pub const IS_INHERITED: bool = false;
+
+/// The beginning of the path of each local pipe.
+const PIPES: &str = r"\\.\pipe\";
+
+/// The connection of a client.
+pub type Accepted = ClientConnection<ReadHalf<NamedPipeServer>, WriteHalf<NamedPipeServer>>;
+
+/// Where the clients of an agent connect.
+pub struct AgentListener {
+    path: PathBuf,
+    /// Who may open the pipe, in the security descriptor definition language.
+    access: Vec<u16>,
+    /// The instance that the next client gets.
+    next: NamedPipeServer,
+}
+
+impl AgentListener {
+    /// Returns the standard input as a listener, if it is one.
+    ///
+    /// # Errors
+    /// None. On Windows it never is.
+    pub fn inherited() -> io::Result<Option<AgentListener>> {
+        Ok(None)
+    }
+
+    /// Listens at `path`.
+    ///
+    /// # Errors
+    /// Errors of the operating system, and if the path is no pipe or is in use.
+    pub fn bind(path: &Path, mode: Option<u32>) -> io::Result<AgentListener> {
+        if mode.is_some() {
+            return Err(io::Error::other(
+                "--mode is not supported on Windows: a pipe serves its own user",
+            ));
+        }
+        let text = path.to_string_lossy().to_ascii_lowercase();
+        if text.strip_prefix(PIPES).is_none_or(str::is_empty) {
+            return Err(io::Error::other(format!("on Windows, write a named pipe: {PIPES}NAME")));
+        }
+        let taken = || io::Error::other("another process has this pipe");
+        // Wine would create a second first instance.
+        // SAFETY: the name ends with a zero.
+        if unsafe { WaitNamedPipeW(wide(path).as_ptr(), 1) } != 0 {
+            return Err(taken());
+        }
+        let user = own_user()?;
+        let access = wide(format!("O:{user}D:P(A;;GA;;;{user})"));
+        let next = instance(path, &access, true).map_err(|error| match error.kind() {
+            ErrorKind::PermissionDenied => taken(),
+            _ => error,
+        })?;
+        Ok(AgentListener { path: path.into(), access, next })
+    }
+
+    /// Waits for the next client. May be dropped at any await.
+    ///
+    /// # Errors
+    /// Errors of the operating system.
+    pub async fn accept(&mut self) -> io::Result<Accepted> {
+        let connected = self.next.connect().await;
+        // The name always has an instance, so no other process can take it over.
+        let pipe = std::mem::replace(&mut self.next, instance(&self.path, &self.access, false)?);
+        connected?;
+        let mut pid = 0;
+        // SAFETY: the handle is open, and the call writes one number.
+        let asked = checked(unsafe { GetNamedPipeClientProcessId(pipe.as_raw_handle(), &mut pid) });
+        let process = ClientProcess { pid: asked.ok().map(|()| pid as i32), is_client: true };
+        let (input, output) = tokio::io::split(pipe);
+        Ok(ClientConnection { input, output, process, other_than: None })
+    }
+
+    /// Removes what a client made for the listener of its own agent. A pipe leaves nothing behind.
+    pub fn remove_private(self) {}
+}
+
+/// Continues in the background. Returns true if another process has taken over. On Windows this one
+/// goes on: its client has started it without a console, and nobody must wait for it.
+///
+/// # Errors
+/// None. Other systems may refuse a process.
+pub fn detach() -> io::Result<bool> {
+    Ok(false)
+}
+
+fn instance(path: &Path, access: &[u16], is_first: bool) -> io::Result<NamedPipeServer> {
+    let mut descriptor = null_mut();
+    // SAFETY: the text ends with a zero, and the size is optional.
+    checked(unsafe {
+        ConvertStringSecurityDescriptorToSecurityDescriptorW(
+            access.as_ptr(),
+            SDDL_REVISION_1,
+            &mut descriptor,
+            null_mut(),
+        )
+    })?;
+    let mut attributes = SECURITY_ATTRIBUTES {
+        nLength: size_of::<SECURITY_ATTRIBUTES>() as u32,
+        lpSecurityDescriptor: descriptor,
+        bInheritHandle: 0,
+    };
+    let mut options = ServerOptions::new();
+    options.first_pipe_instance(is_first).reject_remote_clients(true);
+    // SAFETY: the attributes and their descriptor are valid until the call has returned.
+    let pipe =
+        unsafe { options.create_with_security_attributes_raw(path, (&raw mut attributes).cast()) };
+    // SAFETY: the system allocated it, and has copied it for the pipe.
+    unsafe { LocalFree(descriptor) };
+    pipe
+}
+
+/// Returns the security identifier of this process's user, as text.
+fn own_user() -> io::Result<String> {
+    let mut token = null_mut();
+    // SAFETY: the handle of the current process is always valid, and that of the token is new.
+    let token = unsafe {
+        checked(OpenProcessToken(GetCurrentProcess(), TOKEN_QUERY, &mut token))?;
+        owned(token)?
+    };
+    // Room for the structure, and for the longest identifier behind it.
+    let mut buffer = [TOKEN_USER::default(); 16];
+    let (at, size) = (buffer.as_mut_ptr().cast(), size_of_val(&buffer) as u32);
+    // SAFETY: the buffer has this size.
+    checked(unsafe { GetTokenInformation(token.as_raw_handle(), TokenUser, at, size, &mut 0) })?;
+    let mut text = null_mut();
+    // SAFETY: the identifier lies in the buffer.
+    checked(unsafe { ConvertSidToStringSidW(buffer[0].User.Sid, &mut text) })?;
+    // SAFETY: the system allocated the text, which ends with a zero.
+    unsafe {
+        let units: Vec<u16> = (0..).map(|at| *text.add(at)).take_while(|unit| *unit != 0).collect();
+        LocalFree(text.cast());
+        Ok(String::from_utf16_lossy(&units))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::net::windows::named_pipe::ClientOptions;
+
+    #[tokio::test]
+    async fn a_pipe_has_one_agent_and_tells_the_process_of_each_client() {
+        let path = PathBuf::from(format!("{PIPES}leasehold-test-{}", std::process::id()));
+        let mut listener = AgentListener::bind(&path, None).unwrap();
+        assert!(AgentListener::bind(&path, None).is_err());
+
+        for _ in 0..2 {
+            let _client = ClientOptions::new().open(&path).unwrap();
+            let accepted = listener.accept().await.unwrap();
+            assert_eq!(accepted.process.pid, Some(std::process::id() as i32));
+        }
+    }
+
+    #[test]
+    fn a_file_is_no_pipe() {
+        let error = AgentListener::bind(Path::new(r"C:\agent.sock"), None).err().unwrap();
+        assert!(error.to_string().contains(PIPES), "{error}");
+    }
+}

@@ -1,0 +1,92 @@
+//! What `agent` and `serve` need of Windows as processes.
+
+use super::owned;
+use super::signals::Signals;
+use crate::os::peer::{ClientConnection, ClientProcess, ProcessState};
+use std::io;
+use std::os::windows::io::AsRawHandle;
+use tokio::io::{Stdin, Stdout};
+use windows_sys::Win32::Foundation::{ERROR_INVALID_PARAMETER, WAIT_OBJECT_0};
+use windows_sys::Win32::System::Threading::{
+    OpenProcess, PROCESS_SYNCHRONIZE, WaitForSingleObject,
+};
+
+/// Returns how many files this process may open; `None` without a limit.
+pub fn file_limit() -> Option<u64> {
+    None
+}
+
+/// Raises that limit as far as this user may.
+pub fn raise_file_limit() {}
+
+/// Leaves the caller's process group. On Windows, only the caller can choose that.
+pub fn leave_group() {}
+
+/// Waits for the first signal to end from now on. Returns true if it is Ctrl-C.
+///
+/// # Errors
+/// Errors of the operating system.
+pub fn end_signal() -> io::Result<impl Future<Output = bool>> {
+    let signals = Signals::open()?;
+    Ok(async move { signals.end().await.is_ctrl_c() })
+}
+
+/// Does the same, and keeps all other usual signals from ending the process.
+///
+/// # Errors
+/// Errors of the operating system.
+pub fn any_end_signal() -> io::Result<impl Future<Output = bool>> {
+    end_signal()
+}
+
+/// The standard input and output, as a connection.
+pub struct StandardStreams(());
+
+impl StandardStreams {
+    /// Prepares them for a runtime.
+    ///
+    /// # Errors
+    /// None. Other systems may refuse.
+    pub fn new() -> io::Result<StandardStreams> {
+        Ok(StandardStreams(()))
+    }
+
+    /// Returns the connection to the process that started this one, which names itself in `hello`.
+    ///
+    /// # Errors
+    /// None. Other systems cannot wait for a file.
+    pub fn connection(&self) -> io::Result<ClientConnection<Stdin, Stdout>> {
+        let (input, output) = (tokio::io::stdin(), tokio::io::stdout());
+        let process = ClientProcess { pid: None, is_client: false };
+        Ok(ClientConnection { input, output, process, other_than: None })
+    }
+}
+
+/// Returns the state of a process.
+pub fn state_of(pid: i32) -> ProcessState {
+    let Ok(pid @ 1..) = u32::try_from(pid) else { return ProcessState::Running };
+    // SAFETY: the handle is new.
+    let has_exited = match unsafe { owned(OpenProcess(PROCESS_SYNCHRONIZE, 0, pid)) } {
+        // SAFETY: the handle is open.
+        Ok(process) => {
+            (unsafe { WaitForSingleObject(process.as_raw_handle(), 0) }) == WAIT_OBJECT_0
+        }
+        Err(error) => error.raw_os_error() == Some(ERROR_INVALID_PARAMETER as i32),
+    };
+    if has_exited { ProcessState::Exited } else { ProcessState::Running }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::Command;
+
+    #[test]
+    fn this_process_runs_and_a_child_that_was_waited_for_has_exited() {
+        let mut child = Command::new("cmd").args(["/c", "exit"]).spawn().unwrap();
+        child.wait().unwrap();
+
+        assert_eq!(state_of(child.id().try_into().unwrap()), ProcessState::Exited);
+        assert_eq!(state_of(std::process::id().try_into().unwrap()), ProcessState::Running);
+    }
+}

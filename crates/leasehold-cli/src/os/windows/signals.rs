@@ -1,0 +1,172 @@
+//! The events of the console, as signals: Ctrl-C, Ctrl-Break, and the closing of its window.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Mutex, MutexGuard, Once, PoisonError};
+use std::thread;
+use tokio::sync::Notify;
+use windows_sys::Win32::System::Console::{
+    CTRL_BREAK_EVENT, CTRL_C_EVENT, CTRL_LOGOFF_EVENT, GenerateConsoleCtrlEvent,
+    SetConsoleCtrlHandler,
+};
+use windows_sys::core::BOOL;
+
+// The numbers of the nearest signals of Unix, so that exit codes are the same.
+const CLOSE: i32 = 1;
+/// The number of Ctrl-C.
+pub const INTERRUPT: i32 = 2;
+const BREAK: i32 = 3;
+
+/// Signals that are passed on to the command.
+pub const FORWARDED: [i32; 3] = [CLOSE, INTERRUPT, BREAK];
+
+/// Signals that would stop a process that writes to its terminal from the background.
+pub const BACKGROUND_OUTPUT: [i32; 0] = [];
+
+/// Signals after which a program must restore its terminal.
+pub const OF_SCREEN: [i32; 3] = FORWARDED;
+
+/// Signals that have arrived, and were not read yet.
+static PENDING: Mutex<VecDeque<i32>> = Mutex::new(VecDeque::new());
+static ARRIVED: Notify = Notify::const_new();
+
+/// A received signal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReceivedSignal {
+    /// Its number.
+    pub signal: i32,
+    /// True if all processes of the console got it.
+    pub from_terminal: bool,
+}
+
+impl ReceivedSignal {
+    /// True for Ctrl-C.
+    pub fn is_ctrl_c(self) -> bool {
+        self.signal == INTERRUPT
+    }
+
+    /// True for signals that end a program, or a wait.
+    pub fn ends(self) -> bool {
+        true
+    }
+
+    /// True for a signal that asks a job to stop.
+    pub fn suspends(self) -> bool {
+        false
+    }
+
+    /// True for a signal that continues a stopped job.
+    pub fn resumes(self) -> bool {
+        false
+    }
+}
+
+/// Keeps all events of the console from ending this process. Returns the signals that were blocked
+/// before: none, since no process inherits a handler.
+///
+/// # Errors
+/// None. Other systems may refuse.
+pub fn block(_signals: &[i32]) -> io::Result<Vec<i32>> {
+    static INSTALLED: Once = Once::new();
+    // SAFETY: the handler is a function, which lasts as long as the process.
+    INSTALLED.call_once(|| _ = unsafe { SetConsoleCtrlHandler(Some(write_down), 1) });
+    Ok(Vec::new())
+}
+
+/// Does the same, in a process that reads no signal.
+///
+/// # Errors
+/// None. Other systems may refuse.
+pub fn block_all() -> io::Result<()> {
+    block(&FORWARDED).map(drop)
+}
+
+/// Writes an event down. The system calls it on a new thread.
+extern "system" fn write_down(event: u32) -> BOOL {
+    let signal = match event {
+        CTRL_C_EVENT => INTERRUPT,
+        CTRL_BREAK_EVENT => BREAK,
+        // Only services get it, when any user logs off.
+        CTRL_LOGOFF_EVENT => return 1,
+        _ => CLOSE,
+    };
+    pending().push_back(signal);
+    ARRIVED.notify_one();
+    if signal != CLOSE {
+        return 1;
+    }
+    // The process would end when this returns. Until then it has some seconds to release its locks.
+    loop {
+        thread::park();
+    }
+}
+
+fn pending() -> MutexGuard<'static, VecDeque<i32>> {
+    PENDING.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The signals that reach this process, as events of a runtime.
+#[derive(Debug)]
+pub struct Signals(());
+
+impl Signals {
+    /// Begins to receive signals.
+    ///
+    /// # Errors
+    /// None. Other systems may refuse.
+    pub fn open() -> io::Result<Signals> {
+        block_all().map(Signals)
+    }
+
+    /// Waits for the next signal. May be dropped at any await.
+    pub async fn next(&self) -> ReceivedSignal {
+        loop {
+            if let Some(signal) = pending().pop_front() {
+                // A program can send Ctrl-Break to our process group alone.
+                return ReceivedSignal { signal, from_terminal: signal != BREAK };
+            }
+            ARRIVED.notified().await;
+        }
+    }
+
+    /// Waits for the next signal that ends a wait. May be dropped at any await.
+    pub async fn end(&self) -> ReceivedSignal {
+        self.next().await
+    }
+}
+
+/// Returns a function that blocks until the next of these signals.
+///
+/// # Errors
+/// Errors of the operating system.
+pub fn reader(_signals: &[i32]) -> io::Result<impl Fn() -> ReceivedSignal + Send + use<>> {
+    let (runtime, signals) = (crate::os::runtime()?, Signals::open()?);
+    Ok(move || runtime.block_on(signals.next()))
+}
+
+/// Lets Ctrl-C reach this process and its new children. A new process group ignores it.
+pub fn allow_ctrl_c() {
+    // SAFETY: without a handler, the call only sets a flag.
+    unsafe { SetConsoleCtrlHandler(None, 0) };
+}
+
+/// Sends Ctrl-Break to the process group that this process leads, as far as it shares its console.
+pub fn break_own_group() {
+    // SAFETY: the call takes numbers only.
+    unsafe { GenerateConsoleCtrlEvent(CTRL_BREAK_EVENT, std::process::id()) };
+}
+
+/// Stops this process as a job of a shell. Windows has no job control, so it returns at once.
+pub fn stop(_group: bool) {}
+
+/// Tells the caller that Ctrl-C has ended this process. On Windows it has seen the key itself.
+pub fn die_of_interrupt(_group: bool) {}
+
+/// Returns the name of a signal.
+pub fn name(number: i32) -> String {
+    match number {
+        INTERRUPT => "Ctrl-C".into(),
+        BREAK => "Ctrl-Break".into(),
+        _ => "the closing of the console".into(),
+    }
+}

@@ -1,0 +1,108 @@
+//! Datagrams between the processes of a Unix host, by sockets in a directory.
+
+use rustix::fs::{AtFlags, Mode, OFlags, open, unlinkat};
+use std::fs::{self, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixDatagram;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Longer than any message there is.
+const LONGEST: usize = 256;
+
+/// A directory of named sockets.
+// A socket's address has at most 107 bytes. On Linux the directory is reached by its descriptor, so
+// that the address is short however long the path is. Elsewhere a path that is too long is an
+// error.
+#[derive(Debug)]
+pub(crate) struct SocketFolder {
+    path: PathBuf,
+    directory: Arc<OwnedFd>,
+    out: UnixDatagram,
+}
+
+/// The name of a socket. Dropping it removes it.
+#[derive(Debug)]
+pub(crate) struct SocketName {
+    directory: Arc<OwnedFd>,
+    name: String,
+}
+
+/// The messages to one socket.
+#[derive(Debug)]
+pub(crate) struct Datagrams(UnixDatagram);
+
+impl SocketFolder {
+    /// Opens the directory.
+    pub(crate) fn open(path: &Path) -> io::Result<SocketFolder> {
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let directory = Arc::new(open(path, flags, Mode::empty())?);
+        let out = UnixDatagram::unbound()?;
+        out.set_nonblocking(true)?;
+        Ok(SocketFolder { path: path.into(), directory, out })
+    }
+
+    /// Sends a message, which may get lost.
+    pub(crate) fn send(&self, name: &str, message: &[u8]) {
+        let sent = self.out.send_to(message, self.address(name));
+        // No process has the socket open: its own was killed.
+        if sent.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
+            remove(&self.directory, name);
+        }
+    }
+
+    /// Opens a socket with this name.
+    pub(crate) fn bind(&self, name: &str) -> io::Result<(SocketName, Datagrams)> {
+        let address = self.address(name);
+        remove(&self.directory, name);
+        let socket = UnixDatagram::bind(&address)?;
+        socket.set_nonblocking(true)?;
+        // The mode of the directory decides which users can send. So a client that runs as root
+        // gets messages from the owner of the database. If this call fails, waiters poll once per
+        // heartbeat.
+        fs::set_permissions(&address, Permissions::from_mode(0o666)).ok();
+        let name = SocketName { directory: Arc::clone(&self.directory), name: name.into() };
+        Ok((name, Datagrams(socket)))
+    }
+
+    /// Removes a name that has outlived its socket, as after a kill.
+    pub(crate) fn remove_if_dead(&self, name: &str) {
+        let probe = UnixDatagram::unbound().and_then(|probe| probe.connect(self.address(name)));
+        if probe.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
+            remove(&self.directory, name);
+        }
+    }
+
+    fn address(&self, name: &str) -> PathBuf {
+        let by_descriptor =
+            || PathBuf::from(format!("/proc/self/fd/{}", self.directory.as_raw_fd()));
+        let directory = if cfg!(target_os = "linux") { by_descriptor() } else { self.path.clone() };
+        directory.join(name)
+    }
+}
+
+impl Drop for SocketName {
+    fn drop(&mut self) {
+        remove(&self.directory, &self.name);
+    }
+}
+
+impl Datagrams {
+    /// Passes each message to `handle`, until this future is dropped.
+    pub(crate) async fn receive(self, handle: impl Fn(&[u8])) {
+        let Ok(socket) = tokio::net::UnixDatagram::from_std(self.0) else { return };
+        let mut buffer = [0; LONGEST];
+        loop {
+            if let Ok(bytes) = socket.recv(&mut buffer).await {
+                handle(&buffer[..bytes]);
+            }
+        }
+    }
+}
+
+fn remove(directory: &OwnedFd, name: &str) {
+    // It is no error if the socket has gone already.
+    unlinkat(directory, name, AtFlags::empty()).ok();
+}

@@ -1,0 +1,174 @@
+//! The files of a lock database on Unix: their file system, their identity and their owner.
+
+use crate::world::disk::{FileFacts, FileSystem, FreeSpace};
+use rustix::fs::{Access, Gid, Mode, OFlags, Uid, access, fchown, open, statfs, statvfs};
+use rustix::process::geteuid;
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+/// True if no process can delete or rename a file that SQLite has open.
+pub(crate) const OPEN_FILES_KEEP_NAMES: bool = false;
+
+/// File systems on a disk whose locks and memory maps all processes of the host share, by the magic
+/// number of statfs(2).
+const LOCAL: [i64; 10] = [
+    0xEF53,      // ext2, ext3, ext4
+    0x5846_5342, // xfs
+    0x9123_683E, // btrfs
+    0x2FC1_2FC1, // zfs
+    0xF2F5_2010, // f2fs
+    0xCA45_1A4E, // bcachefs
+    0x3153_464A, // jfs
+    0x5265_4973, // reiserfs
+    0x3434,      // nilfs2
+    0xF15F,      // ecryptfs
+];
+
+/// Names of file systems that are refused, for the message.
+const OTHERS: [(i64, &str); 12] = [
+    (0x6969, "NFS"),
+    (0x517B, "SMB"),
+    (0xFF53_4D42, "CIFS"),
+    (0xFE53_4D42, "SMB2"),
+    (0x6573_5546, "FUSE"),
+    (0x0102_1997, "9P"),
+    (0x00C3_6400, "Ceph"),
+    (0x5346_414F, "AFS"),
+    (0x0116_1970, "GFS2"),
+    (0x7461_636F, "OCFS2"),
+    (0x786F_4256, "vboxsf"),
+    (0x4D44, "FAT"),
+];
+
+/// Tells the file system of a directory.
+#[cfg(target_os = "linux")]
+pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
+    // 32 bits: on some targets the field is signed and narrower.
+    #[allow(clippy::unnecessary_cast)]
+    Ok(of_magic((statfs(directory)?.f_type as i64) & 0xFFFF_FFFF))
+}
+
+/// Tells the file system of a directory. macOS says itself which ones are local.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
+    const MNT_LOCAL: u32 = 0x1000;
+    let is_local = statfs(directory)?.f_flags & MNT_LOCAL != 0;
+    Ok(if is_local { FileSystem::Local("a local volume".into()) } else { of_magic(0) })
+}
+
+fn of_magic(magic: i64) -> FileSystem {
+    match magic {
+        // tmpfs and ramfs
+        0x0102_1994 | 0x8584_58F6 => FileSystem::InMemory,
+        0x794C_7630 => FileSystem::Overlay,
+        _ if LOCAL.contains(&magic) => FileSystem::Local(format!("magic number 0x{magic:x}")),
+        _ => FileSystem::Unsafe(match OTHERS.iter().find(|(other, _)| *other == magic) {
+            Some((_, name)) => (*name).into(),
+            None => format!("of an unknown type (0x{magic:x})"),
+        }),
+    }
+}
+
+/// The path without links.
+pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
+    fs::canonicalize(path)
+}
+
+/// Inspects the file that a path leads to.
+pub(crate) fn facts(path: &Path) -> io::Result<FileFacts> {
+    let found = fs::metadata(path)?;
+    Ok(FileFacts { id: (found.dev(), found.ino()), bytes: found.len(), names: found.nlink() })
+}
+
+/// Tells the free space on the file system of a path.
+pub(crate) fn free_space(path: &Path) -> io::Result<FreeSpace> {
+    let found = statvfs(path)?;
+    Ok(FreeSpace {
+        bytes: found.f_bavail.saturating_mul(found.f_frsize),
+        // Some file systems have no fixed number of files, and report 0 of 0.
+        files: (found.f_files > 0).then_some(found.f_favail),
+        has_size: found.f_blocks > 0,
+    })
+}
+
+/// Fails unless this user may read and write a file, or create files in a directory.
+pub(crate) fn check_access(path: &Path) -> io::Result<()> {
+    let enter = if path.is_dir() { Access::EXEC_OK } else { Access::READ_OK };
+    Ok(access(path, Access::WRITE_OK | enter)?)
+}
+
+/// Creates a directory for this user alone.
+pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
+    DirBuilder::new().mode(0o700).create(path)?;
+    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    give_to_owner(open(path, flags, Mode::empty())?, path);
+    Ok(())
+}
+
+/// Creates a file for this user alone.
+pub(crate) fn create_file(path: &Path) -> io::Result<File> {
+    let made = File::options().create_new(true).write(true).mode(0o600).open(path)?;
+    give_to_owner(&made, path);
+    Ok(made)
+}
+
+/// Gives what root has made at `path` to the owner of its directory. `sudo -E` keeps the HOME of
+/// another user, who must be able to use the lock database too.
+fn give_to_owner(made: impl AsFd, path: &Path) {
+    let Some(Ok(owner)) = path.parent().map(fs::metadata) else { return };
+    if geteuid().is_root() && owner.uid() != 0 {
+        let (user, group) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
+        // Some containers do not permit this. Then the files are root's.
+        fchown(made, Some(user), Some(group)).ok();
+    }
+}
+
+/// Closes a directory to other users. Returns false if it belongs to one of them, or is none.
+pub(crate) fn make_private(directory: &Path) -> io::Result<bool> {
+    let (found, me) = (fs::symlink_metadata(directory)?, geteuid());
+    if !found.is_dir() || !(me.is_root() || found.uid() == me.as_raw()) {
+        return Ok(false);
+    }
+    if found.mode() & 0o077 != 0 {
+        fs::set_permissions(directory, Permissions::from_mode(0o700))?;
+    }
+    Ok(true)
+}
+
+/// The user and the group of this process, on systems with permission bits.
+#[cfg(feature = "diagnose")]
+pub(crate) fn user_and_group() -> Option<(u32, u32)> {
+    Some((geteuid().as_raw(), rustix::process::getegid().as_raw()))
+}
+
+/// The owner of a file or a link, on systems with permission bits.
+#[cfg(feature = "diagnose")]
+pub(crate) fn ownership(path: &Path) -> Option<crate::world::disk::Ownership> {
+    let found = fs::symlink_metadata(path).ok()?;
+    let (user, group, mode) = (found.uid(), found.gid(), found.mode());
+    Some(crate::world::disk::Ownership { user, group, mode })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_network_file_system_is_unsafe_and_has_a_name() {
+        for (magic, name) in [
+            (0x6969, "NFS"),
+            (0x517B, "SMB"),
+            (0xFF53_4D42, "CIFS"),
+            (0x6573_5546, "FUSE"),
+            (0x1234, "of an unknown type (0x1234)"),
+        ] {
+            assert_eq!(of_magic(magic), FileSystem::Unsafe(name.into()));
+        }
+        assert!(matches!(of_magic(0xEF53), FileSystem::Local(_)));
+        assert_eq!(of_magic(0x0102_1994), FileSystem::InMemory);
+        assert_eq!(of_magic(0x794C_7630), FileSystem::Overlay);
+    }
+}

@@ -1,0 +1,70 @@
+//! Where a user's files are on Unix. `variable` reads the environment.
+
+use std::ffi::OsString;
+use std::fs::Metadata;
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+/// True if a path may begin with a drive letter.
+pub(crate) const HAS_DRIVES: bool = false;
+
+/// The file that is always empty.
+pub(crate) const EMPTY_FILE: &str = "/dev/null";
+
+/// The variables that [`state`] reads, for messages.
+pub(crate) const STATE_VARIABLES: &str = "HOME, XDG_STATE_HOME";
+
+/// The home directory.
+pub(crate) fn home(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+    variable("HOME")
+}
+
+/// The directory for the settings of programs.
+pub(crate) fn settings(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+    Some(home(variable)? + "/.config")
+}
+
+/// The password file of libpq.
+pub(crate) fn pgpass(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+    Some(home(variable)? + "/.pgpass")
+}
+
+/// True if libpq would read a password file with this metadata.
+pub(crate) fn is_private(file: &Metadata) -> bool {
+    file.permissions().mode() & 0o077 == 0
+}
+
+/// The directory for the state of programs.
+pub(crate) fn state(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
+    // The XDG base directory specification: a path that is not absolute is to be ignored. A line
+    // end, which an `.env` file may leave, would make another lock.
+    let absolute = |name: &str| {
+        from_bytes(variable(name)?.into_vec().trim_ascii_end().to_vec())
+            .filter(|path| path.is_absolute())
+    };
+    absolute("XDG_STATE_HOME").or_else(|| Some(absolute("HOME")?.join(".local/state")))
+}
+
+/// The path with these bytes, if the system allows them.
+pub(crate) fn from_bytes(bytes: Vec<u8>) -> Option<PathBuf> {
+    Some(OsString::from_vec(bytes).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::path::Path;
+
+    #[test]
+    fn the_state_is_in_the_state_directory_or_else_below_the_home() {
+        let state = |own: Option<&str>, home: Option<&str>| {
+            state(|name| if name == "HOME" { home } else { own }.map(OsString::from))
+        };
+        assert_eq!(state(Some("/s"), Some("/h")).unwrap(), Path::new("/s"));
+        let in_home = Path::new("/h/.local/state");
+        assert_eq!(state(None, Some("/h")).unwrap(), in_home);
+        assert_eq!(state(Some("relative"), Some("/h\r\n")).unwrap(), in_home);
+        assert_eq!(state(Some(""), None), None);
+    }
+}

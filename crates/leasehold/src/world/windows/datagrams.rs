@@ -1,0 +1,108 @@
+//! Datagrams between the processes of a Windows host, by UDP on the loopback interface.
+//!
+//! Any user can send to such a port. So each socket has a file with its port and a secret, and takes
+//! only messages that begin with this secret.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::net::{Ipv4Addr, UdpSocket};
+use std::os::windows::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use windows_sys::Win32::Storage::FileSystem::FILE_FLAG_DELETE_ON_CLOSE;
+
+/// Longer than any message there is.
+const LONGEST: usize = 256;
+
+type SocketKey = [u8; 16];
+
+/// A directory of named sockets.
+#[derive(Debug)]
+pub(crate) struct SocketFolder {
+    path: PathBuf,
+    out: UdpSocket,
+}
+
+/// The name of a socket. The system removes it when this is dropped, or its process is killed.
+#[derive(Debug)]
+pub(crate) struct SocketName {
+    _file: File,
+}
+
+/// The messages to one socket.
+#[derive(Debug)]
+pub(crate) struct Datagrams {
+    socket: UdpSocket,
+    secret: SocketKey,
+}
+
+impl SocketFolder {
+    /// Opens the directory.
+    pub(crate) fn open(path: &Path) -> io::Result<SocketFolder> {
+        Ok(SocketFolder { path: path.into(), out: loopback()? })
+    }
+
+    /// Sends a message, which may get lost.
+    pub(crate) fn send(&self, name: &str, message: &[u8]) {
+        let Ok(content) = fs::read(self.path.join(name)) else { return };
+        let Some((port, secret)) = content.split_first_chunk() else { return };
+        let address = (Ipv4Addr::LOCALHOST, u16::from_be_bytes(*port));
+        self.out.send_to(&[secret, message].concat(), address).ok();
+    }
+
+    /// Opens a socket with this name.
+    pub(crate) fn bind(&self, name: &str) -> io::Result<(SocketName, Datagrams)> {
+        let (socket, mut secret, path) = (loopback()?, SocketKey::default(), self.path.join(name));
+        getrandom::fill(&mut secret).expect("the operating system has a random source");
+        let mut options = File::options();
+        options.write(true).create(true).truncate(true).custom_flags(FILE_FLAG_DELETE_ON_CLOSE);
+        let mut file = options.open(path)?;
+        file.write_all(&[&socket.local_addr()?.port().to_be_bytes()[..], &secret].concat())?;
+        Ok((SocketName { _file: file }, Datagrams { socket, secret }))
+    }
+
+    /// Removes a name that has outlived its socket. Only a power loss leaves one, and it does no harm.
+    pub(crate) fn remove_if_dead(&self, _name: &str) {}
+}
+
+impl Datagrams {
+    /// Passes each message to `handle`, until this future is dropped.
+    pub(crate) async fn receive(self, handle: impl Fn(&[u8])) {
+        let Ok(socket) = tokio::net::UdpSocket::from_std(self.socket) else { return };
+        let mut buffer = [0; LONGEST];
+        loop {
+            let Ok(bytes) = socket.recv(&mut buffer).await else { continue };
+            if let Some(message) = buffer[..bytes].strip_prefix(&self.secret) {
+                handle(message);
+            }
+        }
+    }
+}
+
+fn loopback() -> io::Result<UdpSocket> {
+    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+    socket.set_nonblocking(true)?;
+    Ok(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::sync::mpsc::unbounded_channel;
+
+    #[tokio::test]
+    async fn only_a_message_sent_by_name_arrives_and_the_name_ends_with_its_socket() {
+        let place = tempfile::tempdir().unwrap();
+        let folder = SocketFolder::open(place.path()).unwrap();
+        let (name, datagrams) = folder.bind("a").unwrap();
+        let (address, (sender, mut arrived)) =
+            (datagrams.socket.local_addr().unwrap(), unbounded_channel());
+        tokio::spawn(datagrams.receive(move |message| sender.send(message.to_vec()).unwrap()));
+
+        folder.out.send_to(b"a message without the secret", address).unwrap();
+        folder.send("a", b"by name");
+
+        assert_eq!(arrived.recv().await.unwrap(), b"by name");
+        drop(name);
+        assert!(!place.path().join("a").exists());
+    }
+}

@@ -1,0 +1,134 @@
+//! The files of a lock database on Windows. They inherit the access rights of their directory.
+
+use crate::world::disk::{FileFacts, FileSystem, FreeSpace};
+use std::fs::{self, File};
+use std::io;
+use std::os::windows::ffi::OsStrExt;
+use std::os::windows::fs::OpenOptionsExt;
+use std::os::windows::io::AsRawHandle;
+use std::path::{Component, Path, PathBuf, Prefix};
+use std::ptr::null_mut;
+use windows_sys::Win32::Storage::FileSystem::{
+    BY_HANDLE_FILE_INFORMATION, FILE_FLAG_BACKUP_SEMANTICS, GetDiskFreeSpaceExW, GetDriveTypeW,
+    GetFileInformationByHandle,
+};
+use windows_sys::Win32::System::WindowsProgramming::{DRIVE_RAMDISK, DRIVE_REMOTE};
+
+/// True if no process can delete or rename a file that SQLite has open.
+pub(crate) const OPEN_FILES_KEEP_NAMES: bool = true;
+
+/// Tells the file system of a directory.
+pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
+    let share = || FileSystem::Unsafe("a network share".into());
+    // A share is known by its name, also if its server does not answer.
+    if drive_of(directory).is_none() {
+        return Ok(share());
+    }
+    // A link may lead to a share.
+    let Some(drive) = drive_of(&canonical(directory)?) else { return Ok(share()) };
+    let root = wide(Path::new(&drive));
+    // SAFETY: the text ends with a zero.
+    Ok(match unsafe { GetDriveTypeW(root.as_ptr()) } {
+        DRIVE_REMOTE => share(),
+        DRIVE_RAMDISK => FileSystem::InMemory,
+        _ => FileSystem::Local(format!("drive {drive}")),
+    })
+}
+
+/// The root of the drive of an absolute path; `None` for `\\SERVER\SHARE`.
+fn drive_of(path: &Path) -> Option<String> {
+    let Component::Prefix(prefix) = path.components().next()? else { return None };
+    let is_share = matches!(prefix.kind(), Prefix::UNC(..) | Prefix::VerbatimUNC(..));
+    (!is_share).then(|| format!("{}\\", prefix.as_os_str().display()))
+}
+
+/// The path without links. It has the prefix `\\?\` only if it needs that.
+pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
+    // Other paths have 260 characters at most, and those of the files beside this one are longer.
+    const LONGEST: usize = 220;
+    let whole = fs::canonicalize(path)?;
+    let plain = whole.to_str().and_then(|text| text.strip_prefix(r"\\?\"));
+    let plain = plain.filter(|text| text.len() < LONGEST && Path::new(text).is_absolute());
+    Ok(plain.map_or_else(|| whole.clone(), PathBuf::from))
+}
+
+/// Inspects the file that a path leads to.
+pub(crate) fn facts(path: &Path) -> io::Result<FileFacts> {
+    // Without any access right, this handle is in no other process's way.
+    let file =
+        File::options().access_mode(0).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)?;
+    let mut found = BY_HANDLE_FILE_INFORMATION::default();
+    // SAFETY: the handle is open, and the call writes this structure.
+    if unsafe { GetFileInformationByHandle(file.as_raw_handle(), &mut found) } == 0 {
+        return Err(io::Error::last_os_error());
+    }
+    let joined = |high: u32, low: u32| u64::from(high) << 32 | u64::from(low);
+    Ok(FileFacts {
+        id: (found.dwVolumeSerialNumber.into(), joined(found.nFileIndexHigh, found.nFileIndexLow)),
+        bytes: joined(found.nFileSizeHigh, found.nFileSizeLow),
+        names: found.nNumberOfLinks.into(),
+    })
+}
+
+/// Tells the free space on the file system of a path.
+pub(crate) fn free_space(path: &Path) -> io::Result<FreeSpace> {
+    let directory = wide(path.parent().filter(|_| !path.is_dir()).unwrap_or(path));
+    let mut bytes = 0;
+    // SAFETY: the text ends with a zero, and the other results are optional.
+    if unsafe { GetDiskFreeSpaceExW(directory.as_ptr(), &mut bytes, null_mut(), null_mut()) } == 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(FreeSpace { bytes, files: None, has_size: true })
+}
+
+/// Fails unless this user may read and write a file, or create files in a directory.
+pub(crate) fn check_access(path: &Path) -> io::Result<()> {
+    let mut options = File::options();
+    options.read(true).write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path).map(drop)
+}
+
+/// Creates a directory.
+pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
+    fs::create_dir(path)
+}
+
+/// Creates a file.
+pub(crate) fn create_file(path: &Path) -> io::Result<File> {
+    File::create_new(path)
+}
+
+/// Returns true if this is a directory that this user may keep secrets in. Whoever can read it can
+/// also read the database beside it.
+pub(crate) fn make_private(directory: &Path) -> io::Result<bool> {
+    Ok(fs::symlink_metadata(directory)?.is_dir())
+}
+
+/// The user and the group of this process, on systems with permission bits.
+#[cfg(feature = "diagnose")]
+pub(crate) fn user_and_group() -> Option<(u32, u32)> {
+    None
+}
+
+/// The owner of a file or a link, on systems with permission bits.
+#[cfg(feature = "diagnose")]
+pub(crate) fn ownership(_: &Path) -> Option<crate::world::disk::Ownership> {
+    None
+}
+
+fn wide(path: &Path) -> Vec<u16> {
+    path.as_os_str().encode_wide().chain([0]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_share_is_told_from_a_local_drive() {
+        for share in [r"\\server\share\locks", "//server/share", r"\\?\UNC\server\share"] {
+            assert_eq!(drive_of(Path::new(share)), None, "{share}");
+        }
+        assert_eq!(drive_of(Path::new("C:/locks")).unwrap(), r"C:\");
+        assert!(matches!(file_system(&std::env::temp_dir()), Ok(FileSystem::Local(_))));
+    }
+}

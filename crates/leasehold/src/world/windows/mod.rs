@@ -1,0 +1,77 @@
+//! The code for Windows. `unix` has the same items.
+
+#[cfg(feature = "sqlite")]
+pub(crate) mod datagrams;
+#[cfg(feature = "sqlite")]
+pub(crate) mod files;
+#[allow(dead_code, reason = "each store uses a part")]
+pub(crate) mod places;
+
+use leasehold_core::Instant;
+use std::io;
+use std::sync::LazyLock;
+use windows_sys::Win32::System::Performance::{QueryPerformanceCounter, QueryPerformanceFrequency};
+use windows_sys::Win32::System::SystemInformation::{ComputerNameDnsHostname, GetComputerNameExW};
+
+/// Now, on a clock that counts suspend.
+// The performance counter is the same in all processes, and includes standby and hibernation:
+// https://learn.microsoft.com/windows/win32/sysinfo/acquiring-high-resolution-time-stamps
+pub(super) fn now() -> Instant {
+    static TICKS_PER_SECOND: LazyLock<i64> = LazyLock::new(|| {
+        let mut frequency = 0;
+        // SAFETY: the call writes one number. It cannot fail.
+        unsafe { QueryPerformanceFrequency(&mut frequency) };
+        frequency
+    });
+    let mut ticks = 0;
+    // SAFETY: as above.
+    unsafe { QueryPerformanceCounter(&mut ticks) };
+    let nanos = i128::from(ticks) * 1_000_000_000 / i128::from(*TICKS_PER_SECOND);
+    Instant::from_nanos(u64::try_from(nanos).unwrap_or(0))
+}
+
+/// Names the clock that all processes of this boot share.
+///
+/// # Errors
+/// If the system does not tell the time of its boot.
+#[cfg(feature = "sqlite")]
+pub(crate) fn boot() -> io::Result<String> {
+    use windows_sys::Wdk::System::SystemInformation::{
+        NtQuerySystemInformation, SystemTimeOfDayInformation,
+    };
+    let mut fields = [0_i64; 6];
+    let (buffer, size) = (fields.as_mut_ptr().cast(), size_of_val(&fields) as u32);
+    // SAFETY: the buffer has this size, which is that of SYSTEM_TIMEOFDAY_INFORMATION.
+    if unsafe { NtQuerySystemInformation(SystemTimeOfDayInformation, buffer, size, &mut 0) } < 0 {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
+    // Setting the wall clock moves the time of the boot, and its bias by as much.
+    let [boot_time, _, _, _, bias, _] = fields;
+    Ok(format!("windows/{}", boot_time.wrapping_sub(bias)))
+}
+
+/// Checks that this process can open the files of another runtime. Windows has no small limit.
+pub(super) fn check_files() -> io::Result<()> {
+    Ok(())
+}
+
+/// The name of this host.
+pub(crate) fn host_name() -> String {
+    let mut name = [0; 256];
+    let mut length = name.len() as u32;
+    // SAFETY: the buffer has this length.
+    if unsafe { GetComputerNameExW(ComputerNameDnsHostname, name.as_mut_ptr(), &mut length) } == 0 {
+        return String::new();
+    }
+    String::from_utf16_lossy(&name[..length as usize])
+}
+
+/// Stands for a connection to a Unix socket.
+#[cfg(feature = "redis")]
+pub(crate) type LocalStream = tokio::io::Empty;
+
+/// Refuses to connect to a Unix socket.
+#[cfg(feature = "redis")]
+pub(crate) async fn connect_local(_: &std::path::Path) -> io::Result<LocalStream> {
+    Err(io::Error::new(io::ErrorKind::Unsupported, "Unix sockets are not supported on Windows"))
+}

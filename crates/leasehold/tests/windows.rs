@@ -1,0 +1,104 @@
+//! The engine suites on Windows, where `integration` cannot start its servers.
+//!
+//! The tests `redis::` are ignored, since they need the server of `LEASEHOLD_TEST_REDIS_URL`.
+#![cfg(windows)]
+
+#[path = "integration/support/memory.rs"]
+mod memory_store;
+#[path = "integration/support/sqlite.rs"]
+mod sqlite_store;
+
+use leasehold::conformance::{Store, Suite};
+use leasehold::{Client, ErrorKind, for_each_suite};
+
+/// Makes a module for an engine, with one test per suite, each on a new store.
+macro_rules! put_to_every_suite {
+    ($engine:ident, $store:ident, $kind:meta, $($topic:ident: [$($suite:ident),* $(,)?])*) => {
+        mod $engine {
+            $(mod $topic {
+                $(#[test]
+                #[$kind]
+                fn $suite() {
+                    let suite: crate::Suite = |store| Box::pin(leasehold::conformance::$topic::$suite(store));
+                    crate::run(suite, &crate::$store::open());
+                })*
+            })*
+        }
+    };
+}
+
+for_each_suite!(put_to_every_suite! { memory, memory_store, cfg(windows), });
+for_each_suite!(put_to_every_suite! { sqlite, sqlite_store, cfg(windows), });
+#[cfg(feature = "redis")]
+for_each_suite!(
+    put_to_every_suite! { redis, redis_store, ignore = "the group `windows` runs it", }
+);
+
+#[tokio::main(flavor = "current_thread")]
+async fn run(suite: Suite, store: &dyn Store) {
+    suite(store).await;
+}
+
+#[cfg(feature = "redis")]
+mod redis_store {
+    use leasehold::conformance::{Pending, Store};
+    use leasehold::engine::{Context, Engine};
+    use leasehold::engines::redis::{RedisEngine, RedisOptions};
+    use leasehold::world::World;
+    use std::sync::Arc;
+
+    /// A store of its own: a fresh prefix on the shared server.
+    pub fn open() -> impl Store {
+        Fixture {
+            url: std::env::var("LEASEHOLD_TEST_REDIS_URL").expect("LEASEHOLD_TEST_REDIS_URL"),
+            prefix: format!("{:x}:", World::unique()),
+            world: World::with_thread("redis").unwrap(),
+        }
+    }
+
+    struct Fixture {
+        url: String,
+        prefix: String,
+        world: World,
+    }
+
+    impl Store for Fixture {
+        fn world(&self) -> &World {
+            &self.world
+        }
+
+        fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
+            let options = RedisOptions::new().prefix(&self.prefix);
+            Box::pin(async move {
+                RedisEngine::connect(&self.url, options, context).await.unwrap() as Arc<dyn Engine>
+            })
+        }
+    }
+}
+
+#[tokio::test]
+async fn all_spellings_of_a_path_with_spaces_and_other_alphabets_name_one_lock() {
+    let database = sqlite_store::open();
+    let directory = database.directory().join("Zoë 鎖");
+    std::fs::create_dir(&directory).unwrap();
+    let path = directory.join("a b.db").display().to_string();
+    let holder = Client::connect(&format!("sqlite:{path}")).await.unwrap();
+    let _guard = holder.mutex("a").unwrap().acquire().await.unwrap();
+
+    let with_slashes = path.replace('\\', "/");
+    for spelling in [format!("///{with_slashes}"), with_slashes.replace(' ', "%20")] {
+        let url = format!("sqlite:{spelling}");
+        let rival = Client::connect(&url).await.unwrap().mutex("a").unwrap();
+        assert!(rival.try_acquire().await.unwrap().is_none(), "{url}");
+        let reader = Client::builder().read_only(true).connect(&url).await.unwrap();
+        assert_eq!(reader.list().await.unwrap().len(), 1, "{url}");
+    }
+}
+
+#[tokio::test]
+async fn a_lock_file_on_a_network_share_is_refused() {
+    let error = Client::connect(r"sqlite:\\localhost\no-such-share\locks.db").await.unwrap_err();
+
+    assert_eq!(error.kind(), ErrorKind::Config);
+    assert!(error.to_string().contains("network share"), "{error}");
+}
