@@ -7,6 +7,9 @@ import { clock, count, find, timeTicks, update, zone } from "./show.js";
 /** The time that one sample covers. */
 const STEP = 5000;
 
+/** A large store is polled less often than each step, so only a longer pause is a gap. */
+const GAP = 60_000;
+
 /** The chart grows with its data from the first span to the second. */
 const [SHORTEST, LONGEST] = [30_000, 3_600_000];
 
@@ -47,7 +50,7 @@ function stretches(samples) {
   /** @type {Sample[][]} */
   const all = [];
   samples.forEach((sample, at) => {
-    if (sample.at - (samples[at - 1]?.at ?? 0) > STEP) all.push([]);
+    if (sample.at - (samples[at - 1]?.at ?? 0) > GAP) all.push([]);
     all.at(-1)?.push(sample);
   });
   return all;
@@ -82,7 +85,7 @@ export function drawChart(all, outages, now) {
   for (const series of /** @type {const} */ (["held", "waiting"])) {
     for (const stretch of stretches(samples)) {
       const start = x(stretch[0]?.at ?? from);
-      const steps = stretch.map((sample, at) => `${at ? "V" : `M${start} `}${y(sample[series])}H${x(sample.at + STEP)}`).join("");
+      const steps = stretch.map((sample, at) => `${at ? "V" : `M${start} `}${y(sample[series])}H${x(stretch[at + 1]?.at ?? sample.at + STEP)}`).join("");
       if (series === "held") svg.append(shape("path", { class: "area held", d: `${steps}V${bottom}H${start}Z` }));
       svg.append(shape("path", { class: `curve ${series}`, d: steps }));
     }
