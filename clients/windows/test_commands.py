@@ -110,7 +110,6 @@ def test_serve_has_the_dashboard_and_the_metrics(windows: Windows) -> None:
     eventually(lambda: b"nightly-backup" in get("/metrics"))
 
 
-@pytest.mark.skipif(not IS_NATIVE, reason="Wine 8 ignores FILE_FLAG_FIRST_PIPE_INSTANCE")
 def test_a_second_agent_cannot_take_a_named_pipe(windows: Windows) -> None:
     pipe = windows.shared_agent()
     hello = f"""if True:

@@ -13,11 +13,12 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from machine import IS_NATIVE, LIMIT, PROGRAMS, Windows, Word
+from machine import IS_NATIVE, PROGRAMS, Windows, Word, eventually
 
 TRIALS = range(20)
 
-TTL = "4s"
+TTL = "10s"
+"""On a busy machine, Wine takes seconds to start a command, and `run` refuses a late start."""
 
 LOST = 70
 
@@ -27,11 +28,18 @@ class Tree:
 
     def __init__(self, windows: Windows, *arguments: Word) -> None:
         with socket.create_server(("127.0.0.1", 0)) as server:
-            server.settimeout(LIMIT)
             command = (windows.python, "-IS", PROGRAMS / "tree.py", str(server.getsockname()[1]))
             self.run = windows.start(windows.program, *arguments, "--", *command)
-            self._processes = [windows.stack.enter_context(server.accept()[0]) for _ in range(2)]
+            self._processes = [windows.stack.enter_context(self._accept(server)) for _ in range(2)]
         assert self.alive() == 2
+
+    def _accept(self, server: socket.socket) -> socket.socket:
+        def is_connecting() -> bool:
+            assert self.run.process.poll() is None, self.run.finish()
+            return bool(select.select([server], [], [], 0)[0])
+
+        eventually(is_connecting)
+        return server.accept()[0]
 
     def alive(self) -> int:
         """Return how many of its processes run."""
@@ -74,7 +82,7 @@ def test_the_tree_is_gone_before_a_frozen_redis_passes_the_lock_on(
 ) -> None:
     name, rival = f"frozen-{trial}", windows.agent(redis)
     tree = Tree(windows, "run", name, "--ttl", TTL, "--url", gate.url)
-    time.sleep(trial / 15)  # each phase of the renewals
+    time.sleep(trial / 6)  # each phase of the renewals
 
     gate.is_frozen = True
     grant = rival.ask("acquire", name=name)
@@ -146,7 +154,7 @@ def test_the_tree_is_gone_before_the_lock_of_a_suspended_run_passes_on(
 def test_a_healthy_run_outlasts_its_ttl_and_a_revoked_one_ends(windows: Windows) -> None:
     rival = windows.agent()
     tree = Tree(windows, "run", "a", "--ttl", TTL)
-    assert rival.ask("acquire", name="a", wait_ms=10_000)["busy"]
+    assert rival.ask("acquire", name="a", wait_ms=15_000)["busy"]
     assert tree.alive() == 2
 
     windows.leasehold("release", "a", "--force").output()
