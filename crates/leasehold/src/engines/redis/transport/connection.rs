@@ -733,6 +733,7 @@ mod tests {
 
     /// Returns the last result of reading on the server's side, which shows how the client closed
     /// its socket.
+    #[cfg(unix)]
     async fn end_of(close: fn(&Connection)) -> io::Result<usize> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
