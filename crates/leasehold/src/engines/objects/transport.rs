@@ -190,7 +190,7 @@ mod tests {
             (400, "<Code>ExpiredToken</Code>", ErrorKind::Unavailable, "renew them"),
             (301, "", ErrorKind::Config, "?region="),
             (403, "<Code>SignatureDoesNotMatch</Code>", ErrorKind::Permission, "secret"),
-            (403, "<Code>AccessDenied</Code>", ErrorKind::Permission, "rights"),
+            (403, "<Code>AccessDenied</Code>", ErrorKind::Permission, "permission"),
             (501, "", ErrorKind::Unsupported, "conditional"),
             (503, "<Code>SlowDown</Code>", ErrorKind::Unavailable, "too many"),
             (500, "", ErrorKind::Unavailable, "500"),
