@@ -30,7 +30,7 @@ pub struct TestOptions {
     /// Lists the groups, and runs no tests.
     #[arg(long)]
     list: bool,
-    /// Runs at most so many groups at once [default: three per core, while processors are idle].
+    /// Runs at most so many groups at once [default: two per core, while processors are idle].
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
     /// Repeats each decisive test (`faults`, `rivals`) 100 times instead of 20, lets processes
