@@ -118,6 +118,11 @@ impl Store {
         Store { url: url.into(), fallback: None, url_file: None }
     }
 
+    /// Returns the store with another URL.
+    pub fn moved_to(self, url: &str) -> Store {
+        Store { url: url.into(), ..self }
+    }
+
     /// Returns the store without its fallback.
     pub fn without_fallback(self) -> Store {
         Store { fallback: None, ..self }

@@ -48,12 +48,12 @@ impl StoreClients {
                 let why = "the agent runs in another directory: write the whole path after sqlite:";
                 return Err(Error::config(why));
             }
-            // The processes of one agent share its memory.
-            let url = if url == "memory:" { "memory:agent".into() } else { url };
             (store.url, store.url_file) = (Some(url), None);
         }
         store.fallback = hello.fallback.clone().or(store.fallback);
         let store = Store::choose_any(&store).map_err(|fault| Error::config(fault.message))?;
+        // The processes of one agent share its memory, also if the URL is the agent's own.
+        let store = if store.url() == "memory:" { store.moved_to("memory:agent") } else { store };
         let store = if hello.no_fallback { store.without_fallback() } else { store };
         // The agent does not see the processes of some containers. Their own number is better than
         // none.
@@ -141,6 +141,15 @@ mod tests {
         assert_eq!((own.store.url(), own.pid), ("redis://h:1", Some(3)));
         let other = clients.key(&hello(Some("redis://h:2")), None).unwrap();
         assert_eq!((other.store.url(), other.pid), ("redis://h:2", Some(7)));
+    }
+
+    #[test]
+    fn all_processes_share_one_store_in_memory() {
+        let clients = clients("memory:");
+
+        for url in [None, Some("memory:")] {
+            assert_eq!(clients.key(&hello(url), None).unwrap().store.url(), "memory:agent");
+        }
     }
 
     #[test]
