@@ -75,7 +75,7 @@ jobs:
         with:
           python-version: "3.12"
       - name: Run the unit tests
-        run: cargo test --locked --lib --bins
+        run: cargo test --locked -p leasehold-core -p leasehold -p leasehold-cli --lib --bins --test windows
       - run: cargo build --locked --package leasehold-cli
       - name: Test `run` for its exit code, mutual exclusion, and the end of its command
         run: |

@@ -12,6 +12,10 @@ pub const WINDOWS: &str = "x86_64-pc-windows-gnu";
 /// Selects the shipped program.
 pub const PROGRAM: [&str; 3] = ["--package", "leasehold-cli", "--all-features"];
 
+/// Selects the crates whose tests compile for Windows. The other tests start servers, and need Unix.
+pub const PORTABLE: [&str; 4] =
+    ["-pleasehold-core", "-pleasehold", "-pleasehold-cli", "--all-features"];
+
 const TOOLS: &str = "cargo-zigbuild==0.24.1\nziglang==0.17.1\n";
 
 /// Where a toolchain keeps the source of the standard library.
@@ -25,13 +29,13 @@ pub fn check_for_macos(root: &Path) -> io::Result<bool> {
     Ok(cargo(root, "check", "aarch64-apple-darwin")?.args(PROGRAM).status()?.success())
 }
 
-/// Runs clippy for Windows on the published crates.
+/// Runs clippy for Windows on the library, the program and their tests.
 ///
 /// # Errors
 /// Errors of the tools.
 pub fn lint_for_windows(root: &Path) -> io::Result<bool> {
     let mut clippy = cargo(root, "clippy", WINDOWS)?;
-    Ok(clippy.args(["--all-features", "--", "-D", "warnings"]).status()?.success())
+    Ok(clippy.args(PORTABLE).args(["--all-targets", "--", "-D", "warnings"]).status()?.success())
 }
 
 /// Returns the cargo command `verb` for `target`, which may end in a version of glibc.

@@ -41,7 +41,7 @@ enum Chore {
     Python,
     /// Checks the types of the JavaScript on the page of `leasehold serve`.
     Page,
-    /// Type-checks and lints the published crates for Windows.
+    /// Type-checks and lints the library and the program for Windows.
     Windows,
     /// Builds the Python package with the program inside, for any Linux of this processor.
     Wheel,

@@ -10,14 +10,14 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
-/// The arguments of `cargo test` for the tests that run on Windows.
-const RUST_TESTS: [&str; 3] = ["--all-features", "--no-fail-fast", "--lib"];
+/// The unit tests and the engine suites. Those on Redis are ignored unless there is a server.
+const RUST_TESTS: &str = "--no-fail-fast --lib --bins --test windows -- --include-ignored";
 
 impl GroupRun<'_> {
     pub(super) fn run_windows(&mut self) -> io::Result<()> {
         let root = self.setup.root;
         packages::install_missing(&packages::WINE)?;
-        succeed(cross::cargo(root, "zigbuild", cross::WINDOWS)?.args(cross::PROGRAM))?;
+        succeed(cross::cargo(root, "zigbuild", cross::WINDOWS)?.args(cross::PORTABLE))?;
         let built = tree::target(root).join(cross::WINDOWS).join("debug");
         build_shim(root, &built)?;
         self.run_rust_under_wine(&built)?;
@@ -31,7 +31,8 @@ impl GroupRun<'_> {
         let (root, redis) = (self.setup.root, RedisServer::start());
         let wine = [("WINEPREFIX", self.place.join("wine")), ("WINEPATH", shim.to_path_buf())];
         let mut cargo = cross::cargo(root, "test", cross::WINDOWS)?;
-        cargo.args(RUST_TESTS).envs(wine.clone()).env("WINEDEBUG", "-all");
+        cargo.args(cross::PORTABLE).args(RUST_TESTS.split(' '));
+        cargo.envs(wine).env("WINEDEBUG", "-all");
         cargo.env("CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER", "wine");
         cargo.env("LEASEHOLD_TEST_REDIS_URL", redis.url());
         // Wine's server outlives its last program by some seconds.

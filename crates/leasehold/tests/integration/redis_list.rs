@@ -20,7 +20,8 @@ async fn a_list_of_many_locks_is_kept_alive_without_writing_it_again_and_mended_
 {
     let server = RedisServer::start();
     let client = leasehold::Client::connect(&server.url()).await.unwrap();
-    let lock = |n: usize| client.mutex(format!("held:{n:04}")).unwrap().ttl(Duration::from_secs(12));
+    let lock =
+        |n: usize| client.mutex(format!("held:{n:04}")).unwrap().ttl(Duration::from_secs(12));
     let mut held = Vec::new();
     for n in 0..1_200 {
         held.push(lock(n).acquire().await.unwrap());
