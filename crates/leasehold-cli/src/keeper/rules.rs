@@ -14,7 +14,7 @@ pub struct EndingTimes {
 }
 
 impl EndingTimes {
-    /// The grace period unless the user chooses another. The ttl limits it.
+    /// The grace period unless the user chooses another. The TTL limits it.
     pub const DEFAULT_GRACE: Duration = Duration::from_secs(5);
 
     /// Returns the spans for a lease of `ttl` with this grace, which is limited to
@@ -98,7 +98,7 @@ impl TreeRules {
         self.time_limit = limit;
     }
 
-    /// Returns true once the tree was terminated because of its time limit.
+    /// Returns true once the tree was terminated because of its timeout.
     pub fn is_timed_out(&self) -> bool {
         self.is_timed_out
     }
@@ -273,7 +273,7 @@ mod tests {
         Instant::from_nanos(1_000_000_000_000) + Duration::from_millis(ms)
     }
 
-    /// ttl 30 s: reserve 3 s, grace 5 s, deadline at 30 s; so TERM at 22 s, KILL at 27 s.
+    /// TTL 30 s: reserve 3 s, grace 5 s, deadline at 30 s; so TERM at 22 s, KILL at 27 s.
     fn rules() -> TreeRules {
         TreeRules::new(EndingTimes::of(TTL, EndingTimes::DEFAULT_GRACE), true, at(30_000))
     }

@@ -78,17 +78,17 @@ impl Listener for LimitedListener {
 pub struct Peer {
     /// Its address.
     pub address: SocketAddr,
-    /// True if the connection has no time limit.
+    /// True if the connection has no timeout.
     is_endless: Arc<AtomicBool>,
 }
 
 impl Peer {
-    /// A client whose connection has a time limit.
+    /// A client whose connection has a timeout.
     pub fn new(address: SocketAddr) -> Peer {
         Peer { address, is_endless: Arc::default() }
     }
 
-    /// Ends the time limit of the connection, for an answer that goes on and on.
+    /// Ends the timeout of the connection, for an answer that goes on and on.
     pub fn lift_limit(&self) {
         self.is_endless.store(true, Ordering::Relaxed);
     }
@@ -100,7 +100,7 @@ impl Connected<IncomingStream<'_, LimitedListener>> for Peer {
     }
 }
 
-/// A connection that ends after a time limit, even if its client does not close it.
+/// A connection that ends after a timeout, even if its client does not close it.
 pub struct LimitedConnection {
     stream: TcpStream,
     end: Pin<Box<Sleep>>,

@@ -17,7 +17,7 @@ pub fn stream(file: &Path) -> Option<io::Result<File>> {
     is_device.then(|| File::options().write(true).open(file))
 }
 
-/// Creates a file that does not exist. It inherits the access rights of its directory.
+/// Creates a file that does not exist. It inherits the access permissions of its directory.
 ///
 /// # Errors
 /// Errors of the operating system.

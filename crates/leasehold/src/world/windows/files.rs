@@ -1,4 +1,4 @@
-//! The files of a lock database on Windows. They inherit the access rights of their directory.
+//! The files of a lock database on Windows. They inherit the access permissions of their directory.
 
 use crate::world::disk::{FileFacts, FileSystem, FreeSpace};
 use std::fs::{self, File};
