@@ -42,7 +42,7 @@ pub enum EndCause {
     Outage,
     /// The store lost its data.
     DataLoss,
-    /// Its holder crashed or hung.
+    /// Its holder exited without releasing, or hung.
     Crashed,
     /// Its holder reported the loss.
     Reported,
@@ -239,5 +239,20 @@ mod tests {
         assert_eq!(after(Notice::Revoked), [ClaimEnd::Revoked.into()]);
         assert_eq!(after(Notice::Abandoned), [ClaimEnd::Lost.by(EndCause::Crashed)]);
         assert_eq!(after(Notice::Inside), [ClaimEnd::Released.into()]);
+    }
+
+    #[test]
+    fn a_restart_is_a_data_loss_only_if_the_token_counter_is_gone() {
+        let of =
+            |generation: &str, look| Some(Snapshot { generation: Some(generation.into()), ..look });
+        let first = || of("1run_id:a", look(0, [1], 9));
+        let after = |generation| endings([first(), of(generation, look(1, [], 0))]);
+        let lost = [ClaimEnd::Lost.by(EndCause::DataLoss)];
+
+        assert_eq!(after("1run_id:b"), [ClaimEnd::Unknown.by(EndCause::DataLoss)]);
+        assert_eq!(after("0run_id:b"), lost);
+        assert_eq!(after("1run_id:acmdstat_flushall:calls=1"), lost);
+        let long_outage = endings([first(), None, of("1run_id:b", look(37, [], 0))]);
+        assert_eq!(long_outage, [ClaimEnd::Lost.by(EndCause::Outage)]);
     }
 }

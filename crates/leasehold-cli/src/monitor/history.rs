@@ -300,8 +300,12 @@ impl History {
         if snapshot.all.iter().any(has_survivor) {
             return None;
         }
-        if generations.is_some() {
-            return Some(ClaimEnd::Lost);
+        if let Some((before, now)) = generations {
+            return Some(if is_data_loss(before, now) {
+                ClaimEnd::Lost
+            } else {
+                ClaimEnd::Unknown
+            });
         }
         let holds = self.traces.values().flat_map(|lock| &lock.holds);
         let lasting =
@@ -519,6 +523,14 @@ impl SeenClaim {
     ) -> EndedClaim {
         EndedClaim { resource: resource.clone(), role, claim: self, at, ending }
     }
+}
+
+/// Returns true if a new generation proves a data loss. After a restart or a failover of Redis, only
+/// a missing token counter does. A generation starts with 1 if that exists, and names the `run_id`.
+fn is_data_loss(before: &str, now: &str) -> bool {
+    let [old_run, new_run] =
+        [before, now].map(|it| it.split_once("run_id:")?.1.split("cmdstat_").next());
+    old_run == new_run || (before.starts_with('1') && now.starts_with('0'))
 }
 
 fn is_near(one: Option<Duration>, other: Option<Duration>) -> bool {

@@ -1,7 +1,10 @@
 //! Tells `top` and the dashboard why holds have ended.
 
+use crate::os::now;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
-use leasehold::{Client, Notice};
+use leasehold::{ClaimId, Client, Guard, Instant, LostWhy, Notice};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -11,6 +14,57 @@ pub const MOST_NOTICES: usize = 32;
 /// How long posting may delay the exit of this process.
 const LIMIT: Duration = Duration::from_secs(2);
 
+/// In this time, a process posts at most [`MOST_NOTICES`] in the background.
+const PERIOD: Duration = Duration::from_secs(5);
+
+/// A rate limit for notices: a flush makes an agent lose thousands of locks at once.
+struct NoticeBudget {
+    left: usize,
+    refills_at: Instant,
+}
+
+impl NoticeBudget {
+    const fn new() -> NoticeBudget {
+        NoticeBudget { left: 0, refills_at: Instant::from_nanos(0) }
+    }
+
+    /// Returns how many of the `wanted` notices may be posted.
+    fn take(&mut self, now: Instant, wanted: usize) -> usize {
+        if now >= self.refills_at {
+            (self.left, self.refills_at) = (MOST_NOTICES, now + PERIOD);
+        }
+        let taken = wanted.min(self.left);
+        self.left -= taken;
+        taken
+    }
+}
+
+/// Posts the notices in a local task, and drops those that exceed the rate limit.
+pub fn post_in_background(client: Client, mut notices: Vec<Notice>) {
+    static BUDGET: Mutex<NoticeBudget> = Mutex::new(NoticeBudget::new());
+    let allowed = BUDGET.lock().unwrap_or_else(PoisonError::into_inner).take(now(), notices.len());
+    notices.truncate(allowed);
+    if !notices.is_empty() {
+        tokio::task::spawn_local(async move { post(&client, notices).await });
+    }
+}
+
+/// Returns the notices for locks that were acquired together, after their holder has lost them.
+pub fn of_loss<'g>(guards: impl IntoIterator<Item = &'g Guard>) -> Vec<Notice> {
+    let states = guards.into_iter().map(|guard| (guard.claim(), guard.lost().now_or_never()));
+    lost_among(&states.collect::<Vec<_>>())
+}
+
+/// If the store or an operator took some of the locks, the others are released as usual. Otherwise
+/// the time of all is up. An operator's command posts its own notice.
+fn lost_among(states: &[(ClaimId, Option<LostWhy>)]) -> Vec<Notice> {
+    let were_taken =
+        states.iter().any(|(_, why)| matches!(why, Some(LostWhy::Store | LostWhy::Revoked)));
+    let lost =
+        states.iter().filter(|(_, why)| why.map_or(!were_taken, |it| it != LostWhy::Revoked));
+    lost.map(|(claim, _)| Notice::Lost(*claim)).collect()
+}
+
 /// Posts the notices. Errors are ignored, since no lock depends on a notice.
 pub async fn post(client: &Client, notices: Vec<Notice>) {
     let posts = notices.into_iter().take(MOST_NOTICES).map(async |notice| {
@@ -19,4 +73,28 @@ pub async fn post(client: &Client, notices: Vec<Notice>) {
         }
     });
     let _ = timeout(LIMIT, join_all(posts)).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ten_thousand_losses_post_a_few_notices_and_later_ones_are_posted_again() {
+        let (mut budget, start) = (NoticeBudget::new(), Instant::from_nanos(1));
+
+        assert_eq!((0..10_000).map(|_| budget.take(start, 1)).sum::<usize>(), MOST_NOTICES);
+        assert_eq!(budget.take(start + PERIOD, 2), 2);
+    }
+
+    #[test]
+    fn of_several_locks_only_the_lost_ones_get_a_notice() {
+        let [one, two] = [1, 2].map(|serial| ClaimId::new(1, serial));
+        let after = |why| lost_among(&[(one, why), (two, None)]);
+
+        assert_eq!(after(None), [one, two].map(Notice::Lost));
+        assert_eq!(after(Some(LostWhy::Ended)), [one, two].map(Notice::Lost));
+        assert_eq!(after(Some(LostWhy::Store)), [Notice::Lost(one)]);
+        assert_eq!(after(Some(LostWhy::Revoked)), []);
+    }
 }

@@ -189,8 +189,9 @@ impl AgentHold {
 
 /// Gives up the holds of a client that did not release them, and tells monitors so.
 pub async fn abandon_all(holds: Vec<AgentHold>, client: Client) {
-    let held =
-        holds.iter().flat_map(AgentHold::guards).filter(|guard| !guard.remaining().is_zero());
+    // A hold that has reached its `max_hold_ms` was reported as lost.
+    let in_time = holds.iter().filter(|hold| now() < hold.ends);
+    let held = in_time.flat_map(AgentHold::guards).filter(|guard| !guard.remaining().is_zero());
     let abandoned = held.map(|guard| Notice::Abandoned(guard.claim())).collect();
     // All at once: a lock that the store cannot release now would delay the others.
     join_all(holds.into_iter().map(|hold| hold.abandon(&client))).await;

@@ -63,7 +63,12 @@ impl Deadlocks {
         self.outer_runs.clear();
         for (notice, poster) in &snapshot.notices {
             if let (Notice::Inside(outer), Some(inner)) = (notice, poster.claim) {
-                self.outer_runs.entry(inner.client()).or_default().push(outer.client());
+                if inner.client() == outer.client() {
+                    // Its agent has seen it acquire other locks while it waits.
+                    self.concurrent.insert(inner.client(), now);
+                } else {
+                    self.outer_runs.entry(inner.client()).or_default().push(outer.client());
+                }
             }
         }
         // A client with one thread neither waits twice, nor gets a lock while it waits.
@@ -250,5 +255,11 @@ mod tests {
         };
 
         assert_eq!((wanting(1), wanting(2)), (vec![], vec!["ab".to_owned()]));
+    }
+
+    #[test]
+    fn a_client_that_its_agent_reports_as_concurrent_is_given_minutes() {
+        assert_eq!(cycles(crosswise(400, 60), &[(1, 1)]), [""; 0]);
+        assert_eq!(cycles(crosswise(400, 300), &[(1, 1)]), ["ab"]);
     }
 }

@@ -4,7 +4,7 @@ use super::bars::ClaimBar;
 use super::past::Past;
 use super::records::{Kept, Records};
 use super::samples::Samples;
-use super::troubles::{Trouble, Troubles};
+use super::troubles::{Trouble, TroubleKind, Troubles};
 use crate::output::fault::Fault;
 use crate::output::file::write_file;
 use crate::output::stderr::print_message;
@@ -13,6 +13,7 @@ use std::collections::{HashMap, VecDeque};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// Only this user may read which process held which lock.
 const PRIVATE: u32 = 0o600;
@@ -24,6 +25,7 @@ struct StoredHistory<'r> {
     troubles: Vec<&'r Trouble>,
     other_troubles: Vec<&'r Trouble>,
     samples: &'r Samples,
+    open_holds: Vec<(String, ClaimBar)>,
 }
 
 #[derive(Deserialize)]
@@ -34,6 +36,8 @@ struct ReadHistory {
     other_troubles: Vec<Trouble>,
     #[serde(default)]
     samples: Samples,
+    #[serde(default)]
+    open_holds: Vec<(String, ClaimBar)>,
 }
 
 /// A file with the past of all locks.
@@ -64,8 +68,13 @@ impl HistoryFile {
         let mut read: ReadHistory = serde_json::from_slice(&text)
             .map_err(|error| wrong(format!("not a history of this program ({error})")))?;
         read.troubles.append(&mut read.other_troubles);
+        let outage = read.troubles.iter().find(|it| it.kind == TroubleKind::StoreDown && it.is_now);
+        let outage = outage.map(|it| [it.from, it.to].map(Duration::from_millis));
         let (past, troubles) = (Past::kept(read.locks), Troubles::kept(read.troubles));
-        Ok((file, Kept { past, troubles, samples: read.samples }))
+        Ok((
+            file,
+            Kept { past, troubles, samples: read.samples, open_holds: read.open_holds, outage },
+        ))
     }
 
     /// Returns the text that the file is to have.
@@ -73,7 +82,8 @@ impl HistoryFile {
         let (troubles, other_troubles) =
             records.troubles.sorted().into_iter().partition(|one| one.kind.is_in_first_format());
         let (locks, samples) = (records.past.all(), &records.samples);
-        let stored = StoredHistory { locks, troubles, other_troubles, samples };
+        let open_holds = records.open_holds();
+        let stored = StoredHistory { locks, troubles, other_troubles, samples, open_holds };
         serde_json::to_vec(&stored).expect("texts and numbers always serialise")
     }
 

@@ -46,15 +46,20 @@ impl Past {
     /// Adds claims that have ended.
     pub fn add(&mut self, ended: &[EndedClaim]) {
         for one in ended {
-            let share = self.share();
-            let bars = self.locks.entry(one.resource.to_string()).or_default();
-            bars.push_back(ClaimBar::of_ended(one));
-            shorten(bars, share);
+            self.push(one.resource.to_string(), ClaimBar::of_ended(one));
         }
         // A service may use each name once, so names come and go.
         if self.locks.len() > MOST_LOCKS + MOST_LOCKS / 4 {
             self.forget_oldest_locks();
         }
+    }
+
+    /// Adds the newest bar of a lock.
+    pub fn push(&mut self, name: String, bar: ClaimBar) {
+        let share = self.share();
+        let bars = self.locks.entry(name).or_default();
+        bars.push_back(bar);
+        shorten(bars, share);
     }
 
     /// Corrects the ending of holds that did not count as losses. Of each claim, `ending` gets only

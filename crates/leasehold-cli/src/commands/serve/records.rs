@@ -4,7 +4,7 @@ use super::bars::ClaimBar;
 use super::deadlocks::{Deadlocks, WaitsFor};
 use super::past::Past;
 use super::samples::Samples;
-use super::troubles::{Sighting, TroubleKind, Troubles};
+use super::troubles::{GAP, Sighting, TroubleKind, Troubles};
 use crate::monitor::{
     ClaimEnd, ClaimRole, EndCause, EndedClaim, Ending, History, LockHistory, SeenClaim, Snapshot,
     SnapshotTime,
@@ -43,6 +43,10 @@ pub struct Kept {
     pub troubles: Troubles,
     /// The totals of the last hour.
     pub samples: Samples,
+    /// The holds that had not ended, each with its lock. Their bars end when they were last seen.
+    pub open_holds: Vec<(String, ClaimBar)>,
+    /// The start and the last sighting of an outage that had not ended.
+    pub outage: Option<[Duration; 2]>,
 }
 
 /// The locks of a store: as the last inspection showed them, and their past.
@@ -67,6 +71,10 @@ pub struct Records {
     detector: Deadlocks,
     /// The notices of the last inspection.
     notices: HashSet<Notice>,
+    /// [`Kept::open_holds`], until the first successful inspection.
+    kept_holds: Vec<(String, ClaimBar)>,
+    /// [`Kept::outage`], until the first inspection.
+    kept_outage: Option<[Duration; 2]>,
 }
 
 /// A lock in the cycle of a deadlock. Its holder is blocked by the waiter of the next step.
@@ -80,7 +88,8 @@ pub struct DeadlockStep {
 
 impl Records {
     /// Begins with the past that a file has kept. `every` is the time between two inspections.
-    pub fn new(every: Duration, Kept { past, troubles, samples }: Kept) -> Records {
+    pub fn new(every: Duration, kept: Kept) -> Records {
+        let Kept { past, troubles, samples, open_holds, outage } = kept;
         Records {
             history: History::new(every),
             past,
@@ -92,6 +101,8 @@ impl Records {
             down: None,
             detector: Deadlocks::default(),
             notices: HashSet::new(),
+            kept_holds: open_holds,
+            kept_outage: outage,
         }
     }
 
@@ -104,6 +115,7 @@ impl Records {
             let is_since = |bar: &ClaimBar| bar.to > Some(millis(before.answered));
             self.amend(now, &|bar| is_since(bar).then(|| ClaimEnd::Lost.by(EndCause::DataLoss)));
         }
+        self.end_kept_holds(snapshot);
         self.add(now, &ended);
         self.take_late_notices(snapshot);
         let mut sightings = self.sightings(now);
@@ -115,7 +127,7 @@ impl Records {
         let ((held, waiting), sample) = (self.totals(), self.samples.at(now));
         (sample.held, sample.waiting) = (sample.held.max(held), sample.waiting.max(waiting));
         self.last = Some((snapshot.when, snapshot.round_trip));
-        self.down = None;
+        (self.down, self.kept_outage) = (None, None);
     }
 
     /// Takes an inspection of one lock.
@@ -127,7 +139,9 @@ impl Records {
     /// Records that an inspection, begun at `requested`, failed at `now`. The locks stay as they were
     /// seen last.
     pub fn fail(&mut self, requested: Duration, now: Duration, why: String) {
-        let since = self.down.as_ref().map_or(requested, |(since, _)| *since);
+        let kept = self.kept_outage.take().filter(|&[_, seen]| seen + GAP > requested);
+        let start = kept.map_or(requested, |[start, _]| start);
+        let since = self.down.as_ref().map_or(start, |(since, _)| *since);
         let (kind, name) = (TroubleKind::StoreDown, String::new());
         self.troubles.note(now, Sighting { kind, name, since, text: why.clone() });
         self.down = Some((since, why));
@@ -147,6 +161,45 @@ impl Records {
             || holds.any(|hold| hold.info.lease_left.is_some_and(|left| left < EXPIRING))
     }
 
+    /// Returns [`Kept::open_holds`] for a history file.
+    pub fn open_holds(&self) -> Vec<(String, ClaimBar)> {
+        let mut open = self.kept_holds.clone();
+        let seen = self.last.map(|(when, _)| millis(when.answered));
+        for (resource, lock) in self.history.locks() {
+            for hold in lock.holds.iter().filter(|it| it.info.state != ClaimState::Cooldown) {
+                let mut bar = ClaimBar::of(ClaimRole::Holds, hold);
+                bar.to = seen.max(Some(bar.from));
+                open.push((resource.to_string(), bar));
+            }
+        }
+        open
+    }
+
+    /// Ends the holds that have vanished while no server was running.
+    fn end_kept_holds(&mut self, snapshot: &Snapshot) {
+        if self.kept_holds.is_empty() {
+            return;
+        }
+        let now = snapshot.when.answered;
+        let holders = snapshot.all.iter().flat_map(|lock| &lock.holders);
+        let held: HashSet<_> = holders.map(|it| it.claim.map(|claim| claim.to_string())).collect();
+        let noticed = noticed(snapshot.notices.iter().map(|(notice, _)| *notice));
+        for (name, mut bar) in std::mem::take(&mut self.kept_holds) {
+            if held.contains(&bar.claim) {
+                continue;
+            }
+            let ending = bar.claim.as_ref().and_then(|claim| noticed.get(claim)).copied();
+            bar.set_ending(ending.unwrap_or(ClaimEnd::Unknown.into()));
+            self.note_ending(now, name.clone(), &bar);
+            if ending.is_none() {
+                let text = format!("ended while the dashboard was down; holder: {}", bar.process());
+                let (kind, name) = (TroubleKind::Unknown, name.clone());
+                self.troubles.note(now, Sighting { kind, name, since: now, text });
+            }
+            self.past.push(name, bar);
+        }
+    }
+
     fn add(&mut self, now: Duration, ended: &[EndedClaim]) {
         for one in ended.iter().filter(|one| one.role == ClaimRole::Holds) {
             if one.ending.end != ClaimEnd::Released {
@@ -160,15 +213,12 @@ impl Records {
     fn take_late_notices(&mut self, snapshot: &Snapshot) {
         let notices = snapshot.notices.iter().map(|(notice, _)| *notice).collect();
         let before = std::mem::replace(&mut self.notices, notices);
-        let mut endings = HashMap::new();
-        for (claim, ending) in
-            self.notices.difference(&before).filter_map(|it| Ending::noticed(*it))
-        {
+        let is_late = |notice: &Notice| {
             let mut holders = snapshot.all.iter().flat_map(|lock| &lock.holders);
-            if !holders.any(|holder| holder.claim == Some(claim)) {
-                endings.insert(claim.to_string(), ending);
-            }
-        }
+            Ending::noticed(*notice)
+                .is_some_and(|(claim, _)| !holders.any(|it| it.claim == Some(claim)))
+        };
+        let endings = noticed(self.notices.difference(&before).copied().filter(is_late));
         if !endings.is_empty() {
             self.amend(snapshot.when.answered, &|bar| endings.get(bar.claim.as_ref()?).copied());
         }
@@ -245,6 +295,18 @@ impl Records {
     }
 }
 
+/// Returns the endings that notices report, by claim. A force-release explains any other notice.
+fn noticed(notices: impl Iterator<Item = Notice>) -> HashMap<String, Ending> {
+    let mut endings = HashMap::new();
+    for (claim, ending) in notices.filter_map(Ending::noticed) {
+        let known = endings.entry(claim.to_string()).or_insert(ending);
+        if ending.end == ClaimEnd::Revoked {
+            *known = ending;
+        }
+    }
+    endings
+}
+
 /// Returns the trouble that an ending is, and what happened. An unknown ending is none while the
 /// store is healthy: leases that are shorter than the polling interval always end so.
 fn trouble_of(Ending { end, cause }: Ending) -> Option<(TroubleKind, &'static str)> {
@@ -252,7 +314,7 @@ fn trouble_of(Ending { end, cause }: Ending) -> Option<(TroubleKind, &'static st
     Some(match (end, cause) {
         (ClaimEnd::Revoked, _) => (Revoked, "an operator force-released the lock"),
         (_, None) => return None,
-        (_, Some(EndCause::Crashed)) => (Crashed, "the holder crashed or hung"),
+        (_, Some(EndCause::Crashed)) => (Crashed, "the holder exited without releasing, or hung"),
         (_, Some(EndCause::Expired)) => (Lost, "the lease expired without a release"),
         (_, Some(EndCause::Reported)) => (Lost, "the holder reported that it lost the lock"),
         (ClaimEnd::Lost, Some(EndCause::Outage)) => (Lost, "the lease expired during an outage"),
@@ -385,5 +447,43 @@ mod tests {
             (records.totals(), troubles(&records)),
             ((1, 2), vec![(TroubleKind::StoreDown, true)])
         );
+    }
+
+    #[test]
+    fn a_hold_that_ends_during_a_restart_is_unknown_unless_a_notice_tells() {
+        let after = |holder, notices: &[Notice]| {
+            let open_holds = records(&[(1, lock(Some(1), 0))]).open_holds();
+            let mut records = Records::new(SLOW, Kept { open_holds, ..Kept::default() });
+            let notices = notices.iter().map(|notice| (*notice, ClaimInfo::default())).collect();
+            records.absorb(&Snapshot { all: lock(holder, 0), notices, ..Snapshot::default() });
+            let outcomes: Vec<_> = records.past.of("a").filter_map(|bar| bar.outcome).collect();
+            (outcomes, troubles(&records))
+        };
+        let notices = [Notice::Lost, Notice::Revoked].map(|of| of(ClaimId::new(1, 1)));
+
+        assert_eq!(after(Some(1), &[]), (vec![], vec![]));
+        assert_eq!(
+            after(None, &[]),
+            (vec![ClaimEnd::Unknown], vec![(TroubleKind::Unknown, false)])
+        );
+        assert_eq!(
+            after(None, &notices),
+            (vec![ClaimEnd::Revoked], vec![(TroubleKind::Revoked, false)])
+        );
+    }
+
+    #[test]
+    fn an_outage_goes_on_over_a_restart() {
+        let [start, seen, later] = [3, 4, 9].map(Duration::from_secs);
+        let mut before = records(&[]);
+        before.fail(start, seen, "refused".into());
+        let kept = Troubles::kept(before.troubles.sorted().into_iter().cloned().collect());
+        let outage = Some([start, seen]);
+        let mut records = Records::new(SLOW, Kept { troubles: kept, outage, ..Kept::default() });
+
+        records.fail(later, later, "refused".into());
+
+        assert_eq!(troubles(&records), [(TroubleKind::StoreDown, true)]);
+        assert_eq!(records.down, Some((start, "refused".into())));
     }
 }

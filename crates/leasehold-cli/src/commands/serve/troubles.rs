@@ -11,7 +11,7 @@ use std::time::Duration;
 const MOST: usize = 200;
 
 /// A trouble that comes back within this time is the same one.
-const GAP: Duration = Duration::from_secs(600);
+pub const GAP: Duration = Duration::from_secs(600);
 
 /// Troubles of one kind are one event if less time than this is between them.
 const FOLDED: Duration = Duration::from_secs(60);
@@ -29,7 +29,7 @@ pub enum TroubleKind {
     Deadlock,
     /// A hold ended without a release.
     Lost,
-    /// A holder crashed or hung.
+    /// A holder exited without releasing, or hung.
     Crashed,
     /// An operator force-released a lock.
     Revoked,

@@ -24,7 +24,7 @@ use crate::output::stderr::print_message;
 use crate::output::view::millis;
 use crate::store::Store;
 use crate::store::client::on_runtime;
-use releases::{notice_of_end, post_notice, release_leases};
+use releases::{notices_of_end, post_notices, release_leases};
 use report::RunReport;
 use running::{RunState, RunningCommand};
 use std::io;
@@ -114,9 +114,9 @@ async fn run_locked(
     let code = running.wait(keeper).await;
     let RunningCommand { leases, .. } = running;
     let releasing = async {
-        let notice = notice_of_end(plan, &leases, report, code);
+        let notices = notices_of_end(plan, &leases, report, code);
         if release_leases(leases, &client, report).await {
-            post_notice(&client, notice).await;
+            post_notices(&client, notices).await;
             client.disconnect().await;
         }
     };

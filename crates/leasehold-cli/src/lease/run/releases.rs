@@ -12,9 +12,7 @@ use crate::output::stderr::print_message;
 use crate::store::notices;
 use crate::store::outages::Outages;
 use futures_util::{StreamExt, stream};
-use leasehold::{
-    ClaimInfo, ClaimState, Client, Error, ErrorKind, Guard, LostWhy, Notice, Released,
-};
+use leasehold::{ClaimInfo, ClaimState, Client, Error, ErrorKind, Guard, Notice, Released};
 use std::cell::Cell;
 use std::future::ready;
 use std::time::Duration;
@@ -50,31 +48,35 @@ pub async fn release_leases(
     !is_silent.get()
 }
 
-/// Returns the notice for a run whose release would look like an ordinary one to a monitor: it has
-/// lost its only lock, or it was a leader whose command crashed.
-pub fn notice_of_end(
+/// Returns the notices for a run whose releases would look like ordinary ones to a monitor: it has
+/// lost locks, or it was a leader whose command crashed.
+pub fn notices_of_end(
     plan: &RunPlan,
     set: &LeaseSet,
     report: &RunReport,
     code: Code,
-) -> Option<Notice> {
-    let LeaseSource::Own(guard) = &set.first().source else { return None };
-    let has_failed = ![exit::OK, Code::CTRL_C, Code::CTRL_C_FOR_JOB].contains(&code);
-    match &report.lost {
-        // The operator's command has posted its own notice.
-        Some(why) if plan.names.len() > 1 || *why == LostWhy::Revoked.to_string() => None,
-        Some(_) => Some(Notice::Lost(guard.claim())),
-        None => (plan.is_candidate && has_failed && !report.told_to_end)
-            .then(|| Notice::Abandoned(guard.claim())),
+) -> Vec<Notice> {
+    let own = set.iter().filter_map(|lease| match &lease.source {
+        LeaseSource::Own(guard) => Some(guard),
+        _ => None,
+    });
+    if report.lost.is_some() {
+        // The lost lock may be that of an outer run.
+        let owns_all = set.iter().all(|lease| matches!(lease.source, LeaseSource::Own(_)));
+        return notices::of_loss(own.filter(|guard| owns_all || guard.remaining().is_zero()));
     }
+    let has_failed = ![exit::OK, Code::CTRL_C, Code::CTRL_C_FOR_JOB].contains(&code);
+    let has_crashed = plan.is_candidate && has_failed && !report.told_to_end;
+    own.filter(|_| has_crashed).map(|guard| Notice::Abandoned(guard.claim())).collect()
 }
 
-/// Posts the notice, unless the store is down.
-pub async fn post_notice(client: &LockClient<'_>, notice: Option<Notice>) {
-    if let Some((notice, connected)) = notice.zip(client.connected())
+/// Posts the notices, unless the store is down.
+pub async fn post_notices(client: &LockClient<'_>, notices: Vec<Notice>) {
+    if let Some(connected) = client.connected()
+        && !notices.is_empty()
         && !client.outages.is_down()
     {
-        notices::post(connected, vec![notice]).await;
+        notices::post(connected, notices).await;
     }
 }
 

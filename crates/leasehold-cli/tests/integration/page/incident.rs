@@ -126,7 +126,7 @@ impl Stage {
             leader = next;
         }
         self.jobs.push(leader);
-        self.browser.expect_in("#events .event", &["Crashed scheduler · 2 times", "node-3"]);
+        self.browser.expect_in("#events .event", &["Abandoned scheduler · 2 times", "node-3"]);
     }
 
     fn expect_deadlock(&mut self) {
@@ -175,8 +175,11 @@ impl Stage {
 
     fn expect_timeline(&mut self) {
         self.browser.open(&format!("http://{}/#lock=scheduler", self.served.address));
-        for row in [["node-2", "Lost (crashed)"], ["node-3", "Lost (crashed)"], ["node-4", "Held"]]
-        {
+        for row in [
+            ["node-2", "Lost (exited or hung)"],
+            ["node-3", "Lost (exited or hung)"],
+            ["node-4", "Held"],
+        ] {
             self.browser.expect_in("#past tr", &row);
         }
         // It is unknown only if this machine was too slow to reach the store in time.

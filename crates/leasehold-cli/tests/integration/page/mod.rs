@@ -2,6 +2,7 @@
 
 mod incident;
 mod load;
+mod losses;
 mod proxy;
 
 use crate::support::browser::Browser;

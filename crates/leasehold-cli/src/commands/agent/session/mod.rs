@@ -1,5 +1,6 @@
 //! One connection of a client: its requests, its waits and its locks, which all end with it.
 
+mod concurrency;
 mod hello;
 mod supervisor;
 
@@ -18,10 +19,11 @@ use super::requests::{
 use crate::os::now;
 use crate::os::peer::ClientProcess;
 use crate::output::view::{LockView, millis};
+use crate::store::notices;
 use crate::store::revoke::revoke_holds;
 use futures_util::future::join_all;
 use leasehold::{
-    ClaimId, ClaimState, Client, ClientInfo, Error, GuardSet, Inspection, Instant, LostWhy,
+    ClaimId, ClaimState, Client, ClientInfo, Error, GuardSet, Inspection, Instant, LostWhy, Notice,
 };
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -51,6 +53,8 @@ pub struct Session {
     /// When [`Session::supervise`] runs next, unless it is woken.
     wakes_at: Cell<Instant>,
     wake: Notify,
+    /// The claim of the latest grant.
+    last_grant: Cell<Option<ClaimId>>,
     /// The task of the `credentials` request that waits. A later one replaces it.
     supplier: Cell<Option<AbortHandle>>,
 }
@@ -98,9 +102,19 @@ impl Session {
     ) -> (Rc<Session>, UnboundedReceiver<(u64, LostWhy)>) {
         let (losses, lost) = unbounded_channel();
         let (claims, wakes_at, wake) = (RefCell::default(), Cell::new(Instant::FAR), Notify::new());
-        let supplier = Cell::new(None);
+        let (supplier, last_grant) = (Cell::new(None), Cell::new(None));
         (
-            Rc::new(Session { version, store, claims, outbox, losses, wakes_at, wake, supplier }),
+            Rc::new(Session {
+                version,
+                store,
+                claims,
+                outbox,
+                losses,
+                wakes_at,
+                wake,
+                last_grant,
+                supplier,
+            }),
             lost,
         )
     }
@@ -232,6 +246,7 @@ impl Session {
         let first =
             guards.iter().find(|guard| named.is_some_and(|it| it == guard.resource().as_str()));
         let first = first.unwrap_or(&guards[0]);
+        self.last_grant.set(Some(first.claim()));
         let tokens = guards.iter().filter(|_| named.is_some());
         let answer = GrantAnswer {
             token: AsText(first.token()),
@@ -281,6 +296,11 @@ impl Session {
         if hold.report() {
             let word = (self.version > 1).then(|| reason.word());
             self.outbox.send(&LossNotice { lost: id, why: reason.to_string(), reason: word });
+            // Monitors see an expiry by themselves, and the other reasons have their own notices.
+            if let LossReason::MaxHold | LossReason::Lease(LostWhy::Ended | LostWhy::Store) = reason
+            {
+                notices::post_in_background(self.client(), notices::of_loss(hold.guards()));
+            }
         }
     }
 
@@ -312,8 +332,15 @@ impl Session {
             Some(SessionClaim::Holds(mut hold)) => {
                 let (left, session) = (self.time_left(claim, &mut hold, read_at), Rc::clone(self));
                 spawn_local(async move {
-                    let left = if hold.release().await { left } else { Duration::ZERO };
-                    session.outbox.answer(id, TimeLeft::from(left));
+                    let only = if let [guard] = hold.guards() { Some(guard.claim()) } else { None };
+                    let was_held = hold.release().await;
+                    session
+                        .outbox
+                        .answer(id, TimeLeft::from(if was_held { left } else { Duration::ZERO }));
+                    // Only the release has revealed this loss.
+                    if let Some(claim) = only.filter(|_| !was_held && !left.is_zero()) {
+                        notices::post_in_background(session.client(), vec![Notice::Lost(claim)]);
+                    }
                 });
                 return;
             }

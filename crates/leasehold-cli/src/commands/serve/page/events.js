@@ -13,7 +13,7 @@ const KINDS = /** @type {const} */ ({
   store_down: ["Outage", "red"],
   deadlock: ["Deadlock", "red"],
   lost: ["Lost", "red"],
-  crashed: ["Crashed", "red"],
+  crashed: ["Abandoned", "red"],
   revoked: ["Revoked", "violet"],
   not_renewing: ["Not renewing", "amber"],
   slow_hand_over: ["Slow hand-off", "amber"],
@@ -48,7 +48,7 @@ export function problemBadge(kind) {
 
 /** @param {Trouble} trouble */
 function when(trouble) {
-  return make("time", trouble.is_now ? `since ${clock(trouble.from)}` : clock(trouble.kind === "store_down" ? trouble.from : trouble.to));
+  return make("time", trouble.is_now ? `since ${clock(trouble.from)}` : clock(trouble.to));
 }
 
 /** @param {Trouble} trouble */
@@ -70,10 +70,21 @@ export function eventItem(trouble) {
 }
 
 /**
+ * Returns the lines of all events: the current ones first, then the latest first.
+ * @param {Group[]} groups
+ */
+export function eventItems(groups) {
+  const lines = groups.flatMap((group) => (group.troubles.length > UNFOLDED ? [group] : group.troubles.map((one) => ({ from: one.from, count: 1, troubles: [one] }))));
+  const isNow = (/** @type {Group} */ line) => Number(line.troubles[0]?.is_now);
+  const time = (/** @type {Group} */ line) => (isNow(line) ? line.from : (line.troubles[0]?.to ?? 0));
+  return lines.sort((one, other) => isNow(other) - isNow(one) || time(other) - time(one)).flatMap(groupItems);
+}
+
+/**
  * Returns a line for each event of a group, or one for all of them.
  * @param {Group} group
  */
-export function groupItems(group) {
+function groupItems(group) {
   const [latest] = group.troubles;
   if (!latest || group.troubles.length <= UNFOLDED) return group.troubles.map(eventItem);
   const key = `${latest.kind} ${latest.is_now || group.from}`;

@@ -56,5 +56,7 @@ export function showLock(view) {
   }
   const body = find("claims", HTMLTableElement).tBodies[0];
   if (body) update(body, claims);
+  find("take", HTMLButtonElement).classList.toggle("needless", view.holders.length === 0);
+  find("shell", HTMLElement).hidden = view.holders.length === 0;
   update(find("command", HTMLElement), [new Text(view.release)]);
 }

@@ -1,6 +1,6 @@
 // The overview: tiles, deadlocks, events and the table of all locks.
 
-import { deadlockCard, groupItems, problemBadge } from "./events.js";
+import { deadlockCard, eventItems, problemBadge } from "./events.js";
 import { cell, count, find, lockKind, lockLink, make, process, processText, rate, stateBadge, ticking, tile, update } from "./show.js";
 
 /** @typedef {import("./show.js").Bar} Bar */
@@ -21,7 +21,7 @@ import { cell, count, find, lockKind, lockLink, make, process, processText, rate
  */
 export function showOverview(view, search, showMore) {
   update(find("deadlocks", HTMLElement), view.deadlocks.map(deadlockCard));
-  const events = view.events.flatMap(groupItems);
+  const events = eventItems(view.events);
   update(find("events", HTMLElement), events.length ? events : [make("li", "No lost locks, deadlocks or outages.", "empty")]);
   replaceRows(find("locks", HTMLTableElement), view.rows);
   const left = view.matching - view.rows.length;

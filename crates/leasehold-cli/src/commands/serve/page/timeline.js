@@ -23,7 +23,7 @@ const ENDS = /** @type {const} */ ({
   gone: ["Left queue", "gray", "It gave up, or held the lock only between two polls"],
 });
 
-const CAUSES = { expired: "expired", outage: "outage", data_loss: "data loss", crashed: "crashed", reported: "reported by holder" };
+const CAUSES = { expired: "expired", outage: "outage", data_loss: "data loss", crashed: "exited or hung", reported: "reported by holder" };
 
 /**
  * Returns the end of a bar; that of a claim under way is now.
