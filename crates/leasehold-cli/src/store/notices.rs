@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use leasehold::{ClaimId, Client, Guard, Instant, LostWhy, Notice};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 
 /// The most notices for one event. Each costs as much as an acquire and a release.
@@ -40,13 +41,11 @@ impl NoticeBudget {
 }
 
 /// Posts the notices in a local task, and drops those that exceed the rate limit.
-pub fn post_in_background(client: Client, mut notices: Vec<Notice>) {
+pub fn post_in_background(client: Client, mut notices: Vec<Notice>) -> Option<JoinHandle<()>> {
     static BUDGET: Mutex<NoticeBudget> = Mutex::new(NoticeBudget::new());
     let allowed = BUDGET.lock().unwrap_or_else(PoisonError::into_inner).take(now(), notices.len());
     notices.truncate(allowed);
-    if !notices.is_empty() {
-        tokio::task::spawn_local(async move { post(&client, notices).await });
-    }
+    (!notices.is_empty()).then(|| spawn_local(async move { post(&client, notices).await }))
 }
 
 /// Returns the notices for locks that were acquired together, after their holder has lost them.

@@ -10,11 +10,11 @@ fn the_lost_locks_of_an_agent_and_of_a_run_with_several_names_are_shown() {
     let served = site.serve(&[]);
     let mut browser = open(&site, &served);
     let mut command = site.place.leasehold(&["agent"]);
-    command.env("LEASEHOLD_URL", site.redis.url()).stdin(Stdio::piped()).stdout(Stdio::null());
+    command.env("LEASEHOLD_URL", site.redis.url()).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut agent = command.spawn().unwrap();
     let mut requests = agent.stdin.take().unwrap();
     let mut request = |line: &str| writeln!(requests, "{line}").unwrap();
-    let words = ["run", "left", "right", "--max-hold", "15s", "--", "sleep", "600"];
+    let words = ["run", "left", "right", "--ttl", "20s", "--max-hold", "1s", "--", "sleep", "600"];
     let mut run = site.start("both", &words);
 
     request(r#"{"id":1,"do":"hello","version":2}"#);

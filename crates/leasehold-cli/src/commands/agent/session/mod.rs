@@ -31,7 +31,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, watch};
-use tokio::task::{AbortHandle, spawn_local};
+use tokio::task::{AbortHandle, JoinHandle, spawn_local};
 use tokio::time::sleep;
 
 /// How much of a wait is left at least once the store answers, so that its first request can too.
@@ -55,6 +55,8 @@ pub struct Session {
     wake: Notify,
     /// The claim of the latest grant.
     last_grant: Cell<Option<ClaimId>>,
+    /// The task that posts the latest notices.
+    poster: Cell<Option<JoinHandle<()>>>,
     /// The task of the `credentials` request that waits. A later one replaces it.
     supplier: Cell<Option<AbortHandle>>,
 }
@@ -102,7 +104,7 @@ impl Session {
     ) -> (Rc<Session>, UnboundedReceiver<(u64, LostWhy)>) {
         let (losses, lost) = unbounded_channel();
         let (claims, wakes_at, wake) = (RefCell::default(), Cell::new(Instant::FAR), Notify::new());
-        let (supplier, last_grant) = (Cell::new(None), Cell::new(None));
+        let (supplier, last_grant, poster) = (Cell::new(None), Cell::new(None), Cell::new(None));
         (
             Rc::new(Session {
                 version,
@@ -113,6 +115,7 @@ impl Session {
                 wakes_at,
                 wake,
                 last_grant,
+                poster,
                 supplier,
             }),
             lost,
@@ -299,8 +302,14 @@ impl Session {
             // Monitors see an expiry by themselves, and the other reasons have their own notices.
             if let LossReason::MaxHold | LossReason::Lease(LostWhy::Ended | LostWhy::Store) = reason
             {
-                notices::post_in_background(self.client(), notices::of_loss(hold.guards()));
+                self.post(notices::of_loss(hold.guards()));
             }
+        }
+    }
+
+    fn post(&self, notices: Vec<Notice>) {
+        if let Some(task) = notices::post_in_background(self.client(), notices) {
+            self.poster.set(Some(task));
         }
     }
 
@@ -339,7 +348,7 @@ impl Session {
                         .answer(id, TimeLeft::from(if was_held { left } else { Duration::ZERO }));
                     // Only the release has revealed this loss.
                     if let Some(claim) = only.filter(|_| !was_held && !left.is_zero()) {
-                        notices::post_in_background(session.client(), vec![Notice::Lost(claim)]);
+                        session.post(vec![Notice::Lost(claim)]);
                     }
                 });
                 return;
@@ -410,6 +419,10 @@ impl Session {
         }
         if !holds.is_empty() {
             abandon_all(holds, self.client()).await;
+        }
+        // A client often exits right after a loss, and disconnecting would cancel its notice.
+        if let Some(task) = self.poster.take() {
+            let _ = task.await;
         }
     }
 }

@@ -7,7 +7,6 @@ use crate::commands::agent::hold::{LossReason, abandon_all};
 use crate::os::now;
 use crate::os::peer::{ClientProcess, ProcessState};
 use crate::os::service::state_of;
-use crate::store::notices;
 use leasehold::{Client, Instant, LostWhy, Notice};
 use std::rc::Rc;
 use std::time::Duration;
@@ -51,7 +50,7 @@ impl Session {
             let sample = || self.claims.borrow().first_hold_and_wait().zip(self.last_grant.get());
             if let Some(claim) = probe.check(now, sample) {
                 // A client that is inside itself uses locks concurrently.
-                notices::post_in_background(self.client(), vec![Notice::Inside(claim)]);
+                self.post(vec![Notice::Inside(claim)]);
             }
             // An idle connection costs no wake-ups, and a busy one two a second.
             let next = self.claims.borrow().next_end().min(look_at);
