@@ -15,6 +15,9 @@ const PING_AFTER = 2;
 /** After so many seconds of silence, the agent counts as frozen. */
 const FROZEN_AFTER = 10;
 
+/** So many requests leave at once, so that the agent works while this process makes more. */
+const BATCH = 16;
+
 /** A hold or a watch, which gets notifications until it is released. */
 export interface Subscriber {
   /** Gets an `error` if the agent has exited or is frozen. */
@@ -39,6 +42,7 @@ export class Connection implements Receiver {
   #silentFor = 0;
   #input = "";
   #output = "";
+  #unwritten = 0;
 
   constructor(settings: Settings) {
     this.#transport = open(settings, this);
@@ -60,6 +64,7 @@ export class Connection implements Receiver {
     this.#calls.set(id, onAnswer);
     if (!this.#output) nextTick(this.#flush); // one write for all requests of this turn
     this.#output += `{"id":${id},${fields}}\n`;
+    if (++this.#unwritten === BATCH) this.#flush();
     return id;
   }
 
@@ -103,8 +108,9 @@ export class Connection implements Receiver {
   }
 
   readonly #flush = (): void => {
-    if (!this.#failure) this.#transport.write(this.#output);
+    if (this.#output && !this.#failure) this.#transport.write(this.#output);
     this.#output = "";
+    this.#unwritten = 0;
   };
 
   #dispatch(line: string): void {
