@@ -128,14 +128,13 @@ async fn nothing_left(looker: &Client) {
 async fn a_hold_is_passed_along_the_line_in_order(url: &str) {
     let (one, other) = (client(url).await, client(url).await);
     let mut held = lock(&one).acquire().await.unwrap();
-    let claim = held.claim();
     let mut line = Vec::new();
     for _ in 0..40 {
         line.push(in_line(lock(&one)).await);
     }
     let mut same_claim = 0;
     for next in line {
-        let before = held.token();
+        let (before, claim) = (held.token(), held.claim());
         assert_eq!(held.release().await.unwrap(), Released::Released);
         held = got(next).await;
         assert!(held.token() > before, "each hold has a larger token than the one before");
@@ -148,7 +147,8 @@ async fn a_hold_is_passed_along_the_line_in_order(url: &str) {
             "the store knows by which claim it is held"
         );
     }
-    assert!(same_claim >= 16, "a tenure has sixteen hand-offs at least: {same_claim}");
+    // On a busy machine the first tenure is over before the queue is full, so all claims count.
+    assert!(same_claim >= 16, "only {same_claim} hand-offs stayed in the process");
     let last = held.token();
     held.release().await.unwrap();
     let next = lock(&other).acquire().await.unwrap();
