@@ -123,11 +123,11 @@ async fn a_queue_lives_a_ttl_longer_than_its_latest_place_but_not_for_ever() {
     let life = u64::try_from(lasting().place_life.as_micros()).unwrap();
     let ttl = u64::try_from(lasting().ttl.as_micros()).unwrap();
     let end = || {
-        // Redis 6.2 has no PEXPIRETIME.
-        let time = "local t = redis.call('TIME') return t[1] * 1000 + math.floor(t[2] / 1000) + redis.call('PTTL', KEYS[1])";
+        // Redis 6.2 has no PEXPIRETIME. A pause of the server between the two calls makes the sum larger.
+        let time = "local left, t = redis.call('PTTL', KEYS[1]), redis.call('TIME') return t[1] * 1000 + math.floor(t[2] / 1000) + left";
         let [queue, places] =
             [queue(), places()].map(|key| server.query::<u64>(&["EVAL", time, "1", &key]));
-        assert!(queue.abs_diff(places) <= 1, "they end together");
+        assert!(queue.abs_diff(places) <= 900, "they end together");
         (queue + 1) * 1_000
     };
     let mut waiter = None;
