@@ -42,6 +42,11 @@ pub(super) fn brief() -> LeaseTerms {
     }
 }
 
+/// What suites need that have waiters for permits.
+pub(super) fn permits_and_queue(can: Capabilities) -> bool {
+    can.permits && can.queue
+}
+
 /// One client of the store under test.
 pub(super) struct Actor {
     pub(super) client: u64,
@@ -63,6 +68,14 @@ impl Actor {
         Actor { client, engine, pace, inbox, heard: Vec::new() }
     }
 
+    /// A fresh client, or `None` if the engine lacks what the suite `needs`.
+    pub(super) async fn join_if(
+        store: &dyn Store,
+        needs: fn(Capabilities) -> bool,
+    ) -> Option<Actor> {
+        Some(Actor::join(store).await).filter(|actor| needs(actor.capabilities()))
+    }
+
     pub(super) fn capabilities(&self) -> Capabilities {
         self.engine.capabilities()
     }
@@ -78,6 +91,11 @@ impl Actor {
             terms: lasting(),
             asked: 0,
         }
+    }
+
+    /// A fresh attempt that was granted `resource` at once.
+    pub(super) async fn holder(&self, resource: &ResourceName) -> Attempt {
+        self.attempt(resource).holding().await
     }
 
     pub(super) async fn inspect(&self, resource: &ResourceName) -> Inspection {
@@ -250,6 +268,12 @@ impl Attempt {
         }
     }
 
+    /// The same, once it was [`granted`](Attempt::granted).
+    pub(super) async fn holding(mut self) -> Attempt {
+        self.granted().await;
+        self
+    }
+
     /// Asks, and must get a place.
     pub(super) async fn queued(&mut self) -> Blocker {
         match self.queued_or_granted().await {
@@ -373,6 +397,11 @@ impl Attempt {
             self.claim,
             self.resource
         );
+    }
+
+    /// Revokes this claim as `operator`, which must find it.
+    pub(super) async fn revoked_by(&self, operator: &Actor, manner: ReleaseMode) {
+        assert_eq!(self.seen_by(operator).release(manner).await, ReleaseReply::Released);
     }
 
     /// Releases a claim that has lost the lock to another claim, and expects that reply.

@@ -14,8 +14,7 @@ const LONG: Duration = Duration::from_secs(60);
 pub async fn a_release_that_keeps_others_out_is_final_for_its_owner(store: &dyn Store) {
     let (first, second) = (Actor::join(store).await, Actor::join(store).await);
     let resource = fresh_name(store);
-    let mut job = first.attempt(&resource);
-    job.granted().await;
+    let mut job = first.holder(&resource).await;
     let keep = ReleaseMode::Own { keep: LONG };
     assert_eq!(job.release(keep).await, ReleaseReply::Released);
     assert_eq!(job.release(keep).await, ReleaseReply::Released, "a repeat is answered the same");
@@ -37,8 +36,7 @@ pub async fn a_release_that_keeps_others_out_is_final_for_its_owner(store: &dyn 
 pub async fn a_cooldown_ends_by_itself(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
-    let mut job = actor.attempt(&resource);
-    job.granted().await;
+    let job = actor.holder(&resource).await;
     let sent = store.world().now();
     assert_eq!(job.release(ReleaseMode::Own { keep: BRIEF }).await, ReleaseReply::Released);
     let mut next = actor.attempt(&resource);
@@ -50,10 +48,7 @@ pub async fn a_cooldown_ends_by_itself(store: &dyn Store) {
 
 /// A waiter is not promoted while a cooldown keeps it out.
 pub async fn a_cooldown_is_not_handed_off(store: &dyn Store) {
-    let actor = Actor::join(store).await;
-    if !actor.capabilities().queue {
-        return;
-    }
+    let Some(actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
     let (mut job, mut waiter) = (actor.attempt(&resource), actor.attempt(&resource));
     job.granted().await;
@@ -61,7 +56,7 @@ pub async fn a_cooldown_is_not_handed_off(store: &dyn Store) {
     assert_eq!(job.release(ReleaseMode::Own { keep: LONG }).await, ReleaseReply::Released);
     waiter.lost().await;
     waiter.queued().await;
-    assert_eq!(job.seen_by(&actor).release(ReleaseMode::RevokeNow).await, ReleaseReply::Released);
+    job.revoked_by(&actor, ReleaseMode::RevokeNow).await;
     waiter.until_granted().await;
     waiter.released().await;
     no_residue(store, &actor, &resource).await;
@@ -71,8 +66,8 @@ pub async fn a_cooldown_is_not_handed_off(store: &dyn Store) {
 pub async fn a_lost_hold_keeps_others_out_for_its_lock_delay(store: &dyn Store) {
     let (first, second) = (Actor::join(store).await, Actor::join(store).await);
     let resource = fresh_name(store);
-    let mut dies = first.attempt(&resource).with(LeaseTerms { lock_delay: LONG, ..brief() });
-    dies.granted().await;
+    let mut dies =
+        first.attempt(&resource).with(LeaseTerms { lock_delay: LONG, ..brief() }).holding().await;
     store.world().sleep(BRIEF * 2).await;
     dies.lost().await;
     second.attempt(&resource).busy().await;
@@ -83,9 +78,7 @@ pub async fn a_lost_hold_keeps_others_out_for_its_lock_delay(store: &dyn Store) 
     );
     dies.lost().await;
     dies.released().await;
-    let mut next = second.attempt(&resource);
-    next.granted().await;
-    next.released().await;
+    second.holder(&resource).await.released().await;
     no_residue(store, &first, &resource).await;
 }
 
@@ -107,22 +100,17 @@ pub async fn a_lock_delay_ends_by_itself(store: &dyn Store) {
 pub async fn a_release_has_no_lock_delay(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
-    let mut holder = actor.attempt(&resource).with(LeaseTerms { lock_delay: LONG, ..lasting() });
-    holder.granted().await;
+    let holder =
+        actor.attempt(&resource).with(LeaseTerms { lock_delay: LONG, ..lasting() }).holding().await;
     holder.renewed().await;
     holder.released().await;
     no_residue(store, &actor, &resource).await;
-    let mut next = actor.attempt(&resource);
-    next.granted().await;
-    next.released().await;
+    actor.holder(&resource).await.released().await;
 }
 
 /// A hold that came by hand-off has its waiter's delay.
 pub async fn a_hand_off_carries_the_waiters_lock_delay(store: &dyn Store) {
-    let actor = Actor::join(store).await;
-    if !actor.capabilities().hand_off {
-        return;
-    }
+    let Some(actor) = Actor::join_if(store, |can| can.hand_off).await else { return };
     let resource = fresh_name(store);
     let mut dies = actor.attempt(&resource).with(LeaseTerms { lock_delay: LONG, ..brief() });
     // On a slow machine the place may end before the release: then there was no hand-off to look
@@ -154,13 +142,11 @@ pub async fn a_late_release_keeps_nobody_out(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
     for lock_delay in [Duration::ZERO, LONG] {
-        let mut dies = actor.attempt(&resource).with(LeaseTerms { lock_delay, ..brief() });
-        dies.granted().await;
+        let dies =
+            actor.attempt(&resource).with(LeaseTerms { lock_delay, ..brief() }).holding().await;
         store.world().sleep(BRIEF * 2).await;
         dies.release(ReleaseMode::Own { keep: LONG }).await;
-        let mut next = actor.attempt(&resource);
-        next.granted().await;
-        next.released().await;
+        actor.holder(&resource).await.released().await;
     }
     no_residue(store, &actor, &resource).await;
 }

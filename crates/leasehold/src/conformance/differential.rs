@@ -1,8 +1,8 @@
 //! Random commands put to the engine and to [`leasehold_core::Table`], with equal answers.
 
 use super::Store;
-use super::actor::{Actor, Attempt, fresh_name, no_residue};
-use crate::engine::{ClaimInfo, ClaimState, Event};
+use super::actor::{Actor, Attempt, claims, fresh_name, no_residue};
+use crate::engine::{ClaimState, Event};
 use leasehold_core::table::{ClaimRequest, ClaimView, HoldState, Outcome, RenewRequest, Table};
 use leasehold_core::{
     Blocker, ClaimId, ClaimOptions, ClaimReply, Grant, Instant, LeaseTerms, ReleaseMode,
@@ -46,6 +46,7 @@ pub async fn differential(store: &dyn Store, seed: u64, steps: usize) {
 }
 
 /// The engine and the reference side by side.
+#[derive(Default)]
 struct Twin {
     dice: Dice,
     step: u32,
@@ -76,19 +77,7 @@ impl Twin {
         let permits = actors[0].capabilities().permits;
         let resources =
             vec![(fresh_name(store), 1), (fresh_name(store), if permits { 4 } else { 1 })];
-        let (tokens, granted) = (BTreeMap::new(), BTreeSet::new());
-        let (dice, table) = (Dice(seed), Table::new(0));
-        Twin {
-            dice,
-            step: 0,
-            actors,
-            resources,
-            attempts: Vec::new(),
-            table,
-            tokens,
-            granted,
-            last: BTreeMap::new(),
-        }
+        Twin { dice: Dice(seed), actors, resources, table: Table::new(0), ..Twin::default() }
     }
 
     async fn step(&mut self) {
@@ -131,10 +120,8 @@ impl Twin {
             (ClaimReply::Granted(grant), ClaimReply::Granted(reference)) => {
                 self.same_grant(grant, reference)
             }
-            (ClaimReply::Queued(by), ClaimReply::Queued(reference)) => {
-                self.same_rival(at, by, reference)
-            }
-            (ClaimReply::Busy(by), ClaimReply::Busy(reference)) => {
+            (ClaimReply::Queued(by), ClaimReply::Queued(reference))
+            | (ClaimReply::Busy(by), ClaimReply::Busy(reference)) => {
                 self.same_rival(at, by, reference)
             }
             (ClaimReply::Stale, ClaimReply::Stale) => {}
@@ -232,8 +219,8 @@ impl Twin {
         let view = self.table.inspect(now, resource);
         // Holders of several permits have no order among themselves.
         let set = |parties: Vec<_>| parties.into_iter().collect::<BTreeMap<Option<ClaimId>, _>>();
-        let (holders, reference) = (set(states(&shown.holders)), set(standings(&view.holders)));
-        let waiters = (states(&shown.waiters), standings(&view.waiters));
+        let (holders, reference) = (set(claims(&shown.holders)), set(standings(&view.holders)));
+        let waiters = (claims(&shown.waiters), standings(&view.waiters));
         let step = self.step;
         assert_eq!(
             holders, reference,
@@ -262,7 +249,7 @@ impl Twin {
             // Without a push the token stays unknown until the claim's next ask.
             self.tokens.remove(&reference.claim);
             if self.actors[0].capabilities().push {
-                let actor = self.actor_of(reference.claim);
+                let actor = self.known(reference.claim).actor;
                 let grant = self.actors[actor].hear_grant(reference.claim).await;
                 self.same_grant(grant, reference);
             }
@@ -271,7 +258,7 @@ impl Twin {
 
     async fn hear_revoked(&mut self, claim: ClaimId) {
         if self.actors[0].capabilities().push {
-            let actor = self.actor_of(claim);
+            let actor = self.known(claim).actor;
             self.actors[actor].hear_revoked(claim).await;
         }
     }
@@ -284,13 +271,9 @@ impl Twin {
             "step {step}: how long the grant to {:?} lasts",
             grant.claim
         );
-        let resource = self
-            .attempts
-            .iter()
-            .find(|known| known.attempt.claim == grant.claim)
-            .map(|it| &it.attempt.resource);
+        let resource = self.known(grant.claim).attempt.resource.clone();
         let one_order = self.actors[0].capabilities().one_token_order;
-        let last = self.last.insert(resource.filter(|_| !one_order).cloned(), grant.token);
+        let last = self.last.insert((!one_order).then_some(resource), grant.token);
         assert!(
             Some(grant.token) > last,
             "step {step}: token {} is not larger than {last:?}",
@@ -316,9 +299,9 @@ impl Twin {
         )
     }
 
-    fn actor_of(&self, claim: ClaimId) -> usize {
+    fn known(&self, claim: ClaimId) -> &Known {
         let known = self.attempts.iter().find(|known| known.attempt.claim == claim);
-        known.expect("only attempts of the walk are granted").actor
+        known.expect("only attempts of the walk are granted")
     }
 
     /// An attempt that holds or waits, more often than not; else one of the latest.
@@ -379,10 +362,6 @@ fn terms() -> LeaseTerms {
     }
 }
 
-fn states(parties: &[ClaimInfo]) -> Vec<(Option<ClaimId>, ClaimState)> {
-    parties.iter().map(|party| (party.claim, party.state)).collect()
-}
-
 fn standings(seats: &[ClaimView]) -> Vec<(Option<ClaimId>, ClaimState)> {
     let state = |standing| match standing {
         HoldState::Live => ClaimState::Live,
@@ -394,6 +373,7 @@ fn standings(seats: &[ClaimView]) -> Vec<(Option<ClaimId>, ClaimState)> {
 }
 
 /// SplitMix64: the same numbers for the same seed, everywhere and always.
+#[derive(Default)]
 struct Dice(u64);
 
 impl Dice {

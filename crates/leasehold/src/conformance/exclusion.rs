@@ -10,8 +10,7 @@ use std::time::Duration;
 pub async fn a_free_resource_is_granted(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
-    let mut attempt = actor.attempt(&resource);
-    attempt.granted().await;
+    let attempt = actor.holder(&resource).await;
     attempt.renewed().await;
     attempt.released().await;
     no_residue(store, &actor, &resource).await;
@@ -21,8 +20,7 @@ pub async fn a_free_resource_is_granted(store: &dyn Store) {
 pub async fn a_held_resource_is_busy_to_those_who_do_not_wait(store: &dyn Store) {
     let (first, second) = (Actor::join(store).await, Actor::join(store).await);
     let resource = fresh_name(store);
-    let mut holder = first.attempt(&resource);
-    holder.granted().await;
+    let holder = first.holder(&resource).await;
     let mut tries = second.attempt(&resource);
     for _ in 0..2 {
         let contention = tries.busy().await;
@@ -44,13 +42,10 @@ pub async fn a_held_resource_is_busy_to_those_who_do_not_wait(store: &dyn Store)
 
 /// `wait: true` on a held resource takes a place, and is granted once the holder is gone.
 pub async fn a_held_resource_queues_those_who_wait(store: &dyn Store) {
-    let (first, second) = (Actor::join(store).await, Actor::join(store).await);
-    if !first.capabilities().queue {
-        return;
-    }
+    let Some(first) = Actor::join_if(store, |can| can.queue).await else { return };
+    let second = Actor::join(store).await;
     let resource = fresh_name(store);
-    let mut holder = first.attempt(&resource);
-    holder.granted().await;
+    let holder = first.holder(&resource).await;
     let mut waiter = second.attempt(&resource);
     let contention = waiter.queued().await;
     assert!(

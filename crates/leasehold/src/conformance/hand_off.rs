@@ -8,10 +8,8 @@ use std::time::Duration;
 
 /// A release grants to the waiter within itself; the push names the waiter's last ask.
 pub async fn a_release_grants_the_waiter_and_names_its_last_ask(store: &dyn Store) {
-    let (first, mut second) = (Actor::join(store).await, Actor::join(store).await);
-    if !first.capabilities().hand_off {
-        return;
-    }
+    let Some(first) = Actor::join_if(store, |can| can.hand_off).await else { return };
+    let mut second = Actor::join(store).await;
     let resource = fresh_name(store);
     let mut holder = first.attempt(&resource);
     let held = holder.granted().await;
@@ -35,10 +33,7 @@ pub async fn a_release_grants_the_waiter_and_names_its_last_ask(store: &dyn Stor
 
 /// Eight waiters are served in the order in which they came, although others ask again in between.
 pub async fn waiters_are_served_in_order_of_arrival(store: &dyn Store) {
-    let first = Actor::join(store).await;
-    if !first.capabilities().queue {
-        return;
-    }
+    let Some(first) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
     let mut holder = first.attempt(&resource);
     let mut last = holder.granted().await;
@@ -71,13 +66,9 @@ pub async fn waiters_are_served_in_order_of_arrival(store: &dyn Store) {
 
 /// A grant by hand-off ends when the place would have ended, however long the waiter's TTL is.
 pub async fn a_hand_off_ends_with_the_place(store: &dyn Store) {
-    let actor = Actor::join(store).await;
-    if !actor.capabilities().queue {
-        return;
-    }
+    let Some(actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
-    let mut holder = actor.attempt(&resource);
-    holder.granted().await;
+    let holder = actor.holder(&resource).await;
     let mut absent = actor.attempt(&resource).with(LeaseTerms { ttl: lasting().ttl, ..brief() });
     let mut next = actor.attempt(&resource);
     absent.queued().await;
@@ -92,10 +83,7 @@ pub async fn a_hand_off_ends_with_the_place(store: &dyn Store) {
 /// A grant by hand-off is a hold like any other once its holder has renewed it: the full TTL from
 /// the renewal.
 pub async fn a_hand_off_lasts_the_full_ttl_once_renewed(store: &dyn Store) {
-    let mut actor = Actor::join(store).await;
-    if !actor.capabilities().queue {
-        return;
-    }
+    let Some(mut actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
     let (mut holder, mut waiter) = (actor.attempt(&resource), actor.attempt(&resource));
     holder.granted().await;
@@ -113,13 +101,9 @@ pub async fn a_hand_off_lasts_the_full_ttl_once_renewed(store: &dyn Store) {
 /// A waiter that gave up is passed over, wherever it stood. Its renewal is refused, since it never
 /// held the lock.
 pub async fn a_withdrawn_waiter_is_passed_over(store: &dyn Store) {
-    let mut actor = Actor::join(store).await;
-    if !actor.capabilities().queue {
-        return;
-    }
+    let Some(mut actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
-    let mut holder = actor.attempt(&resource);
-    holder.granted().await;
+    let mut holder = actor.holder(&resource).await;
     let mut line: Vec<_> = (0..5).map(|_| actor.attempt(&resource)).collect();
     for waiter in &mut line {
         waiter.queued().await;
@@ -139,13 +123,9 @@ pub async fn a_withdrawn_waiter_is_passed_over(store: &dyn Store) {
 
 /// A waiter that died is passed over once its place has ended, and stands last if it comes back.
 pub async fn a_dead_waiter_is_passed_over(store: &dyn Store) {
-    let mut actor = Actor::join(store).await;
-    if !actor.capabilities().queue {
-        return;
-    }
+    let Some(mut actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
-    let mut holder = actor.attempt(&resource);
-    holder.granted().await;
+    let holder = actor.holder(&resource).await;
     let mut dead = actor.attempt(&resource).with(brief());
     let mut next = actor.attempt(&resource);
     dead.queued().await;
@@ -166,13 +146,9 @@ pub async fn a_dead_waiter_is_passed_over(store: &dyn Store) {
 
 /// A waiter whose place has less than its margin left is passed over, and keeps its rank.
 pub async fn a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank(store: &dyn Store) {
-    let mut actor = Actor::join(store).await;
-    if !actor.capabilities().hand_off {
-        return;
-    }
+    let Some(mut actor) = Actor::join_if(store, |can| can.hand_off).await else { return };
     let resource = fresh_name(store);
-    let mut holder = actor.attempt(&resource);
-    holder.granted().await;
+    let holder = actor.holder(&resource).await;
     let margin = lasting().place_life - Duration::from_millis(200);
     let mut short = actor.attempt(&resource).with(LeaseTerms { place_margin: margin, ..lasting() });
     let (mut second, mut third) = (actor.attempt(&resource), actor.attempt(&resource));
@@ -201,13 +177,9 @@ pub async fn a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank(stor
 
 /// A waiter alone in line that was short of its margin at the release is granted by its next ask.
 pub async fn a_waiter_that_was_passed_over_is_granted_by_its_next_ask(store: &dyn Store) {
-    let actor = Actor::join(store).await;
-    if !actor.capabilities().queue {
-        return;
-    }
+    let Some(actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
-    let mut holder = actor.attempt(&resource);
-    holder.granted().await;
+    let holder = actor.holder(&resource).await;
     let margin = lasting().place_life - Duration::from_millis(200);
     let mut short = actor.attempt(&resource).with(LeaseTerms { place_margin: margin, ..lasting() });
     short.queued().await;
@@ -227,8 +199,7 @@ pub async fn a_renewal_says_whether_others_wait(store: &dyn Store) {
         return;
     }
     let resource = fresh_name(store);
-    let mut holder = actors[0].attempt(&resource);
-    holder.granted().await;
+    let holder = actors[0].holder(&resource).await;
     assert!(!holder.renewed_with(0).await.others_wait, "nobody waits");
     let mut waiter = actors[1].attempt(&resource);
     waiter.queued().await;

@@ -27,10 +27,8 @@ pub async fn an_owners_repeat_is_granted_again_with_a_new_token(store: &dyn Stor
 /// An owner that asks again is granted again also while others wait: the reply to its last request
 /// may have been lost.
 pub async fn an_owners_repeat_is_granted_while_others_wait(store: &dyn Store) {
-    let (first, mut second) = (Actor::join(store).await, Actor::join(store).await);
-    if !first.capabilities().queue {
-        return;
-    }
+    let Some(first) = Actor::join_if(store, |can| can.queue).await else { return };
+    let mut second = Actor::join(store).await;
     let resource = fresh_name(store);
     let (mut owner, mut waiter) = (first.attempt(&resource), second.attempt(&resource));
     let token = owner.granted().await;
@@ -45,8 +43,7 @@ pub async fn an_owners_repeat_is_granted_while_others_wait(store: &dyn Store) {
 /// The repeat begins a full TTL from the repeat.
 pub async fn an_owners_repeat_gets_the_full_ttl(store: &dyn Store) {
     let actor = Actor::join(store).await;
-    let mut attempt = actor.attempt(&fresh_name(store)).with(brief());
-    attempt.granted().await;
+    let mut attempt = actor.attempt(&fresh_name(store)).with(brief()).holding().await;
     attempt.terms = lasting();
     attempt.granted().await;
     store.world().sleep(BRIEF * 2).await;
@@ -57,8 +54,7 @@ pub async fn an_owners_repeat_gets_the_full_ttl(store: &dyn Store) {
 /// A repeat with a shorter TTL leaves the longer lease in force.
 pub async fn an_owners_repeat_never_shortens_the_lease(store: &dyn Store) {
     let actor = Actor::join(store).await;
-    let mut attempt = actor.attempt(&fresh_name(store));
-    attempt.granted().await;
+    let mut attempt = actor.holder(&fresh_name(store)).await;
     attempt.terms = brief();
     attempt.granted().await;
     store.world().sleep(BRIEF * 2).await;
@@ -69,10 +65,7 @@ pub async fn an_owners_repeat_never_shortens_the_lease(store: &dyn Store) {
 
 /// A waiter that asks again keeps its rank, and has one place only.
 pub async fn a_waiters_repeat_keeps_its_place(store: &dyn Store) {
-    let mut actor = Actor::join(store).await;
-    if !actor.capabilities().queue {
-        return;
-    }
+    let Some(mut actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
     let mut holder = actor.attempt(&resource);
     let (mut first, mut second) = (actor.attempt(&resource), actor.attempt(&resource));
@@ -94,10 +87,7 @@ pub async fn a_waiters_repeat_keeps_its_place(store: &dyn Store) {
 
 /// A repeat with a shorter life leaves the longer place in force.
 pub async fn a_waiters_repeat_never_shortens_its_place(store: &dyn Store) {
-    let mut actor = Actor::join(store).await;
-    if !actor.capabilities().queue {
-        return;
-    }
+    let Some(mut actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
     let (mut holder, mut waiter) = (actor.attempt(&resource), actor.attempt(&resource));
     holder.granted().await;
@@ -114,8 +104,7 @@ pub async fn a_waiters_repeat_never_shortens_its_place(store: &dyn Store) {
 pub async fn a_second_release_changes_nothing(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
-    let mut first = actor.attempt(&resource);
-    first.granted().await;
+    let first = actor.holder(&resource).await;
     first.released().await;
     let own = ReleaseMode::Own { keep: Duration::ZERO };
     let again = first.release(own).await;
@@ -123,8 +112,7 @@ pub async fn a_second_release_changes_nothing(store: &dyn Store) {
         matches!(again, ReleaseReply::Absent | ReleaseReply::Released),
         "nobody holds: {again:?}"
     );
-    let mut second = actor.attempt(&resource);
-    second.granted().await;
+    let second = actor.holder(&resource).await;
     match first.release(own).await {
         ReleaseReply::Released => {}
         ReleaseReply::Taken(by) => {
@@ -143,8 +131,7 @@ pub async fn a_strangers_release_takes_nothing(store: &dyn Store) {
     let stranger = actor.attempt(&resource);
     let own = ReleaseMode::Own { keep: Duration::ZERO };
     assert_eq!(stranger.release(own).await, ReleaseReply::Absent, "nobody holds");
-    let mut holder = actor.attempt(&resource);
-    holder.granted().await;
+    let holder = actor.holder(&resource).await;
     let reply = stranger.release(own).await;
     assert!(matches!(reply, ReleaseReply::Taken(_)), "another holds: {reply:?}");
     holder.renewed().await;

@@ -25,8 +25,7 @@ pub async fn holders_and_waiters_are_shown_with_their_clients(store: &dyn Store)
         (Actor::join(store).await, Actor::join(store).await, Actor::join(store).await);
     let resource = fresh_name(store);
     let begun = store.world().now();
-    let mut holder = first.attempt(&resource);
-    holder.granted().await;
+    let holder = first.holder(&resource).await;
     let (mut one, mut other) = (third.attempt(&resource), second.attempt(&resource));
     if first.capabilities().queue {
         one.queued().await;
@@ -93,8 +92,7 @@ pub async fn a_watch_reports_each_change_of_holder(store: &dyn Store) {
         holder.released().await
     })
     .await;
-    let mut dies = actor.attempt(&resource).with(brief());
-    dies.granted().await;
+    let dies = actor.attempt(&resource).with(brief()).holding().await;
     holder_after(Some(dies.claim)).await;
 }
 
@@ -156,10 +154,8 @@ pub async fn the_list_shows_what_is_in_use_sorted_by_name(store: &dyn Store) {
 
 /// A resource with waiters is listed with them.
 pub async fn the_list_shows_waiters(store: &dyn Store) {
-    let (first, second) = (Actor::join(store).await, Actor::join(store).await);
-    if !first.capabilities().queue {
-        return;
-    }
+    let Some(first) = Actor::join_if(store, |can| can.queue).await else { return };
+    let second = Actor::join(store).await;
     let resource = fresh_name(store);
     let (mut holder, mut waiter) = (first.attempt(&resource), second.attempt(&resource));
     holder.granted().await;
@@ -181,8 +177,7 @@ pub async fn the_list_shows_waiters(store: &dyn Store) {
 pub async fn a_detached_hold_outlives_its_client(store: &dyn Store) {
     let (first, second) = (Actor::join(store).await, Actor::join(store).await);
     let resource = fresh_name(store);
-    let mut holder = first.attempt(&resource);
-    holder.granted().await;
+    let holder = first.holder(&resource).await;
     if !first.capabilities().detached_holds {
         return;
     }
@@ -203,8 +198,7 @@ pub async fn a_detached_hold_outlives_its_client(store: &dyn Store) {
 pub async fn a_goodbye_touches_no_hold(store: &dyn Store) {
     let (first, second) = (Actor::join(store).await, Actor::join(store).await);
     let resource = fresh_name(store);
-    let mut holder = first.attempt(&resource);
-    holder.granted().await;
+    let holder = first.holder(&resource).await;
     let by_claim = holder.seen_by(&second);
     first.engine.close().await.expect("a client can say goodbye");
     drop((holder, first));

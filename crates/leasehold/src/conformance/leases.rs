@@ -26,8 +26,7 @@ pub async fn an_expired_hold_goes_to_the_waiter(store: &dyn Store) {
 pub async fn a_renewed_hold_outlives_its_ttl(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
-    let mut holder = actor.attempt(&resource).with(brief());
-    holder.granted().await;
+    let mut holder = actor.attempt(&resource).with(brief()).holding().await;
     holder.terms = lasting();
     // On a slow machine the lease may end before the renewal: then there is nothing to look at yet,
     // and it is tried again.
@@ -51,15 +50,13 @@ pub async fn a_renewed_hold_outlives_its_ttl(store: &dyn Store) {
 pub async fn a_late_renewal_is_lost_and_revives_nothing(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
-    let mut dies = actor.attempt(&resource).with(brief());
-    dies.granted().await;
+    let mut dies = actor.attempt(&resource).with(brief()).holding().await;
     store.world().sleep(BRIEF * 2).await;
     dies.terms = lasting();
     dies.lost().await;
     dies.lost().await;
     no_residue(store, &actor, &resource).await;
-    let mut next = actor.attempt(&resource);
-    next.granted().await;
+    let next = actor.holder(&resource).await;
     dies.lost().await;
     next.renewed().await;
     next.released().await;
@@ -69,8 +66,7 @@ pub async fn a_late_renewal_is_lost_and_revives_nothing(store: &dyn Store) {
 pub async fn a_renewal_never_shortens_the_lease(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
-    let mut holder = actor.attempt(&resource);
-    holder.granted().await;
+    let mut holder = actor.holder(&resource).await;
     holder.terms = brief();
     holder.renewed().await;
     store.world().sleep(BRIEF * 2).await;
@@ -86,8 +82,7 @@ pub async fn a_strangers_renewal_is_lost(store: &dyn Store) {
     let stranger = actor.attempt(&resource);
     stranger.lost().await;
     no_residue(store, &actor, &resource).await;
-    let mut holder = actor.attempt(&resource);
-    holder.granted().await;
+    let holder = actor.holder(&resource).await;
     stranger.lost().await;
     holder.released().await;
     no_residue(store, &actor, &resource).await;
@@ -124,8 +119,7 @@ pub async fn a_claim_after_its_own_expiry_is_a_new_grant_in_queue_order(store: &
 pub async fn a_late_release_takes_nothing(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
-    let mut dies = actor.attempt(&resource).with(brief());
-    dies.granted().await;
+    let dies = actor.attempt(&resource).with(brief()).holding().await;
     let mut next = actor.attempt(&resource);
     next.until_granted().await;
     // Of several servers, the slowest may have seen the end of the old lease only now.

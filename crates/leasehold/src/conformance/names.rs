@@ -75,8 +75,7 @@ pub async fn strange_names_are_resources_of_their_own(store: &dyn Store) {
         .collect();
     let mut held = Vec::new();
     for resource in &names {
-        let mut attempt = first.attempt(resource);
-        attempt.granted().await;
+        let attempt = first.holder(resource).await;
         held.push(attempt);
     }
     for attempt in &mut held {
@@ -120,10 +119,7 @@ pub async fn the_longest_names_are_told_apart(store: &dyn Store) {
 
 /// Queues, cooldowns and delays of strange names keep apart too.
 pub async fn strange_names_have_queues_of_their_own(store: &dyn Store) {
-    let mut actor = Actor::join(store).await;
-    if !actor.capabilities().queue {
-        return;
-    }
+    let Some(mut actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let run = format!("{:016x}", store.world().random());
     let mut waiting = Vec::new();
     for strange in ["", "{a}", "a", ":queue", "*", "'", "☃"] {

@@ -1,16 +1,13 @@
 //! Several permits of one resource, for engines that have them.
 
 use super::Store;
-use super::actor::{Actor, claims, eventually, fresh_name, no_residue};
+use super::actor::{Actor, claims, eventually, fresh_name, no_residue, permits_and_queue};
 use crate::engine::ClaimState;
 use leasehold_core::{LeaseSpan, RenewReply, Want};
 
 /// As many hold as fit, and the next is busy.
 pub async fn as_many_hold_as_fit(store: &dyn Store) {
-    let actor = Actor::join(store).await;
-    if !actor.capabilities().permits {
-        return;
-    }
+    let Some(actor) = Actor::join_if(store, |can| can.permits).await else { return };
     let resource = fresh_name(store);
     let (mut two, mut one) =
         (actor.attempt(&resource).wanting(2, 3), actor.attempt(&resource).wanting(1, 3));
@@ -21,8 +18,7 @@ pub async fn as_many_hold_as_fit(store: &dyn Store) {
     one.renewed().await;
     two.released().await;
     actor.attempt(&resource).wanting(3, 3).busy().await;
-    let mut again = actor.attempt(&resource).wanting(2, 3);
-    again.granted().await;
+    let again = actor.attempt(&resource).wanting(2, 3).holding().await;
     let shown = actor.inspect(&resource).await;
     assert_eq!(shown.holders.len(), 2, "both holders are shown: {shown:?}");
     again.released().await;
@@ -33,10 +29,7 @@ pub async fn as_many_hold_as_fit(store: &dyn Store) {
 /// Readers that come after a waiting writer wait behind it, so that it never starves; its release
 /// lets them all in.
 pub async fn readers_wait_behind_a_waiting_writer(store: &dyn Store) {
-    let mut actor = Actor::join(store).await;
-    if !(actor.capabilities().permits && actor.capabilities().queue) {
-        return;
-    }
+    let Some(mut actor) = Actor::join_if(store, permits_and_queue).await else { return };
     let resource = fresh_name(store);
     let reader = |actor: &Actor| actor.attempt(&resource).wanting(1, 8);
     let mut early = [reader(&actor), reader(&actor)];
@@ -73,10 +66,7 @@ pub async fn readers_wait_behind_a_waiting_writer(store: &dyn Store) {
 
 /// A writer that gives up waiting lets in the readers behind it.
 pub async fn a_withdrawn_writer_lets_readers_in(store: &dyn Store) {
-    let mut actor = Actor::join(store).await;
-    if !(actor.capabilities().permits && actor.capabilities().queue) {
-        return;
-    }
+    let Some(mut actor) = Actor::join_if(store, permits_and_queue).await else { return };
     let resource = fresh_name(store);
     let mut early = actor.attempt(&resource).wanting(1, 8);
     let mut writer = actor.attempt(&resource).wanting(8, 8);
@@ -94,10 +84,7 @@ pub async fn a_withdrawn_writer_lets_readers_in(store: &dyn Store) {
 /// A renewal for fewer permits gives the rest to the waiters. A renewal for more permits takes
 /// nothing.
 pub async fn a_renewal_for_fewer_permits_is_a_downgrade(store: &dyn Store) {
-    let mut actor = Actor::join(store).await;
-    if !(actor.capabilities().permits && actor.capabilities().queue) {
-        return;
-    }
+    let Some(mut actor) = Actor::join_if(store, permits_and_queue).await else { return };
     let resource = fresh_name(store);
     let mut writer = actor.attempt(&resource).wanting(8, 8);
     let mut reader = actor.attempt(&resource).wanting(1, 8);
@@ -119,10 +106,7 @@ pub async fn a_renewal_for_fewer_permits_is_a_downgrade(store: &dyn Store) {
 /// Clients may disagree about the number of permits: the number in use counts, and the engine
 /// reports it to those that want a part of another one.
 pub async fn claims_follow_the_number_in_use(store: &dyn Store) {
-    let actor = Actor::join(store).await;
-    if !actor.capabilities().permits {
-        return;
-    }
+    let Some(actor) = Actor::join_if(store, |can| can.permits).await else { return };
     let resource = fresh_name(store);
     let mut first = actor.attempt(&resource).wanting(1, 3);
     let mut second = actor.attempt(&resource).wanting(2, 9);
@@ -139,8 +123,7 @@ pub async fn claims_follow_the_number_in_use(store: &dyn Store) {
     no_residue(store, &actor, &resource).await;
 
     // The first claim of a free lock brings its own number.
-    let mut two = actor.attempt(&resource).wanting(2, 2);
-    two.granted().await;
+    let two = actor.attempt(&resource).wanting(2, 2).holding().await;
     actor.attempt(&resource).wanting(1, 9).busy().await;
     two.renewed().await;
     two.released().await;
@@ -149,10 +132,7 @@ pub async fn claims_follow_the_number_in_use(store: &dyn Store) {
 
 /// More permits let waiters in at once, and fewer end no hold.
 pub async fn a_resize_lets_waiters_in_and_ends_no_hold(store: &dyn Store) {
-    let mut actor = Actor::join(store).await;
-    if !(actor.capabilities().permits && actor.capabilities().queue) {
-        return;
-    }
+    let Some(mut actor) = Actor::join_if(store, permits_and_queue).await else { return };
     let resource = fresh_name(store);
     let one = |actor: &Actor| actor.attempt(&resource).wanting(1, 2);
     let (mut first, mut second, mut third) = (one(&actor), one(&actor), one(&actor));
@@ -177,14 +157,10 @@ pub async fn a_resize_lets_waiters_in_and_ends_no_hold(store: &dyn Store) {
 
 /// A free lock has no number of permits yet, and a mutex has no other than one.
 pub async fn only_permits_in_use_are_resized(store: &dyn Store) {
-    let actor = Actor::join(store).await;
-    if !actor.capabilities().permits {
-        return;
-    }
+    let Some(actor) = Actor::join_if(store, |can| can.permits).await else { return };
     let resource = fresh_name(store);
     assert_eq!(actor.resized(&resource, 3).await, None);
-    let mut mutex = actor.attempt(&resource);
-    mutex.granted().await;
+    let mutex = actor.holder(&resource).await;
     assert_eq!(actor.resized(&resource, 3).await, None);
     actor.attempt(&resource).wanting(1, 3).busy().await;
     mutex.renewed().await;
@@ -199,8 +175,7 @@ pub async fn detached_permits_outlive_their_client(store: &dyn Store) {
         return;
     }
     let resource = fresh_name(store);
-    let mut holder = first.attempt(&resource).wanting(2, 3);
-    holder.granted().await;
+    let holder = first.attempt(&resource).wanting(2, 3).holding().await;
     assert_ne!(holder.renew_as(true).await, RenewReply::Lost);
     let mut by_claim = holder.seen_by(&second);
     first.engine.close().await.expect("a client can say goodbye");

@@ -4,7 +4,7 @@
 //! the engine where the mutex came first.
 
 use super::Store;
-use super::actor::{Actor, Attempt, fresh_name, no_residue};
+use super::actor::{Actor, Attempt, fresh_name, no_residue, permits_and_queue};
 use leasehold_core::{RenewReply, ResourceName, Want};
 
 /// More permits than readers hold at once in these suites.
@@ -18,10 +18,7 @@ fn reader(actor: &Actor, resource: &ResourceName) -> Attempt {
 /// A mutex that comes to readers waits for them all, and those that come later wait for it. Its
 /// renewals keep the lock closed.
 pub async fn a_mutex_among_readers_is_the_writer(store: &dyn Store) {
-    let mut actor = Actor::join(store).await;
-    if !(actor.capabilities().permits && actor.capabilities().queue) {
-        return;
-    }
+    let Some(mut actor) = Actor::join_if(store, permits_and_queue).await else { return };
     let resource = fresh_name(store);
     let mut early = [reader(&actor, &resource), reader(&actor, &resource)];
     for reader in &mut early {
@@ -46,13 +43,9 @@ pub async fn a_mutex_among_readers_is_the_writer(store: &dyn Store) {
 
 /// Readers that come to a mutex wait until it is gone, and then share the lock.
 pub async fn readers_share_the_lock_after_a_mutex(store: &dyn Store) {
-    let actor = Actor::join(store).await;
-    if !actor.capabilities().permits {
-        return;
-    }
+    let Some(actor) = Actor::join_if(store, |can| can.permits).await else { return };
     let resource = fresh_name(store);
-    let mut mutex = actor.attempt(&resource);
-    mutex.granted().await;
+    let mutex = actor.holder(&resource).await;
     let mut readers = [reader(&actor, &resource), reader(&actor, &resource)];
     for reader in &mut readers {
         reader.busy().await;
@@ -108,10 +101,7 @@ pub async fn nobody_holds_beside_a_writer_or_a_mutex(store: &dyn Store) {
 /// Whichever kind holds first, three readers behind it hold together, and then exactly two of three
 /// waiters for a semaphore of two.
 pub async fn each_kind_keeps_its_limit_after_any_other(store: &dyn Store) {
-    let actor = Actor::join(store).await;
-    if !(actor.capabilities().permits && actor.capabilities().queue) {
-        return;
-    }
+    let Some(actor) = Actor::join_if(store, permits_and_queue).await else { return };
     let (reader, writer) = ((1, Want::READERS), (Want::READERS, Want::READERS));
     for (first, readers) in [(reader, 0), (writer, 0), (writer, 3), ((1, 1), 3), ((2, 2), 0)] {
         let resource = fresh_name(store);
@@ -156,8 +146,7 @@ pub async fn a_detached_writer_stays_one(store: &dyn Store) {
         return;
     }
     let resource = fresh_name(store);
-    let mut writer = first.attempt(&resource).wanting(PERMITS, PERMITS);
-    writer.granted().await;
+    let writer = first.attempt(&resource).wanting(PERMITS, PERMITS).holding().await;
     assert_ne!(writer.renew_as(true).await, RenewReply::Lost);
     let mut by_claim = writer.seen_by(&second);
     first.engine.close().await.expect("a client can say goodbye");

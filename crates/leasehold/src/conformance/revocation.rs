@@ -10,8 +10,7 @@ pub async fn a_revoked_hold_ends_with_its_release(store: &dyn Store) {
     let (mut first, mut second) = (Actor::join(store).await, Actor::join(store).await);
     let operator = Actor::join(store).await;
     let resource = fresh_name(store);
-    let mut holder = first.attempt(&resource);
-    holder.granted().await;
+    let mut holder = first.holder(&resource).await;
     let seen = holder.seen_by(&operator);
     assert_eq!(seen.release(ReleaseMode::Revoke).await, ReleaseReply::Released);
     if first.capabilities().push {
@@ -67,16 +66,10 @@ pub async fn revoking_now_lets_the_next_in_at_once(store: &dyn Store) {
     let mut next = second.attempt(&resource);
     let later = if first.capabilities().queue {
         next.queued().await;
-        assert_eq!(
-            holder.seen_by(&operator).release(ReleaseMode::RevokeNow).await,
-            ReleaseReply::Released
-        );
+        holder.revoked_by(&operator, ReleaseMode::RevokeNow).await;
         second.handed(&mut next).await.token
     } else {
-        assert_eq!(
-            holder.seen_by(&operator).release(ReleaseMode::RevokeNow).await,
-            ReleaseReply::Released
-        );
+        holder.revoked_by(&operator, ReleaseMode::RevokeNow).await;
         next.granted().await
     };
     assert!(later > token, "the next grant has the larger token");
@@ -92,27 +85,18 @@ pub async fn revoking_now_lets_the_next_in_at_once(store: &dyn Store) {
 
 /// Revoking a waiter withdraws it, in either manner; the others keep their order.
 pub async fn a_revoked_waiter_is_withdrawn(store: &dyn Store) {
-    let (first, mut second) = (Actor::join(store).await, Actor::join(store).await);
+    let Some(first) = Actor::join_if(store, |can| can.queue).await else { return };
+    let mut second = Actor::join(store).await;
     let operator = Actor::join(store).await;
-    if !first.capabilities().queue {
-        return;
-    }
     let resource = fresh_name(store);
-    let mut holder = first.attempt(&resource);
-    holder.granted().await;
+    let holder = first.holder(&resource).await;
     let mut line =
         [second.attempt(&resource), second.attempt(&resource), second.attempt(&resource)];
     for waiter in &mut line {
         waiter.queued().await;
     }
-    assert_eq!(
-        line[0].seen_by(&operator).release(ReleaseMode::Revoke).await,
-        ReleaseReply::Released
-    );
-    assert_eq!(
-        line[1].seen_by(&operator).release(ReleaseMode::RevokeNow).await,
-        ReleaseReply::Released
-    );
+    line[0].revoked_by(&operator, ReleaseMode::Revoke).await;
+    line[1].revoked_by(&operator, ReleaseMode::RevokeNow).await;
     let shown = operator.inspect(&resource).await;
     assert_eq!(claims(&shown.waiters), [(Some(line[2].claim), ClaimState::Live)]);
     holder.renewed().await;

@@ -39,10 +39,7 @@ pub async fn a_new_client_starts_above_all_earlier_tokens(store: &dyn Store) {
 
 /// A hand-off takes a token of its own, in the order of grants.
 pub async fn a_hand_offs_token_is_between_those_around_it(store: &dyn Store) {
-    let mut actor = Actor::join(store).await;
-    if !actor.capabilities().queue {
-        return;
-    }
+    let Some(mut actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
     let mut last = Last::default();
     let (mut holder, mut waiter) = (actor.attempt(&resource), actor.attempt(&resource));
@@ -106,8 +103,7 @@ pub async fn tokens_set_aside_are_between_the_grants_around_them(store: &dyn Sto
 pub async fn an_inspection_shows_the_last_token(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
-    let mut holder = actor.attempt(&resource);
-    holder.granted().await;
+    let mut holder = actor.holder(&resource).await;
     let token = holder.granted().await;
     let shown = actor.inspect(&resource).await;
     assert!(
