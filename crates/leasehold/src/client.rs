@@ -16,7 +16,6 @@ use crate::world::World;
 use leasehold_core::{ClaimId, ReleaseMode, ResourceName, Timing, Want};
 use std::error::Error as StdError;
 use std::fmt;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -92,29 +92,12 @@ impl Error {
 
     /// The store gave an answer that we do not know. While a client connects, that is final. Later it
     /// passes: see [`Error::once_started`].
-    #[cfg(any(
-        feature = "redis",
-        feature = "postgres",
-        feature = "mysql",
-        feature = "etcd",
-        feature = "kubernetes",
-        feature = "objects"
-    ))]
     pub(crate) fn unknown_answer(message: impl Into<String>) -> Error {
         Error::unsupported(message).maybe_done()
     }
 
     /// The same error after a successful start. The store could serve this client, so an answer that
     /// we do not know means "try again": a failover, a limit, or a proxy in between.
-    #[cfg(any(
-        feature = "redis",
-        feature = "postgres",
-        feature = "mysql",
-        feature = "etcd",
-        feature = "kubernetes",
-        feature = "objects",
-        feature = "zookeeper"
-    ))]
     pub(crate) fn once_started(mut self) -> Error {
         if self.inner.kind == ErrorKind::Unsupported && self.inner.outcome_unknown {
             Arc::make_mut(&mut self.inner).kind = ErrorKind::Unavailable;
@@ -140,14 +123,6 @@ impl Error {
     }
 
     /// Names the server in an error that speaks of it.
-    #[cfg(any(
-        feature = "redis",
-        feature = "etcd",
-        feature = "kubernetes",
-        feature = "mysql",
-        feature = "objects",
-        feature = "zookeeper"
-    ))]
     pub(crate) fn at(mut self, place: &str) -> Error {
         let inner = Arc::make_mut(&mut self.inner);
         if let Some(rest) = inner.message.strip_prefix("the server") {
@@ -170,7 +145,6 @@ impl Error {
 
     /// Adds the statements that fix this. They are printed last, after the causes, and on a line of
     /// their own, so that an administrator can paste them.
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) fn mended_by(mut self, sql: impl Into<String>) -> Error {
         Arc::make_mut(&mut self.inner).sql = Some(sql.into());
         self
@@ -195,9 +169,7 @@ impl Error {
     pub fn outcome_unknown(&self) -> bool {
         self.inner.outcome_unknown
     }
-}
 
-impl Error {
     /// Writes what happened, without causes and statements.
     fn write_event(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(engine) = self.inner.engine {
@@ -304,7 +276,6 @@ mod tests {
         assert_eq!(format!("{error:?}"), "sqlite: locks.db cannot be used: the disk is on fire");
     }
 
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
     #[test]
     fn statements_for_an_administrator_come_last_on_a_line_of_their_own() {
         let name = ResourceName::new("a").unwrap();

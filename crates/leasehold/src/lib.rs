@@ -46,6 +46,21 @@
     allow(unused, reason = "some unit tests need all engines")
 )]
 #![cfg_attr(
+    not(all(
+        feature = "conformance",
+        feature = "diagnose",
+        feature = "etcd",
+        feature = "kubernetes",
+        feature = "mysql",
+        feature = "objects",
+        feature = "postgres",
+        feature = "sqlite",
+        feature = "tls",
+        feature = "zookeeper"
+    )),
+    allow(dead_code, reason = "each feature uses a part of the shared code")
+)]
+#![cfg_attr(
     windows,
     allow(clippy::missing_const_for_thread_local, reason = "it misses `const` on this target")
 )]

@@ -11,7 +11,6 @@ use leasehold_core::{
     Blocker, ClaimId, ClaimOptions, ClaimReply, Grant, Instant, LeaseSpan, LeaseTerms, ReleaseMode,
     ReleaseReply, RenewReply, Renewed, ReqNo, ResourceName, Token, Want,
 };
-use std::future::Future;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -42,7 +41,7 @@ pub(super) fn brief() -> LeaseTerms {
     }
 }
 
-/// What suites need that have waiters for permits.
+/// True if claims can wait in a queue for permits.
 pub(super) fn permits_and_queue(can: Capabilities) -> bool {
     can.permits && can.queue
 }

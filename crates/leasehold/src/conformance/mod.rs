@@ -63,7 +63,6 @@ pub mod tokens;
 use crate::engine::{Context, Engine};
 use crate::world::World;
 use leasehold_core::ResourceName;
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;

@@ -75,8 +75,7 @@ pub async fn strange_names_are_resources_of_their_own(store: &dyn Store) {
         .collect();
     let mut held = Vec::new();
     for resource in &names {
-        let attempt = first.holder(resource).await;
-        held.push(attempt);
+        held.push(first.holder(resource).await);
     }
     for attempt in &mut held {
         second.attempt(&attempt.resource).busy().await;

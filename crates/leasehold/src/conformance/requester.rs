@@ -2,12 +2,11 @@
 
 use crate::engine::{ClientInfo, Context, Engine, Event, EventSender, PendingReplies, Request};
 use crate::error::Error;
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use leasehold_core::{ClaimId, ClaimReply, ReleaseReply, RenewReply};
 use std::collections::HashMap;
-use std::future::Future;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 /// Sends single requests to an engine and awaits their replies.
@@ -42,7 +41,7 @@ impl Requester {
         let capacities = Arc::<Mutex<HashMap<_, _>>>::default();
         let reported = Arc::clone(&capacities);
         let events = events.and_capacity(move |claim, in_use| {
-            reported.lock().unwrap_or_else(PoisonError::into_inner).insert(claim, in_use);
+            reported.locked().insert(claim, in_use);
         });
         let engine = open(Context { world: world.clone(), client, about, events }).await?;
         Ok((Requester { engine, replies, capacities }, heard))
@@ -51,7 +50,7 @@ impl Requester {
     /// The number of permits in use that the engine has reported for a claim: see
     /// [`EventSender::capacity`].
     pub(super) fn capacity_in_use(&self, claim: ClaimId) -> Option<u32> {
-        self.capacities.lock().unwrap_or_else(PoisonError::into_inner).get(&claim).copied()
+        self.capacities.locked().get(&claim).copied()
     }
 
     /// Sends a claim at once. Dropping the future does not take it back.

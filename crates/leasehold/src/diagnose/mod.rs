@@ -9,7 +9,6 @@ use crate::error::Error;
 use crate::url::{Scheme, Url, clean_url};
 use crate::world::{self, World};
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// Checks the store that `url` names, and its fallback, if there is one. Leaves nothing in the
 /// store.
@@ -52,13 +51,10 @@ async fn on_own_thread(
     let world = World::with_thread("leasehold-doctor")
         .map_err(|error| Error::unavailable("the system refuses a thread").caused_by(error))?;
     let thread = Thread(world.clone());
-    let (told, findings) = oneshot::channel();
     let (url, fallback) = (clean_url(url)?, fallback.map(clean_url).transpose()?);
-    world.spawn(async move {
-        // The caller may have dropped its future.
-        let _ = told.send(all(&url, fallback.as_deref(), &thread.0, read_only).await);
-    });
-    findings.await.unwrap_or_else(|_| Err(Error::unavailable("the checks ended early")))
+    let findings =
+        world.run(async move { all(&url, fallback.as_deref(), &thread.0, read_only).await });
+    findings.await.unwrap_or_else(|| Err(Error::unavailable("the checks ended early")))
 }
 
 /// Ends the thread of the checks.

@@ -5,6 +5,7 @@ use super::queue::{AcquireResult, LockQueue};
 use super::{Driver, Resumed, shut_down};
 use crate::error::Error;
 use crate::outcome::Released;
+use crate::world::Unpoisoned;
 use leasehold_core::{Failed, HoldPolicy, Instant, ResourceName, Ticket, Want};
 use std::fmt;
 use std::ops::Deref;
@@ -116,7 +117,7 @@ impl Driver {
 
     /// Returns the queue that all tasks of this client with the same spec share.
     fn shared_queue(&self, spec: &LockSpec) -> Arc<LockQueue> {
-        let mut queues = self.queues();
+        let mut queues = self.queues.locked();
         queues.get(spec).unwrap_or_else(|| {
             let queue = LockQueue::new(spec.clone(), true, self.timing);
             queues.insert(spec.clone(), &queue);

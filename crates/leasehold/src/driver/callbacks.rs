@@ -1,10 +1,10 @@
 //! The thread that runs users' callbacks, in order, so that they never delay a lock.
 
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Mutex, PoisonError};
 
 type Callback = Box<dyn FnOnce() + Send>;
 
@@ -15,7 +15,7 @@ static QUEUE: Mutex<Option<Sender<Callback>>> = Mutex::new(None);
 /// # Errors
 /// Those of the operating system, if it refuses a thread.
 pub(super) fn start() -> io::Result<()> {
-    let mut queue = QUEUE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut queue = QUEUE.locked();
     if queue.is_none() {
         let (sender, receiver) = channel();
         World::thread("leasehold-callbacks", || run(receiver))?;
@@ -30,7 +30,7 @@ pub(super) fn run_later(callback: Callback) {
     if let Some(simulator) = crate::world::simulation::current() {
         return simulator.spawn(simulator.new_id(), Box::pin(async { callback() }));
     }
-    let queue = QUEUE.lock().unwrap_or_else(PoisonError::into_inner);
+    let queue = QUEUE.locked();
     let queue = queue.as_ref().expect("the client has started the thread");
     queue.send(callback).expect("the thread never ends");
 }

@@ -3,10 +3,10 @@
 use super::Driver;
 use super::queue::LockQueue;
 use super::timers::{Planned, Timers};
-use crate::world::{self, Alarm, World};
+use crate::world::{self, Alarm, Unpoisoned, World};
 use leasehold_core::Instant;
 use std::io;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 /// A queue with a deadline.
 struct Watched {
@@ -56,7 +56,7 @@ pub(super) fn forget(planned: Planned, driver: &Driver) {
 /// Those of the operating system, if it refuses a timer or a thread.
 pub(super) fn start() -> io::Result<()> {
     static RUNS: Mutex<bool> = Mutex::new(false);
-    let mut runs = RUNS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut runs = RUNS.locked();
     if !*runs {
         let alarm = Alarm::new()?;
         let thread = THREAD.get_or_init(|| DeadlineThread { timers: Timers::new(), alarm });

@@ -6,12 +6,13 @@ use super::{Driver, callbacks};
 use crate::error::Error;
 use crate::observers::observer::What;
 use crate::outcome::Failure;
+use crate::world::Unpoisoned;
 use leasehold_core::{
     ClaimId, Event, Failed, Instant, LostWhy, ReleaseReply, Released, ResourceName, Token, Want,
 };
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -91,7 +92,7 @@ impl ActiveHold {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, HoldState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 
     /// The deadline, without a look at the clock. `None` if it does not hold any more.

@@ -23,17 +23,16 @@ pub(crate) use renew::lease_terms;
 pub(crate) use resume::Resumed;
 
 use crate::engine::labels::Labels;
-use crate::engine::{Engine, Event, EventSender, PendingReplies};
+use crate::engine::{Engine, Event, EventSender, PendingReplies, map_error};
 use crate::error::Error;
 use crate::observers::observer::{Observed, What};
 use crate::weak_map::WeakMap;
-use crate::world::World;
-use leasehold_core::{ClaimId, Failed, Input, Instant, Timing};
+use crate::world::{Unpoisoned, World};
+use leasehold_core::{ClaimId, Failed, Input, Instant, RequestError, Timing};
 use queue::LockQueue;
 use rustc_hash::{FxHashMap, FxHashSet};
-use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use std::{fmt, io};
 use timers::Timers;
@@ -184,21 +183,13 @@ impl Driver {
         self.step(&hold.queue, |step| step.state.machine.keep_until(hold.claim, step.now + span));
     }
 
-    fn live(&self) -> MutexGuard<'_, FxHashMap<ClaimId, Arc<LockQueue>>> {
-        self.live.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn queues(&self) -> MutexGuard<'_, WeakMap<LockSpec, LockQueue>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// True if this client has a guard or a waiter with this claim.
     pub(crate) fn drives(&self, claim: ClaimId) -> bool {
-        self.live().contains_key(&claim)
+        self.live.locked().contains_key(&claim)
     }
 
     fn queue_of(&self, claim: ClaimId) -> Option<Arc<LockQueue>> {
-        self.live().get(&claim).cloned()
+        self.live.locked().get(&claim).cloned()
     }
 
     async fn run_timers(self: Arc<Driver>) {
@@ -213,7 +204,8 @@ impl Driver {
             }
             Event::Reply { claim, number, reply } => {
                 let Some(queue) = self.queue_of(claim) else { return };
-                let input = Input::Reply(number, queue::about(reply, &queue.spec.resource));
+                let reply = map_error(reply, |error| error.about(&queue.spec.resource));
+                let input = Input::Reply(number, reply);
                 self.step(&queue, |step| step.state.machine.handle(step.now, claim, input));
             }
             Event::Granted(grant) => self.input(grant.claim, Input::Granted(grant)),
@@ -245,7 +237,7 @@ impl Driver {
 
     /// Registers a new claim. False once the client was shut down.
     fn enlist(&self, claim: ClaimId, queue: &Arc<LockQueue>) -> bool {
-        let mut live = self.live();
+        let mut live = self.live.locked();
         let is_open = !self.shut.load(Ordering::Relaxed);
         if is_open {
             live.insert(claim, Arc::clone(queue));
@@ -255,7 +247,7 @@ impl Driver {
 
     /// Forgets a claim that is over.
     fn forget(&self, claim: ClaimId, was_ending: bool) {
-        self.live().remove(&claim);
+        self.live.locked().remove(&claim);
         self.engine.forget(claim);
         if was_ending {
             self.ending.fetch_sub(1, Ordering::Relaxed);
@@ -275,20 +267,16 @@ impl Driver {
     {
         let deadline = self.world.now() + limit;
         let answer = call(deadline);
-        let (sender, receiver) = tokio::sync::oneshot::channel();
         let world = self.world.clone();
-        self.world.spawn(async move {
-            let unanswered = || Err(<Error as leasehold_core::RequestError>::unanswered());
-            let answer = world.until(deadline, answer).await.unwrap_or_else(unanswered);
-            // The caller may have dropped its future.
-            let _ = sender.send(answer);
+        let answer = self.world.run(async move {
+            world.until(deadline, answer).await.unwrap_or_else(|| Err(Error::unanswered()))
         });
-        receiver.await.unwrap_or_else(|_| Err(shut_down()))
+        answer.await.unwrap_or_else(|| Err(shut_down()))
     }
 
     /// Refuses new claims from now on. Returns the queues of the existing ones.
     fn shut(&self) -> Vec<Arc<LockQueue>> {
-        let live = self.live();
+        let live = self.live.locked();
         self.shut.store(true, Ordering::Relaxed);
         self.was_shut.notify_waiters();
         // Not sorted by address: the order must be reproducible in a simulation.

@@ -2,10 +2,11 @@
 
 use super::callbacks::run_later;
 use crate::observers::observer::{Observed, Observer, What};
+use crate::world::Unpoisoned;
 use leasehold_core::{Instant, ResourceName};
 use rustc_hash::FxHashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// The pause between two reports that a resource has another number of permits than expected. Each
@@ -35,7 +36,7 @@ impl Observers {
 
     /// Shows a [`What::Capacity`], unless there was one about this resource a short time ago.
     pub(super) fn show_capacity(&self, seen: Observed, now: Instant) {
-        let mut last = self.capacities.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.capacities.locked();
         last.retain(|_, at| now.since(*at) < CAPACITY_PAUSE);
         let is_news = !last.contains_key(&seen.resource);
         if is_news {

@@ -4,17 +4,18 @@ use super::acquire::LockSpec;
 use super::hold::{self, ActiveHold, OnLost};
 use super::timers::Planned;
 use super::{Driver, callbacks, deadlines, shut_down};
-use crate::engine::{DeliverAfter, Operation, Request};
+use crate::engine::{DeliverAfter, Operation, Request, map_error};
 use crate::error::Error;
 use crate::observers::observer::{Observed, What};
 use crate::outcome::{Failure, Released};
+use crate::world::Unpoisoned;
 use leasehold_core::{
     ClaimId, Event, Failed, Holder, Input, Instant, LocalQueue, QueueEvent, QueueOptions,
-    ReleaseMode, Reply, ResourceName, Ticket, Timing, Verb,
+    ReleaseMode, Ticket, Timing, Verb,
 };
 use smallvec::SmallVec;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -105,7 +106,7 @@ impl Driver {
         act: impl FnOnce(&mut QueueStep<'_>) -> T,
     ) -> T {
         let deferred = DeliverAfter::new();
-        let state = queue.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = queue.state.locked();
         // Read under the lock, so that the machine's time never goes back.
         let now = self.world.now();
         let mut step = QueueStep {
@@ -257,7 +258,7 @@ impl QueueStep<'_> {
             self.state.machine.handle(
                 self.now,
                 claim,
-                Input::Reply(request.no, about(reply, resource)),
+                Input::Reply(request.no, map_error(reply, |error| error.about(resource))),
             );
         }
     }
@@ -431,15 +432,5 @@ impl QueueStep<'_> {
             state.alarm.take().into_iter().for_each(|planned| deadlines::forget(planned, driver));
             state.alarm = deadline.map(|deadline| deadlines::plan(deadline, driver, self.queue));
         }
-    }
-}
-
-/// Names the resource in the error of a reply.
-pub(super) fn about(reply: Reply<Error>, resource: &ResourceName) -> Reply<Error> {
-    let named = |error: Error| error.about(resource);
-    match reply {
-        Reply::Claim(answer) => Reply::Claim(answer.map_err(named)),
-        Reply::Renew(answer) => Reply::Renew(answer.map_err(named)),
-        Reply::Release(answer) => Reply::Release(answer.map_err(named)),
     }
 }

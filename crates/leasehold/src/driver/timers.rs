@@ -1,9 +1,9 @@
 //! A queue of instants at which a claim is to be looked at.
 
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use leasehold_core::Instant;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use tokio::sync::Notify;
 
 /// A queue of instants, each with its due item. The threads that plan share it with the thread that
@@ -44,7 +44,7 @@ impl<T> Timers<T> {
     // `wake` runs under the mutex, so that of two concurrent calls the last one sets the right
     // time.
     pub(crate) fn plan(&self, at: Instant, what: T, wake: impl FnOnce(Instant)) -> Planned {
-        let mut schedule = self.lock();
+        let mut schedule = self.schedule.locked();
         schedule.last_number += 1;
         let planned = Planned { at, number: schedule.last_number };
         schedule.due.insert(planned, what);
@@ -58,20 +58,20 @@ impl<T> Timers<T> {
     /// Removes a plan; no harm if it is gone already.
     // Do not reset the waiting thread: one unnecessary wake-up costs less than two resets per lock.
     pub(crate) fn forget(&self, planned: Planned) {
-        let gone = self.lock().due.remove(&planned);
+        let gone = self.schedule.locked().due.remove(&planned);
         drop(gone);
     }
 
     /// Takes out one plan that is due at `now`.
     pub(crate) fn pop_due(&self, now: Instant) -> Option<T> {
-        let mut schedule = self.lock();
+        let mut schedule = self.schedule.locked();
         let first = schedule.due.first_entry().filter(|first| first.key().at <= now)?;
         Some(first.remove())
     }
 
     /// Sets the waiting thread, by `set`, to the earliest instant planned.
     pub(crate) fn arm(&self, set: impl FnOnce(Instant)) {
-        let mut schedule = self.lock();
+        let mut schedule = self.schedule.locked();
         schedule.armed =
             schedule.due.first_key_value().map_or(Instant::FAR, |(planned, _)| planned.at);
         set(schedule.armed);
@@ -89,10 +89,6 @@ impl<T> Timers<T> {
             let slept = std::pin::pin!(world.sleep_until(next));
             futures_util::future::select(slept, std::pin::pin!(changed.notified())).await;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Schedule<T>> {
-        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -138,7 +134,7 @@ mod tests {
             timers.forget(planned);
             timers.forget(planned);
         }
-        assert_eq!(timers.lock().due.len(), 1);
+        assert_eq!(timers.schedule.locked().due.len(), 1);
         timers.arm(|next| assert_eq!(next, at(7)));
         assert_eq!(timers.pop_due(at(20_000)), Some("stays"));
         assert_eq!(timers.pop_due(at(20_000)), None);
@@ -197,7 +193,7 @@ mod tests {
                     assert!(model.first_key_value().is_none_or(|((first, _), _)| *first > at(now)));
                 }
             }
-            assert_eq!(timers.lock().due.len(), model.len());
+            assert_eq!(timers.schedule.locked().due.len(), model.len());
         }
     }
 }

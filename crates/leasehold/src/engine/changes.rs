@@ -2,12 +2,11 @@
 
 use super::Inspection;
 use crate::error::Error;
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use leasehold_core::Instant;
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -46,14 +45,10 @@ where
 pub(crate) struct Subscribers(Mutex<BTreeMap<String, Vec<oneshot::Sender<()>>>>);
 
 impl Subscribers {
-    fn keys(&self) -> MutexGuard<'_, BTreeMap<String, Vec<oneshot::Sender<()>>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the next change of `key`. It is also ready when the subscribers are dropped.
     pub(crate) fn subscribe(&self, key: &str) -> NextChange {
         let (sender, change) = oneshot::channel();
-        let mut keys = self.keys();
+        let mut keys = self.0.locked();
         if !keys.contains_key(key) && keys.len().is_power_of_two() {
             keys.retain(|_, senders| !senders.iter().all(oneshot::Sender::is_closed));
         }
@@ -65,11 +60,11 @@ impl Subscribers {
 
     /// Wakes the subscribers of `key`. False if it has none.
     pub(crate) fn notify(&self, key: &str) -> bool {
-        self.keys().remove(key).is_some()
+        self.0.locked().remove(key).is_some()
     }
 
     /// Wakes all subscribers, since notifications may have been lost.
     pub(crate) fn notify_all(&self) {
-        self.keys().clear();
+        self.0.locked().clear();
     }
 }

@@ -4,9 +4,10 @@
 //! `"labels":{"SERIAL":"text"}`, which earlier versions skip: they show the client's label.
 
 use super::ClientInfo;
+use crate::world::Unpoisoned;
 use leasehold_core::{ClaimId, ResourceName};
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// The bytes of labels in one description. Further claims show the label of their client.
 const MOST_BYTES: usize = 32 * 1024;
@@ -19,16 +20,12 @@ pub(crate) struct Labels(Arc<Mutex<ByResource>>);
 type ByResource = BTreeMap<Box<str>, BTreeMap<u64, Arc<str>>>;
 
 impl Labels {
-    fn lock(&self) -> MutexGuard<'_, ByResource> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn insert(&self, resource: &ResourceName, claim: ClaimId, label: Arc<str>) {
-        self.lock().entry(resource.as_str().into()).or_default().insert(claim.serial(), label);
+        self.0.locked().entry(resource.as_str().into()).or_default().insert(claim.serial(), label);
     }
 
     pub(crate) fn remove(&self, resource: &ResourceName, claim: ClaimId) {
-        let mut all = self.lock();
+        let mut all = self.0.locked();
         let Some(labels) = all.get_mut(resource.as_str()) else { return };
         labels.remove(&claim.serial());
         if labels.is_empty() {
@@ -38,12 +35,12 @@ impl Labels {
 
     /// Returns the label of one claim, if it has its own.
     pub(crate) fn of(&self, resource: &ResourceName, claim: ClaimId) -> Option<Arc<str>> {
-        self.lock().get(resource.as_str())?.get(&claim.serial()).cloned()
+        self.0.locked().get(resource.as_str())?.get(&claim.serial()).cloned()
     }
 
     /// Adds the labels of all claims to `about`, a text that ends with a client's JSON.
     pub(crate) fn all_in(&self, about: &str) -> Option<String> {
-        with_labels(about, self.lock().values().flatten())
+        with_labels(about, self.0.locked().values().flatten())
     }
 
     /// Adds the label of one claim to `about`. `None` if it has none.
@@ -53,12 +50,13 @@ impl Labels {
         claim: ClaimId,
         about: &str,
     ) -> Option<String> {
-        with_labels(about, self.lock().get(resource)?.get_key_value(&claim.serial()).into_iter())
+        let all = self.0.locked();
+        with_labels(about, all.get(resource)?.get_key_value(&claim.serial()).into_iter())
     }
 
     /// Adds the labels of the claims on one resource to `about`. `None` if there are none.
     pub(crate) fn of_resource_in(&self, resource: &ResourceName, about: &str) -> Option<String> {
-        with_labels(about, self.lock().get(resource.as_str())?.iter())
+        with_labels(about, self.0.locked().get(resource.as_str())?.iter())
     }
 }
 
@@ -131,6 +129,6 @@ mod tests {
         claims().for_each(|claim| labels.insert(&name, claim, "x".repeat(200).into()));
         assert!(labels.of_resource_in(&name, ABOUT).unwrap().len() < MOST_BYTES + 100);
         claims().for_each(|claim| labels.remove(&name, claim));
-        assert!(labels.lock().is_empty());
+        assert!(labels.0.locked().is_empty());
     }
 }

@@ -1,9 +1,7 @@
 //! The contract of an engine: [`Engine::send`] takes requests, events bring the replies.
 
-#[allow(dead_code, reason = "each store uses a part of it")]
 pub(crate) mod changes;
 mod events;
-#[allow(dead_code, reason = "each store uses a part of it, and a build may have none")]
 pub(crate) mod labels;
 mod requester;
 
@@ -19,7 +17,6 @@ use leasehold_core::{
     ClaimId, Durability, HoldPolicy, Instant, LeaseTerms, ReqNo, ResourceName, Token, Want,
 };
 use std::fmt;
-use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -154,6 +151,15 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// future is ready, the engine emits no more events, and [`send`](Engine::send) replies with an
     /// error.
     fn close(&self) -> Answer<()>;
+}
+
+/// Changes the error of a reply, if it has one.
+pub(crate) fn map_error(reply: Reply, change: impl FnOnce(Error) -> Error) -> Reply {
+    match reply {
+        Reply::Claim(answer) => Reply::Claim(answer.map_err(change)),
+        Reply::Renew(answer) => Reply::Renew(answer.map_err(change)),
+        Reply::Release(answer) => Reply::Release(answer.map_err(change)),
+    }
 }
 
 /// The refusal of a method that an engine does not have.
@@ -301,6 +307,11 @@ impl Request {
             Operation::Renew { .. } => Reply::Renew(Err(error)),
             Operation::Release(_) => Reply::Release(Err(error)),
         }
+    }
+
+    /// The event that brings the reply to this request.
+    pub(crate) fn answered(&self, reply: Reply) -> Event {
+        Event::Reply { claim: self.claim, number: self.number, reply }
     }
 }
 

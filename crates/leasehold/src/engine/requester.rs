@@ -2,12 +2,10 @@
 
 use super::{Engine, Reply, Request};
 use crate::error::Error;
-#[cfg(feature = "conformance")]
-use leasehold_core::ClaimReply;
-use leasehold_core::{ClaimId, ReleaseReply, RenewReply, ReqNo, RequestError};
-use std::future::Future;
+use crate::world::Unpoisoned;
+use leasehold_core::{ClaimId, ClaimReply, ReleaseReply, RenewReply, ReqNo, RequestError};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
 /// The futures that await a reply. Feed it every [`Event::Reply`](super::Event::Reply) that is not
@@ -31,7 +29,6 @@ const FIRST_NUMBER: u32 = 1 << 31;
 impl PendingReplies {
     /// Sends a claim at once, and returns the future of its reply. Dropping the future does not
     /// take the request back.
-    #[cfg(feature = "conformance")]
     pub(crate) fn claim(
         &self,
         engine: &dyn Engine,
@@ -77,7 +74,7 @@ impl PendingReplies {
         let (claim, number) = (request.claim, request.number);
         let unanswered = request.refuse(Error::unanswered());
         // Before the request leaves: the reply may come on another thread before `send` returns.
-        self.lock().push(Waiting { claim, number, reply });
+        self.waiting.locked().push(Waiting { claim, number, reply });
         if let Some(reply) = engine.send(request) {
             self.deliver(claim, number, reply);
         }
@@ -91,7 +88,7 @@ impl PendingReplies {
 
     /// Hands a reply to the oldest future that awaits it, if there is one.
     pub(crate) fn deliver(&self, claim: ClaimId, number: ReqNo, reply: Reply) {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.locked();
         waiting.retain(|waiting| !waiting.reply.is_closed());
         let at =
             waiting.iter().position(|waiting| (waiting.claim, waiting.number) == (claim, number));
@@ -101,10 +98,6 @@ impl PendingReplies {
             // Its future may have been dropped just now.
             let _ = found.reply.send(reply);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Waiting>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,13 +6,13 @@ use crate::engine::{
     Operation, Reach, Reply, Request,
 };
 use crate::error::Error;
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use leasehold_core::access::{AccessRecord, AccessReply, AccessRequest};
 use leasehold_core::table::{ClaimView, Outcome, RecordRequest, Table, View};
 use leasehold_core::{ClaimId, Grant, Instant, ResourceName};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::watch;
 
 const NAME: &str = "memory";
@@ -74,7 +74,7 @@ impl MemoryStore {
     /// process.
     pub fn named(name: &str) -> MemoryStore {
         static NAMED: Mutex<BTreeMap<String, MemoryStore>> = Mutex::new(BTreeMap::new());
-        let mut named = NAMED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut named = NAMED.locked();
         named.entry(name.to_owned()).or_default().clone()
     }
 
@@ -136,7 +136,7 @@ impl MemoryStore {
     fn state(&self) -> MutexGuard<'_, State> {
         // The table is consistent after every request, so a panic under the lock cannot have
         // damaged it.
-        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.state.locked()
     }
 }
 

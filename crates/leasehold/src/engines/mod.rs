@@ -14,15 +14,6 @@ pub mod mysql;
 pub mod objects;
 #[cfg(feature = "postgres")]
 pub mod postgres;
-#[cfg(any(
-    feature = "etcd",
-    feature = "kubernetes",
-    feature = "mysql",
-    feature = "objects",
-    feature = "postgres",
-    feature = "redis",
-    feature = "zookeeper"
-))]
 mod record;
 #[cfg(feature = "redis")]
 pub mod redis;

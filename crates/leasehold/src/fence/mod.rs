@@ -36,11 +36,12 @@
 //! ```
 
 use crate::error::Error;
+use crate::world::Unpoisoned;
 use leasehold_core::{ClaimId, Token};
 use std::collections::HashMap;
 use std::fmt;
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use tokio::sync::OwnedMutexGuard;
 
 /// The token of a hold, and its claim. It travels as text, such as the header of a request.
@@ -235,7 +236,7 @@ impl Checker {
     }
 
     fn writer(&self, resource: &str) -> Arc<NewestWriter> {
-        let mut writers = self.writers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writers = self.writers.locked();
         if let Some(writer) = writers.get(resource) {
             return Arc::clone(writer);
         }

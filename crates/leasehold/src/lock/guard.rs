@@ -8,7 +8,6 @@ use crate::outcome::{GuardState, LostWhy, Released};
 use futures_util::future::{Either, select};
 use leasehold_core::{ClaimId, HoldPolicy, Instant, ResourceName, Token};
 use std::fmt;
-use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;

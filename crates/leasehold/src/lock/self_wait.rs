@@ -1,15 +1,13 @@
 //! Warns of a task that waits for a lock which it acquired before (feature `tracing`).
 
 use crate::driver::ActiveHold;
-use crate::world::{TaskKey, World};
+use crate::world::{TaskKey, Unpoisoned, World};
 use futures_util::future::{Either, select};
 use leasehold_core::ResourceName;
 use rustc_hash::FxHashMap;
-use std::future::Future;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// The claims by which the tasks of one client hold locks.
 #[derive(Default)]
@@ -22,13 +20,13 @@ impl HeldByTask {
     /// [`HeldByTask::remove`].
     pub(crate) fn add(&self, active: &Arc<ActiveHold>) -> TaskKey {
         let task = World::current_task();
-        self.claims().insert((task, active.resource().clone()), Arc::clone(active));
+        self.claims.locked().insert((task, active.resource().clone()), Arc::clone(active));
         task
     }
 
     /// Notes that the hold has ended.
     pub(crate) fn remove(&self, task: TaskKey, active: &ActiveHold) {
-        self.claims().remove(&(task, active.resource().clone()));
+        self.claims.locked().remove(&(task, active.resource().clone()));
     }
 
     /// Awaits `acquire`. Logs a warning if that takes longer than `beat` while the calling task
@@ -45,12 +43,8 @@ impl HeldByTask {
         if !self.holds(&key, world) {
             return acquire.await;
         }
-        let (told, beat_is_over) = oneshot::channel();
         let clock = world.clone();
-        world.spawn(async move {
-            clock.sleep(beat).await;
-            let _ = told.send(());
-        });
+        let beat_is_over = pin!(world.run(async move { clock.sleep(beat).await }));
         match select(acquire, beat_is_over).await {
             Either::Left((acquired, _)) => acquired,
             Either::Right((_, acquire)) => {
@@ -63,11 +57,7 @@ impl HeldByTask {
     }
 
     fn holds(&self, key: &(TaskKey, ResourceName), world: &World) -> bool {
-        let deadline = self.claims().get(key).and_then(|active| active.deadline());
+        let deadline = self.claims.locked().get(key).and_then(|active| active.deadline());
         deadline.is_some_and(|deadline| deadline > world.now())
-    }
-
-    fn claims(&self) -> MutexGuard<'_, FxHashMap<(TaskKey, ResourceName), Arc<ActiveHold>>> {
-        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

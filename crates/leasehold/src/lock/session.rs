@@ -5,10 +5,10 @@ use crate::error::Error;
 use crate::lock::claimed::Claimed;
 use crate::outcome::{GuardState, Released};
 use crate::weak_map::WeakMap;
-use crate::world::{ThreadKey, World};
+use crate::world::{ThreadKey, Unpoisoned, World};
 use leasehold_core::{Durability, HoldPolicy, Instant, ResourceName, Want};
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 /// How long the drop of the last handle waits for releases in flight.
@@ -148,7 +148,7 @@ impl ClientSession {
     /// Returns the hold that `owner` has already. Refuses a request for more permits than that: it
     /// would wait for its own owner.
     fn held_by(&self, owner: Owner, spec: &LockSpec) -> Result<Option<Arc<Hold>>, Error> {
-        let owned = self.owned.lock().unwrap_or_else(PoisonError::into_inner);
+        let owned = self.owned.locked();
         let hold = owned.get(&(owner, spec.resource.clone()));
         drop(owned);
         let Some(hold) = hold.filter(|hold| !hold.remaining().is_zero()) else { return Ok(None) };
@@ -162,7 +162,7 @@ impl ClientSession {
     }
 
     fn remember(&self, owner: Owner, hold: &Arc<Hold>) {
-        let mut owned = self.owned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut owned = self.owned.locked();
         owned.insert((owner, hold.active.resource().clone()), hold);
     }
 

@@ -1,12 +1,12 @@
 //! Connects to hosts that may have several addresses, some of which may be silent.
 
+use crate::error::Error;
 use crate::world::World;
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use rustix::net::sockopt;
-use std::error::Error;
-use std::future::Future;
+use std::error::Error as StdError;
 use std::io;
 use std::iter::successors;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -14,7 +14,6 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::net::{TcpStream, lookup_host};
-use tokio::sync::oneshot;
 
 /// How long an attempt may take before the next one starts beside it.
 const HEAD_START: Duration = Duration::from_millis(250);
@@ -23,15 +22,6 @@ const HEAD_START: Duration = Duration::from_millis(250);
 /// how long it waits for the answer, and how often it asks. Load balancers drop connections that are
 /// idle for some minutes, silently.
 const KEEP_ALIVE: (Duration, Duration, u32) = (Duration::from_secs(10), Duration::from_secs(5), 3);
-
-/// Connects to the first address of `host` that answers.
-///
-/// # Errors
-/// Not found for an unknown host, otherwise the error of the last address.
-pub(crate) async fn tcp(world: &World, host: &str, port: u16) -> io::Result<TcpStream> {
-    let attempts = addresses(host, port).await?.into_iter().map(connect);
-    first(world, attempts).await.unwrap_or_else(|| Err(io::ErrorKind::NotFound.into()))
-}
 
 /// The addresses of `host`, in the order of the system.
 ///
@@ -73,7 +63,7 @@ pub(crate) fn keep_alive(socket: &TcpStream) -> io::Result<()> {
 
 /// Says that there is no connection to a place, and why. A place that begins with a slash is a
 /// socket's file.
-pub(crate) fn no_connection(place: &str, cause: io::ErrorKind) -> String {
+pub(crate) fn no_connection(place: &str, cause: io::ErrorKind) -> Error {
     let why = match cause {
         io::ErrorKind::ConnectionRefused => ": no server listens there",
         io::ErrorKind::NotFound if place.starts_with('/') => ": the socket does not exist",
@@ -81,12 +71,17 @@ pub(crate) fn no_connection(place: &str, cause: io::ErrorKind) -> String {
         io::ErrorKind::TimedOut => ": it does not answer",
         _ => "",
     };
-    format!("no connection to {place}{why}")
+    Error::unavailable(format!("no connection to {place}{why}"))
+}
+
+/// The same, with its cause.
+pub(crate) fn failed(place: &str, cause: io::Error) -> Error {
+    no_connection(place, cause.kind()).caused_by(cause)
 }
 
 /// The innermost cause of a driver's error, with the kind that the system gave it. The layers above
 /// it repeat its text, or show the names of Rust's types.
-pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> io::Error {
+pub(crate) fn root_cause(error: &(dyn StdError + 'static)) -> io::Error {
     let causes = || successors(Some(error), |&cause| cause.source());
     let by_system = || causes().filter_map(|cause| cause.downcast_ref::<io::Error>());
     // The number tells more than the kind: too many open files have none of their own.
@@ -100,8 +95,8 @@ pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> io::Error {
 
 /// An error and all its causes. `source` alone skips an error that an `io::Error` wraps.
 pub(crate) fn causes<'a>(
-    error: &'a (dyn Error + 'static),
-) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    error: &'a (dyn StdError + 'static),
+) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
     successors(Some(error), |&cause| {
         let wrapped = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         wrapped.map(|inner| inner as _).or_else(|| cause.source())
@@ -127,7 +122,7 @@ where
         let ended = if later.peek().is_none() {
             running.next().await
         } else {
-            match select(running.next(), pin!(pause(world, HEAD_START))).await {
+            match select(running.next(), pin!(world.sleep_anywhere(HEAD_START))).await {
                 Either::Left((ended, _)) => ended,
                 Either::Right(_) => continue,
             }
@@ -138,18 +133,6 @@ where
             None => return failed,
         }
     }
-}
-
-/// Ends after `span`, also on a runtime without timers.
-async fn pause(world: &World, span: Duration) {
-    let (timer, is_over) = oneshot::channel::<()>();
-    let sleeper = world.clone();
-    world.spawn(async move {
-        sleeper.sleep(span).await;
-        drop(timer);
-    });
-    // The timer's end drops the sender.
-    let _ = is_over.await;
 }
 
 #[cfg(test)]

@@ -2,14 +2,14 @@
 
 use super::parse::{Url, is_same_option};
 use crate::error::{Error, ErrorKind};
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use leasehold_core::Instant;
 use percent_encoding::percent_decode_str;
 use std::error::Error as StdError;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fmt, io};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 /// The user and the password for a new connection to a store. `Debug` shows neither.
 ///
@@ -36,7 +36,6 @@ impl Credentials {
     }
 
     /// Returns the user and the password as text, with `user` for a user that is kept.
-    #[cfg(any(feature = "etcd", feature = "mysql", feature = "redis", feature = "zookeeper"))]
     pub(crate) fn with_default(&self, user: Option<&str>) -> (Option<String>, Option<String>) {
         let user = self.user.as_deref().or(user).filter(|user| !user.is_empty());
         let password = self.password.as_deref().map(String::from_utf8_lossy);
@@ -157,29 +156,16 @@ impl CredentialSource {
             return Ok(CredentialSource(Some(calls)));
         }
         let slow = || Error::unavailable("the credential provider did not return within 10 s");
-        let failure = calls.state().failure.take();
+        let failure = calls.state.locked().failure.take();
         Err(failure.unwrap_or_else(slow))
     }
 
     /// Notes that the client has connected.
     pub(crate) fn connected(&self) {
-        self.0.iter().for_each(|calls| calls.state().has_connected = true);
+        self.0.iter().for_each(|calls| calls.state.locked().has_connected = true);
     }
-}
 
-#[cfg_attr(
-    not(any(
-        feature = "etcd",
-        feature = "mysql",
-        feature = "postgres",
-        feature = "redis",
-        feature = "zookeeper"
-    )),
-    allow(dead_code, reason = "the other stores have no password")
-)]
-impl CredentialSource {
     /// True if there is a provider.
-    #[cfg(any(feature = "etcd", feature = "redis", feature = "zookeeper"))]
     pub(crate) fn is_set(&self) -> bool {
         self.0.is_some()
     }
@@ -195,7 +181,7 @@ impl CredentialSource {
     /// Those of `login`.
     pub(crate) fn judge<T>(&self, login: Result<T, Error>) -> Result<T, Error> {
         let Some(calls) = &self.0 else { return login };
-        let (now, mut state) = (calls.world.now(), calls.state());
+        let (now, mut state) = (calls.world.now(), calls.state.locked());
         match login {
             Err(error) if error.kind() == ErrorKind::Permission && state.has_connected => {
                 let is_early = now.since(*state.refused_since.get_or_insert(now)) < GRACE;
@@ -221,27 +207,18 @@ impl fmt::Debug for CredentialSource {
 }
 
 impl ProviderCalls {
-    fn state(&self) -> MutexGuard<'_, ProviderState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the last good credentials, after waiting for a call for at most `patience`.
     async fn refreshed(self: &Arc<Self>, patience: Duration) -> Option<Credentials> {
         if let Some(mut call) = self.call() {
             // The caller's runtime may have no timers.
-            let (timer, is_over) = oneshot::channel::<()>();
-            self.world.spawn(async move {
-                World::within(patience, call.changed()).await;
-                drop(timer);
-            });
-            let _ = is_over.await;
+            self.world.run(async move { World::within(patience, call.changed()).await }).await;
         }
-        self.state().last.clone()
+        self.state.locked().last.clone()
     }
 
     /// Returns the running call, or starts one. `None` if the last result is fresh.
     fn call(self: &Arc<Self>) -> Option<watch::Receiver<()>> {
-        let mut state = self.state();
+        let mut state = self.state.locked();
         if state.returned_at.is_some_and(|at| self.world.now().since(at) < FRESH) {
             return None;
         }
@@ -260,7 +237,7 @@ impl ProviderCalls {
 
     fn ask(&self) {
         let result = (self.provider)();
-        let mut state = self.state();
+        let mut state = self.state.locked();
         state.returned_at = Some(self.world.now());
         match result {
             Ok(credentials) => (state.last, state.failure) = (Some(credentials), None),

@@ -9,18 +9,6 @@ pub(crate) mod opt_out;
 mod parse;
 mod redact;
 mod scheme;
-#[cfg(any(
-    feature = "etcd",
-    feature = "kubernetes",
-    feature = "mysql",
-    feature = "objects",
-    feature = "postgres",
-    feature = "zookeeper"
-))]
-#[cfg_attr(
-    not(any(feature = "etcd", feature = "mysql", feature = "postgres", feature = "zookeeper")),
-    allow(dead_code, reason = "a bucket has no login of its own")
-)]
 pub(crate) mod settings;
 
 pub use clean::clean_url;

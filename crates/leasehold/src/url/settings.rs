@@ -24,7 +24,6 @@ pub(crate) struct StoreUrl {
     /// All others, as `NAME=VALUE`.
     pub(crate) others: Vec<String>,
     /// How much of the server's certificate is verified.
-    #[cfg_attr(not(feature = "tls"), allow(dead_code, reason = "only TLS verifies"))]
     pub(crate) verify: Verify,
     /// True if an opt-out also asks for TLS, as `tls=skip-verify` does.
     implies_tls: bool,
@@ -92,13 +91,6 @@ impl StoreUrl {
     ///
     /// # Errors
     /// Config, with the option's name.
-    #[cfg(any(
-        feature = "etcd",
-        feature = "kubernetes",
-        feature = "objects",
-        feature = "postgres",
-        feature = "zookeeper"
-    ))]
     pub(crate) fn refuse_others(&self, known: &str) -> Result<(), Error> {
         match self.others.first() {
             Some(option) => Err(unknown_option(option, known)),

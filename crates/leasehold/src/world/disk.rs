@@ -26,7 +26,6 @@ pub(crate) struct FileFacts {
 
 /// The room that this user has left on a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "diagnose"), allow(dead_code, reason = "only checks need all of it"))]
 pub(crate) struct FreeSpace {
     pub(crate) bytes: u64,
     /// `None` if the number of files has no limit.

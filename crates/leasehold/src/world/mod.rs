@@ -11,6 +11,7 @@ pub(crate) mod simulation;
 #[cfg_attr(unix, path = "unix/mod.rs")]
 #[cfg_attr(windows, path = "windows/mod.rs")]
 pub(crate) mod system;
+mod unpoisoned;
 
 // The unit tests run the portable alarm, also on Linux; all other tests run that of the system.
 #[cfg(any(test, not(target_os = "linux")))]
@@ -19,10 +20,11 @@ pub(crate) use alarm::Alarm;
 pub(crate) use system::Alarm;
 #[cfg(feature = "sqlite")]
 pub(crate) use system::boot;
+pub(crate) use unpoisoned::Unpoisoned;
 
+use futures_util::FutureExt;
 use leasehold_core::Instant;
 use std::cell::{Cell, RefCell};
-use std::future::Future;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -176,6 +178,23 @@ impl World {
                 }
             }
         }
+    }
+
+    /// Spawns `future` at once, and returns its output: `None` if the driver's thread has ended
+    /// first. Any executor can await the output, and the task goes on if nobody does.
+    pub(crate) fn run<F>(&self, future: F) -> impl Future<Output = Option<F::Output>> + use<F>
+    where
+        F: Future<Output: Send + 'static> + Send + 'static,
+    {
+        let (told, output) = tokio::sync::oneshot::channel();
+        self.spawn(future.map(|output| drop(told.send(output))));
+        output.map(Result::ok)
+    }
+
+    /// Ends after `span`, also on a runtime without timers.
+    pub(crate) async fn sleep_anywhere(&self, span: Duration) {
+        let world = self.clone();
+        self.run(async move { world.sleep(span).await }).await;
     }
 
     /// Runs `future` on the runtime whose task calls, as a task of its own.

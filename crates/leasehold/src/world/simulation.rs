@@ -5,7 +5,6 @@
 
 use leasehold_core::Instant;
 use std::cell::Cell;
-use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::time::Duration;

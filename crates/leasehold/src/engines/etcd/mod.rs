@@ -453,11 +453,6 @@ impl RecordStore for Etcd {
         try_join_all(stored).await
     }
 
-    async fn remove(&self, _: &str, _: u64) -> Result<(), Error> {
-        // A free lock has no key.
-        Ok(())
-    }
-
     fn suspect(&self, _: &ResourceName) {
         self.link.suspect();
     }

@@ -79,10 +79,8 @@ impl EtcdOpener {
     /// Opens a connection to the first address of a server that answers.
     async fn open_server(&self, host: &str) -> Result<(Session, Work), Error> {
         let (name, port) = host_and_port(host);
-        let unknown = |error: std::io::Error| {
-            Error::unavailable(dial::no_connection(host, error.kind())).caused_by(error)
-        };
-        let addresses = dial::addresses(name, port).await.map_err(unknown)?;
+        let addresses =
+            dial::addresses(name, port).await.map_err(|error| dial::failed(host, error))?;
         let attempts = addresses.into_iter().map(|address| async move {
             self.open_at(host, &self.endpoint(host, &address.to_string())?).await
         });
@@ -98,8 +96,7 @@ impl EtcdOpener {
             {
                 return failed;
             }
-            let cause = dial::root_cause(&error);
-            Error::unavailable(dial::no_connection(host, cause.kind())).caused_by(cause)
+            dial::failed(host, dial::root_cause(&error))
         };
         let channel = server.connect().await.map_err(unreachable)?;
         let opened = Session::new(EtcdChannel::Grpc(channel), self.servers.login.clone()).await;

@@ -14,17 +14,17 @@ pub use config::Fallback;
 pub(crate) use parts::{Parts, Spans};
 
 use crate::engine::{
-    Answer, Capabilities, Context, DeliverAfter, Engine, Event, EventSender, Inspection, Operation,
-    Reply, Request,
+    Answer, Capabilities, Context, DeliverAfter, Engine, EventSender, Inspection, Operation, Reply,
+    Request,
 };
 use crate::error::Error;
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use health::Health;
 use leasehold_core::access::{Access, AccessLease, AccessReply, WhichStore};
 use leasehold_core::{ClaimId, ClaimReply, Instant, ReleaseMode, ReleaseReply, ResourceName};
 use rustc_hash::FxHashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -291,7 +291,7 @@ impl Engine for FallbackEngine {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 
     fn world(&self) -> &World {
@@ -421,11 +421,7 @@ impl Shared {
     }
 
     fn reply(&self, request: &Request, reply: Reply) {
-        self.context.events.send(Event::Reply {
-            claim: request.claim,
-            number: request.number,
-            reply,
-        });
+        self.context.events.send(request.answered(reply));
     }
 
     fn end(&self) {

@@ -1,31 +1,23 @@
 //! Requests to an API server, and what its refusals mean.
 
-use super::cluster::{Cluster, ClusterWarning};
-use super::credentials::{Proof, Secret, UserCredentials};
+use super::cluster::Cluster;
+use super::credentials::{Proof, Secret};
 use crate::error::Error;
 use crate::net::http::{self, Http};
-use crate::net::tls::{self, Pem, Verifier};
-use crate::world::World;
-use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
+use crate::net::tls::{self, Pem};
+use crate::world::{Unpoisoned, World};
+use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use reqwest::{Method, Request, Response, StatusCode, Url};
 use serde_json::Value;
 use std::io;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 /// The API server of one namespace.
 pub(super) struct Api {
     pub(super) http: Http,
-    world: World,
-    server: String,
-    pub(super) namespace: String,
-    credentials: UserCredentials,
-    /// See [`Cluster`] for these three.
-    base: String,
-    verifier: Verifier,
-    headers: HeaderMap,
+    pub(super) cluster: Cluster,
     /// The plugin's certificate that the connections show.
     certificate: Mutex<Option<Secret>>,
-    pub(super) warnings: Vec<ClusterWarning>,
 }
 
 /// What a request has brought.
@@ -44,27 +36,13 @@ impl Api {
     /// # Errors
     /// Config for settings that cannot be used.
     pub(super) fn new(cluster: Cluster, world: &World) -> Result<Api, Error> {
-        let Cluster { server, base, namespace, route, verifier, headers, credentials, warnings } =
-            cluster;
-        let (http, world, certificate) =
-            (Http::new(route, world)?, world.clone(), Mutex::default());
-        Ok(Api {
-            http,
-            world,
-            server,
-            namespace,
-            credentials,
-            base,
-            verifier,
-            headers,
-            certificate,
-            warnings,
-        })
+        let http = Http::new(cluster.route.clone(), world)?;
+        Ok(Api { http, cluster, certificate: Mutex::default() })
     }
 
     /// The path of the leases, and `rest` behind it.
     pub(super) fn leases(&self, rest: &str) -> String {
-        format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases{rest}", self.namespace)
+        format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases{rest}", self.cluster.namespace)
     }
 
     /// Sends a request and reads the answer.
@@ -100,7 +78,7 @@ impl Api {
     ) -> Result<Response, Error> {
         let response = self.send(method.clone(), path, body).await?;
         // Nothing was executed then.
-        if response.status() == StatusCode::UNAUTHORIZED && self.credentials.renew().await {
+        if response.status() == StatusCode::UNAUTHORIZED && self.cluster.credentials.renew().await {
             return self.send(method, path, body).await;
         }
         Ok(response)
@@ -112,7 +90,8 @@ impl Api {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Response, Error> {
-        let Proof { authorization, certificate } = self.credentials.proof(&self.world).await?;
+        let Proof { authorization, certificate } =
+            self.cluster.credentials.proof(self.http.world()).await?;
         if let Some((certificate, key)) = certificate {
             self.show(certificate, &key)?;
         }
@@ -121,12 +100,12 @@ impl Api {
             Method::PATCH => "application/merge-patch+json",
             _ => "application/json",
         };
-        let url = Url::parse(&format!("{}{path}", self.base)).map_err(|error| {
+        let url = Url::parse(&format!("{}{path}", self.cluster.base)).map_err(|error| {
             Error::config("the address of the API server cannot be read").caused_by(error)
         })?;
         let mut request = Request::new(method, url);
         let headers = request.headers_mut();
-        headers.clone_from(&self.headers);
+        headers.clone_from(&self.cluster.headers);
         headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
         if let Some(Secret(authorization)) = authorization {
             let unusable = |_| Error::permission("the token has characters that HTTP cannot carry");
@@ -146,11 +125,12 @@ impl Api {
 
     /// Connects with the certificate that a plugin has printed, unless it is in use already.
     fn show(&self, certificate: Secret, key: &Secret) -> Result<(), Error> {
-        let mut shown = self.certificate.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = self.certificate.locked();
         if shown.as_ref() != Some(&certificate) {
             let origin = "the output of the kubeconfig's plugin";
             let own = [&certificate, key].map(|it| Pem { text: it.0.as_bytes(), origin });
-            self.http.set_trust(tls::client_config_of(self.verifier.clone(), Some(own.into()))?);
+            self.http
+                .set_trust(tls::client_config_of(self.cluster.verifier.clone(), Some(own.into()))?);
             *shown = Some(certificate);
         }
         Ok(())
@@ -158,11 +138,11 @@ impl Api {
 
     /// The server without its scheme.
     pub(super) fn place(&self) -> &str {
-        self.server.split_once("://").map_or(&*self.server, |(_, place)| place)
+        self.cluster.server.split_once("://").map_or(&*self.cluster.server, |(_, place)| place)
     }
 
     fn refusal(&self, status: StatusCode, answer: &Value) -> Error {
-        let namespace = &self.namespace;
+        let namespace = &self.cluster.namespace;
         let error = match status {
             StatusCode::UNAUTHORIZED => {
                 Error::permission("the server refuses the token or the certificate of this client")
@@ -171,10 +151,7 @@ impl Api {
                 "this user may not do that with leases in the namespace {namespace:?}: it needs the verbs get, list, watch, create, patch and delete"
             )),
             _ if http::is_throttled(status) => http::throttled(status),
-            _ if status.is_server_error() => {
-                Error::unavailable(format!("the server answered with status {status}")).maybe_done()
-            }
-            _ => Error::unknown_answer(format!("the server answered with status {status}")),
+            _ => http::unexpected(status),
         };
         let why = answer["message"].as_str().unwrap_or("it gives no reason");
         error.at(self.place()).caused_by(io::Error::other(why.to_owned()))
@@ -182,6 +159,6 @@ impl Api {
 
     /// The error for a namespace that does not exist.
     pub(super) fn no_namespace(&self) -> Error {
-        Error::config(format!("there is no namespace {:?} in this cluster", self.namespace))
+        Error::config(format!("there is no namespace {:?} in this cluster", self.cluster.namespace))
     }
 }

@@ -58,7 +58,6 @@ pub(super) struct Cluster {
 
 /// A setting that endangers locks.
 #[derive(Clone, Debug)]
-#[cfg_attr(not(feature = "diagnose"), allow(dead_code, reason = "only findings have a title"))]
 pub(super) struct ClusterWarning {
     /// That of the finding.
     pub(super) id: &'static str,

@@ -33,7 +33,8 @@ pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, E
             None
         }
     };
-    findings.extend(api.warnings.iter().map(|it| Finding::warning(it.id, it.title, &it.text)));
+    findings
+        .extend(api.cluster.warnings.iter().map(|it| Finding::warning(it.id, it.title, &it.text)));
     findings.insert(0, rights(&api, refused).await.map_err(failed)?);
     Ok(findings)
 }
@@ -56,7 +57,7 @@ async fn rights(api: &Api, refused: Option<Error>) -> Result<Finding, Error> {
             "apiVersion": "authorization.k8s.io/v1",
             "kind": "SelfSubjectAccessReview",
             "spec": { "resourceAttributes": {
-                "namespace": api.namespace, "verb": verb,
+                "namespace": api.cluster.namespace, "verb": verb,
                 "group": "coordination.k8s.io", "resource": "leases",
             } },
         });
@@ -71,11 +72,12 @@ async fn rights(api: &Api, refused: Option<Error>) -> Result<Finding, Error> {
     }
     let id = "kubernetes.rights";
     if missing.is_empty() {
-        let seen = format!("namespace {}", api.namespace);
+        let seen = format!("namespace {}", api.cluster.namespace);
         return Ok(Finding::ok(id, "this user may use leases", seen));
     }
-    let seen = format!("namespace {}: not allowed are {}", api.namespace, missing.join(", "));
-    let (space, user) = (quoted(&api.namespace), quoted(&user(api).await));
+    let seen =
+        format!("namespace {}: not allowed are {}", api.cluster.namespace, missing.join(", "));
+    let (space, user) = (quoted(&api.cluster.namespace), quoted(&user(api).await));
     let remedy = format!(
         "kubectl --namespace {space} create role leasehold --verb={} --resource=leases.coordination.k8s.io && kubectl --namespace {space} create rolebinding leasehold --role=leasehold --user={user}",
         VERBS.join(",")

@@ -110,14 +110,7 @@ pub(super) fn with_record(
     let view = Record::read(record, ZERO, 1).unwrap_or_default().view(ZERO);
     let left = view.holders.iter().chain(&view.waiters).map(|claim| claim.left).max();
     let since = view.holders.first().map_or(Duration::ZERO, |holder| holder.since);
-    let stored = Stored {
-        version: 1,
-        token_base: 1,
-        time_base: ZERO,
-        now: ZERO,
-        text: record.to_owned(),
-        blocker: None,
-    };
+    let stored = Stored { version: 1, token_base: 1, text: record.to_owned(), ..Stored::absent() };
     let seen = text::inspect(name.clone(), &stored);
     let seen = seen.unwrap_or_else(|_| Inspection::free(name.clone()));
     let holder = match seen.holders.iter().find_map(|holder| holder.about.as_ref()) {

@@ -26,7 +26,7 @@ use crate::engines::record::store::{Change, Claims, Pace, RecordStore, Stored, W
 use crate::engines::record::store_clock::StoreClock;
 use crate::error::{Error, ErrorKind};
 use crate::net::http;
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use api::{Api, ApiReply};
 use cluster::{Cluster, LeaseNames};
 use lease::{LABEL, Lease, manager, version, with_record, without_record};
@@ -35,7 +35,7 @@ use leasehold_core::{Blocker, Instant, ResourceName};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use watch::Followed;
 
@@ -147,12 +147,8 @@ impl Namespace {
         if is_literal { name.to_owned() } else { spelled(name) }
     }
 
-    fn known(&self) -> MutexGuard<'_, HashMap<ResourceName, Lease>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn remember(&self, name: &ResourceName, lease: Lease) {
-        let mut known = self.known();
+        let mut known = self.known.locked();
         if known.len() >= MOST_KNOWN {
             known.clear();
         }
@@ -194,8 +190,8 @@ impl Namespace {
     ) -> (Stored, bool) {
         let now = free.now;
         let stamp = times.written.zip(lease.span).map(|(written, span)| written + span);
-        let known =
-            self.known().get(name).filter(|it| it.write == lease.write).and_then(|it| it.end);
+        let is_same = |it: &&Lease| it.write == lease.write;
+        let known = self.known.locked().get(name).filter(is_same).and_then(|it| it.end);
         let by_stamp = stamp.map(|stamp| now + stamp.since(times.now));
         lease.end =
             [known, lease.span.map(|span| now + span), by_stamp].into_iter().flatten().min();
@@ -238,7 +234,7 @@ impl Namespace {
             ApiReply::Missing | ApiReply::Conflict => None,
         };
         let Some(lease) = lease else {
-            self.known().remove(name);
+            self.known.locked().remove(name);
             self.measured.forget(name);
             return Ok(Stored::absent());
         };
@@ -248,7 +244,7 @@ impl Namespace {
     /// Writes a record into the lease that this client knows, or into a new one. `None` if another
     /// client was faster.
     async fn write(&self, name: &ResourceName, text: &str) -> Result<Option<u64>, Error> {
-        let (known, object) = (self.known().get(name).cloned(), self.lease_name(name));
+        let (known, object) = (self.known.locked().get(name).cloned(), self.lease_name(name));
         let path = self.api.leases(&format!("/{object}"));
         let fields = || with_record(name, text, known.as_ref(), self.api.http.micros());
         let Some(before) = &known else {
@@ -274,7 +270,7 @@ impl Namespace {
             if !matches!(deleted, ApiReply::Done(_)) {
                 return Ok(None);
             }
-            self.known().remove(name);
+            self.known.locked().remove(name);
             // The next lease has a larger version than this write.
             return Ok(Some(before.write + TOKENS));
         }
@@ -317,7 +313,7 @@ impl RecordStore for Kubernetes {
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.shared.api.warnings.iter().map(|warning| warning.text.clone()).collect()
+        self.shared.api.cluster.warnings.iter().map(|warning| warning.text.clone()).collect()
     }
 
     fn lock_warning(&self, name: &ResourceName) -> Option<String> {
@@ -335,7 +331,7 @@ impl RecordStore for Kubernetes {
 
     async fn create(&self, name: &ResourceName, text: &str, _: &str) -> Result<Write, Error> {
         let (shared, sent) = (&self.shared, leases::now(&self.shared.world));
-        let is_new = !text.is_empty() && !shared.known().contains_key(name);
+        let is_new = !text.is_empty() && !shared.known.locked().contains_key(name);
         if is_new && let Some(write) = shared.write(name, text).await? {
             shared.measured.wrote(name, text, (write, sent));
             return Ok(Write::Done(write));
@@ -345,7 +341,8 @@ impl RecordStore for Kubernetes {
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
         let (shared, sent) = (&self.shared, leases::now(&self.shared.world));
-        let is_last = shared.known().get(name).is_some_and(|last| last.write == change.version);
+        let is_last =
+            shared.known.locked().get(name).is_some_and(|last| last.write == change.version);
         let text = shared.measured.stamped(name, change.text);
         if is_last && let Some(write) = shared.write(name, &text).await? {
             let base = change.time_base.unwrap_or(sent);
@@ -399,11 +396,6 @@ impl RecordStore for Kubernetes {
             (last.version != *version).then(|| (name.clone(), last))
         });
         Ok(last.collect())
-    }
-
-    async fn remove(&self, _: &str, _: u64) -> Result<(), Error> {
-        // A free lock has no lease of ours.
-        Ok(())
     }
 
     fn suspect(&self, _: &ResourceName) {

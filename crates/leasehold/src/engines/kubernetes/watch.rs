@@ -3,12 +3,13 @@
 use super::Namespace;
 use super::lease::Lease;
 use crate::engines::record::store::Stored;
+use crate::world::Unpoisoned;
 use leasehold_core::{Instant, ResourceName};
 use reqwest::{Method, Response};
 use serde_json::Value;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -36,13 +37,13 @@ impl Namespace {
     /// What the server has told last about a lock, unless this client has written since. Follows its
     /// lease from now on.
     pub(super) fn last_seen(self: &Arc<Namespace>, name: &ResourceName) -> Option<Stored> {
-        let written = self.known().get(name).map_or(0, |lease| lease.write);
+        let written = self.known.locked().get(name).map_or(0, |lease| lease.write);
         self.follow_on(name).filter(|last| last.version >= written)
     }
 
     fn follow_on(self: &Arc<Namespace>, name: &ResourceName) -> Option<Stored> {
         let now = self.world.now();
-        let mut followed = self.followed.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut followed = self.followed.seen.locked();
         match followed.entry(name.clone()) {
             Entry::Occupied(mut seen) => {
                 seen.get_mut().looked_at = now;
@@ -79,7 +80,7 @@ impl Namespace {
 
     /// False once no waiter looks at the lease any more. Then it is forgotten.
     fn is_awaited(&self, name: &ResourceName) -> bool {
-        let mut followed = self.followed.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut followed = self.followed.seen.locked();
         let now = self.world.now();
         let is_awaited = followed.get(name).is_some_and(|seen| now.since(seen.looked_at) < KEPT);
         if !is_awaited {
@@ -89,7 +90,7 @@ impl Namespace {
     }
 
     fn note(&self, name: &ResourceName, stored: Stored) {
-        let mut followed = self.followed.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut followed = self.followed.seen.locked();
         if let Some(seen) = followed.get_mut(name) {
             seen.last = Some(stored);
             self.followed.changed.notify_one();
@@ -98,8 +99,8 @@ impl Namespace {
 
     /// True if this client has written since the server has told something.
     fn is_behind(&self, name: &ResourceName) -> bool {
-        let written = self.known().get(name).map_or(0, |lease| lease.write);
-        let followed = self.followed.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let written = self.known.locked().get(name).map_or(0, |lease| lease.write);
+        let followed = self.followed.seen.locked();
         let last = followed.get(name).and_then(|seen| seen.last.as_ref());
         last.is_some_and(|last| last.version < written)
     }
@@ -131,7 +132,7 @@ impl Namespace {
                 let change: Value = serde_json::from_slice(&line).unwrap_or_default();
                 let stored = match (change["type"].as_str(), Lease::read(&change["object"])) {
                     (Some("DELETED"), _) => {
-                        self.known().remove(name);
+                        self.known.locked().remove(name);
                         Stored::absent()
                     }
                     (Some("ADDED" | "MODIFIED"), Some(lease)) => {

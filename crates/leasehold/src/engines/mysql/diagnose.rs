@@ -21,7 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// It cannot be reached, or refuses this user.
 pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
     let target = Target::read(url).map_err(|error| error.on(Mysql::NAME))?;
-    let late = Error::unavailable(dial::no_connection(&target.place, ErrorKind::TimedOut));
+    let late = dial::no_connection(&target.place, ErrorKind::TimedOut);
     let name = target.database().to_owned();
     let settings = World::within(PATIENCE, settings(target, world)).await;
     let (settings, tables) =

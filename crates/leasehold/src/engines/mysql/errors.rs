@@ -113,7 +113,7 @@ pub(super) fn of_connect(error: MyError, target: &Target) -> Error {
             if !is_plain && is_of_tls(&error, cause.kind()) {
                 return of_tls(&error, target);
             }
-            Error::unavailable(dial::no_connection(place, cause.kind()))
+            dial::no_connection(place, cause.kind())
         }
     };
     match error {

@@ -9,7 +9,7 @@ mod session;
 
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
-use crate::engines::record::link::{Link, Opener, Work};
+use crate::engines::record::link::{Link, Links, Opener, Work};
 use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
 use crate::error::Error;
 use crate::net::dial;
@@ -49,13 +49,9 @@ pub(crate) async fn connect_as(
     let target = Target { credentials, ..target };
     let door = Arc::new(Door::new(target, &context.world, context.events.is_read_only()));
     let claims = Claims::new(context.events.clone());
-    let store = Mysql {
-        links: Default::default(),
-        door,
-        world: context.world.clone(),
-        claims: claims.clone(),
-    };
-    store.link(0).session().await.map_err(|error| error.on(Mysql::NAME))?;
+    let links = Links::new([&door; 3].map(Arc::clone), &context.world, &claims);
+    let store = Mysql { links, door };
+    store.links.at(0).session().await.map_err(|error| error.on(Mysql::NAME))?;
     Ok(RecordEngine::start(store, &context, claims))
 }
 
@@ -81,22 +77,11 @@ const TOKENS: u64 = leasehold_core::table::Tokens::PER_WRITE as u64;
 /// One database. The protocol takes one request at a time, so there are two connections for
 /// requests and one for waiters.
 struct Mysql {
-    links: [OnceLock<Link<Session>>; 3],
+    links: Links<Door, 3>,
     door: Arc<Door>,
-    world: World,
-    claims: Claims,
 }
 
 impl Mysql {
-    fn link(&self, which: usize) -> &Link<Session> {
-        self.links[which]
-            .get_or_init(|| Link::new(Arc::clone(&self.door), &self.world, self.claims.clone()))
-    }
-
-    fn link_of(&self, name: &ResourceName) -> &Link<Session> {
-        self.link(self.claims.lanes().of(name))
-    }
-
     /// Creates a record if `version` is 0, or replaces the one that has it.
     async fn put(
         &self,
@@ -104,7 +89,7 @@ impl Mysql {
         change: Change<'_>,
         place: &str,
     ) -> Result<Write, Error> {
-        let session = self.link_of(name).session().await?;
+        let session = self.links.of(name).session().await?;
         let Executed { affected, number, .. } =
             session.run(put(), put_values(name.as_str(), change, place)).await?;
         if let (1.., Some(number @ 1..)) = (affected, number) {
@@ -172,14 +157,7 @@ impl RecordStore for Mysql {
     }
 
     async fn create(&self, name: &ResourceName, text: &str, place: &str) -> Result<Write, Error> {
-        let change = Change {
-            version: 0,
-            time_base: None,
-            valid_for: Change::ALWAYS,
-            text,
-            notifications: &[],
-        };
-        self.put(name, change, place).await
+        self.put(name, Change::new(0, text), place).await
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
@@ -188,19 +166,14 @@ impl RecordStore for Mysql {
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
         let rows = self
-            .query(self.link_of(name), &select("name = ?"), vec![Value::from(name.as_str())])
+            .query(self.links.of(name), &select("name = ?"), vec![Value::from(name.as_str())])
             .await?;
         rows.first().map_or(Ok(Stored::absent()), stored)
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
-        let rows = self
-            .query(
-                self.link(0),
-                &select("name > ? ORDER BY name LIMIT 256"),
-                vec![Value::from(after)],
-            )
-            .await?;
+        let sql = select("name > ? ORDER BY name LIMIT 256");
+        let rows = self.query(self.links.at(0), &sql, vec![after.into()]).await?;
         rows.iter().map(|row| Ok((column(row, 5)?, stored(row)?))).collect()
     }
 
@@ -213,28 +186,24 @@ impl RecordStore for Mysql {
             [Value::from(name.as_str()), Value::from(version / TOKENS)]
         });
         // Beside other locks, the looks of a waiter must not delay their requests.
-        let link = self.link(if self.claims.lanes().has_many() { 2 } else { 0 });
+        let link = self.links.at(if self.links.claims.lanes().has_many() { 2 } else { 0 });
         let rows = self.query(link, &select(&condition), values.collect()).await?;
         let name = |row| ResourceName::stored(&column::<String>(row, 5)?).map_err(Error::from);
         rows.iter().map(|row| Ok((name(row)?, stored(row)?))).collect()
     }
 
     async fn remove(&self, name: &str, version: u64) -> Result<(), Error> {
-        self.query(
-            self.link(0),
-            &include_str!("sql/remove.sql").replace("{writable}", WRITABLE),
-            vec![Value::from(name), Value::from(version / TOKENS)],
-        )
-        .await
-        .map(drop)
+        let sql = include_str!("sql/remove.sql").replace("{writable}", WRITABLE);
+        let values = vec![Value::from(name), Value::from(version / TOKENS)];
+        self.query(self.links.at(0), &sql, values).await.map(drop)
     }
 
     fn suspect(&self, name: &ResourceName) {
-        self.link_of(name).suspect();
+        self.links.of(name).suspect();
     }
 
     fn close(&self) {
-        self.links.iter().filter_map(OnceLock::get).for_each(Link::close);
+        self.links.close();
     }
 }
 
@@ -288,9 +257,8 @@ impl Door {
     /// gives the user its permissions.
     async fn connect(&self) -> Result<(Conn, String), Error> {
         let (options, place) = (&self.target.with_current_login().await, &self.target.place);
-        let unknown = |kind| Error::unavailable(dial::no_connection(place, kind));
         let addresses = dial::addresses(options.ip_or_hostname(), options.tcp_port()).await;
-        let addresses = addresses.map_err(|error| unknown(error.kind()).caused_by(error))?;
+        let addresses = addresses.map_err(|error| dial::failed(place, error))?;
         let attempts = addresses.into_iter().map(|address| async move {
             let options = OptsBuilder::from_opts(options.clone());
             let options = options.resolved_ips(Some(vec![address.ip()]));
@@ -306,7 +274,7 @@ impl Door {
             Ok((conn, set_up))
         });
         let connected = dial::first(&self.world, attempts).await;
-        connected.unwrap_or_else(|| Err(unknown(IoErrorKind::NotFound)))
+        connected.unwrap_or_else(|| Err(dial::no_connection(place, IoErrorKind::NotFound)))
     }
 
     async fn prepare(&self, conn: &mut Conn, set_up: &str) -> Result<(), Error> {
@@ -353,13 +321,7 @@ impl Door {
         conn.exec_drop(include_str!("sql/floor.sql").replace("{now}", NOW), (&name,)).await?;
         let (mut fits, mut version) = (true, 0);
         for text in ["1", "2"] {
-            let change = Change {
-                version,
-                time_base: None,
-                valid_for: Change::ALWAYS,
-                text,
-                notifications: &[],
-            };
+            let change = Change::new(version, text);
             conn.exec_drop(put(), Params::Positional(put_values(&name, change, ""))).await?;
             let drawn = conn.last_insert_id().unwrap_or(0) * TOKENS;
             let row: Option<Row> = conn.exec_first(select("name = ?"), (&name,)).await?;

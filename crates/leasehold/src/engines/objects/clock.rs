@@ -1,12 +1,12 @@
 //! Reads the store's clock: writes an object, and reads its `Last-Modified`.
 
-use super::probe::EtagForm;
+use super::config::Bucket;
+use super::probe::{EtagForm, version_of};
 use super::transport::explain;
 use crate::error::{Error, ErrorKind};
 use crate::net::http;
 use leasehold_core::Instant;
-use object_store::path::Path;
-use object_store::{Error as StoreError, GetOptions, ObjectStore, PutMode, UpdateVersion};
+use object_store::{Error as StoreError, GetOptions, PutMode};
 
 /// No lock has this name.
 const NAME: &str = ".clock";
@@ -17,12 +17,8 @@ const CONTENT: &str = "Leasehold writes this object to read the clock of the sto
 ///
 /// # Errors
 /// Those of the requests.
-pub(super) async fn read(
-    store: &dyn ObjectStore,
-    folder: &Path,
-    etags: EtagForm,
-) -> Result<Option<Instant>, Error> {
-    let path = folder.clone().join(NAME);
+pub(super) async fn read(bucket: &Bucket, etags: EtagForm) -> Result<Option<Instant>, Error> {
+    let (store, path) = (&bucket.store, bucket.folder.clone().join(NAME));
     let get = || store.get_opts(&path, GetOptions::default());
     // A conflict or a rate limit says that another client has just written it, which does as well.
     let put = async |mode: PutMode| match store.put_opts(&path, CONTENT.into(), mode.into()).await {
@@ -34,12 +30,8 @@ pub(super) async fn read(
     match put(PutMode::Overwrite).await {
         // A bucket policy may allow only conditional writes.
         Err(error) if error.kind() == ErrorKind::Permission => {
-            let mode = get().await.map_or(PutMode::Create, |found| {
-                etags.replacing(UpdateVersion {
-                    e_tag: found.meta.e_tag,
-                    version: found.meta.version,
-                })
-            });
+            let mode =
+                get().await.map_or(PutMode::Create, |found| etags.replacing(version_of(&found)));
             put(mode).await?;
         }
         written => written?,

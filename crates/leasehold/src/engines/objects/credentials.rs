@@ -5,13 +5,12 @@
 
 use crate::error::Error;
 use crate::net::dial;
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use leasehold_core::Instant;
 use object_store::CredentialProvider;
 use std::fmt;
-use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -37,11 +36,11 @@ pub(super) struct RenewalFailure(Arc<Mutex<Option<Error>>>);
 
 impl RenewalFailure {
     pub(super) fn get(&self) -> Option<Error> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.locked().clone()
     }
 
     fn set(&self, failure: Option<Error>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = failure;
+        *self.0.locked() = failure;
     }
 }
 
@@ -106,10 +105,6 @@ impl<T> Drop for Renewing<T> {
 }
 
 impl<T: Send + Sync + 'static> Renewals<T> {
-    fn state(&self) -> MutexGuard<'_, RenewalState<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn current(self: &Arc<Self>) -> Result<Arc<T>, Error> {
         if let Some((until, mut running)) = self.renewal()
             && self.world.until(until, running.changed()).await.is_none()
@@ -117,13 +112,13 @@ impl<T: Send + Sync + 'static> Renewals<T> {
         {
             self.failure.set(Some(late()));
         }
-        let last = self.state().last.as_ref().map(|(last, _)| Arc::clone(last));
+        let last = self.state.locked().last.as_ref().map(|(last, _)| Arc::clone(last));
         last.ok_or_else(|| self.failure.get().unwrap_or_else(late))
     }
 
     /// Returns the running renewal, or starts one, and until when requests wait for it.
     fn renewal(self: &Arc<Self>) -> Option<(Instant, watch::Receiver<()>)> {
-        let (now, mut state) = (self.world.now(), self.state());
+        let (now, mut state) = (self.world.now(), self.state.locked());
         if state.failed_at.is_some_and(|at| now.since(at) < PAUSE) {
             return None;
         }
@@ -144,23 +139,23 @@ impl<T: Send + Sync + 'static> Renewals<T> {
     }
 
     async fn renew(&self) {
-        let (sources, mut first_error) = (self.state().sources.clone(), None);
+        let (sources, mut first_error) = (self.state.locked().sources.clone(), None);
         for source in sources {
             let renewed = World::within(LONGEST_RENEWAL, source.get_credential()).await;
             let error = match renewed {
                 Some(Ok(credentials)) => {
-                    let mut state = self.state();
+                    let mut state = self.state.locked();
                     state.last = Some((credentials, self.world.now()));
                     (state.sources, state.failed_at) = (vec![source], None);
                     return self.failure.set(None);
                 }
-                Some(Err(error)) => explain(&error, self.state().last.is_some()),
+                Some(Err(error)) => explain(&error, self.state.locked().last.is_some()),
                 None => late(),
             };
             first_error.get_or_insert(error);
         }
         self.failure.set(first_error);
-        self.state().failed_at = Some(self.world.now());
+        self.state.locked().failed_at = Some(self.world.now());
     }
 }
 

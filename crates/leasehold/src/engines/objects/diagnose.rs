@@ -20,7 +20,7 @@ pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, E
     let failed = |error: Error| error.on(Objects::NAME);
     let bucket = Bucket::new(url, world).map_err(failed)?;
     let etags = bucket.probe(world).run().await.map_err(failed)?;
-    let stamp = super::clock::read(&*bucket.store, &bucket.folder, etags).await.map_err(failed)?;
+    let stamp = super::clock::read(&bucket, etags).await.map_err(failed)?;
     let proxy = store_clock::diagnose("objects.proxy_clock", &bucket.http, stamp);
     let conditions = Finding::ok(
         "objects.conditions",

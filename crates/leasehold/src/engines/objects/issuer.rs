@@ -9,7 +9,6 @@ use object_store::client::{
 };
 use reqwest::StatusCode;
 use reqwest::header::{AUTHORIZATION, HeaderValue};
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 

@@ -27,8 +27,8 @@ use crate::engines::record::spelling::spelled;
 use crate::engines::record::store::{Change, Claims, Pace, RecordStore, Stored, Write};
 use crate::engines::record::store_clock::StoreClock;
 use crate::error::{Error, ErrorKind};
-use crate::net::http::{self, Http};
-use crate::world::World;
+use crate::net::http;
+use crate::world::{Unpoisoned, World};
 use config::Bucket;
 use futures_util::future::{ready, try_join_all};
 use futures_util::{StreamExt, TryStreamExt};
@@ -36,11 +36,11 @@ use leasehold_core::table::Tokens;
 use leasehold_core::{Instant, ResourceName};
 use object_store::path::Path;
 use object_store::{
-    Error as StoreError, GetOptions, GetResult, ObjectMeta, ObjectStore, PutMode, UpdateVersion,
+    Error as StoreError, GetOptions, GetResult, ObjectMeta, PutMode, UpdateVersion,
 };
-use probe::{EtagForm, Probe};
+use probe::{EtagForm, Probe, version_of};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use transport::explain;
 
@@ -66,8 +66,9 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
         ErrorKind::Unavailable => error.at(&crate::url::Url::parse(url).title()),
         _ => error,
     });
-    let objects = Objects::new(bucket, etags.map_err(failed)?, &context.world);
-    let objects = Objects { read_only, ..objects };
+    let (etags, world) = (etags.map_err(failed)?, context.world.clone());
+    let (leases, clock, versions) = Default::default();
+    let objects = Objects { bucket, etags, read_only, world, leases, clock, versions };
     let claims = Claims::new(context.events.clone());
     Ok(RecordEngine::start(objects, &context, claims))
 }
@@ -81,11 +82,7 @@ pub(crate) fn destination(url: &str) -> Result<String, Error> {
 }
 
 struct Objects {
-    store: Arc<dyn ObjectStore>,
-    /// Has one object for each lock.
-    folder: Path,
-    http: Arc<Http>,
-    warnings: Vec<String>,
+    bucket: Bucket,
     etags: EtagForm,
     read_only: bool,
     world: World,
@@ -131,40 +128,16 @@ impl Bucket {
 }
 
 impl Objects {
-    fn new(
-        Bucket { store, folder, http, warnings }: Bucket,
-        etags: EtagForm,
-        world: &World,
-    ) -> Objects {
-        let (leases, versions) = (Leases::default(), Mutex::default());
-        Objects {
-            store,
-            folder,
-            http,
-            warnings,
-            etags,
-            read_only: false,
-            world: world.clone(),
-            leases,
-            clock: StoreClock::default(),
-            versions,
-        }
-    }
-
     fn path(&self, name: &str) -> Path {
-        self.folder.clone().join(spelled(name))
-    }
-
-    fn versions(&self) -> MutexGuard<'_, HashMap<ResourceName, Version>> {
-        self.versions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.bucket.folder.clone().join(spelled(name))
     }
 
     fn known(&self, name: &ResourceName) -> Option<Version> {
-        self.versions().get(name).cloned()
+        self.versions.locked().get(name).cloned()
     }
 
     fn remember(&self, name: &ResourceName, version: Version) {
-        let mut versions = self.versions();
+        let mut versions = self.versions.locked();
         if versions.len() >= MOST_VERSIONS {
             versions.clear();
         }
@@ -176,13 +149,15 @@ impl Objects {
     async fn put(&self, name: &ResourceName, text: &str) -> Result<Option<u64>, Error> {
         let known = self.known(name);
         // An object may be deleted by hand. Then the clock keeps the tokens rising.
-        let next = known.as_ref().map_or(0, |known| known.write + TOKENS).max(self.http.micros());
+        let next =
+            known.as_ref().map_or(0, |known| known.write + TOKENS).max(self.bucket.http.micros());
         let mut content = format!("{next:016x} {:016x}\n", self.world.random());
         if !text.is_empty() {
             content += &format!("{name}\n{text}");
         }
         let mode = known.map_or(PutMode::Create, |known| self.etags.replacing(known.tag));
-        match self.store.put_opts(&self.path(name.as_str()), content.into(), mode.into()).await {
+        let path = self.path(name.as_str());
+        match self.bucket.store.put_opts(&path, content.into(), mode.into()).await {
             Ok(put) => {
                 let (tag, is_free) = (put.into(), text.is_empty());
                 self.remember(name, Version { write: next, tag, is_free });
@@ -196,7 +171,7 @@ impl Objects {
 
     /// Reads an object of a listing. `None` if it has been deleted since, or is not a lock.
     async fn listed(&self, path: &Path) -> Result<Option<(String, Stored)>, Error> {
-        let found = match self.store.get_opts(path, GetOptions::default()).await {
+        let found = match self.bucket.store.get_opts(path, GetOptions::default()).await {
             Err(StoreError::NotFound { .. }) => return Ok(None),
             found => found.map_err(explain)?,
         };
@@ -218,16 +193,16 @@ impl Objects {
         let now = leases::now(&self.world);
         let (version, token_base) = (write, write);
         let found = Stored { version, token_base, time_base: now, now, text, blocker: None };
-        let times = self.clock.times(&self.http, written);
+        let times = self.clock.times(&self.bucket.http, written);
         let stored = self.leases.measured_at(name, found.clone(), times);
         // The store's clock is read by a write.
         if self.read_only || !self.leases.is_overdue(name, now, times) {
             return stored;
         }
-        self.clock.read(&self.http, clock::read(&*self.store, &self.folder, self.etags)).await;
+        self.clock.read(&self.bucket.http, clock::read(&self.bucket, self.etags)).await;
         let now = leases::now(&self.world);
         let found = Stored { time_base: now, now, ..found };
-        self.leases.measured_at(name, found, self.clock.times(&self.http, written))
+        self.leases.measured_at(name, found, self.clock.times(&self.bucket.http, written))
     }
 }
 
@@ -243,13 +218,13 @@ struct Object {
 }
 
 async fn read(found: GetResult) -> Result<Object, Error> {
-    let ObjectMeta { location, last_modified, e_tag, version, .. } = found.meta.clone();
+    let (location, tag) = (found.meta.location.clone(), version_of(&found));
+    let written = http::stamp(found.meta.last_modified.timestamp());
     let bytes = found.bytes().await.map_err(explain)?;
     let Some((write, name, record)) = std::str::from_utf8(&bytes).ok().and_then(content) else {
         return Err(Error::config(format!("the object {location} is no lock: delete it")));
     };
     let (name, record) = (name.to_owned(), record.to_owned());
-    let (tag, written) = (UpdateVersion { e_tag, version }, http::stamp(last_modified.timestamp()));
     Ok(Object { write, name, record, tag, written })
 }
 
@@ -266,15 +241,15 @@ impl RecordStore for Objects {
     const QUEUE: QueueLimit = QueueLimit::HTTP;
 
     fn likely(&self, name: &ResourceName, stored: &Stored) -> Option<Stored> {
-        self.leases.likely(name, stored, self.clock.times(&self.http, None))
+        self.leases.likely(name, stored, self.clock.times(&self.bucket.http, None))
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.warnings.clone()
+        self.bucket.warnings.clone()
     }
 
     fn limits_writes(&self) -> bool {
-        self.http.limits_writes()
+        self.bucket.http.limits_writes()
     }
 
     fn notifies(&self) -> bool {
@@ -314,10 +289,10 @@ impl RecordStore for Objects {
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
         let path = self.path(name.as_str());
-        let object = match self.store.get_opts(&path, GetOptions::default()).await {
+        let object = match self.bucket.store.get_opts(&path, GetOptions::default()).await {
             Ok(found) => read(found).await?,
             Err(StoreError::NotFound { .. }) => {
-                self.versions().remove(name);
+                self.versions.locked().remove(name);
                 self.leases.forget(name);
                 return Ok(Stored::absent());
             }
@@ -332,15 +307,16 @@ impl RecordStore for Objects {
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
-        let mut last = if after.is_empty() { self.folder.clone() } else { self.path(after) };
+        let Bucket { store, folder, .. } = &self.bucket;
+        let mut last = if after.is_empty() { folder.clone() } else { self.path(after) };
         loop {
             let is_used = |meta: &ObjectMeta| {
                 let is_lock = meta.location.filename().is_some_and(|name| !name.starts_with('.'));
                 // Locks of another prefix may be in a folder below.
-                let is_here = meta.location.parent().as_ref() == Some(&self.folder);
+                let is_here = meta.location.parent().as_ref() == Some(folder);
                 ready(is_lock && is_here && meta.size > HEAD as u64)
             };
-            let found = self.store.list_with_offset(Some(&self.folder), &last).try_filter(is_used);
+            let found = store.list_with_offset(Some(folder), &last).try_filter(is_used);
             let page: Vec<ObjectMeta> = found.take(PAGE).try_collect().await.map_err(explain)?;
             let Some(end) = page.last() else { return Ok(Vec::new()) };
             last = end.location.clone();
@@ -352,13 +328,8 @@ impl RecordStore for Objects {
         }
     }
 
-    async fn remove(&self, _: &str, _: u64) -> Result<(), Error> {
-        // A free object stays: see above.
-        Ok(())
-    }
-
     fn suspect(&self, _: &ResourceName) {
-        self.http.reconnect();
+        self.bucket.http.reconnect();
     }
 
     fn close(&self) {}

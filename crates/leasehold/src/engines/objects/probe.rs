@@ -8,7 +8,9 @@ use crate::error::{Error, ErrorKind};
 use crate::world::World;
 use futures_util::future::select;
 use object_store::path::Path;
-use object_store::{Error as StoreError, GetOptions, ObjectStore, PutMode, UpdateVersion};
+use object_store::{
+    Error as StoreError, GetOptions, GetResult, ObjectStore, PutMode, UpdateVersion,
+};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,6 +43,11 @@ impl EtagForm {
             EtagForm::Unquoted => "This store has conditional writes.\nIf-Match: unquoted\n",
         }
     }
+}
+
+/// How the store tells an object from what was there before.
+pub(super) fn version_of(found: &GetResult) -> UpdateVersion {
+    UpdateVersion { e_tag: found.meta.e_tag.clone(), version: found.meta.version.clone() }
 }
 
 /// The name of the marker object. No lock has this name.
@@ -184,8 +191,7 @@ impl Probe {
             Err(StoreError::NotFound { .. }) => return Ok(None),
             found => found.map_err(explain)?,
         };
-        let (e_tag, version) = (found.meta.e_tag.clone(), found.meta.version.clone());
-        Ok(Some((UpdateVersion { e_tag, version }, found.bytes().await.map_err(explain)?.into())))
+        Ok(Some((version_of(&found), found.bytes().await.map_err(explain)?.into())))
     }
 
     /// Sleeps for a random part of `longest`, so that concurrent probes spread out.

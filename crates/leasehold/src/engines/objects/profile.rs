@@ -7,7 +7,6 @@ use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 use std::collections::HashMap;
 use std::env;
-use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;

@@ -10,7 +10,6 @@ use object_store::client::{
 };
 use reqwest::{Method, StatusCode};
 use std::error::Error as StdError;
-use std::future::Future;
 use std::io;
 use std::iter::successors;
 use std::pin::Pin;
@@ -141,10 +140,7 @@ fn refusal(status: StatusCode, body: &str) -> Option<Error> {
             StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => Error::permission(
                 "the server refuses this user, who needs permission to read, write and list objects there",
             ),
-            _ if status.is_server_error() => {
-                Error::unavailable(format!("the server answered with status {status}")).maybe_done()
-            }
-            _ => Error::unknown_answer(format!("the server answered with status {status}")),
+            _ => http::unexpected(status),
         };
         match between(body, "Message") {
             Some(reason) => error.caused_by(io::Error::other(reason)),

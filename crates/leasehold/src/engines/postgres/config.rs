@@ -128,6 +128,11 @@ impl Target {
         })
     }
 
+    /// All hosts, for messages.
+    pub(super) fn places(&self) -> String {
+        self.hosts.iter().map(|host| &*host.place).collect::<Vec<_>>().join(", ")
+    }
+
     /// Returns the host with the credentials for a new connection.
     pub(super) async fn with_current_login(&self, host: &Host) -> Host {
         let (fresh, mut host) = (self.credentials.current().await, host.clone());
@@ -289,9 +294,7 @@ impl Host {
         let ([PgHost::Tcp(name)], []) = (self.plain.get_hosts(), self.plain.get_hostaddrs()) else {
             return Ok(Vec::new());
         };
-        dial::addresses(name, 0).await.map_err(|error| {
-            Error::unavailable(dial::no_connection(&self.place, error.kind())).caused_by(error)
-        })
+        dial::addresses(name, 0).await.map_err(|error| dial::failed(&self.place, error))
     }
 }
 

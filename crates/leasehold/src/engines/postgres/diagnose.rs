@@ -1,19 +1,17 @@
 //! The checks of a PostgreSQL server.
 
 use super::config::Target;
-use super::{Door, Postgres, errors, foreign, sql};
+use super::{Door, Postgres, closed, errors, foreign, sql};
 use crate::engine::EventSender;
-use crate::engines::record::link::Opener;
+use crate::engines::record::link::{Opener, driven};
 use crate::engines::record::store::{Claims, RecordStore};
 use crate::error::Error;
 use crate::finding::Finding;
 use crate::finding::text::quoted;
 use crate::net::dial;
 use crate::world::World;
-use futures_util::future::{Either, select};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -31,8 +29,7 @@ pub(crate) async fn diagnose(
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     let target = Target::read(url).map_err(|error| error.on(Postgres::NAME))?;
-    let places = target.hosts.iter().map(|host| &*host.place).collect::<Vec<_>>().join(", ");
-    let late = Error::unavailable(dial::no_connection(&places, ErrorKind::TimedOut));
+    let late = dial::no_connection(&target.places(), ErrorKind::TimedOut);
     let settings = World::within(PATIENCE, settings(target, world, read_only)).await;
     let settings = settings.unwrap_or(Err(late)).map_err(|error| error.on(Postgres::NAME))?;
     let value = |name: &str| settings.get(name).map_or("", String::as_str);
@@ -107,22 +104,19 @@ async fn settings(
     let door = Arc::new(door);
     let (session, mut work) = door.open().await?;
     // A named statement would stay on a pooler's connection, where it harms others.
-    let rows = match select(pin!(session.client.query_typed(sql::SETTINGS, &[])), &mut work).await {
-        Either::Left((rows, _)) => {
-            rows.map_err(|error| errors::of_statement(error, &door.target.sql))?
-        }
-        Either::Right(_) => return Err(Error::unavailable("the server closed the connection")),
-    };
+    let rows = driven(session.client.query_typed(sql::SETTINGS, &[]), &mut work).await;
+    let rows =
+        rows.ok_or_else(closed)?.map_err(|error| errors::of_statement(error, &door.target.sql))?;
     let mut settings = rows
         .iter()
         .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
         .collect::<Result<BTreeMap<_, _>, _>>()
         .map_err(foreign)?;
-    let timeline =
-        match select(pin!(session.client.query_typed_one(sql::READ_TIMELINE, &[])), work).await {
-            Either::Left((Ok(row), _)) => row.try_get(0).map_err(foreign)?,
-            _ => String::new(),
-        };
+    let timeline = match driven(session.client.query_typed_one(sql::READ_TIMELINE, &[]), work).await
+    {
+        Some(Ok(row)) => row.try_get(0).map_err(foreign)?,
+        _ => String::new(),
+    };
     settings.insert("timeline".to_owned(), timeline);
     settings.insert("schema".to_owned(), door.target.sql.schema_name.clone());
     settings.insert("schemas".to_owned(), door.schemas.get().cloned().unwrap_or_default());

@@ -117,7 +117,7 @@ pub(super) fn of_connect(error: PgError, sql: &Sql, host: &Host) -> Error {
                 "{place} asks for a password: put it into the URL, or into PGPASSWORD, or into a ~/.pgpass with mode 600"
             )),
             "authentication error" => of_login(place, &cause.to_string()),
-            _ => Error::unavailable(dial::no_connection(place, cause.kind())),
+            _ => dial::no_connection(place, cause.kind()),
         },
     };
     told.caused_by(cause)

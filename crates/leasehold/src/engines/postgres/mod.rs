@@ -11,7 +11,7 @@ mod tls;
 
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
-use crate::engines::record::link::{Link, Opener, Work};
+use crate::engines::record::link::{Link, Links, Opener, Work, driven};
 use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
@@ -19,12 +19,11 @@ use crate::url::CredentialSource;
 use crate::world::World;
 use config::{Host, Target};
 use futures_util::StreamExt;
-use futures_util::future::{Either, poll_fn, select, try_join_all};
+use futures_util::future::{poll_fn, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::{Instant, ResourceName};
 use std::cmp::Reverse;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -72,9 +71,10 @@ pub(crate) async fn connect_as(
         let (schemas, has_created) = Default::default();
         Arc::new(Door { target, claims, client, listens, notifies, schemas, has_created, world })
     };
-    let (links, doors) = ([OnceLock::new(), OnceLock::new()], [door(true), door(false)]);
-    let store = Postgres { links, doors, world: context.world.clone(), claims: claims.clone() };
-    store.link(0).session().await.map_err(|error| error.on(Postgres::NAME))?;
+    let (door, second) = (door(true), door(false));
+    let links = Links::new([Arc::clone(&door), second], &context.world, &claims);
+    let store = Postgres { links, door };
+    store.links.at(0).session().await.map_err(|error| error.on(Postgres::NAME))?;
     Ok(RecordEngine::start(store, &context, claims))
 }
 
@@ -93,23 +93,12 @@ struct Postgres {
     /// Commits on one connection wait for each other, so there are two: see
     /// [`Lanes`](crate::engines::record::lanes::Lanes). The first also brings the notifications, the second is opened
     /// when it is first needed.
-    links: [OnceLock<Link<Session>>; 2],
-    doors: [Arc<Door>; 2],
-    world: World,
-    claims: Claims,
+    links: Links<Door, 2>,
+    /// That of the first connection.
+    door: Arc<Door>,
 }
 
 impl Postgres {
-    fn link(&self, which: usize) -> &Link<Session> {
-        self.links[which].get_or_init(|| {
-            Link::new(Arc::clone(&self.doors[which]), &self.world, self.claims.clone())
-        })
-    }
-
-    fn link_of(&self, name: &ResourceName) -> &Link<Session> {
-        self.link(self.claims.lanes().of(name))
-    }
-
     async fn query(
         &self,
         link: &Link<Session>,
@@ -120,15 +109,15 @@ impl Postgres {
         let rows = match session.statements.get(which) {
             Some(statement) => session.client.query(statement, values).await,
             None => {
-                let (sql, types) = &self.doors[0].target.sql.statements[which];
+                let (sql, types) = &self.door.target.sql.statements[which];
                 let typed: Vec<_> = values.iter().copied().zip(types.iter().cloned()).collect();
                 session.client.query_typed(sql, &typed).await
             }
         };
-        if self.claims.events.is_read_only() {
+        if self.links.claims.events.is_read_only() {
             return match rows {
                 Err(error) if errors::lacks_tables(&error) => Ok(Vec::new()),
-                rows => rows.map_err(|error| errors::of_read(error, &self.doors[0].target.sql)),
+                rows => rows.map_err(|error| errors::of_read(error, &self.door.target.sql)),
             };
         }
         rows.map_err(|error| {
@@ -136,7 +125,7 @@ impl Postgres {
                 // Another server takes the writes now.
                 link.suspect();
             }
-            errors::of_statement(error, &self.doors[0].target.sql)
+            errors::of_statement(error, &self.door.target.sql)
         })
     }
 }
@@ -149,11 +138,11 @@ impl RecordStore for Postgres {
     const HISTORY: &'static str = sql::TIMELINE;
 
     fn transaction_check(&self) -> Option<String> {
-        Some(self.doors[0].target.sql.holds.clone())
+        Some(self.door.target.sql.holds.clone())
     }
 
     fn warnings(&self) -> Vec<String> {
-        let Door { target, schemas, has_created, .. } = &*self.doors[0];
+        let Door { target, schemas, has_created, .. } = &*self.door;
         let all = schemas.get().filter(|all| all.contains(',') && !target.chooses_schema);
         let own = &target.sql.schema_name;
         let told = |all: &String| {
@@ -168,11 +157,11 @@ impl RecordStore for Postgres {
     }
 
     fn notifies(&self) -> bool {
-        self.doors[0].notifies.load(Ordering::Acquire)
+        self.door.notifies.load(Ordering::Acquire)
     }
 
     async fn create(&self, name: &ResourceName, text: &str, place: &str) -> Result<Write, Error> {
-        let link = self.link_of(name);
+        let link = self.links.of(name);
         let rows = if place.contains(sql::TIMELINE) {
             match self
                 .query(link, sql::CREATE_WITH_TIMELINE, &[&name.as_str(), &text, &place])
@@ -217,30 +206,30 @@ impl RecordStore for Postgres {
             &messages,
             &tokens,
         ];
-        let rows = self.query(self.link_of(name), sql::SWAP, values).await?;
+        let rows = self.query(self.links.of(name), sql::SWAP, values).await?;
         rows.first().map_or(Ok(Write::Conflict(Stored::absent())), write)
     }
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
-        let rows = self.query(self.link_of(name), sql::LOAD, &[&name.as_str()]).await?;
+        let rows = self.query(self.links.of(name), sql::LOAD, &[&name.as_str()]).await?;
         rows.first().map_or(Ok(Stored::absent()), stored)
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
-        let rows = self.query(self.link(0), sql::LIST, &[&after]).await?;
+        let rows = self.query(self.links.at(0), sql::LIST, &[&after]).await?;
         rows.iter().map(|row| Ok((row.try_get(6).map_err(foreign)?, stored(row)?))).collect()
     }
 
     async fn remove(&self, name: &str, version: u64) -> Result<(), Error> {
-        self.query(self.link(0), sql::REMOVE, &[&name, &(version as i64)]).await.map(drop)
+        self.query(self.links.at(0), sql::REMOVE, &[&name, &(version as i64)]).await.map(drop)
     }
 
     fn suspect(&self, name: &ResourceName) {
-        self.link_of(name).suspect();
+        self.links.of(name).suspect();
     }
 
     fn close(&self) {
-        self.links.iter().filter_map(OnceLock::get).for_each(Link::close);
+        self.links.close();
     }
 }
 
@@ -302,16 +291,12 @@ impl Opener for Door {
 
     async fn open(self: &Arc<Self>) -> Result<(Session, Work), Error> {
         let (client, mut work) = self.target.credentials.judge(self.find_primary().await)?;
-        let prepared = match select(pin!(self.prepare(client)), &mut work).await {
-            Either::Left((prepared, _)) => prepared,
-            Either::Right(_) => Err(closed()),
-        };
+        let prepared = driven(self.prepare(client), &mut work).await.ok_or_else(closed)?;
         Ok((prepared?, work))
     }
 
     fn place(&self) -> String {
-        let places: Vec<&str> = self.target.hosts.iter().map(|host| &*host.place).collect();
-        places.join(", ")
+        self.target.places()
     }
 }
 
@@ -332,16 +317,10 @@ impl Door {
         }
         let attempt = async |(at, host)| {
             let (client, mut work) = self.connect(host).await?;
-            let timeline = match select(
-                pin!(client.query_typed_one(sql::READ_TIMELINE, &[])),
-                &mut work,
-            )
-            .await
-            {
-                Either::Left((Ok(row), _)) => row.try_get::<_, String>(0).unwrap_or_default(),
-                // Some hosted servers refuse to tell it.
-                _ => String::new(),
-            };
+            let row = driven(client.query_typed_one(sql::READ_TIMELINE, &[]), &mut work).await;
+            // Some hosted servers refuse to tell it.
+            let timeline: String =
+                row.and_then(|row| row.ok()?.try_get(0).ok()).unwrap_or_default();
             Ok(((timeline, Reverse(at)), (client, work)))
         };
         let mut attempts: FuturesUnordered<_> =
@@ -375,11 +354,8 @@ impl Door {
         };
         let failed = |error| errors::of_connect(error, &self.target.sql, host);
         let (client, mut work) = connected.map_err(failed)?;
-        let asked = match select(pin!(client.query_typed_one(sql::READ_ONLY, &[])), &mut work).await
-        {
-            Either::Left((row, _)) => row.and_then(|row| row.try_get::<_, String>(0)),
-            Either::Right(_) => return Err(closed()),
-        };
+        let row = driven(client.query_typed_one(sql::READ_ONLY, &[]), &mut work).await;
+        let asked = row.ok_or_else(closed)?.and_then(|row| row.try_get::<_, String>(0));
         match &*asked.map_err(failed)? {
             "off" => Ok((client, work)),
             "on" if self.claims.events.is_read_only() => Ok((client, work)),

@@ -7,7 +7,6 @@ use crate::url::settings::StoreUrl;
 use rustls::crypto::ring::cipher_suite::{TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384};
 use rustls::pki_types::{InvalidDnsNameError, ServerName, alg_id};
 use rustls::{ClientConfig, SupportedCipherSuite};
-use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;

@@ -31,15 +31,9 @@ impl<S: RecordStore> Locks<S> {
         let reply = record.apply(stored.now, &look);
         let appended = stored.text.lines().filter(|line| line.starts_with('+')).count();
         if appended > MOST_APPENDED && !self.claims.events.is_read_only() {
-            let (version, time_base) = (stored.version, Some(stored.now));
             let text = record.write(stored.now);
-            let change = Change {
-                version,
-                time_base,
-                valid_for: Change::ALWAYS,
-                text: &text,
-                notifications: &[],
-            };
+            let change =
+                Change { time_base: Some(stored.now), ..Change::new(stored.version, &text) };
             // After a conflict, a later request does it.
             self.store.swap(&name, change).await?;
         }

@@ -7,10 +7,11 @@
 use super::locks::Locks;
 use super::store::RecordStore;
 use crate::engine::{Operation, Request};
+use crate::world::Unpoisoned;
 use leasehold_core::Instant;
 use leasehold_core::table::Record;
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// How many waiters the queue of a store takes.
@@ -27,7 +28,6 @@ impl QueueLimit {
     pub(crate) const DATABASE: QueueLimit = QueueLimit { round_trips: 4, most: 1000 };
 
     /// For stores where a conflict costs a new connection, or each write goes to all waiters.
-    #[cfg(any(feature = "kubernetes", feature = "objects"))]
     pub(crate) const HTTP: QueueLimit = QueueLimit { round_trips: 8, most: 32 };
 
     /// The length of a full queue.
@@ -48,19 +48,15 @@ impl QueueLimit {
 pub(crate) struct RoundTrip(Mutex<(Duration, u32)>);
 
 impl RoundTrip {
-    fn state(&self) -> MutexGuard<'_, (Duration, u32)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a sample. The estimate falls at once and rises slowly, since one slow request says little.
     pub(crate) fn note(&self, sample: Duration) {
-        let (estimate, samples) = &mut *self.state();
+        let (estimate, samples) = &mut *self.0.locked();
         *estimate = if *samples == 0 { sample } else { sample.min(*estimate + *estimate / 16) };
         *samples = samples.saturating_add(1);
     }
 
     fn estimate(&self) -> Duration {
-        self.state().0
+        self.0.locked().0
     }
 }
 
@@ -75,7 +71,7 @@ impl<S: RecordStore> Locks<S> {
 
     /// True if the length of the queue matters to this request, and needs another sample.
     pub(crate) fn needs_sample(&self, record: &Record, request: &Request) -> bool {
-        let (round_trip, samples) = *self.round_trip.state();
+        let (round_trip, samples) = *self.round_trip.0.locked();
         let length = if samples == 0 { 2 } else { self.queue_length(request) };
         let has_time = self.world.now() + round_trip * 8 < request.deadline;
         samples < 3 && waits(request) && record.places.len() >= length && has_time
@@ -147,7 +143,6 @@ mod tests {
     use super::*;
 
     #[test]
-    #[cfg(feature = "objects")]
     fn queues_have_the_documented_lengths_at_the_default_ttl() {
         let lengths = |limit: QueueLimit, heartbeat| {
             let ms = Duration::from_millis;

@@ -69,7 +69,6 @@ impl Lanes {
     }
 
     /// True if the client has claims for more than one name.
-    #[cfg(feature = "mysql")]
     pub(crate) fn has_many(&self) -> bool {
         self.names.len() > 1
     }

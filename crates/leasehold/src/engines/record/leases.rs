@@ -8,12 +8,12 @@
 use super::stamps::{self, Stamp};
 use super::store::{Stored, ZERO};
 use super::text::{self, Clients};
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use leasehold_core::table::{HoldState, LeaseId, Record};
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use rustc_hash::FxHashMap;
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// The leases that one client has seen.
@@ -74,10 +74,6 @@ pub(crate) fn now(world: &World) -> Instant {
 const MANY: usize = 1000;
 
 impl Leases {
-    fn records(&self) -> MutexGuard<'_, HashMap<ResourceName, SeenLeases>> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A record that was just read, with the ends that this client has measured. Its times are
     /// those of this client, and its `time_base` is not before the write. A text that cannot be
     /// read stays as it is.
@@ -95,7 +91,7 @@ impl Leases {
             self.forget(name);
             return stored;
         }
-        let mut records = self.records();
+        let mut records = self.records.locked();
         let before = records.remove(name).unwrap_or_default();
         let mut seen = leases_of(&mut record, &stored.text);
         for (id, since, end) in record.leases() {
@@ -141,7 +137,7 @@ impl Leases {
             times.is_overdue(at, lease.end.since(now))
                 || now.since(lease.end) + Duration::from_secs(2) < past
         };
-        self.records().get(name).is_some_and(|seen| seen.values().any(is_overdue))
+        self.records.locked().get(name).is_some_and(|seen| seen.values().any(is_overdue))
     }
 
     /// A measured record with the ends that its leases probably have. Only for display.
@@ -151,7 +147,7 @@ impl Leases {
         stored: &Stored,
         times: StoreTimes,
     ) -> Option<Stored> {
-        let (mut record, records) = (text::read(stored).ok()?, self.records());
+        let (mut record, records) = (text::read(stored).ok()?, self.records.locked());
         let seen = records.get(name)?;
         for (id, _, end) in record.leases() {
             if let Some(Stamp::At(at)) = find(seen, &id).and_then(|lease| lease.stamp) {
@@ -163,7 +159,7 @@ impl Leases {
 
     /// The text of a record that is about to be written, with the stamps of its unchanged leases.
     pub(crate) fn stamped(&self, name: &ResourceName, text: &str) -> String {
-        let (mut stamped, records) = (text.to_owned(), self.records());
+        let (mut stamped, records) = (text.to_owned(), self.records.locked());
         let seen = records.get(name).filter(|seen| seen.values().any(|it| it.stamp.is_some()));
         let Some(seen) = seen else { return stamped };
         for (id, ..) in Record::read(text, ZERO, 1).unwrap_or_default().leases() {
@@ -176,7 +172,7 @@ impl Leases {
 
     /// The holds of the last record that have no stamp, except for those of the client `own`.
     pub(crate) fn unstamped_holds(&self, name: &ResourceName, own: u64) -> Vec<LeaseId> {
-        let records = self.records();
+        let records = self.records.locked();
         let leases = records.get(name).into_iter().flat_map(|seen| seen.values());
         let unstamped = leases.filter(|lease| lease.stamp.is_none()).map(|lease| lease.id);
         unstamped.filter(|id| id.token.is_some() && id.claim.client() != own).collect()
@@ -184,19 +180,19 @@ impl Leases {
 
     /// True if this client remembers a record of the lock.
     pub(crate) fn has_seen(&self, name: &ResourceName) -> bool {
-        self.records().contains_key(name)
+        self.records.locked().contains_key(name)
     }
 
     /// True if this client has measured the lease before.
     pub(crate) fn knows(&self, name: &ResourceName, id: &LeaseId) -> bool {
-        self.records().get(name).is_some_and(|seen| find(seen, id).is_some())
+        self.records.locked().get(name).is_some_and(|seen| find(seen, id).is_some())
     }
 
     /// Notes an own write, whose times count from `base`.
     pub(crate) fn wrote(&self, name: &ResourceName, text: &str, (write, base): (u64, Instant)) {
         match Record::read(text, base, write) {
             Ok(mut record) if !record.is_idle() => {
-                remember(&mut self.records(), name, leases_of(&mut record, text), base)
+                remember(&mut self.records.locked(), name, leases_of(&mut record, text), base)
             }
             _ => self.forget(name),
         }
@@ -204,7 +200,7 @@ impl Leases {
 
     /// Forgets a lock that is free.
     pub(crate) fn forget(&self, name: &ResourceName) {
-        self.records().remove(name);
+        self.records.locked().remove(name);
     }
 
     /// How long the store must keep a record that is about to be written. `None` if no holder got a
@@ -468,6 +464,6 @@ mod tests {
             let now = Instant::from_nanos(number * 1_000_000);
             leases.measured(&name, stored(&game.text, 16, now), |_, end, _| end);
         }
-        assert!(leases.records().len() < 2100, "{}", leases.records().len());
+        assert!(leases.records.locked().len() < 2100, "{}", leases.records.locked().len());
     }
 }

@@ -4,11 +4,11 @@ use super::store::Claims;
 use crate::error::Error;
 use crate::net::dial;
 use crate::world::World;
-use futures_util::future::select;
-use std::future::Future;
+use futures_util::future::{Either, select};
+use leasehold_core::ResourceName;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
@@ -23,6 +23,17 @@ const PAUSE_OF_HOLDER: Duration = Duration::from_millis(100);
 
 /// Moves the bytes of a connection; it ends with the connection, and closes it when it is dropped.
 pub(crate) type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// Awaits a request while `work` moves its bytes. `None` if the connection ends first.
+pub(crate) async fn driven<T>(
+    request: impl Future<Output = T>,
+    work: impl Future + Unpin,
+) -> Option<T> {
+    match select(pin!(request), work).await {
+        Either::Left((output, _)) => Some(output),
+        Either::Right(_) => None,
+    }
+}
 
 /// Opens connections to one store.
 pub(crate) trait Opener: Send + Sync + 'static {
@@ -107,6 +118,35 @@ impl<S> Drop for Link<S> {
     }
 }
 
+/// Several connections to one database, each opened when it is first needed.
+pub(crate) struct Links<O: Opener, const N: usize> {
+    openers: [Arc<O>; N],
+    links: [OnceLock<Link<O::Session>>; N],
+    world: World,
+    pub(crate) claims: Claims,
+}
+
+impl<O: Opener, const N: usize> Links<O, N> {
+    pub(crate) fn new(openers: [Arc<O>; N], world: &World, claims: &Claims) -> Links<O, N> {
+        let links = [const { OnceLock::new() }; N];
+        Links { openers, links, world: world.clone(), claims: claims.clone() }
+    }
+
+    pub(crate) fn at(&self, which: usize) -> &Link<O::Session> {
+        let (opener, link) = (&self.openers[which], &self.links[which]);
+        link.get_or_init(|| Link::new(Arc::clone(opener), &self.world, self.claims.clone()))
+    }
+
+    /// The one for the requests of a lock.
+    pub(crate) fn of(&self, name: &ResourceName) -> &Link<O::Session> {
+        self.at(self.claims.lanes().of(name))
+    }
+
+    pub(crate) fn close(&self) {
+        self.links.iter().filter_map(OnceLock::get).for_each(Link::close);
+    }
+}
+
 fn closed() -> Error {
     Error::unavailable("the connection was closed")
 }
@@ -130,7 +170,8 @@ impl<O: Opener> Keeper<O> {
         let (mut pause, mut first) = (PAUSES[0], true);
         loop {
             let opened = self.world.until(self.world.now() + OPENING, self.opener.open()).await;
-            match opened.unwrap_or_else(|| Err(self.silent())) {
+            let silent = || dial::no_connection(&self.opener.place(), io::ErrorKind::TimedOut);
+            match opened.unwrap_or_else(|| Err(silent())) {
                 Ok((session, work)) => {
                     self.state.send_replace(State::Up(Arc::new(session)));
                     // The open requests of the old connection were answered when it ended, long
@@ -157,11 +198,6 @@ impl<O: Opener> Keeper<O> {
                 }
             }
         }
-    }
-
-    fn silent(&self) -> Error {
-        let place = self.opener.place();
-        Error::unavailable(dial::no_connection(&place, io::ErrorKind::TimedOut))
     }
 
     /// Waits for between half of `span` and all of it, so that clients do not come at once.

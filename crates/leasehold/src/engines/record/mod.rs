@@ -11,24 +11,13 @@ mod apply;
 mod follow;
 mod known;
 mod lanes;
-#[cfg(any(feature = "etcd", feature = "kubernetes", feature = "objects", feature = "zookeeper"))]
-#[cfg_attr(
-    not(all(feature = "etcd", feature = "objects")),
-    allow(dead_code, reason = "each store uses a part")
-)]
 pub(super) mod leases;
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "postgres", feature = "zookeeper"))]
 pub(super) mod link;
 mod locks;
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(super) mod servers;
-#[cfg(any(feature = "kubernetes", feature = "objects"))]
 pub(super) mod spelling;
-#[cfg(any(feature = "etcd", feature = "kubernetes", feature = "objects", feature = "zookeeper"))]
 pub(super) mod stamps;
-#[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(super) mod statements;
-#[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "the other stores use a part"))]
 pub(super) mod store;
 #[cfg(any(feature = "kubernetes", feature = "objects"))]
 pub(super) mod store_clock;
@@ -37,10 +26,11 @@ pub(super) mod text;
 mod watch;
 
 use crate::engine::{
-    Answer, Capabilities, ClaimInfo, Context, Engine, Event, Inspection, Operation, Reach, Reply,
-    Request, cannot_decide,
+    Answer, Capabilities, ClaimInfo, Context, Engine, Inspection, Operation, Reach, Reply, Request,
+    cannot_decide,
 };
 use crate::error::Error;
+use crate::world::Unpoisoned;
 use leasehold_core::access::{AccessReply, AccessRequest};
 use leasehold_core::{
     ClaimId, ClaimReply, Durability, Grant, Instant, LeaseSpan, RenewReply, RequestError,
@@ -49,9 +39,8 @@ use leasehold_core::{
 use locks::Locks;
 use std::collections::HashMap;
 use std::fmt;
-use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::{Claims, RecordStore};
 use sweep::Sweep;
@@ -111,15 +100,13 @@ impl<S: RecordStore> RecordEngine<S> {
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
-        let (reply, answer) = tokio::sync::oneshot::channel();
         let (world, work) = (self.shared.locks.world.clone(), read(Arc::clone(&self.shared)));
-        self.shared.locks.world.spawn(async move {
+        let answer = self.shared.locks.world.run(async move {
             let read =
                 world.until(deadline, work).await.unwrap_or_else(|| Err(Error::unanswered()));
-            // The caller may have dropped its future.
-            let _ = reply.send(read.map_err(|error| error.once_started().on(S::NAME)));
+            read.map_err(|error| error.once_started().on(S::NAME))
         });
-        Box::pin(async { answer.await.unwrap_or_else(|_| Err(closed::<S>())) })
+        Box::pin(async { answer.await.unwrap_or_else(|| Err(closed::<S>())) })
     }
 }
 
@@ -139,7 +126,7 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
     }
 
     fn send(&self, request: Request) -> Option<Reply> {
-        let mut queues = self.shared.queues();
+        let mut queues = self.shared.queues.locked();
         if queues.closing {
             return Some(request.refuse(closed::<S>()));
         }
@@ -234,37 +221,30 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
     }
 
     fn close(&self) -> Answer<()> {
-        self.shared.queues().closing = true;
+        self.shared.queues.locked().closing = true;
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
             loop {
                 let idle = shared.idle.notified();
-                if shared.queues().open.is_empty() {
+                if shared.queues.locked().open.is_empty() {
                     break;
                 }
                 idle.await;
             }
-            let (told, is_closed) = tokio::sync::oneshot::channel();
             let world = shared.locks.world.clone();
             // On the driver's thread, where the connections live.
-            shared.locks.world.clone().spawn(async move {
+            let is_closed = world.clone().run(async move {
                 world.until(world.now() + PATIENCE, shared.locks.store.retire()).await;
                 shared.locks.store.close();
-                // The caller may have dropped its future.
-                let _ = told.send(());
             });
             // If that thread is gone, so are the connections.
-            let _ = is_closed.await;
+            is_closed.await;
             Ok(())
         })
     }
 }
 
 impl<S: RecordStore> Shared<S> {
-    fn queues(&self) -> MutexGuard<'_, Queues> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Answers the requests for one name until there are no more. Those that come while the store
     /// answers others leave together.
     async fn work(self: Arc<Self>, name: ResourceName) {
@@ -281,7 +261,7 @@ impl<S: RecordStore> Shared<S> {
 
     /// Adds the requests for `name` that were handed over since. False if there is none to execute.
     fn fetch(&self, name: &ResourceName, requests: &mut Vec<Request>) -> bool {
-        let mut queues = self.queues();
+        let mut queues = self.queues.locked();
         if let Some(queue) = queues.open.get_mut(name) {
             requests.append(queue);
         }
@@ -314,11 +294,7 @@ impl<S: RecordStore> Shared<S> {
 
     /// Answers a request, once a grant is as durable as the request wants.
     fn answer(self: &Arc<Self>, request: Request, reply: Reply) {
-        let is_grant = matches!(
-            &reply,
-            Reply::Claim(Ok(ClaimReply::Granted(_))) | Reply::Renew(Ok(RenewReply::Renewed(_)))
-        );
-        if request.durability == Durability::Server || !is_grant {
+        if request.durability == Durability::Server || !is_grant(&reply) {
             return self.reply(request, reply);
         }
         let shared = Arc::clone(self);
@@ -340,10 +316,7 @@ impl<S: RecordStore> Shared<S> {
                 // would get to compact the record.
                 (open.unanswered, open.requested) = (true, None);
             }
-            open.holds |= matches!(
-                &reply,
-                Reply::Claim(Ok(ClaimReply::Granted(_))) | Reply::Renew(Ok(RenewReply::Renewed(_)))
-            );
+            open.holds |= is_grant(&reply);
             let is_blocked = std::mem::take(&mut open.is_blocked);
             is_notified &= !is_blocked;
             let is_in_record =
@@ -358,8 +331,7 @@ impl<S: RecordStore> Shared<S> {
             let shared = Arc::clone(self);
             self.locks.world.spawn(async move { shared.watch.run(&shared.locks).await });
         }
-        let (claim, number) = (request.claim, request.number);
-        self.locks.claims.events.send(Event::Reply { claim, number, reply });
+        self.locks.claims.events.send(request.answered(reply));
     }
 }
 
@@ -397,6 +369,13 @@ impl<S: RecordStore> fmt::Debug for RecordEngine<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RecordEngine").field("store", &S::NAME).finish_non_exhaustive()
     }
+}
+
+fn is_grant(reply: &Reply) -> bool {
+    matches!(
+        reply,
+        Reply::Claim(Ok(ClaimReply::Granted(_))) | Reply::Renew(Ok(RenewReply::Renewed(_)))
+    )
 }
 
 /// The reply to a request whose grant is not durable in time. A waiting claim gives a grant without

@@ -5,7 +5,6 @@ use crate::net::dial;
 use crate::url::CredentialSource;
 use crate::url::settings::{self, StoreUrl, decoded};
 use crate::world::World;
-use std::future::Future;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -45,7 +44,6 @@ impl Login {
     }
 
     /// True if the URL has a user, or there is a provider.
-    #[cfg(feature = "etcd")]
     pub(crate) fn is_set(&self) -> bool {
         self.user.is_some() || self.source.is_set()
     }
@@ -101,7 +99,7 @@ impl Servers {
 }
 
 fn silent(place: &str) -> Error {
-    Error::unavailable(dial::no_connection(place, io::ErrorKind::TimedOut))
+    dial::no_connection(place, io::ErrorKind::TimedOut)
 }
 
 /// The name and the port in one of [`Servers::hosts`].

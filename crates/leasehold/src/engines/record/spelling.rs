@@ -27,7 +27,6 @@ pub(crate) fn spelled(name: &str) -> String {
 
 /// True if a store could spell the name, but it gets a hash so that it cannot collide with the
 /// spelling of another name.
-#[cfg(feature = "kubernetes")]
 pub(crate) fn is_reserved(name: &str) -> bool {
     is_host_name(name) && has_hash(name)
 }

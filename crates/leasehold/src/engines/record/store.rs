@@ -3,14 +3,13 @@
 use crate::engine::changes::NextChange;
 use crate::engine::{Event, EventSender, Reply, Request};
 use crate::error::Error;
+use crate::world::Unpoisoned;
 use leasehold_core::{
     Blocker, ClaimId, Grant, HoldPolicy, Instant, LeaseSpan, ReqNo, ResourceName, Token,
 };
 use rustc_hash::FxHashMap;
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
 use std::collections::BTreeMap;
-use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use super::admission::QueueLimit;
@@ -163,8 +162,11 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         }
     }
 
-    /// Removes a free record if it still has this version.
-    fn remove(&self, name: &str, version: u64) -> impl Future<Output = Result<(), Error>> + Send;
+    /// Removes a free record if it still has this version. Does nothing in a store that has no record
+    /// of a free lock, or [keeps it](RecordStore::KEEPS_FREE_LOCKS).
+    fn remove(&self, _name: &str, _version: u64) -> impl Future<Output = Result<(), Error>> + Send {
+        async { Ok(()) }
+    }
 
     /// A request was not answered in time: the connection may be dead.
     fn suspect(&self, name: &ResourceName);
@@ -247,9 +249,14 @@ pub(crate) struct Change<'a> {
     pub(crate) notifications: &'a [Notification],
 }
 
-impl Change<'_> {
+impl<'a> Change<'a> {
     /// A span that never passes.
     pub(crate) const ALWAYS: Duration = Duration::from_secs(1 << 40);
+
+    /// A change that is never too late and notifies nobody. Its times count from its write.
+    pub(crate) fn new(version: u64, text: &'a str) -> Change<'a> {
+        Change { version, time_base: None, valid_for: Change::ALWAYS, text, notifications: &[] }
+    }
 }
 
 /// Tells one client what a write did to a claim of it.
@@ -265,7 +272,6 @@ pub(crate) struct Notification {
 
 impl Notification {
     /// What [`Claims::delivered`] takes, for each client.
-    #[cfg(any(feature = "etcd", feature = "zookeeper"))]
     pub(crate) fn by_client(notifications: &[Notification]) -> BTreeMap<u64, String> {
         let mut clients: BTreeMap<u64, String> = BTreeMap::new();
         for Notification { client, message, token } in notifications {
@@ -366,7 +372,6 @@ impl Claims {
     }
 
     /// True if a claim has begun here and has not ended.
-    #[cfg(feature = "redis")]
     pub(crate) fn has(&self, claim: ClaimId) -> bool {
         self.open().contains_key(&claim)
     }
@@ -378,11 +383,11 @@ impl Claims {
 
     /// Which connection the requests for a lock use.
     pub(crate) fn lanes(&self) -> MutexGuard<'_, Lanes> {
-        self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lanes.locked()
     }
 
     pub(crate) fn open(&self) -> MutexGuard<'_, FxHashMap<ClaimId, OpenClaim>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.locked()
     }
 
     /// A notification has come.
@@ -394,7 +399,6 @@ impl Claims {
 
     /// The notifications of one client in one write have come; each line ends with a token's place
     /// in the write.
-    #[cfg(any(feature = "etcd", feature = "zookeeper"))]
     pub(crate) fn delivered(&self, lines: &str, write: u64) {
         for line in lines.lines() {
             if let Some((message, place)) = line.rsplit_once(' ')

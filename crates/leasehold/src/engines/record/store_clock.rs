@@ -7,9 +7,9 @@
 use super::leases::StoreTimes;
 use crate::error::{Error, ErrorKind};
 use crate::net::http::Http;
+use crate::world::Unpoisoned;
 use leasehold_core::Instant;
-use std::future::Future;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// A store's stamps are cut to seconds, and the clocks of two of its servers may differ by one more.
@@ -39,14 +39,10 @@ struct Reading {
 }
 
 impl StoreClock {
-    fn last(&self) -> MutexGuard<'_, Option<Reading>> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The times for a record that the store has stamped with `written`.
     pub(crate) fn times(&self, http: &Http, written: Option<Instant>) -> StoreTimes {
         let (now, date) = (http.world().now(), http.date());
-        let last = *self.last();
+        let last = *self.last.locked();
         let recent = |life| last.filter(|reading| now.since(reading.seen) < life);
         // A fast clock of this client must not end a lease early, nor must a store's clock that was
         // set back after the reading.
@@ -84,7 +80,7 @@ impl StoreClock {
         };
         let date_ahead = Some(http.date().since(stamp)).filter(|ahead| *ahead > INEXACT);
         let (seen, date_ahead) = (http.world().now(), date_ahead.unwrap_or_default());
-        *self.last() = Some(Reading { stamp, seen, date_ahead });
+        *self.last.locked() = Some(Reading { stamp, seen, date_ahead });
     }
 }
 

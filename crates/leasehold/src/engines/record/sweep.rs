@@ -4,10 +4,11 @@ use super::locks::Locks;
 use super::store::{RecordStore, Stored};
 use super::text;
 use crate::error::Error;
+use crate::world::Unpoisoned;
 use futures_util::future::try_join_all;
 use leasehold_core::table::Tokens;
 use leasehold_core::{Instant, ResourceName};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// How long a sweep may take.
@@ -42,7 +43,7 @@ impl Sweep {
         let Some(every) = S::SWEEPS else { return };
         let now = locks.world.now();
         let after = {
-            let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut next = self.next.locked();
             if now < next.due {
                 return;
             }
@@ -54,7 +55,7 @@ impl Sweep {
             return;
         };
         let (after, removed_most) = swept.unwrap_or_default();
-        let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.next.locked();
         // More names may be used for a short time than one page a second.
         let due = if removed_most { now } else { next.due };
         *next = Next { due, after: Some(after) };

@@ -4,12 +4,13 @@ use super::locks::Locks;
 use super::store::{Pace, RecordStore, Stored};
 use super::text;
 use crate::engine::Event;
+use crate::world::Unpoisoned;
 use futures_util::future::{Either, select};
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -39,13 +40,9 @@ struct WatchedRecord {
 }
 
 impl Watch {
-    fn records(&self) -> MutexGuard<'_, BTreeMap<ResourceName, WatchedRecord>> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a waiter. True if [`Watch::run`] is to be started.
     pub(super) fn begin(&self, claim: ClaimId, name: &ResourceName) -> bool {
-        let mut records = self.records();
+        let mut records = self.records.locked();
         let starts = !self.runs.swap(true, Ordering::Relaxed);
         let new = || WatchedRecord {
             version: 0,
@@ -67,7 +64,7 @@ impl Watch {
 
     /// Takes a claim out that waits no longer.
     pub(super) fn end(&self, claim: ClaimId) {
-        self.records().retain(|_, seen| {
+        self.records.locked().retain(|_, seen| {
             seen.waiters.retain(|waiter| *waiter != claim);
             !seen.waiters.is_empty()
         });
@@ -75,7 +72,7 @@ impl Watch {
 
     /// False once no claim waits. Then the next waiter starts [`Watch::run`] again.
     fn goes_on(&self) -> bool {
-        let records = self.records();
+        let records = self.records.locked();
         self.runs.store(!records.is_empty(), Ordering::Relaxed);
         !records.is_empty()
     }
@@ -85,7 +82,7 @@ impl Watch {
         while self.goes_on() {
             let now = locks.world.now();
             let due: Vec<(ResourceName, u64)> = {
-                let mut records = self.records();
+                let mut records = self.records.locked();
                 let due = records.iter_mut().filter(|(_, seen)| seen.due <= now);
                 due.map(|(name, seen)| {
                     seen.due = now + seen.pause;
@@ -114,21 +111,21 @@ impl Watch {
 
     /// Waits until a look is due, a waiter is added, or the store reports a change.
     async fn pause<S: RecordStore>(&self, locks: &Locks<S>) {
-        let due = self.records().values().map(|seen| seen.due).min();
+        let due = self.records.locked().values().map(|seen| seen.due).min();
         let earliest = locks.world.now() + GLANCE;
         let due = async {
             locks.world.sleep_until(earliest).await;
             locks.world.until(due.unwrap_or(earliest), self.added.notified()).await;
         };
         if let Either::Left(_) = select(pin!(locks.store.change_pushed()), pin!(due)).await {
-            self.records().values_mut().for_each(|seen| seen.due = Instant::from_nanos(0));
+            self.records.locked().values_mut().for_each(|seen| seen.due = Instant::from_nanos(0));
         }
     }
 
     /// Notes a change. Returns the claims that are not waiting there any more, and the one that
     /// must know when a new cooldown ends.
     fn look(&self, name: &ResourceName, stored: &Stored, pace: Pace) -> Vec<ClaimId> {
-        let mut records = self.records();
+        let mut records = self.records.locked();
         let Some(seen) = records.get_mut(name) else { return Vec::new() };
         if stored.blocker.is_some() {
             (seen.version, seen.pause) = (stored.version, pace.first);

@@ -15,13 +15,14 @@ pub use transport::socket::Stream;
 use crate::engine::{Answer, Capabilities, Context, Engine, Inspection, Reach, Reply, Request};
 use crate::error::Error;
 use crate::url::{Scheme, Url, clean_url};
+use crate::world::Unpoisoned;
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use lock::NAME;
 use lock::locks::Locks;
 use lock::news::NewsInbox;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use transport::cluster::Cluster;
 use transport::config::Target;
 use transport::node::Node;
@@ -106,7 +107,7 @@ impl RedisEngine {
 
     /// Warnings about this server, for example that it may evict locks.
     pub fn warnings(&self) -> Vec<String> {
-        self.locks.warnings.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.locks.warnings.locked().clone()
     }
 }
 

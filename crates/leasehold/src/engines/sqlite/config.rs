@@ -3,6 +3,7 @@
 use crate::error::Error;
 use crate::url::{clean_url, from_drive};
 use crate::world::system::places;
+use percent_encoding::percent_decode_str;
 use std::env;
 use std::path::{Path, PathBuf};
 
@@ -89,20 +90,14 @@ fn absolute(path: &Path) -> Result<PathBuf, Error> {
 }
 
 fn decode(text: &str) -> Result<Vec<u8>, Error> {
-    let wrong =
-        || Error::config("a % in a url is followed by two hexadecimal digits, but not by 00");
-    let mut bytes = text.bytes();
-    let mut decoded = Vec::with_capacity(text.len());
-    while let Some(byte) = bytes.next() {
-        if byte != b'%' {
-            decoded.push(byte);
-            continue;
-        }
-        let mut digit = || bytes.next().and_then(|digit| char::from(digit).to_digit(16));
-        let (high, low) = (digit().ok_or_else(wrong)?, digit().ok_or_else(wrong)?);
-        decoded.push(u8::try_from(high * 16 + low).expect("two hexadecimal digits are one byte"));
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    let decoded: Vec<u8> = percent_decode_str(text).collect();
+    if decoded.contains(&0) || !text.split('%').skip(1).all(is_escape) {
+        return Err(Error::config(
+            "a % in a url is followed by two hexadecimal digits, but not by 00",
+        ));
     }
-    if decoded.contains(&0) { Err(wrong()) } else { Ok(decoded) }
+    Ok(decoded)
 }
 
 fn parse_options(text: &str) -> Result<bool, Error> {

@@ -10,7 +10,7 @@ use crate::engine::{Answer, Capabilities, Engine, Inspection, Reach, Reply, Requ
 use crate::error::Error;
 use crate::world::system::files;
 use crate::world::{self, World};
-use leasehold_core::{ClaimId, Instant, ResourceName};
+use leasehold_core::{Instant, ResourceName};
 use rusqlite::{Connection, OpenFlags, Result as SqlResult};
 use std::fs;
 use std::io::ErrorKind;
@@ -118,8 +118,6 @@ impl Engine for Reader {
     fn send(&self, request: Request) -> Option<Reply> {
         Some(request.refuse(Error::config("this client is read-only")))
     }
-
-    fn forget(&self, _: ClaimId) {}
 
     fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection> {
         let free = Inspection::free(resource.clone());

@@ -4,8 +4,6 @@ use leasehold_core::table::HoldState;
 use leasehold_core::{ClaimId, Instant, ReqNo, Token};
 use rusqlite::types::Type;
 use rusqlite::{CachedStatement, Connection, OptionalExtension, Params, Result, Row, params};
-use std::error::Error as StdError;
-use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -403,17 +401,6 @@ fn parsed<T: FromStr>(row: &Row<'_>, at: usize) -> Result<T> {
 }
 
 fn damaged(at: usize, kind: Type) -> rusqlite::Error {
-    rusqlite::Error::FromSqlConversionFailure(at, kind, Box::new(Damaged))
+    let why = "a row holds a value that is never written";
+    rusqlite::Error::FromSqlConversionFailure(at, kind, why.into())
 }
-
-/// A value that no version of this engine writes.
-#[derive(Debug)]
-struct Damaged;
-
-impl fmt::Display for Damaged {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a row holds a value that is never written")
-    }
-}
-
-impl StdError for Damaged {}

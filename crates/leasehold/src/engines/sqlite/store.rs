@@ -367,11 +367,9 @@ pub(super) fn sql_error(error: rusqlite::Error, path: &Path) -> Error {
             ErrorKind::Unavailable,
             format!("the lock database {name} cannot be read or written at present"),
         ),
-        Some(
-            ErrorCode::DatabaseBusy
-            | ErrorCode::DatabaseLocked
-            | ErrorCode::FileLockingProtocolFailed,
-        ) => (ErrorKind::Unavailable, format!("the lock database {name} is busy")),
+        _ if is_busy(&error) => {
+            (ErrorKind::Unavailable, format!("the lock database {name} is busy"))
+        }
         _ => (
             ErrorKind::Config,
             format!(

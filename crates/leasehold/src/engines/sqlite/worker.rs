@@ -57,10 +57,7 @@ impl Job {
     /// Answers with an error; nothing was executed.
     pub(super) fn refuse(self, error: Error, events: &EventSender) {
         match self {
-            Job::Request(request) => {
-                let (claim, number) = (request.claim, request.number);
-                events.send(Event::Reply { claim, number, reply: request.refuse(error.on(NAME)) });
-            }
+            Job::Request(request) => events.send(request.answered(request.refuse(error.on(NAME)))),
             Job::Resize(_, _, reply) => answer(reply, Err(error)),
             Job::Inspect(_, _, reply) => answer(reply, Err(error)),
             Job::List(_, reply) => answer(reply, Err(error)),
@@ -227,16 +224,15 @@ impl Links {
 
     /// Answers the claim.
     fn tell(&mut self, store: &mut Store, request: Request, reply: Reply) {
-        let (claim, number) = (request.claim, request.number);
         if matches!(request.operation, Operation::Claim(_)) {
-            self.claims.insert(claim);
+            self.claims.insert(request.claim);
         }
         if store.take_replaced() || self.is_cut_off() {
             // Without a socket, heartbeats do the waking.
             self.connect(store).ok();
             self.claims.iter().for_each(|claim| self.events.send(Event::AskAgain(*claim)));
         }
-        self.events.send(Event::Reply { claim, number, reply });
+        self.events.send(request.answered(reply));
     }
 
     /// Sends the messages of a request to other claims.

@@ -21,7 +21,7 @@ use crate::engines::record::store::{Change, Claims, Notification, RecordStore, S
 use crate::error::Error;
 use crate::url::CredentialSource;
 use crate::url::settings::StoreUrl;
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use futures_util::future::{join, join_all};
 use leasehold_core::table::Tokens;
 use leasehold_core::{Instant, ResourceName};
@@ -30,7 +30,7 @@ use opener::{Connection, ZookeeperOpener};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use session::{ZooKeeperError, explain};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Connects to the servers at `url`: `zookeeper://[user:password@]host[:port][,host…][/path]`.
@@ -152,19 +152,15 @@ impl Zookeeper {
         format!("{}/{}", self.root, utf8_percent_encode(name, ESCAPED))
     }
 
-    fn versions(&self) -> MutexGuard<'_, HashMap<ResourceName, Version>> {
-        self.versions.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn known(&self, name: &ResourceName) -> Option<Version> {
-        let known = self.versions().get(name).copied();
+        let known = self.versions.locked().get(name).copied();
         known.filter(|known| self.world.now().since(known.seen) < VERSION_LIFE)
     }
 
     fn remember(&self, name: &ResourceName, stat: &Stat) -> u64 {
         let version =
             Version { write: write_number(stat), count: stat.version, seen: self.world.now() };
-        let mut versions = self.versions();
+        let mut versions = self.versions.locked();
         if versions.len() >= MOST_VERSIONS {
             versions.clear();
         }
@@ -205,7 +201,7 @@ impl Zookeeper {
                 Ok(self.stored(name, found, connection))
             }
             Err(ZooKeeperError::Refused(code::NO_NODE)) => {
-                self.versions().remove(name);
+                self.versions.locked().remove(name);
                 Ok(Stored::absent())
             }
             Err(error) => Err(explain(error)),
@@ -269,13 +265,7 @@ impl RecordStore for Zookeeper {
     }
 
     async fn create(&self, name: &ResourceName, text: &str, _: &str) -> Result<Write, Error> {
-        let change = Change {
-            version: 0,
-            time_base: None,
-            valid_for: Change::ALWAYS,
-            text,
-            notifications: &[],
-        };
+        let change = Change::new(0, text);
         if text.is_empty() {
             // A session begins after the writes of those before it, so a read misses none.
             return self.load(name).await.map(Write::Conflict);
@@ -328,7 +318,7 @@ impl RecordStore for Zookeeper {
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
         let connection = self.link.session().await?;
-        let is_first = self.names.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
+        let is_first = self.names.locked().is_empty();
         if after.is_empty() || is_first {
             let request = Message::default().bytes(&self.root).flag(false);
             let reply = match connection.session.send(operation::CHILDREN, request).await {
@@ -344,10 +334,10 @@ impl RecordStore for Zookeeper {
                 })
                 .collect();
             names.sort_unstable();
-            *self.names.lock().unwrap_or_else(PoisonError::into_inner) = names;
+            *self.names.locked() = names;
         }
         let page: Vec<String> = {
-            let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+            let names = self.names.locked();
             let first = names.partition_point(|name| name.as_str() <= after);
             names[first..].iter().take(PAGE).cloned().collect()
         };

@@ -4,20 +4,20 @@ use super::messages::{Message, Stat, code, operation};
 use super::session::{Session, ZooKeeperError, explain};
 use super::{leader_time, write_number};
 use crate::engine::Context;
-use crate::engines::record::link::{Opener, Work};
+use crate::engines::record::link::{Opener, Work, driven};
 use crate::engines::record::servers::{Servers, host_and_port};
 use crate::engines::record::store::Claims;
 use crate::error::Error;
 use crate::net::dial;
 use crate::url::CredentialSource;
 use crate::url::settings::StoreUrl;
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use futures_util::future::select;
 use leasehold_core::Instant;
 use std::io;
 use std::pin::pin;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -46,11 +46,11 @@ pub(super) struct Clock(Mutex<(Stat, Instant)>);
 
 impl Clock {
     fn read(&self) -> (Stat, Instant) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.locked()
     }
 
     pub(super) fn set(&self, stat: &Stat, world: &World) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = (*stat, world.now());
+        *self.0.locked() = (*stat, world.now());
     }
 
     /// How long ago a node was written, or a little less.
@@ -154,9 +154,7 @@ impl ZookeeperOpener {
     }
 
     async fn open_at(&self, host: &str) -> Result<(Connection, Work), Error> {
-        let unreachable = |error: io::Error| {
-            Error::unavailable(dial::no_connection(host, error.kind())).caused_by(error)
-        };
+        let unreachable = |error: io::Error| dial::failed(host, error);
         let stream = self.dial(host).await.map_err(unreachable)?;
         #[cfg(feature = "tls")]
         if let Some(config) = &self.tls {
@@ -203,17 +201,9 @@ impl ZookeeperOpener {
             Error::unavailable(format!("{host} {why}")).caused_by(error)
         })?;
         let mut moving = Box::pin(moving);
-        let connection = {
-            let prepared = pin!(self.prepare(session.clone()));
-            match select(prepared, &mut moving).await {
-                futures_util::future::Either::Left((connection, _)) => {
-                    connection.map_err(|failure| explain(failure).at(host))?
-                }
-                futures_util::future::Either::Right(_) => {
-                    return Err(Error::unavailable("the connection was lost"));
-                }
-            }
-        };
+        let prepared = driven(self.prepare(session.clone()), &mut moving).await;
+        let prepared = prepared.ok_or_else(|| Error::unavailable("the connection was lost"))?;
+        let connection = prepared.map_err(|failure| explain(failure).at(host))?;
         let (claims, inbox) = (self.claims.clone(), connection.inbox.clone());
         let work = async move {
             let Some(inbox) = inbox else { return moving.await };
@@ -263,7 +253,7 @@ impl ZookeeperOpener {
     async fn logins(&self) -> Vec<String> {
         let current = self.servers.login.current().await;
         let current = current.map(|(name, password)| format!("{name}:{password}"));
-        let mut logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logins = self.logins.locked();
         if let Some(current) = current.filter(|current| !logins.contains(current)) {
             if logins.len() == MOST_LOGINS {
                 // The first one may have created the root.

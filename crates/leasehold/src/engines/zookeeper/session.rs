@@ -3,14 +3,13 @@
 use super::messages::{Message, Reader, Stat, code, operation};
 use crate::engine::changes::{NextChange, Subscribers};
 use crate::error::Error;
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use futures_util::future::select;
 use std::collections::VecDeque;
-use std::future::Future;
 use std::io;
 use std::pin::pin;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -224,7 +223,7 @@ impl Traffic {
         loop {
             let written = match self.world.until(self.world.now() + pause, requests.recv()).await {
                 Some(Some((kind, message, reply))) => {
-                    self.open.lock().unwrap_or_else(PoisonError::into_inner).push_back(reply);
+                    self.open.locked().push_back(reply);
                     number = (number + 1) & i32::MAX;
                     write(output, &Message::default().int(number).int(kind).with(&message)).await
                 }
@@ -259,9 +258,7 @@ impl Traffic {
                     } else {
                         Err(ZooKeeperError::Refused(error))
                     };
-                    if let Some(request) =
-                        self.open.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
-                    {
+                    if let Some(request) = self.open.locked().pop_front() {
                         // The request may have been given up.
                         let _ = request.send(reply);
                     }

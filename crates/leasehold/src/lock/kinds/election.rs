@@ -5,7 +5,6 @@ use crate::engine::{ClaimInfo, ClaimState, Inspection};
 use crate::error::Error;
 use crate::lock::guard::Guard;
 use futures_util::future::{Either, select};
-use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
 use tokio::sync::Notify;

@@ -9,7 +9,6 @@ use futures_util::StreamExt;
 use futures_util::future::{Either, select, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::Instant;
-use std::future::Future;
 use std::pin::pin;
 use std::time::Duration;
 

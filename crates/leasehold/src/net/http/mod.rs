@@ -5,7 +5,7 @@ mod pool;
 use crate::error::Error;
 use crate::net::tls::{self, Remedies, Roots, client_config};
 use crate::net::{Verify, dial};
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use chrono::DateTime;
 use leasehold_core::Instant;
 use pool::HttpPool;
@@ -13,12 +13,10 @@ use reqwest::header::{DATE, HeaderMap, HeaderName, RETRY_AFTER};
 use reqwest::{StatusCode, Url};
 use std::error::Error as StdError;
 use std::fmt;
-use std::future::Future;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// Whose certificates are trusted.
 pub(crate) type Trust = Arc<rustls::ClientConfig>;
@@ -83,10 +81,6 @@ impl Http {
         Ok(Http { world: world.clone(), state: Mutex::new(state) })
     }
 
-    fn state(&self) -> MutexGuard<'_, ServiceState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn world(&self) -> &World {
         &self.world
     }
@@ -96,7 +90,7 @@ impl Http {
     /// # Errors
     /// Unavailable during a pause that the service has asked for. Nothing was sent then.
     pub(crate) fn client(&self) -> Result<HttpPool, Error> {
-        let state = self.state();
+        let state = self.state.locked();
         if self.world.now() < state.pause_end {
             return Err(Error::unavailable(format!("the server {TOO_MANY_REQUESTS}")));
         }
@@ -105,13 +99,13 @@ impl Http {
 
     /// The client for a request to another service, which no pause concerns.
     pub(crate) fn pool(&self) -> HttpPool {
-        self.state().client.clone()
+        self.state.locked().client.clone()
     }
 
     /// Notes that a write was refused with 429. If the service asks for a pause with that, its limit
     /// is on all requests, and the pause keeps to it.
     pub(crate) fn note_write_limit(&self) {
-        let (now, mut state) = (self.world.now(), self.state());
+        let (now, mut state) = (self.world.now(), self.state.locked());
         if state.pause_end <= now {
             state.write_limit_end = now + Duration::from_secs(300);
         }
@@ -119,17 +113,17 @@ impl Http {
 
     /// True for five minutes after [`Http::note_write_limit`].
     pub(crate) fn limits_writes(&self) -> bool {
-        self.world.now() < self.state().write_limit_end
+        self.world.now() < self.state.locked().write_limit_end
     }
 
     /// True if the service has answered this client before.
     pub(crate) fn has_answered(&self) -> bool {
-        self.state().told.is_some()
+        self.state.locked().told.is_some()
     }
 
     /// Notes what an answer tells beside its content.
     pub(crate) fn note(&self, status: StatusCode, headers: &HeaderMap) {
-        let (now, mut state) = (self.world.now(), self.state());
+        let (now, mut state) = (self.world.now(), self.state.locked());
         if let Some(date) =
             text(headers, &DATE).and_then(|date| DateTime::parse_from_rfc2822(date).ok())
         {
@@ -144,7 +138,7 @@ impl Http {
 
     /// Gives up the connections, which may be dead, for new ones.
     pub(crate) fn reconnect(&self) {
-        let mut state = self.state();
+        let mut state = self.state.locked();
         // The same settings worked before.
         if let Ok(client) = HttpPool::new(&state.route) {
             state.client = client;
@@ -153,7 +147,7 @@ impl Http {
 
     /// Opens all further connections with other TLS settings.
     pub(crate) fn set_trust(&self, trust: Trust) {
-        self.state().route.trust = trust;
+        self.state.locked().route.trust = trust;
         self.reconnect();
     }
 
@@ -162,7 +156,7 @@ impl Http {
         let in_http = dial::causes(error).find_map(|cause| cause.downcast_ref::<reqwest::Error>());
         let is_connect = in_http.is_some_and(reqwest::Error::is_connect);
         if tls::is_refusal(error, is_connect) {
-            let remedies = self.state().route.remedies;
+            let remedies = self.state.locked().route.remedies;
             let refused = tls::refused(remedies, place, error);
             // The settings were right before, so the server may get its certificate back.
             return if self.has_answered() {
@@ -180,13 +174,13 @@ impl Http {
             _ if in_http.is_some_and(reqwest::Error::is_timeout) => io::ErrorKind::TimedOut.into(),
             cause => cause,
         };
-        Error::unavailable(dial::no_connection(place, cause.kind())).caused_by(cause)
+        dial::failed(place, cause)
     }
 
     /// The time by the last `Date` header, or a little less; by this host's clock if there was none.
     /// It may be that of a proxy: see [`StoreClock`](crate::engines::record::store_clock::StoreClock).
     pub(crate) fn date(&self) -> Instant {
-        let told = self.state().told.and_then(|(told, seen)| Some((stamp(told)?, seen)));
+        let told = self.state.locked().told.and_then(|(told, seen)| Some((stamp(told)?, seen)));
         match told {
             Some((told, seen)) => told + self.world.now().since(seen),
             None => Instant::from_nanos(self.world.wall_micros().saturating_mul(1000)),
@@ -196,7 +190,7 @@ impl Http {
     /// Microseconds since 1970 by the service's clock, which tells seconds. The host's clock tells the
     /// rest if it is right.
     pub(crate) fn micros(&self) -> u64 {
-        let (wall, told) = (self.world.wall_micros(), self.state().told);
+        let (wall, told) = (self.world.wall_micros(), self.state.locked().told);
         let Some((told, seen)) =
             told.and_then(|(told, seen)| Some((u64::try_from(told).ok()?, seen)))
         else {
@@ -250,6 +244,16 @@ pub(crate) fn throttled(status: StatusCode) -> Error {
     if status == StatusCode::TOO_MANY_REQUESTS { error } else { error.maybe_done() }
 }
 
+/// The error for a status that means nothing in particular to the store.
+pub(crate) fn unexpected(status: StatusCode) -> Error {
+    let why = format!("the server answered with status {status}");
+    if status.is_server_error() {
+        Error::unavailable(why).maybe_done()
+    } else {
+        Error::unknown_answer(why)
+    }
+}
+
 /// True if a request was certainly not executed, because there are too many.
 pub(crate) fn is_rate_limit(error: &Error) -> bool {
     !error.outcome_unknown() && error.to_string().ends_with(TOO_MANY_REQUESTS)
@@ -269,20 +273,17 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T, Error>> + Send + 'static,
 {
-    let (told, answer) = oneshot::channel();
     let clock = world.clone();
-    world.spawn(async move {
+    let answer = world.run(async move {
         let silent = || Err(Error::unavailable("the server does not answer"));
         let mut work = std::pin::pin!(work);
         let mut done = clock.until(clock.now() + OPENING, &mut work).await;
         if done.is_none() && is_answered() {
             done = clock.until(clock.now() + OPENING * 2, work).await;
         }
-        let done = done.unwrap_or_else(silent);
-        // The caller may have dropped its future.
-        let _ = told.send(done);
+        done.unwrap_or_else(silent)
     });
-    answer.await.unwrap_or_else(|_| Err(Error::unavailable("the client was closed")))
+    answer.await.unwrap_or_else(|| Err(Error::unavailable("the client was closed")))
 }
 
 /// An instant of the store's clock. `None` for 1970, which stands for a missing header.

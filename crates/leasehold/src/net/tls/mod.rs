@@ -129,7 +129,6 @@ pub(crate) fn verifier(
 
 /// The error for a connection that failed in the handshake. `None` if the network has failed. The URL
 /// of a server without TLS begins with `plain`.
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) fn failed(place: &str, plain: &str, error: &(dyn StdError + 'static)) -> Option<Error> {
     use io::ErrorKind::{ConnectionReset, InvalidData, UnexpectedEof};
 
@@ -254,7 +253,6 @@ fn certificates(Pem { text, origin }: Pem<'_>) -> Result<Vec<CertificateDer<'sta
 ///
 /// # Errors
 /// Config, if the file cannot be used.
-#[cfg(feature = "mysql")]
 pub(crate) fn signers(file: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
     let mut found = certificates(Pem { text: &read("certificates", file)?, origin: file })?;
     found.retain(|certificate| {
@@ -265,7 +263,6 @@ pub(crate) fn signers(file: &str) -> Result<Vec<CertificateDer<'static>>, Error>
 
 /// The certificates that this system trusts, without those that cannot be parsed: the driver for
 /// MySQL would refuse all.
-#[cfg(feature = "mysql")]
 pub(crate) fn system_roots() -> Vec<CertificateDer<'static>> {
     let usable = |root: &CertificateDer<'static>| RootCertStore::empty().add(root.clone()).is_ok();
     rustls_native_certs::load_native_certs().certs.into_iter().filter(usable).collect()

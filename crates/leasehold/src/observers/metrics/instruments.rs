@@ -3,7 +3,7 @@
 use crate::observers::observer::{Observed, What};
 use crate::observers::words::{answer, failure, kind, loss};
 use metrics::{
-    Counter, Gauge, Histogram, Key, KeyName, Label, Level, Metadata, Recorder, SharedString, Unit,
+    Counter, Gauge, Histogram, Key, Label, Level, Metadata, Recorder, SharedString, Unit,
 };
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -191,7 +191,7 @@ impl Instruments {
 pub(super) fn count_server_failure(recorder: &dyn Recorder, server: &str) {
     let name = "leasehold_server_failures_total";
     let text = "Requests that one of several servers did not serve, by server";
-    recorder.describe_counter(KeyName::from_const_str(name), Some(Unit::Count), text.into());
+    recorder.describe_counter(name.into(), Some(Unit::Count), text.into());
     let key = Key::from_parts(name, vec![Label::new("server", server.to_owned())]);
     recorder.register_counter(&key, &METADATA).increment(1);
 }
@@ -208,11 +208,7 @@ struct MetricRegistry<'a> {
 
 impl MetricRegistry<'_> {
     fn counter(&self, name: &'static str, text: &'static str) -> Counter {
-        self.recorder.describe_counter(
-            KeyName::from_const_str(name),
-            Some(Unit::Count),
-            text.into(),
-        );
+        self.recorder.describe_counter(name.into(), Some(Unit::Count), text.into());
         self.recorder.register_counter(&self.key(name, None), &METADATA)
     }
 
@@ -222,11 +218,7 @@ impl MetricRegistry<'_> {
         text: &'static str,
         (label, values): (&'static str, &[&'static str]),
     ) -> Labelled<Counter> {
-        self.recorder.describe_counter(
-            KeyName::from_const_str(name),
-            Some(Unit::Count),
-            text.into(),
-        );
+        self.recorder.describe_counter(name.into(), Some(Unit::Count), text.into());
         let counter = |value| {
             self.recorder.register_counter(&self.key(name, Some((label, value))), &METADATA)
         };
@@ -234,7 +226,7 @@ impl MetricRegistry<'_> {
     }
 
     fn gauge(&self, name: &'static str, (unit, text): (Unit, &'static str)) -> Gauge {
-        self.recorder.describe_gauge(KeyName::from_const_str(name), Some(unit), text.into());
+        self.recorder.describe_gauge(name.into(), Some(unit), text.into());
         self.recorder.register_gauge(&self.key(name, None), &METADATA)
     }
 
@@ -244,11 +236,7 @@ impl MetricRegistry<'_> {
         text: &'static str,
         label: Option<(&'static str, &'static str)>,
     ) -> Histogram {
-        self.recorder.describe_histogram(
-            KeyName::from_const_str(name),
-            Some(Unit::Seconds),
-            text.into(),
-        );
+        self.recorder.describe_histogram(name.into(), Some(Unit::Seconds), text.into());
         self.recorder.register_histogram(&self.key(name, label), &METADATA)
     }
 

@@ -2,9 +2,8 @@
 
 use super::server::{Denial, Server, escaped, items, number, text, words};
 use crate::error::Error;
-use crate::finding::Finding;
-use crate::finding::text;
 use crate::finding::text::humane;
+use crate::finding::{Finding, Severity, text};
 use leasehold_wire::record::RecordValue;
 use leasehold_wire::{Record, Reply, Space};
 use std::time::Duration;
@@ -191,13 +190,8 @@ fn endless(server: &Server, found: &Found, looked: &str) -> Finding {
     if found.endless.count == 0 {
         return Finding::ok(id, "every lock has an end", looked);
     }
-    // Without a prefix, keys of other programs are expected here.
-    let home = server.space().prefix().is_empty();
-    let seen = format!("{}; of {looked}", found.endless.shown());
     let title = format!("{} keys at locks' names have no end", found.endless.count);
-    let check =
-        if home { Finding::note(id, title, seen) } else { Finding::warning(id, title, seen) };
-    check
+    Finding::found(id, severity(server), title, format!("{}; of {looked}", found.endless.shown()))
         .means("locks stay safe; but a lock of such a name is waited for until somebody deletes the key: no crash of its holder frees it")
         .remedy(removal(server, &found.endless))
 }
@@ -207,14 +201,15 @@ fn odd(server: &Server, found: &Found, looked: &str) -> Finding {
     if found.odd.count == 0 {
         return Finding::ok(id, "no key of another type is at a lock's name", looked);
     }
-    let home = server.space().prefix().is_empty();
-    let seen = format!("{}; of {looked}", found.odd.shown());
     let title = format!("{} keys at locks' names are of another type", found.odd.count);
-    let check =
-        if home { Finding::note(id, title, seen) } else { Finding::warning(id, title, seen) };
-    check
+    Finding::found(id, severity(server), title, format!("{}; of {looked}", found.odd.shown()))
         .means("locks stay safe; but a lock of such a name cannot be had: acquiring it is an error")
         .remedy(removal(server, &found.odd))
+}
+
+/// Without a prefix, keys of other programs are expected among ours.
+fn severity(server: &Server) -> Severity {
+    if server.space().prefix().is_empty() { Severity::Note } else { Severity::Warning }
 }
 
 fn foreign(server: &Server, found: &Found, looked: &str) -> Finding {
@@ -235,12 +230,8 @@ fn foreign(server: &Server, found: &Found, looked: &str) -> Finding {
     let seen = format!("{}; of {looked}", found.foreign.shown());
     // A user may have chosen another prefix, or none, in order to share these locks.
     let is_ours_alone = server.space().prefix() == Space::DEFAULT_PREFIX;
-    let check = if is_ours_alone {
-        Finding::warning(id, title, seen)
-    } else {
-        Finding::note(id, title, seen)
-    };
-    check
+    let severity = if is_ours_alone { Severity::Warning } else { Severity::Note };
+    Finding::found(id, severity, title, seen)
         .means("they are waited for like any holder. Locks stay safe if the other client leaves our keys alone as we do its: it must delete only what it set itself")
         .remedy(inspect.collect::<Vec<_>>().join("\n"))
 }

@@ -3,7 +3,7 @@
 use super::server::{Denial, LIFE_MS, Server, items, number, text, words};
 use crate::engines::redis::transport::script::eval;
 use crate::error::Error;
-use crate::finding::Finding;
+use crate::finding::{Finding, Severity};
 use crate::world::World;
 use leasehold_core::{ClaimId, Instant, ReleaseMode};
 use leasehold_wire::{Reply, release};
@@ -248,14 +248,10 @@ pub(super) async fn slow(server: &Server) -> Result<Option<Finding>, Error> {
         Some((us, name)) if us >= 100_000 => {
             let seen = format!("{name} took {:?} within the last hour", Duration::from_micros(us));
             let means = "locks stay safe; but meanwhile nothing was granted or renewed: leases of less than about six times that were in doubt, or lost";
-            let check = if us >= 1_000_000 {
-                Finding::warning(id, "a command held the server up", seen)
-            } else {
-                Finding::note(id, "a command held the server up", seen)
-            };
+            let severity = if us >= 1_000_000 { Severity::Warning } else { Severity::Note };
             let (look, forget) =
                 (server.command(["SLOWLOG", "GET", "10"]), server.command(["SLOWLOG", "RESET"]));
-            check
+            Finding::found(id, severity, "a command held the server up", seen)
                 .means(means)
                 .remedy(format!("{look}\n{forget}    # once it is known what that was"))
         }

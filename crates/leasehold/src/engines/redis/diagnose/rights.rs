@@ -184,17 +184,9 @@ pub(super) fn checks(server: &Server, refused: &Refusals) -> Vec<Finding> {
         missing.sort_by_key(|(name, _)| *name);
         missing
     };
-    vec![
-        right(server, Locks, missing(Locks)),
-        right(server, Waiting, missing(Waiting)),
-        right(server, Looking, missing(Looking)),
-        right(server, Comfort, missing(Comfort)),
-        keys(server, refused),
-        channels(server, refused),
-    ]
-    .into_iter()
-    .chain(untried(server, refused))
-    .collect()
+    let rights = [Locks, Waiting, Looking, Comfort].map(|it| right(server, it, missing(it)));
+    let others = [keys(server, refused), channels(server, refused)];
+    rights.into_iter().chain(others).chain(untried(server, refused)).collect()
 }
 
 /// What does not work without the permissions for a purpose.

@@ -255,12 +255,7 @@ impl Server {
 
     /// The host that the server runs on, for a message.
     pub(super) fn host(&self) -> &str {
-        match &self.target.address {
-            Address::Tcp(host, _) => host,
-            #[cfg(feature = "tls")]
-            Address::Tls(host, ..) => host,
-            _ => "this host",
-        }
+        self.target.address.host().unwrap_or("this host")
     }
 
     /// Returns a command line that sends these words to this server. Its user needs more permissions

@@ -1,6 +1,6 @@
 //! Read-only requests: one resource, or all of them.
 
-use super::locks::Locks;
+use super::locks::{Locks, word};
 use super::permits;
 use crate::engine::labels::StoredClient;
 use crate::engine::{ClaimInfo, ClaimState, ClientInfo, Inspection};
@@ -232,24 +232,13 @@ pub(crate) async fn all_registries(
     let clients: Vec<u64> = members.into_iter().filter_map(client).collect();
     let mut answers = Vec::with_capacity(clients.len());
     for some in clients.chunks(REGISTRIES) {
-        let commands = some.iter().map(|client| {
-            let mut read = cmd("HGETALL");
-            read.arg(locks.space.client(*client));
-            read
-        });
+        let commands = some.iter().map(|client| word("HGETALL", &locks.space.client(*client)));
         answers.extend(ask_all(locks, by, commands.collect(), deadline()).await?);
     }
     let registries = clients.into_iter().zip(answers).map(|(client, answer)| {
         let Reply::List(items) = answer else { return (client, Registry::default()) };
-        (
-            client,
-            registry(
-                client,
-                items
-                    .chunks(2)
-                    .filter_map(|pair| Some((pair.first()?.clone(), pair.get(1)?.clone()))),
-            ),
-        )
+        let fields = items.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
+        (client, registry(client, fields))
     });
     Ok(registries.collect())
 }
@@ -296,23 +285,9 @@ fn inspection(resource: ResourceName, seen: &LockView, registries: &Registries) 
     {
         return shown;
     }
-    let describe = |claim: ClaimId, left: Option<Duration>| {
-        let registry = registries.get(&claim.client());
-        let listed = registry
-            .and_then(|registry| registry.claims.get(&claim))
-            .filter(|listed| listed.resource == resource);
-        let detached = listed.is_some_and(|listed| listed.state == HoldState::Detached);
-        ClaimInfo {
-            claim: Some(claim),
-            token: listed.and_then(|listed| listed.token),
-            since: listed.map(|listed| {
-                Duration::from_millis((seen.now_us / 1000).saturating_sub(listed.since_ms))
-            }),
-            lease_left: left,
-            about: registry.and_then(|registry| registry.about(claim)),
-            state: if detached { ClaimState::Detached } else { ClaimState::Live },
-            ..ClaimInfo::default()
-        }
+    let describe = |claim, left| ClaimInfo {
+        lease_left: left,
+        ..listed(registries, &resource, claim, seen.now_us)
     };
     let left = seen.holder.left;
     let holder = match &seen.holder.record {
@@ -338,4 +313,27 @@ fn inspection(resource: ResourceName, seen: &LockView, registries: &Registries) 
         .map(|waiting| ClaimInfo { token: None, ..describe(waiting.claim, Some(waiting.left)) });
     let (holders, waiters) = (holder.into_iter().collect(), waiters.collect());
     Inspection { holders, waiters, ..Inspection::free(resource) }
+}
+
+/// What the registries say of a claim at `now_us`, by the server's clock.
+pub(crate) fn listed(
+    registries: &Registries,
+    resource: &ResourceName,
+    claim: ClaimId,
+    now_us: u64,
+) -> ClaimInfo {
+    let registry = registries.get(&claim.client());
+    let listed = registry.and_then(|registry| registry.claims.get(&claim));
+    let listed = listed.filter(|listed| listed.resource == *resource);
+    let detached = listed.is_some_and(|listed| listed.state == HoldState::Detached);
+    let age =
+        |listed: &Listed| Duration::from_millis((now_us / 1000).saturating_sub(listed.since_ms));
+    ClaimInfo {
+        claim: Some(claim),
+        token: listed.and_then(|listed| listed.token),
+        since: listed.map(age),
+        about: registry.and_then(|registry| registry.about(claim)),
+        state: if detached { ClaimState::Detached } else { ClaimState::Live },
+        ..ClaimInfo::default()
+    }
 }

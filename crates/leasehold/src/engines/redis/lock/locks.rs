@@ -7,14 +7,14 @@
 use super::claims::Claims;
 use super::permits::Permits;
 use super::release::Copies;
-use crate::engine::{Event, EventSender, Operation, Reply, Request};
+use crate::engine::{EventSender, Operation, Reply, Request, map_error};
 use crate::engines::redis::transport::connection::{Connection, NoReply, OnReply};
 use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::node::CONNECT;
 use crate::engines::redis::transport::script::{eval, only_reply};
 use crate::engines::redis::transport::servers::Servers;
 use crate::error::Error;
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use leasehold_core::{
     Block, Blocker, ClaimId, Durability, Instant, LeaseSpan, ReleaseMode, RenewReply, Renewed,
     ResourceName,
@@ -25,7 +25,7 @@ use leasehold_wire::{
 };
 use redis::{Cmd, cmd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -104,7 +104,7 @@ impl Locks {
     }
 
     pub(crate) fn claims(&self) -> MutexGuard<'_, Claims> {
-        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
+        self.claims.locked()
     }
 
     pub(crate) fn is_closing(&self) -> bool {
@@ -153,19 +153,8 @@ impl Locks {
     }
 
     pub(crate) fn answer(&self, request: &Request, reply: Reply) {
-        let reply = match reply {
-            Reply::Claim(Err(error)) => {
-                Reply::Claim(Err(error.on(super::NAME).about(&request.resource)))
-            }
-            Reply::Renew(Err(error)) => {
-                Reply::Renew(Err(error.on(super::NAME).about(&request.resource)))
-            }
-            Reply::Release(Err(error)) => {
-                Reply::Release(Err(error.on(super::NAME).about(&request.resource)))
-            }
-            reply => reply,
-        };
-        self.events.send(Event::Reply { claim: request.claim, number: request.number, reply });
+        let reply = map_error(reply, |error| error.on(super::NAME).about(&request.resource));
+        self.events.send(request.answered(reply));
     }
 
     pub(crate) fn run(self: &Arc<Locks>, script: Script, when: When, whole: bool) {

@@ -4,11 +4,11 @@ use super::locks::Locks;
 use crate::engine::{Context, Event};
 use crate::engines::redis::transport::node::{ClientEnd, News, Subscriber};
 use crate::engines::redis::transport::servers::Servers;
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use leasehold_core::ResourceName;
 use leasehold_wire::{SLOTS, Space};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use tokio::sync::Notify;
 
 /// Passes the news of the servers to the locks. There is no news before the servers are connected.
@@ -82,7 +82,7 @@ impl Locks {
             self.floors[0].fetch_max(counter, Ordering::AcqRel);
         }
         self.pushes.store(handshake.subscribed, Ordering::Release);
-        *self.warnings.lock().unwrap_or_else(PoisonError::into_inner) = handshake.warnings;
+        *self.warnings.locked() = handshake.warnings;
         self.rewrite.store(true, Ordering::Release);
         self.registry.notify_one();
         // Messages may have been missed. Collect the ids first: an event may end a claim, which

@@ -285,11 +285,6 @@ impl RecordStore for Records {
         Ok(Vec::new())
     }
 
-    async fn remove(&self, _: &str, _: u64) -> Result<(), Error> {
-        // A free lock has no key.
-        Ok(())
-    }
-
     fn suspect(&self, _: &ResourceName) {
         // A connection that falls silent closes by itself.
     }

@@ -7,11 +7,12 @@ use crate::engines::redis::transport::connection::{Connection, DeleteIfEqual};
 use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::script::only_reply;
 use crate::error::Error;
+use crate::world::Unpoisoned;
 use leasehold_core::{ReleaseMode, ReleaseReply};
 use leasehold_wire::{Call, NativeClaim, ReleaseOutcome, Reply as Answer, release};
 use std::iter::repeat_n;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 impl Locks {
@@ -162,7 +163,7 @@ impl Copies {
             Ok(_) => 1,
             Err(_) => 0,
         };
-        let mut best = self.best.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut best = self.best.locked();
         if best.as_ref().is_none_or(|best| rank(best) < rank(&outcome)) {
             *best = Some(outcome);
         }

@@ -12,7 +12,6 @@ use crate::error::Error;
 use leasehold_core::{ClaimId, ClaimOptions, Instant, ReleaseMode, RequestError, ResourceName};
 use leasehold_wire::quorum::{QuorumKeys, gate_claim};
 use leasehold_wire::{ClaimOutcome, Push, ReleaseOutcome, release, slot};
-use std::future::Future;
 use std::time::Duration;
 
 /// How long after a release other servers may still be about to hear of it.

@@ -4,7 +4,7 @@ use super::Quorum;
 use super::member::Member;
 use crate::engine::{ClaimInfo, ClaimState, Inspection};
 use crate::engines::redis::lock::inspect::{
-    AT_ONCE, Registries, all_registries, read_lock, registries_of,
+    AT_ONCE, Registries, all_registries, listed, read_lock, registries_of,
 };
 use crate::engines::redis::transport::connection::Connection;
 use crate::error::Error;
@@ -14,7 +14,6 @@ use leasehold_core::{ClaimId, Instant, ResourceName, Token};
 use leasehold_wire::quorum::{QuorumKeys, VoteState, VotedFor};
 use leasehold_wire::{HoldState, LockState, LockView, Record};
 use std::collections::{BTreeSet, HashMap};
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -98,15 +97,10 @@ async fn view(
 ) -> Result<View, Error> {
     let space = &member.locks.space;
     let keys = QuorumKeys::new(space, resource);
-    let read = async {
-        let lock = read_lock(&member.locks, by, space.keys(resource), deadline);
-        let gate = read_lock(&member.locks, by, keys.gate, deadline);
-        let (lock, gate) = futures_util::future::join(lock, gate).await;
-        Ok(View { lock: lock?, gate: gate? })
-    };
-    read.await.map_err(|error: crate::engines::redis::transport::errors::CommandError| {
-        error.into_error(space)
-    })
+    let lock = read_lock(&member.locks, by, space.keys(resource), deadline);
+    let gate = read_lock(&member.locks, by, keys.gate, deadline);
+    let (lock, gate) = futures_util::future::join(lock, gate).await;
+    lock.and_then(|lock| Ok(View { lock, gate: gate? })).map_err(|error| error.into_error(space))
 }
 
 /// What each server says, from a majority at least.
@@ -158,23 +152,10 @@ fn merge(
     views: &[View],
     registries: &Registries,
 ) -> Inspection {
-    let now_ms = views.first().map_or(0, |view| view.lock.now_us / 1000);
-    let describe = |claim: ClaimId, lease_left: Option<Duration>| {
-        let registry = registries.get(&claim.client());
-        let listed = registry
-            .and_then(|registry| registry.claims.get(&claim))
-            .filter(|listed| listed.resource == resource);
-        let detached = listed.is_some_and(|listed| listed.state == HoldState::Detached);
-        ClaimInfo {
-            claim: Some(claim),
-            token: listed.and_then(|listed| listed.token),
-            since: listed
-                .map(|listed| Duration::from_millis(now_ms.saturating_sub(listed.since_ms))),
-            lease_left,
-            about: registry.and_then(|registry| registry.about(claim)),
-            state: if detached { ClaimState::Detached } else { ClaimState::Live },
-            ..ClaimInfo::default()
-        }
+    let now_us = views.first().map_or(0, |view| view.lock.now_us);
+    let describe = |claim, lease_left| ClaimInfo {
+        lease_left,
+        ..listed(registries, &resource, claim, now_us)
     };
     let holder = holder(quorum, views).map(|(record, left)| {
         match voted_for(&LockState { record: record.clone(), left }) {

@@ -7,11 +7,11 @@ use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::node::Node;
 use crate::engines::redis::transport::script::{eval, only_reply};
 use crate::error::Error;
+use crate::world::Unpoisoned;
 use leasehold_core::Instant;
 use leasehold_wire::quorum::Membership;
 use leasehold_wire::{Call, Reply};
-use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// One server of a quorum: its connections, its registry of clients, and whether it votes.
 pub(super) struct Member {
@@ -30,12 +30,8 @@ impl Member {
         Member { node, locks, place, standing }
     }
 
-    fn standing(&self) -> MutexGuard<'_, Result<Arc<Membership>, Error>> {
-        self.standing.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn set_standing(&self, standing: Result<Arc<Membership>, Error>) {
-        *self.standing() = standing;
+        *self.standing.locked() = standing;
     }
 
     /// The connection for a request that counts, and the record by which the server votes.
@@ -47,7 +43,7 @@ impl Member {
         awaited: bool,
     ) -> Result<(Arc<Connection>, Arc<Membership>), Error> {
         let by = self.node.connection(awaited).map_err(|error| self.named(error))?;
-        let membership = self.standing().clone()?;
+        let membership = self.standing.locked().clone()?;
         // No connection survives a restart. The record may, so it counts only for the run for which
         // it was written.
         if by.run() != Some(&membership.run) {

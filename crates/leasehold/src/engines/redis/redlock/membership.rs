@@ -10,6 +10,7 @@ use super::member::{Member, ask};
 use crate::engines::redis::transport::errors::REPLICA;
 use crate::engines::redis::transport::script::replies;
 use crate::error::{Error, ErrorKind};
+use crate::world::Unpoisoned;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::Instant;
@@ -20,11 +21,9 @@ use leasehold_wire::quorum::{
 use leasehold_wire::{Reply, counter};
 use redis::cmd;
 use std::collections::BTreeSet;
-use std::future::Future;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// How long a server may take to answer here.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
@@ -103,14 +102,10 @@ pub(super) fn until_ready(
         })
     });
     let connecting: FuturesUnordered<_> = connecting.collect();
-    let (told, is_ready) = oneshot::channel();
     let (world, quorum) = (quorum.world.clone(), Arc::clone(quorum));
-    world.spawn(async move {
-        // The caller may have dropped its future.
-        let _ = told.send(ready(&quorum, connecting).await);
-    });
+    let is_ready = world.run(async move { ready(&quorum, connecting).await });
     async {
-        is_ready.await.unwrap_or_else(|_| Err(Error::unavailable("the driver's thread is gone")))
+        is_ready.await.unwrap_or_else(|| Err(Error::unavailable("the driver's thread is gone")))
     }
 }
 
@@ -194,7 +189,7 @@ fn publish(
         let standing = match step {
             Step::Votes(record) => {
                 if let MemberState::Votes(floor) = record.state {
-                    quorum.ballots().saw(quorum.world.now(), floor);
+                    quorum.ballots.locked().saw(quorum.world.now(), floor);
                 }
                 Ok(Arc::new(record))
             }
@@ -283,7 +278,7 @@ async fn read_all(quorum: &Arc<Quorum>, grace: Duration) -> Vec<Option<Result<Re
     let mut readings: Vec<Option<Result<Reading, Error>>> = (0..count).map(|_| None).collect();
     while let Some(Some((at, reading))) = world.until(deadline, answers.next()).await {
         if let Ok(reading) = &reading {
-            quorum.ballots().saw(world.now(), reading.time_us);
+            quorum.ballots.locked().saw(world.now(), reading.time_us);
         }
         readings[at] = Some(reading);
         let read = || readings.iter().flatten().flatten();
@@ -318,9 +313,7 @@ async fn read(member: &Member, deadline: Instant) -> Result<Reading, Error> {
     {
         return Err(replica(place));
     }
-    if let Some(warning) =
-        locks.warnings.lock().unwrap_or_else(std::sync::PoisonError::into_inner).first()
-    {
+    if let Some(warning) = locks.warnings.locked().first() {
         return Err(Error::config(format!("{place}: {warning}")));
     }
     let Some(run) = by.run() else {

@@ -26,11 +26,11 @@ use super::transport::node::{CONNECT, News, Node};
 use super::transport::servers::Servers;
 use crate::engine::{
     Answer, Capabilities, Context, Engine, Event, EventSender, Inspection, Operation, Reach, Reply,
-    Request,
+    Request, map_error,
 };
 use crate::error::{Error, ErrorKind};
 use crate::url::CredentialSource;
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use config::Config;
 use futures_util::future::join_all;
 use gate::Gate;
@@ -40,11 +40,10 @@ use leasehold_wire::{HoldState, Space};
 use member::Member;
 use rustc_hash::FxHashMap;
 use std::fmt;
-use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
 /// The engine's name, for errors.
 const NAME: &str = "redlock";
@@ -183,18 +182,16 @@ impl Engine for RedlockEngine {
             .members
             .iter()
             .for_each(|member| member.locks.closing.store(true, Ordering::Release));
-        let (told, closed) = oneshot::channel::<()>();
-        self.quorum.world.spawn(async move {
+        let closed = self.quorum.world.run(async move {
             let goodbyes =
                 join_all(quorum.members.iter().map(|member| registry::say_goodbye(&member.locks)));
             // Where a server does not answer, its registry of this client ends by itself.
             let _ = quorum.world.until(quorum.world.now() + GOODBYE, goodbyes).await;
             quorum.close();
-            drop(told);
         });
         Box::pin(async move {
             // It ends when the work above does.
-            let _ = closed.await;
+            closed.await;
             Ok(())
         })
     }
@@ -223,7 +220,7 @@ impl Quorum {
             Operation::Renew { .. } => {}
             Operation::Claim(_) => {
                 // Told once, then tried again: it may have been mended.
-                let misused = self.misused().remove(&request.resource);
+                let misused = self.misused.locked().remove(&request.resource);
                 misused.map_or(Ok(()), |at| Err(votes::in_use(&self.members[at].place)))?;
             }
         }
@@ -260,13 +257,8 @@ impl Quorum {
     }
 
     fn answer(&self, request: &Request, reply: Reply) {
-        let named = |error: Error| error.on(NAME).about(&request.resource);
-        let reply = match reply {
-            Reply::Claim(reply) => Reply::Claim(reply.map_err(named)),
-            Reply::Renew(reply) => Reply::Renew(reply.map_err(named)),
-            Reply::Release(reply) => Reply::Release(reply.map_err(named)),
-        };
-        self.events.send(Event::Reply { claim: request.claim, number: request.number, reply });
+        let reply = map_error(reply, |error| error.on(NAME).about(&request.resource));
+        self.events.send(request.answered(reply));
     }
 
     /// Reports that a server did not serve a request.
@@ -318,16 +310,8 @@ impl Quorum {
         })
     }
 
-    fn ballots(&self) -> MutexGuard<'_, Ballots> {
-        self.ballots.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn claims(&self) -> MutexGuard<'_, FxHashMap<ClaimId, QuorumClaim>> {
-        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn misused(&self) -> MutexGuard<'_, FxHashMap<ResourceName, usize>> {
-        self.misused.lock().unwrap_or_else(PoisonError::into_inner)
+        self.claims.locked()
     }
 
     fn majority(&self) -> usize {

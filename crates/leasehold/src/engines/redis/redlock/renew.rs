@@ -9,7 +9,6 @@ use futures_util::stream::FuturesUnordered;
 use leasehold_core::{LeaseSpan, RenewReply, Renewed};
 use leasehold_wire::quorum::{QuorumKeys, quorum_renew};
 use leasehold_wire::{Call, Detach, Reply as Answer, detach};
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,12 +4,12 @@ use super::Quorum;
 use super::member::ask;
 use crate::engine::{Event, Request};
 use crate::error::Error;
+use crate::world::Unpoisoned;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::ReleaseMode;
 use leasehold_core::quorum::{Round, RoundOutcome, Vote};
 use leasehold_wire::quorum::{QuorumKeys, VoteReply, VoteRequest, quorum_release, vote};
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +49,7 @@ impl Quorum {
         // First, since the ballot must be larger than what their records say.
         let voting: Vec<_> =
             self.members.iter().map(|member| member.voting(request.awaited)).collect();
-        let ballot = self.ballots().draw(now, 1 + spare);
+        let ballot = self.ballots.locked().draw(now, 1 + spare);
         (open.ballot, open.may_hold_until) = (Some(ballot), now + request.terms.ttl);
         let answers = self.members.iter().zip(voting).enumerate().map(|(at, (member, voting))| {
             let member = Arc::clone(member);
@@ -76,7 +76,7 @@ impl Quorum {
         let Ok((by, membership)) = member.voting(false) else { return };
         let asked = {
             let mut claims = self.claims();
-            let ballot = self.ballots().draw(self.world.now(), 1);
+            let ballot = self.ballots.locked().draw(self.world.now(), 1);
             match claims.get_mut(&request.claim) {
                 Some(open) if open.last == request.number => open.ballot = Some(ballot),
                 // A hold that outlives its client is renewed by others.
@@ -90,7 +90,7 @@ impl Quorum {
         };
         let reply = asked.await.and_then(|reply| Ok(VoteReply::read(&reply)?));
         if let Ok(VoteReply::TooLow(largest)) = reply {
-            self.ballots().saw(self.world.now(), largest);
+            self.ballots.locked().saw(self.world.now(), largest);
         }
     }
 }
@@ -129,7 +129,7 @@ impl Votes {
                 vote
             }
             Ok(VoteReply::TooLow(largest)) => {
-                quorum.ballots().saw(quorum.world.now(), largest);
+                quorum.ballots.locked().saw(quorum.world.now(), largest);
                 Vote::TooLow
             }
             Ok(VoteReply::Stale) => return Err(Unusable::Stale),
@@ -152,7 +152,7 @@ impl Votes {
     pub(super) async fn rest(mut self, quorum: &Quorum, request: &Request) {
         while let Some((at, reply)) = self.answers.next().await {
             if let Err(Unusable::Error(_)) = self.count((quorum, request), at, reply) {
-                quorum.misused().insert(request.resource.clone(), at);
+                quorum.misused.locked().insert(request.resource.clone(), at);
                 quorum.events.send(Event::Revoked(request.claim));
             }
         }

@@ -9,7 +9,7 @@ use super::handshake;
 use super::node::{CONNECT, ClientEnd, Node};
 use super::script::replies;
 use crate::error::{Error, ErrorKind};
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -19,7 +19,7 @@ use redis::cmd;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -135,10 +135,6 @@ impl Cluster {
         Arc::new(Cluster { seeds, client, shared, map, outdated, closed })
     }
 
-    fn map(&self) -> MutexGuard<'_, Map> {
-        self.map.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Finds the nodes and connects to them. Later changes are followed in the background.
     ///
     /// # Errors
@@ -188,7 +184,7 @@ impl Cluster {
     /// No node has it.
     pub(crate) fn owner(&self, slot: Option<u16>) -> Result<Arc<Node>, Error> {
         let slot = slot.unwrap_or(self.shared);
-        self.map().owners[usize::from(slot)].clone().ok_or_else(|| {
+        self.map.locked().owners[usize::from(slot)].clone().ok_or_else(|| {
             Error::unavailable(format!(
                 "no node of the cluster has slot {slot}: redis-cli --cluster check shows its state"
             ))
@@ -196,10 +192,9 @@ impl Cluster {
     }
 
     /// The nodes that have slots, in the order of these.
-    #[cfg(feature = "diagnose")]
     pub(crate) fn primaries(&self) -> Vec<Arc<Node>> {
         let mut primaries: Vec<Arc<Node>> = Vec::new();
-        for owner in self.map().owners.iter().flatten() {
+        for owner in self.map.locked().owners.iter().flatten() {
             if !primaries.iter().any(|known| Arc::ptr_eq(known, owner)) {
                 primaries.push(Arc::clone(owner));
             }
@@ -208,15 +203,14 @@ impl Cluster {
     }
 
     /// How many slots have no node.
-    #[cfg(feature = "diagnose")]
     pub(crate) fn missing_slots(&self) -> usize {
-        self.map().owners.iter().filter(|owner| owner.is_none()).count()
+        self.map.locked().owners.iter().filter(|owner| owner.is_none()).count()
     }
 
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
         // Closing runs callbacks, which may want the map.
-        let nodes: Vec<Arc<Node>> = self.map().nodes.values().cloned().collect();
+        let nodes: Vec<Arc<Node>> = self.map.locked().nodes.values().cloned().collect();
         nodes.iter().for_each(|node| node.close());
         self.outdated.notify_one();
     }
@@ -259,7 +253,7 @@ impl Cluster {
     /// Notes that a slot is at another node. The other slots are read again in the background.
     fn moved(&self, slot: u16, place: &str) {
         if let (Some(node), Some(owner)) =
-            (self.node(place), self.map().owners.get_mut(usize::from(slot)))
+            (self.node(place), self.map.locked().owners.get_mut(usize::from(slot)))
         {
             *owner = Some(node);
         }
@@ -270,7 +264,8 @@ impl Cluster {
     fn node(&self, place: &str) -> Option<Arc<Node>> {
         let (host, port) = place.rsplit_once(':')?;
         let host = if host.is_empty() { self.seeds[0].address.host()? } else { host };
-        let (node, is_new) = self.node_at(&mut self.map(), host.to_owned(), port.parse().ok()?);
+        let (node, is_new) =
+            self.node_at(&mut self.map.locked(), host.to_owned(), port.parse().ok()?);
         if is_new {
             let connecting = Arc::clone(&node);
             self.client.world.spawn(async move {
@@ -296,7 +291,7 @@ impl Cluster {
 
     /// Takes over what a node has told. Returns the nodes that are new.
     fn apply(&self, ranges: Vec<SlotRange>) -> Vec<Arc<Node>> {
-        let (mut new, mut map) = (Vec::new(), self.map());
+        let (mut new, mut map) = (Vec::new(), self.map.locked());
         let mut owners = vec![None; SLOTS];
         for SlotRange { slots: (first, last), host, port } in ranges {
             let (node, is_new) = self.node_at(&mut map, host.unwrap_or_default(), port);
@@ -317,7 +312,7 @@ impl Cluster {
 
     /// Asks all nodes at once. The first counts that is not cut off from the others.
     async fn read_slots(&self) -> Result<Vec<SlotRange>, Error> {
-        let nodes: Vec<Arc<Node>> = self.map().nodes.values().cloned().collect();
+        let nodes: Vec<Arc<Node>> = self.map.locked().nodes.values().cloned().collect();
         let known = nodes.iter().filter_map(|node| Some((node.driver().ok()?, &node.target)));
         let asks = known.map(|(by, target)| async move {
             read_slots_of(&self.client.world, &by, target).await
@@ -347,7 +342,7 @@ impl Cluster {
 
     /// True if a node cannot be reached, so that a replica may take over.
     fn is_incomplete(&self) -> bool {
-        let map = self.map();
+        let map = self.map.locked();
         map.nodes.values().any(|node| node.driver().is_err())
             || map.owners.iter().any(Option::is_none)
     }
@@ -361,7 +356,7 @@ impl Drop for Cluster {
 
 impl fmt::Debug for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let nodes: Vec<String> = self.map().nodes.keys().cloned().collect();
+        let nodes: Vec<String> = self.map.locked().nodes.keys().cloned().collect();
         f.debug_struct("Cluster").field("nodes", &nodes).finish_non_exhaustive()
     }
 }

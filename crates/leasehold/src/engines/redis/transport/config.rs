@@ -9,7 +9,6 @@ use crate::url::{CredentialSource, Scheme, is_same_option};
 use leasehold_wire::Space;
 use percent_encoding::percent_decode_str;
 use std::fmt;
-use std::future::Future;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -406,7 +405,6 @@ fn usual_name(written: &str) -> &str {
 
 struct Query {
     pairs: Vec<(String, String)>,
-    #[cfg_attr(not(feature = "tls"), allow(dead_code, reason = "only TLS verifies"))]
     verify: Verify,
 }
 

@@ -10,12 +10,13 @@ use super::node::{Node, Side};
 use super::script::{eval, only_reply, replies};
 use crate::engine::Request;
 use crate::error::Error;
+use crate::world::Unpoisoned;
 use leasehold_core::{Durability, Instant};
 use leasehold_wire::{Call, RenewOutcome, Reply, Space};
 use redis::{Cmd, cmd};
 use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -58,14 +59,10 @@ type Results = Vec<Result<(), Error>>;
 pub(crate) type Told = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
 impl Confirmations {
-    fn waiting(&self) -> std::sync::MutexGuard<'_, Vec<(Unconfirmed, Told)>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The node is gone.
     fn refuse_all(&self) {
         let gone = || Error::unavailable("the lock's server is gone").maybe_done();
-        let waiting = mem::take(&mut *self.waiting());
+        let waiting = mem::take(&mut *self.waiting.locked());
         waiting.into_iter().for_each(|(_, told)| told(Err(gone())));
     }
 
@@ -76,7 +73,7 @@ impl Confirmations {
 
     /// Takes all that want the same as the first.
     fn take(&self) -> (Vec<Unconfirmed>, Vec<Told>) {
-        let mut waiting = self.waiting();
+        let mut waiting = self.waiting.locked();
         let Some(wanted) = waiting.first().map(|(first, _)| first.request.durability) else {
             return Default::default();
         };
@@ -92,7 +89,7 @@ impl Node {
     /// Executes `write` for a request, and confirms that it is durable.
     pub(crate) fn confirm(self: &Arc<Node>, request: Request, write: Call, told: Told) {
         let confirmations = &self.confirmations;
-        confirmations.waiting().push((Unconfirmed { request, write }, told));
+        confirmations.waiting.locked().push((Unconfirmed { request, write }, told));
         if !confirmations.started.swap(true, Ordering::AcqRel) {
             self.world.spawn(confirm_all(Arc::downgrade(self), Arc::clone(confirmations)));
         }

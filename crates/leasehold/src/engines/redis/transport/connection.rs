@@ -5,7 +5,7 @@
 
 use super::socket::Socket;
 use crate::engine::changes::{NextChange, Subscribers};
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use leasehold_core::Instant;
 use redis::{Cmd, Parser, PushInfo, PushKind, Value};
 use rustc_hash::FxHashSet;
@@ -15,7 +15,7 @@ use std::future::{Future, poll_fn};
 use std::io::{self, ErrorKind, Read};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -140,10 +140,6 @@ struct Pending {
     on_reply: OnReply,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Connection {
     /// Starts the connection's task on the current runtime.
     ///
@@ -198,7 +194,7 @@ impl Connection {
         on_reply: OnReply,
     ) -> Result<(), OnReply> {
         let values = Vec::with_capacity(commands.len());
-        let mut queue = lock(&self.0.queue);
+        let mut queue = self.0.queue.locked();
         if queue.closed || queue.unsent.len() > MOST_UNSENT {
             return Err(on_reply);
         }
@@ -255,19 +251,20 @@ impl Connection {
 
     /// When the connection counts as silent at the earliest; `None` while no reply is missing.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let earliest = lock(&self.0.queue).pending.iter().map(|pending| pending.deadline).min()?;
+        let earliest =
+            self.0.queue.locked().pending.iter().map(|pending| pending.deadline).min()?;
         Some(earliest + self.tolerance())
     }
 
     /// True if a request is overdue and nothing has arrived since it was sent, or for a while.
     pub(crate) fn is_silent(&self, now: Instant) -> bool {
         let (reads, tolerance) = (self.0.reads.load(Ordering::Relaxed), self.tolerance());
-        let mut last = lock(&self.0.last_reads);
+        let mut last = self.0.last_reads.locked();
         if last.0 != reads {
             *last = (reads, now);
         }
         let is_quiet = now.since(last.1) >= LONGEST_GAP;
-        let queue = lock(&self.0.queue);
+        let queue = self.0.queue.locked();
         queue.pending.iter().any(|pending| {
             pending.deadline + tolerance <= now && (is_quiet || pending.reads == reads)
         })
@@ -275,7 +272,7 @@ impl Connection {
 
     /// True if nothing has arrived for so long, as far as [`Connection::is_silent`] has seen.
     pub(crate) fn is_quiet(&self, now: Instant, span: Duration) -> bool {
-        now.since(lock(&self.0.last_reads).1) >= span
+        now.since(self.0.last_reads.locked().1) >= span
     }
 
     /// The deadline of a lock with a short TTL can be shorter than a round trip, and all locks
@@ -317,12 +314,12 @@ impl Connection {
 
     /// True at the first call for a slot.
     pub(crate) fn is_first_in(&self, slot: Option<u16>) -> bool {
-        lock(&self.0.slots).insert(slot)
+        self.0.slots.locked().insert(slot)
     }
 
     /// The next call for the slot is the first again.
     pub(crate) fn forget_slot(&self, slot: Option<u16>) {
-        lock(&self.0.slots).remove(&slot);
+        self.0.slots.locked().remove(&slot);
     }
 
     pub(crate) fn set_run(&self, run: String) {
@@ -352,7 +349,7 @@ impl Connection {
     /// Closes a silent connection. A claim that was not delivered yet must not arrive later, when
     /// its caller is gone.
     pub(crate) fn abandon(&self) {
-        if let Some(io) = &*lock(&self.0.io) {
+        if let Some(io) = &*self.0.io.locked() {
             io.socket.forget_undelivered();
         }
         self.close();
@@ -395,9 +392,11 @@ impl Shared {
     }
 
     fn close(&self) {
-        drop(lock(&self.io).take());
-        let queue =
-            std::mem::replace(&mut *lock(&self.queue), Queue { closed: true, ..Queue::default() });
+        drop(self.io.locked().take());
+        let queue = std::mem::replace(
+            &mut *self.queue.locked(),
+            Queue { closed: true, ..Queue::default() },
+        );
         self.ended.cancel();
         self.trackers.notify_all();
         queue.pending.into_iter().for_each(|pending| (pending.on_reply)(Err(NoReply::Unknown)));
@@ -416,7 +415,7 @@ impl Io {
     fn poll_write(&mut self, shared: &Shared, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             if self.outgoing.is_empty() {
-                let mut queue = lock(&shared.queue);
+                let mut queue = shared.queue.locked();
                 // The runtime was blocked. A claim that is sent now could arrive after its own
                 // release on another connection.
                 if queue
@@ -525,14 +524,14 @@ impl Task {
     /// Writes requests and reads replies. Ready once there is something to deliver; returns pushes.
     fn poll_io(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Vec<PushInfo>>> {
         let shared = &*self.shared;
-        let mut queue = lock(&shared.queue);
+        let mut queue = shared.queue.locked();
         if !queue.unsent.is_empty() && queue.pending.len() > 1 {
             // Other tasks may add their requests: all leave in one write.
             ready!(poll_yield(&mut self.yielded, cx));
         }
         queue.task = Some(cx.waker().clone());
         drop(queue);
-        let mut io = lock(&shared.io);
+        let mut io = shared.io.locked();
         let io = io.as_mut().ok_or(ErrorKind::ConnectionAborted)?;
         let _: Poll<()> = io.poll_write(shared, cx)?;
         let mut pushes = Vec::new();
@@ -545,7 +544,7 @@ impl Task {
                     pushes.push(PushInfo { kind, data })
                 }
                 Poll::Ready(Ok(value)) => {
-                    let mut queue = lock(&shared.queue);
+                    let mut queue = shared.queue.locked();
                     let oldest = queue.pending.front_mut().ok_or(ErrorKind::InvalidData)?;
                     oldest.values.push(value);
                     if oldest.values.len() == oldest.commands {
@@ -559,7 +558,7 @@ impl Task {
             return end.map_ok(|_| pushes);
         }
         // The next read returns the error again.
-        lock(&shared.queue).task = None;
+        shared.queue.locked().task = None;
         Poll::Ready(Ok(pushes))
     }
 }

@@ -124,8 +124,7 @@ impl CommandError {
                 )
             }
             CommandError::Unopened(cause) => {
-                Error::unavailable(dial::no_connection(&place, cause.kind()))
-                    .caused_by(dial::root_cause(&*cause))
+                dial::no_connection(&place, cause.kind()).caused_by(dial::root_cause(&*cause))
             }
             CommandError::NotSent | CommandError::Unknown => Error::unavailable(format!(
                 "no connection to {place}: it was closed before the server answered{}",

@@ -12,7 +12,6 @@ use crate::world::World;
 use leasehold_core::Instant;
 use leasehold_wire::{ALL, Reply, counter, raise, slot};
 use redis::{Cmd, PushInfo, PushKind, Value, cmd};
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -10,14 +10,13 @@ use super::connection::{Connection, DeadlineWatch};
 use super::handshake::{self, Handshake};
 use super::sentinel;
 use crate::error::{Error, ErrorKind};
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use futures_util::future::{Either, select};
 use leasehold_core::Instant;
 use std::fmt;
-use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
@@ -147,10 +146,10 @@ impl Node {
     /// The errors of the driver's connection, after one attempt.
     pub(crate) async fn connect(self: &Arc<Node>) -> Result<(), Error> {
         self.watch();
-        self.keep(Side::Driver).await?;
+        self.start(Side::Driver, false).await?;
         if self.home.is_some() {
             // Without the caller's connection, all requests use the driver's.
-            let _ = self.keep(Side::Caller).await;
+            let _ = self.start(Side::Caller, true).await;
         }
         Ok(())
     }
@@ -176,10 +175,6 @@ impl Node {
         }
     }
 
-    async fn keep(self: &Arc<Node>, side: Side) -> Result<(), Error> {
-        self.start(side, side == Side::Caller).await
-    }
-
     /// Starts to keep a connection up. Returns the future of the first attempt; where that fails,
     /// `stubborn` goes on.
     fn start(
@@ -194,10 +189,6 @@ impl Node {
         }
     }
 
-    fn links(&self) -> MutexGuard<'_, Links> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The connection for a request: the caller's if a task of its runtime awaits the reply,
     /// otherwise the driver's.
     ///
@@ -205,7 +196,7 @@ impl Node {
     /// Why there is none.
     pub(crate) fn connection(&self, awaited: bool) -> Result<Arc<Connection>, Error> {
         if awaited && self.is_home() {
-            let links = self.links();
+            let links = self.links.locked();
             let caller = links.of(Side::Caller).filter(|link| !link.connection.is_closed());
             if let Some(caller) = caller.filter(|_| !self.is_closed()) {
                 return Ok(Arc::clone(&caller.connection));
@@ -222,7 +213,7 @@ impl Node {
         if self.is_closed() {
             return Err(Error::unavailable("the engine is closed"));
         }
-        let links = self.links();
+        let links = self.links.locked();
         match links.of(Side::Driver) {
             Some(link) if !link.connection.is_closed() => Ok(Arc::clone(&link.connection)),
             link => Err(links.error.clone().unwrap_or_else(|| {
@@ -248,7 +239,7 @@ impl Node {
     pub(crate) async fn on_demand(&self, side: Side) -> Result<Arc<Connection>, Error> {
         // Many may need it at once.
         let _turn = self.opening.lock().await;
-        let existing = self.links().of(side).map(|link| Arc::clone(&link.connection));
+        let existing = self.links.locked().of(side).map(|link| Arc::clone(&link.connection));
         if let Some(existing) = existing.filter(|connection| !connection.is_closed()) {
             return Ok(existing);
         }
@@ -276,7 +267,7 @@ impl Node {
     /// Ends both connections and all background work.
     pub(crate) fn close(&self) {
         self.closed.cancel();
-        let links = std::mem::take(&mut *self.links());
+        let links = std::mem::take(&mut *self.links.locked());
         links.connections().iter().for_each(|connection| connection.close());
         self.watch.wake.notify_one();
         self.confirmations.close();
@@ -285,7 +276,7 @@ impl Node {
     /// Closes each connection to another server than the primary, and connects to that at once.
     pub(crate) fn leave_all_but(&self, primary: &Address) {
         let primary = format!("{primary:?}");
-        let links = self.links();
+        let links = self.links.locked();
         let old: Vec<_> = links
             .open
             .iter()
@@ -307,7 +298,7 @@ impl Node {
     fn close_silent(&self, now: Instant) -> Option<Instant> {
         // Before the look: a request that is sent after it starts the next one.
         self.watch.looks.store(false, Ordering::Release);
-        let connections = self.links().connections();
+        let connections = self.links.locked().connections();
         let silent: Vec<bool> =
             connections.iter().map(|connection| connection.is_silent(now)).collect();
         if silent.contains(&true) {
@@ -385,7 +376,7 @@ impl Node {
 
     fn install(&self, side: Side, link: Link) {
         let connection = Arc::clone(&link.connection);
-        let mut links = self.links();
+        let mut links = self.links.locked();
         links.open[side as usize] = Some(link);
         if side == Side::Driver {
             links.error = None;
@@ -450,7 +441,7 @@ async fn keep(
             Err(ConnectFailure::Error(error)) => {
                 failures += 1;
                 if side == Side::Driver {
-                    node.links().error = Some(error.clone());
+                    node.links.locked().error = Some(error.clone());
                 }
                 let is_first = first.take().map(|first| first.send(Err(error))).is_some();
                 if is_first && !stubborn {

@@ -6,15 +6,16 @@ use super::handshake::open_sentinel;
 use super::node::{CONNECT, Node};
 use super::script::only_reply;
 use crate::error::{Error, ErrorKind};
+use crate::world::Unpoisoned;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::Instant;
 use leasehold_wire::Reply;
 use redis::cmd;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
 /// How often the sentinels are asked without an announcement, which may be lost.
 const POLL: Duration = Duration::from_secs(1);
@@ -109,7 +110,6 @@ impl Sentinels {
     }
 
     /// Asks each of them. Returns its address and its answer.
-    #[cfg(feature = "diagnose")]
     pub(crate) async fn ask_each(
         self: &Arc<Sentinels>,
         watch: &Arc<DeadlineWatch>,
@@ -130,8 +130,7 @@ impl Sentinels {
         deadline: Instant,
     ) -> impl Future<Output = (usize, Result<Named, Error>)> + use<> {
         let (sentinels, watch) = (Arc::clone(self), Arc::clone(watch));
-        let (told, answer) = oneshot::channel();
-        watch.world.clone().spawn(async move {
+        let answer = watch.world.clone().run(async move {
             let sentinel = &sentinels.sentinels[at];
             let late = || {
                 Error::unavailable(format!("{:?} did not answer in time", sentinel.target.address))
@@ -139,13 +138,12 @@ impl Sentinels {
             let asked = sentinel.ask(&sentinels, &watch, deadline);
             let answer = watch.world.until(deadline, asked).await;
             if answer.is_none() {
-                sentinel.connection().take().into_iter().for_each(|silent| silent.abandon());
+                sentinel.connection.locked().take().into_iter().for_each(|silent| silent.abandon());
             }
-            // The caller has stopped waiting if the other sentinels have decided.
-            let _ = told.send(answer.unwrap_or_else(|| Err(late())));
+            answer.unwrap_or_else(|| Err(late()))
         });
         async move {
-            let gone = |_| Err(Error::unavailable("the driver's thread is gone"));
+            let gone = || Err(Error::unavailable("the driver's thread is gone"));
             (at, answer.await.unwrap_or_else(gone))
         }
     }
@@ -196,17 +194,14 @@ impl Sentinel {
         Error::permission(told).caused_by(error)
     }
 
-    fn connection(&self) -> std::sync::MutexGuard<'_, Option<Arc<Connection>>> {
-        self.connection.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn ask(
         &self,
         all: &Sentinels,
         watch: &Arc<DeadlineWatch>,
         deadline: Instant,
     ) -> Result<Named, Error> {
-        let existing = self.connection().clone().filter(|connection| !connection.is_closed());
+        let existing =
+            self.connection.locked().clone().filter(|connection| !connection.is_closed());
         let connection = match existing {
             Some(connection) => connection,
             None => {
@@ -215,7 +210,7 @@ impl Sentinel {
                 let opened = open_sentinel(&self.target, watch, on_push, deadline).await;
                 let opened = opened.map_err(|error| self.with_its_option(error));
                 let opened = self.target.credentials.judge(opened)?;
-                *self.connection() = Some(Arc::clone(&opened));
+                *self.connection.locked() = Some(Arc::clone(&opened));
                 opened
             }
         };

@@ -3,7 +3,6 @@
 use super::config::{Address, Target};
 use crate::net::dial;
 use crate::world::system::{LocalStream, connect_local};
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;

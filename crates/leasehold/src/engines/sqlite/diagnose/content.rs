@@ -35,7 +35,7 @@ pub(super) fn checks(path: &Path, world: &World) -> Vec<Finding> {
     checks
 }
 
-fn quoted(path: &Path) -> String {
+pub(super) fn quoted(path: &Path) -> String {
     text::quoted(&path.display().to_string())
 }
 
@@ -128,17 +128,16 @@ fn log(path: &Path) -> Finding {
 fn integrity(path: &Path, world: &World) -> Finding {
     let id = "sqlite.integrity";
     let begun = world.now();
+    let aside = quoted(&beside(path, ".damaged"));
+    let move_away =
+        format!("mv {} {aside}    # when nobody uses it any more: it is made anew", quoted(path));
     match quick_check(path) {
         Ok(lines) if lines == ["ok"] => {
             Finding::ok(id, "the lock database is sound", format!("quick_check: ok, in {:?}", rounded(world.now().since(begun))))
         }
         Ok(lines) => Finding::danger(id, "the lock database is damaged", lines.join("; "))
             .means("two may hold the lock: holds may be missing, and the token counter may be older than it was")
-            .remedy(format!(
-                "mv {} {}    # when nobody uses it any more: it is made anew",
-                quoted(path),
-                quoted(&beside(path, ".damaged"))
-            )),
+            .remedy(move_away),
         Err(error) => match error.sqlite_error_code() {
             Some(ErrorCode::OperationInterrupted) => {
                 Finding::note(id, "the lock database was not looked at to its end", format!("quick_check took more than {LIMIT:?}"))
@@ -148,11 +147,7 @@ fn integrity(path: &Path, world: &World) -> Finding {
             Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => {
                 Finding::danger(id, "the lock database is damaged", error.to_string())
                     .means("locks do not work, and two may hold the lock: holds may be missing")
-                    .remedy(format!(
-                        "mv {} {}    # when nobody uses it any more: it is made anew",
-                        quoted(path),
-                        quoted(&beside(path, ".damaged"))
-                    ))
+                    .remedy(move_away)
             }
             _ => Finding::warning(id, "the lock database cannot be looked at", error.to_string())
                 .means("not known: what cannot be read here may not be read by a client either")
@@ -199,17 +194,11 @@ fn open(path: &Path, alone: bool) -> rusqlite::Result<Connection> {
     let name: String =
         path.display().to_string().replace('%', "%25").replace('?', "%3f").replace('#', "%23");
     let flags = OpenFlags::SQLITE_OPEN_NO_MUTEX | OpenFlags::SQLITE_OPEN_URI;
-    let db = if alone {
-        Connection::open_with_flags(
-            format!("file:{name}?immutable=1"),
-            flags | OpenFlags::SQLITE_OPEN_READ_ONLY,
-        )?
-    } else {
-        Connection::open_with_flags(
-            format!("file:{name}"),
-            flags | OpenFlags::SQLITE_OPEN_READ_WRITE,
-        )?
+    let (option, access) = match alone {
+        true => ("?immutable=1", OpenFlags::SQLITE_OPEN_READ_ONLY),
+        false => ("", OpenFlags::SQLITE_OPEN_READ_WRITE),
     };
+    let db = Connection::open_with_flags(format!("file:{name}{option}"), flags | access)?;
     db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     db.busy_timeout(PATIENCE)?;
     Ok(db)

@@ -1,10 +1,10 @@
 //! The checks of a lock database's file: its place, its owner, its permissions, and the free space.
 
+use super::content::quoted;
 use crate::engines::sqlite::config::Config;
 use crate::engines::sqlite::file;
 use crate::error::Error;
-use crate::finding::Finding;
-use crate::finding::text;
+use crate::finding::{Finding, Severity, text};
 use crate::world::disk::{FileSystem, FreeSpace, Ownership};
 use crate::world::system::files;
 use std::fs::{self, Metadata};
@@ -54,17 +54,20 @@ pub(super) fn checks(config: &Config, url: &str) -> Result<Vec<Finding>, Error> 
 
 /// Returns the nearest directory that exists.
 fn existing(path: &Path) -> PathBuf {
-    let path = files::canonical(path).unwrap_or_else(|_| path.to_owned());
+    let path = real(path);
     let is_last = |at: &&Path| at.is_dir() || at.parent().is_none();
     let at = path.ancestors().skip(1).find(is_last).unwrap_or(&path);
     // The mode of a link has no meaning.
-    files::canonical(at).unwrap_or_else(|_| at.to_owned())
+    real(at)
+}
+
+/// The path without links, if it exists.
+fn real(path: &Path) -> PathBuf {
+    files::canonical(path).unwrap_or_else(|_| path.to_owned())
 }
 
 fn shown(words: &[&str], path: &Path) -> String {
-    text::command_line(
-        words.iter().map(|word| (*word).to_owned()).chain([path.display().to_string()]),
-    )
+    format!("{} {}", text::command_line(words), quoted(path))
 }
 
 fn absent(config: &Config, directory: &Path) -> Finding {
@@ -174,24 +177,24 @@ fn space(directory: &Path) -> Finding {
     let seen = format!("{} MB and {files} free", free >> 20);
     let means = "locks stay safe; but nothing is granted, renewed or released once the space is used up, and holders lose their locks by time";
     let remedy = shown(&["df", "-h"], directory) + "\n" + &shown(&["df", "-i"], directory);
-    judge_space(free, no_files, seen).map_or_else(|ok| ok, |bad| bad.means(means).remedy(remedy))
+    let check = judge_space(free, no_files, seen);
+    if check.severity == Severity::Ok { check } else { check.means(means).remedy(remedy) }
 }
 
-/// Returns a problem as `Ok`, and a good result as `Err`.
-fn judge_space(free: u64, no_files: bool, seen: String) -> Result<Finding, Finding> {
+fn judge_space(free: u64, no_files: bool, seen: String) -> Finding {
     let id = "sqlite.space";
     if free < 4 << 20 || no_files {
-        return Ok(Finding::danger(id, "there is no space left for the lock database", seen));
+        return Finding::danger(id, "there is no space left for the lock database", seen);
     }
     if free < 64 << 20 {
-        return Ok(Finding::warning(id, "there is little space left for the lock database", seen));
+        return Finding::warning(id, "there is little space left for the lock database", seen);
     }
-    Err(Finding::ok(id, "there is space for the lock database", seen))
+    Finding::ok(id, "there is space for the lock database", seen)
 }
 
 /// Returns the files of the database that exist.
 fn parts(path: &Path) -> Vec<(PathBuf, Metadata)> {
-    let path = files::canonical(path).unwrap_or_else(|_| path.to_owned());
+    let path = real(path);
     let named = ["", "-wal", "-shm", "-wake"].into_iter().map(|suffix| file::beside(&path, suffix));
     named.filter_map(|path| fs::symlink_metadata(&path).ok().map(|found| (path, found))).collect()
 }
@@ -236,12 +239,7 @@ fn mode(config: &Config) -> Finding {
     let seen = |(path, found): &(PathBuf, Ownership)| {
         format!("{} has mode {:04o}", path.display(), found.mode & 0o7777)
     };
-    let base = text::quoted(
-        &files::canonical(&config.path)
-            .unwrap_or_else(|_| config.path.clone())
-            .display()
-            .to_string(),
-    );
+    let base = quoted(&real(&config.path));
     let remedy = format!("chmod go-rwx {base}*");
     if let Some(part) = with(0o002) {
         return Finding::danger(id, "everybody may write to the lock database", seen(part))
@@ -302,7 +300,7 @@ fn one_name(config: &Config, found: &Metadata) -> Finding {
     if names > 1 {
         return Finding::danger(id, "the lock database has several names", format!("{names} hard links"))
             .means("locks do not work: SQLite keeps a log for each name, so that the file would be damaged, and Leasehold refuses it")
-            .remedy(format!("find / -xdev -samefile {}", text::quoted(&config.path.display().to_string())));
+            .remedy(format!("find / -xdev -samefile {}", quoted(&config.path)));
     }
     Finding::ok(id, "the lock database is one file of one name", config.path.display().to_string())
 }
@@ -322,12 +320,9 @@ fn size(config: &Config, found: &Metadata) -> Finding {
             .remedy(shown(&["fuser", "-v"], &config.path) + "    # somebody reads it without end");
     }
     if found.len() > LARGE {
-        return Finding::warning(id, "the lock database is large", seen).means(means).remedy(
-            format!(
-                "sqlite3 {} VACUUM    # when nobody uses it",
-                text::quoted(&config.path.display().to_string())
-            ),
-        );
+        return Finding::warning(id, "the lock database is large", seen)
+            .means(means)
+            .remedy(format!("sqlite3 {} VACUUM    # when nobody uses it", quoted(&config.path)));
     }
     Finding::ok(id, "the lock database is small", seen)
 }
@@ -335,7 +330,6 @@ fn size(config: &Config, found: &Metadata) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::finding::Severity;
 
     #[test]
     fn a_network_file_system_is_a_danger_also_where_it_is_taken() {
@@ -368,10 +362,8 @@ mod tests {
 
     #[test]
     fn the_less_space_the_worse() {
-        let of = |free_mb: u64, no_files| match judge_space(free_mb << 20, no_files, String::new())
-        {
-            Ok(check) | Err(check) => check.severity,
-        };
+        let of =
+            |free_mb: u64, no_files| judge_space(free_mb << 20, no_files, String::new()).severity;
         assert_eq!(
             (of(1000, false), of(63, false), of(3, false)),
             (Severity::Ok, Severity::Warning, Severity::Danger)

@@ -1,0 +1,15 @@
+//! Mutexes that stay usable after a panic.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Ignores poisoning: a panic in one task must not keep the others from renewing and releasing.
+pub(crate) trait Unpoisoned<T> {
+    /// Locks the mutex, even if a thread has panicked while it held it.
+    fn locked(&self) -> MutexGuard<'_, T>;
+}
+
+impl<T> Unpoisoned<T> for Mutex<T> {
+    fn locked(&self) -> MutexGuard<'_, T> {
+        self.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
