@@ -3,22 +3,26 @@
 use super::Violation;
 use crate::tree::TextFile;
 
-/// The dependencies that a crate may have outside its tests: crates of ours, and whether it may use
-/// others.
-struct Rule {
-    manifest: &'static str,
-    ours: &'static [&'static str],
-    others: Others,
-}
-
-enum Others {
-    Any,
-    Only(&'static [&'static str]),
-}
+/// Each crate's folder, with the dependencies that it may have outside its tests. `*` stands for all
+/// crates that are not ours.
+const RULES: [(&str, &[&str]); 7] = [
+    ("crates/leasehold-core", &[]),
+    ("crates/leasehold-wire", &["leasehold-core"]),
+    ("crates/leasehold", &["leasehold-core", "leasehold-wire", "*"]),
+    ("crates/leasehold-cli", &["leasehold", "*"]),
+    ("crates/leasehold-bench", &BENCH),
+    ("crates/leasehold-sim", &["leasehold", "leasehold-core", "*"]),
+    (
+        "xtask",
+        &["leasehold-testkit", "clap", "proc-macro2", "rustix", "serde_json", "syn", "tempfile"],
+    ),
+];
 
 /// The dependencies of the benchmark: the libraries that it compares, and those that it needs to
 /// run, to count and to draw.
-const BENCH: [&str; 15] = [
+const BENCH: [&str; 17] = [
+    "leasehold",
+    "leasehold-testkit",
     "clap",
     "metrics-exporter-prometheus",
     "mysql_async",
@@ -36,86 +40,34 @@ const BENCH: [&str; 15] = [
     "tonic-prost",
 ];
 
-const RULES: [Rule; 7] = [
-    Rule { manifest: "crates/leasehold-core/Cargo.toml", ours: &[], others: Others::Only(&[]) },
-    Rule {
-        manifest: "crates/leasehold-wire/Cargo.toml",
-        ours: &["leasehold-core"],
-        others: Others::Only(&[]),
-    },
-    Rule {
-        manifest: "crates/leasehold/Cargo.toml",
-        ours: &["leasehold-core", "leasehold-wire"],
-        others: Others::Any,
-    },
-    Rule { manifest: "crates/leasehold-cli/Cargo.toml", ours: &["leasehold"], others: Others::Any },
-    Rule {
-        manifest: "crates/leasehold-bench/Cargo.toml",
-        ours: &["leasehold", "leasehold-testkit"],
-        others: Others::Only(&BENCH),
-    },
-    Rule {
-        manifest: "crates/leasehold-sim/Cargo.toml",
-        ours: &["leasehold", "leasehold-core"],
-        others: Others::Any,
-    },
-    Rule {
-        manifest: "xtask/Cargo.toml",
-        ours: &["leasehold-testkit"],
-        others: Others::Only(&["clap", "proc-macro2", "rustix", "serde_json", "syn", "tempfile"]),
-    },
-];
-
 pub fn check(file: &TextFile) -> Vec<Violation> {
-    let Some(rule) = RULES.iter().find(|rule| rule.manifest == file.path) else {
+    let folder = file.path.strip_suffix("/Cargo.toml");
+    let Some((_, allowed)) = RULES.iter().find(|(known, _)| Some(*known) == folder) else {
         return Vec::new();
     };
     let mut found = Vec::new();
     for (line, name) in dependencies(&file.text) {
-        let allowed = if name.starts_with("leasehold") {
-            rule.ours.contains(&name.as_str())
-        } else {
-            match rule.others {
-                Others::Any => true,
-                Others::Only(list) => list.contains(&name.as_str()),
-            }
-        };
-        if !allowed {
-            let mend = "arrows point one way: see ARCHITECTURE.md";
-            found.push(Violation::new(
-                &file.path,
-                line,
-                format!("this crate may not depend on `{name}`"),
-                mend,
-            ));
+        let is_free = allowed.contains(&"*") && !name.starts_with("leasehold");
+        if !is_free && !allowed.contains(&name) {
+            let what = format!("this crate may not depend on `{name}`");
+            let fix = "arrows point one way: see ARCHITECTURE.md";
+            found.push(Violation::new(&file.path, line, what, fix));
         }
     }
     found
 }
 
 /// Returns the dependencies of a crate outside of its tests, each with its line number.
-fn dependencies(manifest: &str) -> Vec<(usize, String)> {
-    let mut section = String::new();
-    let mut found = Vec::new();
-    for (at, line) in manifest.lines().enumerate() {
-        let line = line.trim();
+fn dependencies(manifest: &str) -> Vec<(usize, &str)> {
+    let (mut section, mut found) = ("", Vec::new());
+    for (number, line) in (1..).zip(manifest.lines().map(str::trim)) {
         if let Some(header) = line.strip_prefix('[') {
-            section = header.trim_end_matches(']').to_string();
-            if let Some((kind, name)) = section.rsplit_once('.')
-                && ships(kind)
-            {
-                found.push((at + 1, name.to_string()));
-            }
-        } else if ships(&section)
-            && !line.is_empty()
-            && !line.starts_with('#')
-            && line.contains('=')
-        {
-            let name: String = line
-                .chars()
-                .take_while(|c| c.is_alphanumeric() || matches!(c, '-' | '_'))
-                .collect();
-            found.push((at + 1, name));
+            section = header.trim_end_matches(']');
+            let own_section = section.rsplit_once('.').filter(|(kind, _)| ships(kind));
+            found.extend(own_section.map(|(_, name)| (number, name)));
+        } else if ships(section) && !line.starts_with('#') && line.contains('=') {
+            let mut words = line.split(|c: char| !c.is_alphanumeric() && !matches!(c, '-' | '_'));
+            found.extend(words.next().map(|name| (number, name)));
         }
     }
     found

@@ -59,13 +59,8 @@ fn check_files(files: &[TextFile]) -> Findings {
         match file.ends_with(".rs").then(|| Source::read(file)) {
             Some(Ok(source)) => sources.push(source),
             Some(Err(error)) => {
-                let line = error.span().start().line;
-                violations.push(Violation::new(
-                    &file.path,
-                    line,
-                    error.to_string(),
-                    "fix the syntax",
-                ));
+                let (line, what) = (error.span().start().line, error.to_string());
+                violations.push(Violation::new(&file.path, line, what, "fix the syntax"));
             }
             None => {}
         }

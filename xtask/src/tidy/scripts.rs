@@ -27,22 +27,13 @@ pub fn check(file: &TextFile) -> Vec<Violation> {
         _ => return Vec::new(),
     };
     let mut found = Vec::new();
+    let mut report = |what: &str, fix: &str| found.push(Violation::new(&file.path, 1, what, fix));
     if header.trim().is_empty() {
-        found.push(Violation::new(
-            &file.path,
-            1,
-            "no purpose",
-            "begin with a comment of one sentence on what it does",
-        ));
+        report("no purpose", "begin with a comment of one sentence on what it does");
     }
     for heading in headings.iter().filter(|words| !has(words)) {
-        let mend = "say it in the header; `none` if there is none";
-        found.push(Violation::new(
-            &file.path,
-            1,
-            format!("the header does not say `{}`", heading[0]),
-            mend,
-        ));
+        let what = format!("the header does not say `{}`", heading[0]);
+        report(&what, "say it in the header; `none` if there is none");
     }
     found
 }
