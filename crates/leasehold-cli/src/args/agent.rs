@@ -10,7 +10,6 @@ use std::path::PathBuf;
 #[command(after_help = AGENT)]
 pub struct Agent {
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub store: StoreArgs,
     /// Serve every client that connects to this Unix socket, or named pipe on Windows, until SIGTERM
     #[arg(long, value_name = "PATH", conflicts_with_all = IS_INHERITED.then_some("detach"))]

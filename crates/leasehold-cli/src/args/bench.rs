@@ -10,7 +10,6 @@ use std::time::Duration;
 #[command(after_help = BENCH)]
 pub struct Bench {
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub store: StoreArgs,
     /// How long the store keeps a lock without a renewal [default: 10s, with --verify 1s]
     #[arg(long, value_name = "TIME", value_parser = span)]
@@ -22,10 +21,8 @@ pub struct Bench {
     #[arg(long)]
     pub verify: bool,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub load: LoadArgs,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub sale: SaleArgs,
 }
 

@@ -8,7 +8,6 @@ use clap::Args;
 #[command(after_help = DOCTOR)]
 pub struct Doctor {
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub store: StoreArgs,
     /// Print JSON
     #[arg(long)]

@@ -12,10 +12,8 @@ pub struct Elect {
     /// The election's name. To `inspect` and `run` it is an ordinary lock
     pub name: String,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub store: StoreArgs,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub policy: PolicyArgs,
     /// Where others reach this leader; `watch` and `inspect` show it as the label
     #[arg(long, value_name = "TEXT")]
@@ -53,7 +51,6 @@ pub struct Watch {
     /// The lock's name
     pub name: String,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub store: StoreArgs,
     /// Print JSON, one object a line
     #[arg(long)]
@@ -81,7 +78,6 @@ pub struct Resize {
     /// The new number of permits, at least 2
     pub permits: u32,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub store: StoreArgs,
     /// Print JSON
     #[arg(long)]

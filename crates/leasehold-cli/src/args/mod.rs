@@ -191,16 +191,12 @@ pub struct Acquire {
     /// The lock's name
     pub name: String,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub share: ShareArgs,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub store: StoreArgs,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub policy: PolicyArgs,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub waiting: WaitArgs,
     /// Print JSON
     #[arg(long)]
@@ -232,7 +228,6 @@ pub struct Renew {
     /// The lock's name
     pub name: String,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub store: StoreArgs,
     /// The claim that `acquire` printed
     #[arg(long, value_name = "CLAIM")]
@@ -252,7 +247,6 @@ pub struct Release {
     /// The lock's name
     pub name: String,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub store: StoreArgs,
     /// The claim that `acquire` printed
     #[arg(long, value_name = "CLAIM", conflicts_with_all = ["force", "now"], required_unless_present = "force")]
@@ -294,7 +288,6 @@ pub struct List {
     /// Only names that match: * stands for any text, ? for one character
     pub pattern: Option<String>,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub store: StoreArgs,
     /// Print JSON
     #[arg(long)]
@@ -315,7 +308,6 @@ pub struct Inspect {
     /// The lock's name
     pub name: String,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub store: StoreArgs,
     /// Print JSON
     #[arg(long)]

@@ -123,7 +123,9 @@ impl WaitOptions {
     /// time.
     pub fn as_asked(&self, fault: Fault) -> Fault {
         match self.busy_exit {
-            Some(code) if fault.code == exit::BUSY => Fault { code: Code::asked(code), ..fault },
+            Some(code) if fault.code == exit::BUSY => {
+                Fault { code: Code::new(code.into()), ..fault }
+            }
             _ => fault,
         }
     }

@@ -19,16 +19,12 @@ pub struct Run {
     #[arg(long, value_name = "CLAIM", conflicts_with_all = ["max_hold", "min_hold", "lock_delay", "replicas", "fsync", "no_renew", "busy_exit", "shared", "permits"])]
     pub claim: Option<String>,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub share: ShareArgs,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub store: StoreArgs,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub policy: PolicyArgs,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub waiting: WaitArgs,
     /// Run even during the cooldown of --min-hold; a lock that is in use is waited for as usual
     #[arg(long, conflicts_with = "claim")]

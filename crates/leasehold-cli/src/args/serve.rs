@@ -11,7 +11,6 @@ pub struct Serve {
     /// Only names that match: * stands for any text, ? for one character
     pub pattern: Option<String>,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub store: StoreArgs,
     /// Where to listen. /metrics has no password: every host that can connect can read the names of
     /// all locks. Other hosts need --token-file for the dashboard, but a proxy on this host

@@ -12,7 +12,6 @@ const LIMITS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(3
 #[command(after_help = after_help())]
 pub struct Top {
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub store: StoreArgs,
     /// Time between two refreshes, 100ms to 1h; longer if a refresh takes the store more than a
     /// tenth of it

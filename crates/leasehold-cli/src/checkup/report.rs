@@ -85,28 +85,25 @@ impl Report {
     }
 
     fn summary(&self, detail: Detail) -> String {
-        let count =
-            |severity| self.checks.iter().filter(|check| check.severity == severity).count();
-        let counted = |count: usize, what: &str| match count {
+        let counted = |severity, what: &str| match self
+            .checks
+            .iter()
+            .filter(|check| check.severity == severity)
+            .count()
+        {
             0 => None,
             1 => Some(format!("1 {what}")),
             more => Some(format!("{more} {what}s")),
         };
-        let (dangers, warnings, notes) =
-            (count(Severity::Danger), count(Severity::Warning), count(Severity::Note));
-        let checks = self.checks.len();
-        let notes = counted(notes, "note");
+        let (checks, notes) = (self.checks.len(), counted(Severity::Note, "note"));
         if self.worst < Severity::Warning {
             let hint = if detail == Detail::Verbose { "" } else { " (--verbose shows them)" };
-            return format!(
-                "nothing found · {checks} checks{}",
-                notes.map_or(String::new(), |notes| format!(", {notes}{hint}"))
-            );
+            let notes = notes.map_or(String::new(), |notes| format!(", {notes}{hint}"));
+            return format!("nothing found · {checks} checks{notes}");
         }
-        let parts: Vec<String> = [counted(dangers, "danger"), counted(warnings, "warning"), notes]
-            .into_iter()
-            .flatten()
-            .collect();
+        let parts =
+            [counted(Severity::Danger, "danger"), counted(Severity::Warning, "warning"), notes];
+        let parts: Vec<String> = parts.into_iter().flatten().collect();
         format!("{}: {} · {checks} checks", self.store, parts.join(", "))
     }
 
@@ -153,22 +150,17 @@ fn paragraph(check: &Finding) -> String {
 
 /// Returns `text` after `head`, wrapped at spaces, with each further line indented.
 fn wrapped(head: &str, text: &str, indent: usize) -> String {
-    let mut whole = head.to_owned();
-    let (mut width, mut first) = (head.chars().count(), true);
-    for word in text.split(' ') {
-        let size = word.chars().count();
-        if !first && width + 1 + size > WIDTH {
-            whole = whole + "\n" + &" ".repeat(indent);
-            (width, first) = (indent, true);
+    let mut words = text.split(' ');
+    let (mut whole, mut line) = (String::new(), head.to_owned() + words.next().unwrap_or_default());
+    for word in words {
+        if line.chars().count() + 1 + word.chars().count() > WIDTH {
+            let _ = writeln!(whole, "{line}");
+            line = " ".repeat(indent) + word;
+        } else {
+            line.extend([" ", word]);
         }
-        if !first {
-            whole.push(' ');
-            width += 1;
-        }
-        whole += word;
-        (width, first) = (width + size, false);
     }
-    whole + "\n"
+    whole + &line + "\n"
 }
 
 #[cfg(test)]

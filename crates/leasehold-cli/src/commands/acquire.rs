@@ -39,11 +39,8 @@ pub fn acquire(args: Acquire) -> Result<Code, Fault> {
             if !args.json {
                 fail_eval(fault.code)?;
             }
-            return if is_busy && waiting.hides_busy(args.store.quiet) {
-                Ok(fault.code)
-            } else {
-                Err(fault)
-            };
+            let is_hidden = is_busy && waiting.hides_busy(args.store.quiet);
+            return if is_hidden { Ok(fault.code) } else { Err(fault) };
         }
     };
     let text = if args.json {
@@ -59,10 +56,8 @@ pub fn acquire(args: Acquire) -> Result<Code, Fault> {
         } else {
             "and the lock is held until its TTL is over"
         };
-        return Err(Fault {
-            code: exit::UNAVAILABLE,
-            message: format!("the claim could not be printed ({error}), {so}"),
-        });
+        let message = format!("the claim could not be printed ({error}), {so}");
+        return Err(Fault::new(exit::UNAVAILABLE, message));
     }
     Ok(exit::OK)
 }
@@ -124,10 +119,8 @@ async fn detach(args: &Acquire, store: &Store) -> Result<Detached, Fault> {
     // If the store falls silent now, `detach` takes as long as the TTL. Dropping it releases the
     // lock.
     let detaching = async {
-        match timeout(limit, guard.detach()).await {
-            Ok(detached) => detached.map_err(Fault::from),
-            Err(_) => Err(client.silent(&args.name)),
-        }
+        let detached = timeout(limit, guard.detach()).await;
+        Ok(detached.map_err(|_| client.silent(&args.name))??)
     };
     let detached = unless_signalled(&signals, detaching).await;
     client.disconnect().await;

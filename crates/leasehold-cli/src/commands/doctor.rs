@@ -5,7 +5,7 @@ use crate::checkup::checks;
 use crate::checkup::report::{Detail, Report};
 use crate::output::exit::Code;
 use crate::output::fault::Fault;
-use crate::output::stdout::{print, print_json};
+use crate::output::stdout::{print_as, print_json};
 use crate::store::Store;
 
 /// Runs the checks, and prints the findings.
@@ -26,10 +26,6 @@ pub fn doctor(args: Doctor) -> Result<Code, Fault> {
         (_, true) => Detail::Verbose,
         _ => Detail::Plain,
     };
-    if args.json {
-        print_json(&report)?;
-    } else {
-        print(&report.text(detail))?;
-    }
+    print_as(args.json, &report, &report.text(detail))?;
     Ok(report.exit_code())
 }

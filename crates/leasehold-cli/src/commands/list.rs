@@ -7,13 +7,13 @@ use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
 use crate::output::stdout::{print, print_json};
 use crate::output::view::{self, LockView};
-use crate::store::Store;
-use crate::store::client::{choose_store, with_reader};
+use crate::store::client::{choose_store, request};
+use leasehold::Client;
 
 /// Prints all locks whose name matches.
 pub fn list(args: List) -> Result<Code, Fault> {
     let store = choose_store(&args.store.options())?;
-    let mut seen = with_reader(&store, |client| async move { client.list().await })?;
+    let mut seen = request(store.connect_read_only(), Client::list)?;
     if let Some(pattern) = &args.pattern {
         seen.retain(|seen| matches(pattern, seen.resource.as_str()));
     }
@@ -21,20 +21,13 @@ pub fn list(args: List) -> Result<Code, Fault> {
         print_json(&seen.iter().map(LockView::from).collect::<Vec<_>>())?;
     } else if seen.is_empty() {
         print("no lock is held or waited for\n")?;
-        if !args.store.quiet {
-            tell_of_others(&store);
+        if !args.store.quiet && store.is_redis() && !store.url().contains("prefix=") {
+            print_message(
+                "locks of other programs, such as redis-py, are not listed; to see one, add ?prefix= to the URL: leasehold inspect KEY",
+            );
         }
     } else {
         print(&view::list(&seen))?;
     }
     Ok(exit::OK)
-}
-
-/// Tells that the locks of other programs are not listed, if the store may have some.
-fn tell_of_others(store: &Store) {
-    if store.is_redis() && !store.url().contains("prefix=") {
-        print_message(
-            "locks of other programs, such as redis-py, are not listed; to see one, add ?prefix= to the URL: leasehold inspect KEY",
-        );
-    }
 }

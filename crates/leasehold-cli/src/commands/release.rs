@@ -5,15 +5,15 @@ use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
 use crate::output::released::{NOT_HELD, sentence, word};
 use crate::output::stderr::printable;
-use crate::output::stdout::{print, print_json};
+use crate::output::stdout::{print, print_as, print_json};
 use crate::store::client::with_client;
-use crate::store::revoke::{FOREIGN, Revoked, revoke, revoked_text};
-use leasehold::Released;
+use crate::store::revoke::{FOREIGN, revoke, revoked_text};
+use leasehold::{Client, Released};
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]
-struct ReleaseOutput {
-    name: String,
+struct ReleaseOutput<'a> {
+    name: &'a str,
     answer: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     by: Option<String>,
@@ -30,52 +30,31 @@ pub fn release(args: Release) -> Result<Code, Fault> {
 }
 
 fn own(args: &Release, text: &str) -> Result<Code, Fault> {
-    let claim = claim(text)?;
-    let name = args.name.clone();
-    let released = with_client(&args.store.options(), |client| async move {
-        client.claimed(&name, claim)?.release().await
-    })?;
+    let (name, claim) = (&args.name, claim(text)?);
+    let releasing = async |client: &Client| client.claimed(name, claim)?.release().await;
+    let released = with_client(&args.store.options(), releasing)?;
     let by = match released {
         Released::Taken { by } => by.map(|by| by.to_string()),
         _ => None,
     };
-    if args.json {
-        print_json(&ReleaseOutput {
-            name: args.name.clone(),
-            answer: word(&released),
-            by,
-            holds: None,
-        })?;
-    } else {
-        print(&(answer(&released) + "\n"))?;
-    }
+    let output = ReleaseOutput { name, answer: word(&released), by, holds: None };
+    print_as(args.json, &output, &(answer(&released) + "\n"))?;
     Ok(if released == Released::Released { exit::OK } else { exit::LOST })
 }
 
 fn force(args: &Release) -> Result<Code, Fault> {
-    let (name, now) = (args.name.clone(), args.now);
+    let (name, now) = (&args.name, args.now);
     let revoked =
-        with_client(
-            &args.store.options(),
-            |client| async move { revoke(&client, &name, now).await },
-        )?;
-    let Revoked { holds, is_foreign, .. } = revoked;
+        with_client(&args.store.options(), async |client| revoke(client, name, now).await)?;
     if args.json {
-        let answer = if is_foreign { "foreign" } else { "revoked" };
-        print_json(&ReleaseOutput {
-            name: args.name.clone(),
-            answer,
-            by: None,
-            holds: Some(holds),
-        })?;
+        let answer = if revoked.is_foreign { "foreign" } else { "revoked" };
+        print_json(&ReleaseOutput { name, answer, by: None, holds: Some(revoked.holds) })?;
+    } else if !revoked.is_foreign {
+        print(&format!("{}\n", revoked_text(revoked, now)))?;
     }
-    if is_foreign {
-        return Err(Fault::usage(format!("{} was not revoked: {FOREIGN}", printable(&args.name))));
+    if revoked.is_foreign {
+        return Err(Fault::usage(format!("{} was not revoked: {FOREIGN}", printable(name))));
     }
-    if args.json {
-        return Ok(exit::OK);
-    }
-    print(&format!("{}\n", revoked_text(revoked, now)))?;
     Ok(exit::OK)
 }
 

@@ -5,7 +5,7 @@ use crate::lease::detached::ttl_of;
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
 use crate::output::released::NOT_HELD;
-use crate::output::stdout::{print, print_json};
+use crate::output::stdout::print_as;
 use crate::output::view::millis;
 use crate::store::client::with_client;
 use leasehold::diagnose::text::humane;
@@ -24,35 +24,28 @@ struct RenewOutput {
 /// Renews, and prints how long the lock lasts.
 pub fn renew(args: Renew) -> Result<Code, Fault> {
     let claim = claim(&args.claim)?;
-    let (name, ttl) = (args.name.clone(), args.ttl);
-    let left = with_client(&args.store.options(), |client| async move {
-        lengthen(&client, (&name, claim), ttl).await
-    })?;
-    if args.json {
-        let answer = if left.is_some() { "renewed" } else { "lost" };
-        print_json(&RenewOutput {
-            name: args.name,
-            claim: args.claim,
-            answer,
-            lease_left_ms: left.map(millis),
-        })?;
-    } else {
-        let lost = || format!("lost ({})\n", NOT_HELD);
-        print(&left.map_or_else(lost, |left| format!("renewed for {}\n", humane(left))))?;
-    }
+    let left =
+        with_client(&args.store.options(), async |client| lengthen(client, &args, claim).await)?;
+    let (answer, text) = match left {
+        Some(left) => ("renewed", format!("renewed for {}\n", humane(left))),
+        None => ("lost", format!("lost ({NOT_HELD})\n")),
+    };
+    let lease_left_ms = left.map(millis);
+    let output = RenewOutput { name: args.name, claim: args.claim, answer, lease_left_ms };
+    print_as(args.json, &output, &text)?;
     Ok(if left.is_some() { exit::OK } else { exit::LOST })
 }
 
 /// Renews the lock. Returns how long it lasts then; `None` if the claim does not hold it.
 async fn lengthen(
     client: &Client,
-    (name, claim): (&str, ClaimId),
-    ttl: Option<Duration>,
+    args: &Renew,
+    claim: ClaimId,
 ) -> Result<Option<Duration>, Error> {
-    let before = client.inspect(name).await?;
+    let before = client.inspect(&args.name).await?;
     let holder = before.holders.iter().find(|holder| holder.claim == Some(claim));
-    let ttl = ttl.unwrap_or_else(|| ttl_of(holder));
-    let renewed = client.claimed(name, claim)?.renew(ttl).await?;
+    let ttl = args.ttl.unwrap_or_else(|| ttl_of(holder));
+    let renewed = client.claimed(&args.name, claim)?.renew(ttl).await?;
     // The store keeps the remaining time of a longer lease.
     let left = holder.and_then(|holder| holder.lease_left).unwrap_or_default();
     Ok(renewed.map(|_| left.max(ttl)))

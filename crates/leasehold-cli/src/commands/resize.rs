@@ -16,10 +16,10 @@ struct ResizeOutput {
 
 /// Changes the number, and prints the one before.
 pub fn resize(args: Resize) -> Result<Code, Fault> {
-    let (name, permits) = (args.name.clone(), args.permits);
-    let (before, waiters) = with_client(&args.store.options(), |client| async move {
-        Ok(match client.resize(&name, permits).await? {
-            None => (None, client.inspect(&name).await?.waiters.len()),
+    let (name, permits) = (&args.name, args.permits);
+    let (before, waiters) = with_client(&args.store.options(), async |client| {
+        Ok(match client.resize(name, permits).await? {
+            None => (None, client.inspect(name).await?.waiters.len()),
             before => (before, 0),
         })
     })?;
@@ -29,17 +29,15 @@ pub fn resize(args: Resize) -> Result<Code, Fault> {
     // They may wait for permits, and will bring their own number. Not every store can tell.
     if waiters > 0 {
         let message = format!(
-            "{} was not resized: it is in use as a mutex or a read-write lock, with {waiters} waiting; try again once a command with --permits holds it",
-            args.name
+            "{name} was not resized: it is in use as a mutex or a read-write lock, with {waiters} waiting; try again once a command with --permits holds it"
         );
         return Err(Fault { code: exit::BUSY, message });
     }
-    if args.json {
-        return Ok(exit::OK);
+    if !args.json {
+        print(&match before {
+            Some(before) => format!("{permits} permits, {before} before\n"),
+            None => "nothing to change: no command with --permits uses it at present\n".into(),
+        })?;
     }
-    print(&match before {
-        Some(before) => format!("{permits} permits, {before} before\n"),
-        None => "nothing to change: no command with --permits uses it at present\n".into(),
-    })?;
     Ok(exit::OK)
 }

@@ -6,7 +6,7 @@ use crate::output::fault::{Fault, refused};
 use crate::output::stdout::write_all;
 use crate::output::view::{self, ClaimView, timestamp};
 use crate::store::Store;
-use crate::store::client::{disconnect, on_runtime};
+use crate::store::client::{choose_store, disconnect, on_runtime};
 use crate::store::outages::Outages;
 use leasehold::{ClaimInfo, Client, Error, ErrorKind, LeaderChanges};
 use serde::Serialize;
@@ -29,10 +29,7 @@ struct HolderChange<'a> {
 
 /// Prints the holder, and each later one, until the reader of the output is gone.
 pub fn watch(args: Watch) -> Result<Code, Fault> {
-    let store = Store::choose(&args.store.options())?;
-    if !args.store.quiet {
-        store.warn_if_missing();
-    }
+    let store = choose_store(&args.store.options())?;
     on_runtime(async {
         let client = connect(&store, args.store.quiet).await?;
         let ended = tokio::select! {

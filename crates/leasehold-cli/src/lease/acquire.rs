@@ -15,10 +15,10 @@ use crate::store::notices::MOST_NOTICES;
 use crate::store::outages::Outages;
 use leasehold::{
     ClaimId, Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, Guard, HoldPolicy,
-    Inspection, Instant, Lock, Notice, Observed, Observer, What,
+    Inspection, Instant, Notice, Observed, Observer, What,
 };
 use std::error::Error as _;
-use std::future::{Future, pending};
+use std::future::pending;
 use std::io::{self, ErrorKind as IoKind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,11 +115,14 @@ impl<'a> LockClient<'a> {
         }
         // These are failures of an earlier lock, which was granted after all.
         while self.futile.try_recv().is_ok() {}
-        let granting = match self.time_left() {
-            Some(left) if !is_first && left < SHORTEST_WAIT => {
-                wait_for_grant(&lock, Some(Duration::ZERO))
+        let is_too_short = |left| !is_first && left < SHORTEST_WAIT;
+        let time_left = self.time_left();
+        let granting = async {
+            match time_left {
+                None => lock.acquire().await.map(Some),
+                Some(left) if is_too_short(left) => lock.acquire_timeout(Duration::ZERO).await,
+                Some(left) => lock.acquire_timeout(left).await,
             }
-            time_left => wait_for_grant(&lock, time_left),
         };
         let granted = tokio::select! {
             granted = report_wait(request, name, &client, granting) => granted?,
@@ -132,7 +135,7 @@ impl<'a> LockClient<'a> {
             Ok(Ok(inspection)) => view::holder_text(&inspection),
             _ => "held by another client".into(),
         };
-        Err(Fault { code: exit::BUSY, message: format!("{name} was not granted: {why}") })
+        Err(Fault::new(exit::BUSY, format!("{name} was not granted: {why}")))
     }
 
     /// Returns the client, to acquire `name`. If the store is down, retries while the wait lasts.
@@ -238,13 +241,6 @@ pub async fn unless_signalled<T>(
     }
 }
 
-async fn wait_for_grant(lock: &Lock, time_left: Option<Duration>) -> Result<Option<Guard>, Error> {
-    match time_left {
-        None => lock.acquire().await.map(Some),
-        Some(time_left) => lock.acquire_timeout(time_left).await,
-    }
-}
-
 /// Reports outages of the store, and passes on the failures that no wait can end.
 #[derive(Debug)]
 struct RequestFailures {
@@ -331,18 +327,14 @@ fn obstacle(request: &LockRequest, lock: &Inspection) -> String {
 /// Warns after one heartbeat if a run holds the lock and waits for this very process. The URL may name
 /// the same store in another way.
 async fn warn_of_deadlock(request: &LockRequest, name: &str, client: &Client) {
-    let outer_locks: Vec<String> =
-        nested::outer_locks().iter().map(|held| held.claim.clone()).collect();
+    let outer_locks = nested::outer_locks();
     if outer_locks.is_empty() {
         return;
     }
     sleep(HoldPolicy::with_ttl(request.lock.ttl()).beat().saturating_sub(WORTH_A_WORD)).await;
     let Ok(inspection) = client.inspect(name).await else { return };
-    if inspection
-        .holders
-        .iter()
-        .any(|holder| holder.claim.is_some_and(|claim| outer_locks.contains(&claim.to_string())))
-    {
+    let mut claims = inspection.holders.iter().filter_map(|holder| Some(holder.claim?.to_string()));
+    if claims.any(|claim| outer_locks.iter().any(|held| held.claim == claim)) {
         print_message(format_args!(
             "warning: {name} is held by the `leasehold run` that started this command, so this may wait for ever"
         ));

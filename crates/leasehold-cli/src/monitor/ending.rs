@@ -3,7 +3,8 @@
 //! No store records a release. So a hold counts as released only if everything else is ruled out:
 //! its lease was valid, the store was up and kept its data, and no notice says otherwise.
 
-use super::history::{SeenClaim, SnapshotTime};
+use super::claims::SeenClaim;
+use super::look::SnapshotTime;
 use leasehold::{ClaimState, Notice};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

@@ -1,10 +1,10 @@
 //! Finds events between two inspections: changed holders, lost locks, ended claims. Pure.
 
-use super::ending::{ClaimEnd, EndCause, Ending, Interval};
-use super::look::Snapshot;
-use leasehold::engine::{ClaimInfo, ClaimState, Inspection};
-use leasehold::{ClaimId, ResourceName};
-use serde::{Deserialize, Serialize};
+use super::claims::EndedClaim;
+use super::ending::{ClaimEnd, Ending, Interval};
+use super::lock_history::LockHistory;
+use super::look::{Snapshot, SnapshotTime};
+use leasehold::{Inspection, ResourceName};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
@@ -17,24 +17,11 @@ const MOST_GONE: usize = 20_000;
 /// The time over which rates are averaged, unless inspections are rare.
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// The begin of one hold, or the end of one lease, as two inspections show it, differs by less than
-/// this.
-const JITTER: Duration = Duration::from_millis(300);
-
 /// A store is busy if more holders than this have changed within the window.
 const BUSY: u32 = 20;
 
 /// If the locks of this many clients vanish at once, and no lock stays, the store may have lost them.
 const WIPED_CLIENTS: usize = 3;
-
-/// The time of an inspection, on the caller's clock.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SnapshotTime {
-    /// The request was sent: the store read its data after this time.
-    pub requested: Duration,
-    /// The answer arrived: the store read its data before this time.
-    pub answered: Duration,
-}
 
 /// Changes per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -47,7 +34,7 @@ pub struct ChangeRate {
 }
 
 /// The history of all locks.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct History {
     window: Duration,
     first: Option<Duration>,
@@ -65,90 +52,10 @@ pub struct History {
     interval: Interval,
 }
 
-/// The history of one lock.
-#[derive(Debug, Default)]
-pub struct LockHistory {
-    /// The holders in the last inspection.
-    pub holds: Vec<SeenClaim>,
-    /// The waiters in the last inspection, in queue order.
-    pub waits: Vec<SeenClaim>,
-    /// Since when claims wait, though none holds.
-    pub idle: Option<Duration>,
-    /// How many permits its holders share; `None` for a mutex.
-    pub permits: Option<u32>,
-    /// How often the holder or its token was seen to change.
-    pub hand_offs: u64,
-    /// How often it was lost or revoked.
-    pub ran_out: u32,
-    changes: VecDeque<(Duration, u32)>,
-    /// The last inspection of all locks that showed this one.
-    seen: Duration,
-    /// The last inspection of this lock alone.
-    alone: Option<Duration>,
-}
-
-/// A holder or a waiter in the last inspection.
-#[derive(Clone, Debug, PartialEq)]
-pub struct SeenClaim {
-    /// The store's data about it.
-    pub info: ClaimInfo,
-    /// When it began to hold or to wait.
-    pub began: Duration,
-    /// When its lease ends, unless it is renewed.
-    pub lease_end: Option<Duration>,
-    /// Its lease cannot expire before this.
-    pub(super) valid_until: Option<Duration>,
-    /// How it ends, if that is known while the store still shows it.
-    pub(super) ending: Option<Ending>,
-    /// The end of the last inspection that showed it.
-    pub(super) answered: Duration,
-    /// The longest remaining lease that any inspection showed.
-    most: Duration,
-    /// True once an inspection has shown that its lease was extended.
-    was_renewed: bool,
-}
-
-/// The two ways in which a claim uses a lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum ClaimRole {
-    /// It holds.
-    Holds,
-    /// It waits.
-    Waits,
-}
-
-/// A hold or a wait that an inspection does not show any more.
-#[derive(Clone, Debug, PartialEq)]
-pub struct EndedClaim {
-    /// The lock.
-    pub resource: ResourceName,
-    /// Whether it held or waited.
-    pub role: ClaimRole,
-    /// The claim as it was last seen.
-    pub claim: SeenClaim,
-    /// When it ended, or when that was noticed.
-    pub at: Duration,
-    /// How it ended.
-    pub ending: Ending,
-}
-
 impl History {
     /// An empty history, for inspections at this interval.
     pub fn new(every: Duration) -> History {
-        History {
-            window: WINDOW.max(every * 3),
-            first: None,
-            traces: HashMap::new(),
-            changes: VecDeque::new(),
-            is_least: false,
-            hand_offs: 0,
-            ran_out: 0,
-            answered: Duration::ZERO,
-            generation: None,
-            is_down: false,
-            interval: Interval::default(),
-        }
+        History { window: WINDOW.max(every * 3), ..History::default() }
     }
 
     /// Compares an inspection with the one before, and returns the claims that have ended. The first
@@ -235,10 +142,8 @@ impl History {
 
     /// Returns the same as [`History::of`] for all locks.
     pub fn of_all(&self, now: Duration) -> (ChangeRate, u64) {
-        (
-            ChangeRate { per_second: self.rate(&self.changes, now), is_least: self.is_least },
-            self.ran_out,
-        )
+        let per_second = self.rate(&self.changes, now);
+        (ChangeRate { per_second, is_least: self.is_least }, self.ran_out)
     }
 
     /// Returns how many changes of a holder or its token were seen.
@@ -301,11 +206,8 @@ impl History {
             return None;
         }
         if let Some((before, now)) = generations {
-            return Some(if is_data_loss(before, now) {
-                ClaimEnd::Lost
-            } else {
-                ClaimEnd::Unknown
-            });
+            let is_lost = is_data_loss(before, now);
+            return Some(if is_lost { ClaimEnd::Lost } else { ClaimEnd::Unknown });
         }
         let holds = self.traces.values().flat_map(|lock| &lock.holds);
         let lasting =
@@ -328,216 +230,12 @@ impl History {
     }
 }
 
-impl LockHistory {
-    /// Returns true if no claim held it or waited for it in the last inspection.
-    pub fn is_free(&self) -> bool {
-        self.holds.is_empty() && self.waits.is_empty()
-    }
-
-    /// Returns true if this lock was inspected alone, after the store may have read its data for an
-    /// inspection of all locks.
-    fn is_newer_than(&self, when: SnapshotTime) -> bool {
-        self.alone.is_some_and(|alone| alone > when.requested)
-    }
-
-    fn count(&mut self, when: SnapshotTime, changes: u32) {
-        if changes > 0 {
-            self.changes.push_back((when.answered, changes));
-            self.hand_offs += u64::from(changes);
-        }
-    }
-
-    /// Returns how many holders changed. Adds the claims that have ended to `ended`.
-    fn absorb(
-        &mut self,
-        interval: Interval,
-        lock: &Inspection,
-        ended: &mut Vec<EndedClaim>,
-    ) -> u32 {
-        let (resource, when) = (&lock.resource, interval.when);
-        self.permits = lock.permits;
-        let mut before = std::mem::take(&mut self.holds);
-        let mut changed = 0;
-        for holder in &lock.holders {
-            let known =
-                before.iter().position(|hold| hold.is_of(holder)).map(|at| before.swap_remove(at));
-            let (same, earlier) = match known {
-                Some(hold) if hold.has_token_of(holder) => (Some(hold), None),
-                other => (None, other),
-            };
-            changed += u32::from(same.is_none());
-            let ending = match holder.state {
-                ClaimState::Revoked => Some(ClaimEnd::Revoked.into()),
-                ClaimState::Cooldown => same.as_ref().map(|hold| hold.cools_down(holder, interval)),
-                _ => None,
-            };
-            let mut hold = SeenClaim::new(when, holder, same);
-            hold.ending = hold.ending.or(ending);
-            if let Some(wait) = self.waits.iter().find(|wait| wait.is_of(holder)) {
-                // Some stores tell only since when it waited, and correct that a moment later.
-                hold.began = hold.began.max(wait.answered);
-            }
-            if let Some(earlier) = earlier {
-                // The claim passed the lock on inside its client, or acquired it again.
-                hold.follow(&earlier);
-                let at = hold.began;
-                ended.push(earlier.ended(
-                    (resource, ClaimRole::Holds),
-                    at,
-                    ClaimEnd::Released.into(),
-                ));
-            }
-            self.holds.push(hold);
-        }
-        for hold in before {
-            let ending = Ending::of(&hold, interval);
-            self.ran_out += u32::from(ending.end.is_loss());
-            let expiry = hold.lease_end.filter(|_| ending.end == ClaimEnd::Lost);
-            let at = self.end_of(&hold, when).min(expiry.unwrap_or(Duration::MAX));
-            ended.push(hold.ended((resource, ClaimRole::Holds), at, ending));
-        }
-        self.absorb_waiters(when, lock, ended);
-        self.idle = match lock.holders.is_empty() && !lock.waiters.is_empty() {
-            true => self.idle.or(Some(when.answered)),
-            false => None,
-        };
-        changed
-    }
-
-    fn absorb_waiters(
-        &mut self,
-        when: SnapshotTime,
-        lock: &Inspection,
-        ended: &mut Vec<EndedClaim>,
-    ) {
-        let mut before: HashMap<Option<ClaimId>, SeenClaim> =
-            self.waits.drain(..).map(|wait| (wait.info.claim, wait)).collect();
-        for waiter in &lock.waiters {
-            let known = before.remove(&waiter.claim);
-            self.waits.push(SeenClaim::new(when, waiter, known));
-        }
-        for wait in before.into_values() {
-            let grant = self.holds.iter().find(|hold| hold.info.claim == wait.info.claim);
-            let (at, end) = match grant {
-                Some(hold) => (hold.began.max(wait.began), ClaimEnd::Granted),
-                None => (when.answered, ClaimEnd::Gone),
-            };
-            ended.push(wait.ended((&lock.resource, ClaimRole::Waits), at, end.into()));
-        }
-    }
-
-    /// Returns when a hold ended: at the latest when the only next holder began.
-    fn end_of(&self, hold: &SeenClaim, when: SnapshotTime) -> Duration {
-        match &self.holds[..] {
-            [next] => next.began.clamp(hold.answered.min(when.answered), when.answered),
-            _ => when.answered,
-        }
-    }
-}
-
-impl SeenClaim {
-    /// Returns true if a holder that renewed its lease before has stopped doing so.
-    pub fn has_stopped_renewing(&self) -> bool {
-        let is_overdue = self.info.lease_left.is_some_and(|left| left < self.most / 3);
-        self.info.state == ClaimState::Live && self.was_renewed && is_overdue
-    }
-
-    /// Returns true if its lease was running out. A holder renews when two thirds are left.
-    pub(super) fn has_missed_renewal(&self) -> bool {
-        let least = self.most / if self.was_renewed { 2 } else { 3 };
-        self.info.lease_left.is_some_and(|left| left < least)
-    }
-
-    /// Takes the data of an inspection. `before` is the same claim in the inspection before.
-    fn new(when: SnapshotTime, info: &ClaimInfo, before: Option<SeenClaim>) -> SeenClaim {
-        let left = info.lease_left.unwrap_or_default();
-        let lease_end = info.lease_left.map(|left| when.answered + left);
-        let valid_until = info.lease_left.map(|left| when.requested + left);
-        let began = when.answered.saturating_sub(info.since.unwrap_or_default());
-        let Some(mut seen) = before else {
-            return SeenClaim {
-                info: info.clone(),
-                began,
-                lease_end,
-                valid_until,
-                ending: None,
-                was_renewed: false,
-                most: left,
-                answered: when.answered,
-            };
-        };
-        // Some stores report a token and a client a moment after the hold, so known ones are kept.
-        seen.info.token = info.token.or(seen.info.token);
-        if seen.info.about.is_none() {
-            seen.info.about.clone_from(&info.about);
-        }
-        seen.info.permits = info.permits;
-        seen.info.since = info.since;
-        seen.info.lease_left = info.lease_left;
-        seen.info.state = info.state;
-        if info.since.is_some() && began > seen.began + JITTER {
-            seen.began = began;
-        }
-        if !is_near(seen.lease_end, lease_end) {
-            seen.was_renewed |= valid_until > seen.lease_end;
-            seen.lease_end = lease_end;
-        }
-        seen.valid_until = valid_until;
-        seen.most = seen.most.max(left);
-        seen.answered = when.answered;
-        seen
-    }
-
-    fn is_of(&self, holder: &ClaimInfo) -> bool {
-        self.info.claim == holder.claim && self.info.foreign == holder.foreign
-    }
-
-    fn has_token_of(&self, holder: &ClaimInfo) -> bool {
-        self.info.token.is_none() || holder.token.is_none() || self.info.token == holder.token
-    }
-
-    /// Makes this hold the next one of the same claim.
-    fn follow(&mut self, earlier: &SeenClaim) {
-        self.most = self.most.max(earlier.most);
-        self.began = self.began.max(earlier.answered).min(self.answered);
-    }
-
-    /// Returns how this hold ended, now that the store shows it in cooldown.
-    fn cools_down(&self, cooldown: &ClaimInfo, interval: Interval) -> Ending {
-        let end = cooldown.lease_left.map(|left| interval.when.answered + left);
-        // On Redis, a lease includes its lock delay, so an expiry leaves the end where it was. A
-        // `min_hold` that is as long as the TTL does so too.
-        let has_same_end = self.info.state != ClaimState::Cooldown && is_near(self.lease_end, end);
-        match has_same_end {
-            true if self.was_renewed => ClaimEnd::Lost.by(EndCause::Expired),
-            true => ClaimEnd::Unknown.into(),
-            false => Ending::of(self, interval),
-        }
-    }
-
-    fn ended(
-        self,
-        (resource, role): (&ResourceName, ClaimRole),
-        at: Duration,
-        ending: Ending,
-    ) -> EndedClaim {
-        EndedClaim { resource: resource.clone(), role, claim: self, at, ending }
-    }
-}
-
 /// Returns true if a new generation proves a data loss. After a restart or a failover of Redis, only
 /// a missing token counter does. A generation starts with 1 if that exists, and names the `run_id`.
 fn is_data_loss(before: &str, now: &str) -> bool {
     let [old_run, new_run] =
         [before, now].map(|it| it.split_once("run_id:")?.1.split("cmdstat_").next());
     old_run == new_run || (before.starts_with('1') && now.starts_with('0'))
-}
-
-fn is_near(one: Option<Duration>, other: Option<Duration>) -> bool {
-    match (one, other) {
-        (Some(one), Some(other)) => one.abs_diff(other) < JITTER,
-        (one, other) => one == other,
-    }
 }
 
 fn forget(changes: &mut VecDeque<(Duration, u32)>, now: Duration, window: Duration) {
@@ -549,7 +247,8 @@ fn forget(changes: &mut VecDeque<(Duration, u32)>, now: Duration, window: Durati
 #[cfg(test)]
 mod tests {
     use super::*;
-    use leasehold::Token;
+    use crate::monitor::ClaimRole;
+    use leasehold::{ClaimId, ClaimInfo, ClaimState, Token};
 
     fn at(ms: u64) -> SnapshotTime {
         let at = Duration::from_millis(ms);

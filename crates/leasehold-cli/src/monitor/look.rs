@@ -1,17 +1,25 @@
 //! One inspection of a store: all its locks, and the time that the store took.
 
-use super::SnapshotTime;
 use leasehold::{ClaimInfo, Client, Error, Inspection, Notice, Survey};
 use std::time::{Duration, Instant};
 
 /// The name that is inspected to measure the time of an answer. No data is written.
-pub const PROBE: &str = "leasehold:top";
+const PROBE: &str = "leasehold:top";
 
 /// The round trips to the store for a list of any length. Its generation takes two more.
 const ROUND_TRIPS: u32 = 3;
 
 /// After an inspection, the pause is this many times as long as the inspection.
 const REST: u32 = 9;
+
+/// The time of an inspection, on the caller's clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SnapshotTime {
+    /// The request was sent: the store read its data after this time.
+    pub requested: Duration,
+    /// The answer arrived: the store read its data before this time.
+    pub answered: Duration,
+}
 
 /// The result of a successful inspection.
 #[derive(Debug, Default)]

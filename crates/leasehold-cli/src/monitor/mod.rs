@@ -1,13 +1,15 @@
 //! The figures that repeated inspections of a store give, for `top`, the page and the metrics.
 
+mod claims;
 mod ending;
 mod filter;
 mod history;
+mod lock_history;
 mod look;
 
+pub use claims::{ClaimRole, EndedClaim, SeenClaim};
 pub use ending::{ClaimEnd, EndCause, Ending};
 pub use filter::{Filter, matches};
-pub use history::{
-    ChangeRate, ClaimRole, EndedClaim, History, LockHistory, SeenClaim, SnapshotTime,
-};
-pub use look::{PROBE, Snapshot, look};
+pub use history::{ChangeRate, History};
+pub use lock_history::LockHistory;
+pub use look::{Snapshot, SnapshotTime, look};

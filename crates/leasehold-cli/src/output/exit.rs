@@ -51,23 +51,14 @@ impl Code {
     /// After a Ctrl-C that reached only the command. A script around this process must get it too.
     pub const CTRL_C_FOR_JOB: Code = Code { is_for_job: true, ..Code::CTRL_C };
 
-    const fn new(number: i32) -> Code {
+    /// The exit code with this number: that of the command itself, or one that the user chose.
+    pub const fn new(number: i32) -> Code {
         Code { number, by_ctrl_c: false, is_for_job: false }
-    }
-
-    /// Returns the exit code of the command itself.
-    pub fn of_command(code: i32) -> Code {
-        Code::new(code)
-    }
-
-    /// Returns the exit code that the user chose.
-    pub fn asked(code: u8) -> Code {
-        Code::new(code.into())
     }
 
     /// Returns the exit code for a signal that ended the command.
     pub fn of_signal(signal: i32) -> Code {
-        Code::of_command(128 + signal)
+        Code::new(128 + signal)
     }
 
     /// Returns the exit code for a signal that ended this program, or its wait.

@@ -14,9 +14,14 @@ pub struct Fault {
 }
 
 impl Fault {
+    /// A fault with this exit code.
+    pub fn new(code: Code, message: impl Into<String>) -> Fault {
+        Fault { code, message: message.into() }
+    }
+
     /// A mistake of the user.
     pub fn usage(message: impl Into<String>) -> Fault {
-        Fault { code: exit::USAGE, message: message.into() }
+        Fault::new(exit::USAGE, message)
     }
 }
 
@@ -38,7 +43,7 @@ const OWN_NAMES: [&str; 2] = ["leasehold:", "leasehold-doctor:"];
 
 /// Returns the fault for an operating system that refuses a basic resource.
 pub fn refused(error: io::Error) -> Fault {
-    Fault { code: exit::UNAVAILABLE, message: format!("the operating system refuses: {error}") }
+    Fault::new(exit::UNAVAILABLE, format!("the operating system refuses: {error}"))
 }
 
 #[cfg(test)]

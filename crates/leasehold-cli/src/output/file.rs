@@ -24,13 +24,10 @@ pub fn write_file(file: &Path, text: &[u8], mode: Option<u32>) -> io::Result<()>
     let draft = file.with_file_name(format!(".{name}.{}", std::process::id()));
     // A killed process or another program may have left this file. It is never written through.
     let _ = fs::remove_file(&draft);
-    let written = write_new(&draft, text, mode).and_then(|()| fs::rename(&draft, file));
+    let written = files::create(&draft, mode).and_then(|mut new| new.write_all(text));
+    let written = written.and_then(|()| fs::rename(&draft, file));
     if written.is_err() {
         let _ = fs::remove_file(&draft);
     }
     written
-}
-
-fn write_new(file: &Path, text: &[u8], mode: Option<u32>) -> io::Result<()> {
-    files::create(file, mode)?.write_all(text)
 }

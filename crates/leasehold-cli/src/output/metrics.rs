@@ -1,6 +1,6 @@
 //! Metrics as text, by the exporter that applications use.
 
-use metrics::with_local_recorder;
+use metrics::{Label, describe_gauge, gauge, with_local_recorder};
 use metrics_exporter_prometheus::PrometheusBuilder;
 
 /// Returns the metrics that `work` sets, as text.
@@ -10,8 +10,14 @@ pub fn rendered(work: impl FnOnce()) -> String {
     recorder.handle().render()
 }
 
-/// Escapes a label's value for the exporter, which takes a lone backslash for the begin of an
-/// escape.
-pub fn label(text: &str) -> String {
-    text.replace('\\', "\\\\")
+/// Describes and sets a gauge, inside [`rendered`].
+pub fn set_gauge(name: &'static str, meaning: &'static str, labels: &[Label], value: f64) {
+    describe_gauge!(name, meaning);
+    gauge!(name, labels.to_vec()).set(value);
+}
+
+/// Returns a label. Its value is escaped for the exporter, which takes a lone backslash for the begin
+/// of an escape.
+pub fn label(key: &'static str, value: &str) -> Label {
+    Label::new(key, value.replace('\\', "\\\\"))
 }

@@ -17,6 +17,11 @@ pub fn write_all(text: &str) -> io::Result<()> {
     out.write_all(text.as_bytes()).and_then(|()| out.flush())
 }
 
+/// Writes a result to stdout: `value` for `--json`, otherwise `text`.
+pub fn print_as(is_json: bool, value: &impl serde::Serialize, text: &str) -> Result<(), Fault> {
+    if is_json { print_json(value) } else { print(text) }
+}
+
 /// Writes a result to stdout as JSON.
 pub fn print_json(value: &impl serde::Serialize) -> Result<(), Fault> {
     print(&json(value))

@@ -119,22 +119,23 @@ pub fn list(all: &[Inspection]) -> String {
     let permits = if with_permits { "PERMITS" } else { "" };
     let mut rows = vec![["NAME", "HELD BY", "SINCE", "LEFT", "WAITING", permits].map(String::from)];
     for lock in all {
-        let holder = lock.holders.first();
-        let more = if lock.holders.len() > 1 {
-            format!(" +{}", lock.holders.len() - 1)
-        } else {
-            String::new()
-        };
-        rows.push([
-            printable(lock.resource.as_str()),
-            holder.map_or("-".into(), |holder| client_text(holder) + &more),
-            holder.and_then(|holder| holder.since).map_or("-".into(), humane),
-            holder.map_or("-".into(), lease_left_text),
-            lock.waiters.len().to_string(),
-            if with_permits { permits_text(lock, &lock.holders) } else { String::new() },
-        ]);
+        let [name, holder, since, left] = summary(lock);
+        let permits = if with_permits { permits_text(lock, &lock.holders) } else { String::new() };
+        rows.push([name, holder, since, left, lock.waiters.len().to_string(), permits]);
     }
     table(&rows)
+}
+
+/// Returns the first columns of `list` and `top`: the name, the holder, its time and its lease.
+pub fn summary(lock: &Inspection) -> [String; 4] {
+    let (holder, count) = (lock.holders.first(), lock.holders.len());
+    let more = if count > 1 { format!(" +{}", count - 1) } else { String::new() };
+    [
+        printable(lock.resource.as_str()),
+        holder.map_or("-".into(), |holder| client_text(holder) + &more),
+        holder.and_then(|holder| holder.since).map_or("-".into(), humane),
+        holder.map_or("-".into(), lease_left_text),
+    ]
 }
 
 /// Returns the table of `inspect`: a line for each holder and waiter. The last column is as in
@@ -146,12 +147,8 @@ pub fn inspect(lock: &Inspection) -> String {
     let with_permits = has_permits(lock);
     let permits = if with_permits { "PERMITS" } else { "" };
     let mut rows = vec![["", "WHO", "SINCE", "LEFT", "TOKEN", "CLAIM", permits].map(String::from)];
-    let roles = lock
-        .holders
-        .iter()
-        .map(|info| ("holds", info))
-        .chain(lock.waiters.iter().map(|info| ("waits", info)));
-    for (role, info) in roles {
+    let holders = lock.holders.iter().map(|info| ("holds", info));
+    for (role, info) in holders.chain(lock.waiters.iter().map(|info| ("waits", info))) {
         rows.push([
             role.into(),
             client_text(info),
@@ -209,7 +206,7 @@ fn lease_text(holder: &ClaimInfo) -> String {
 }
 
 /// Formats the remaining time of a lease or of a place in the queue, for a column.
-pub fn lease_left_text(info: &ClaimInfo) -> String {
+fn lease_left_text(info: &ClaimInfo) -> String {
     if info.state == ClaimState::Unreachable {
         return "unknown".into();
     }

@@ -5,9 +5,8 @@ use crate::args::options::StoreOptions;
 use crate::os::runtime;
 use crate::output::fault::{Fault, refused};
 use crate::output::stderr::print_message;
-use leasehold::Client;
 use leasehold::url::Scheme;
-use std::future::Future;
+use leasehold::{Client, Error};
 use std::time::Duration;
 use tokio::task::LocalSet;
 use tokio::time::timeout;
@@ -30,39 +29,29 @@ pub fn choose_store(options: &StoreOptions) -> Result<Store, Fault> {
 }
 
 /// Connects, sends the request, and disconnects.
-pub fn with_client<T, F>(options: &StoreOptions, ask: impl FnOnce(Client) -> F) -> Result<T, Fault>
-where
-    F: Future<Output = Result<T, leasehold::Error>>,
-{
+pub fn with_client<T>(
+    options: &StoreOptions,
+    ask: impl AsyncFnOnce(&Client) -> Result<T, Error>,
+) -> Result<T, Fault> {
     let store = choose_store(options)?;
-    request(store.connect(None), |client| {
+    request(store.connect(None), async |client| {
         // Only the client that creates an SQL table can warn of its place.
         let is_sql = matches!(store.scheme(), Some(Scheme::MySql | Scheme::Postgres));
         for warning in client.warnings().iter().filter(|_| is_sql && !options.quiet) {
             print_message(format_args!("warning: {}: {warning}", store.title()));
         }
-        ask(client)
+        ask(client).await
     })
 }
 
-/// Does the same with a read-only client.
-pub fn with_reader<T, F>(store: &Store, ask: impl FnOnce(Client) -> F) -> Result<T, Fault>
-where
-    F: Future<Output = Result<T, leasehold::Error>>,
-{
-    request(store.connect_read_only(), ask)
-}
-
-fn request<T, F>(
-    connecting: impl Future<Output = Result<Client, leasehold::Error>>,
-    ask: impl FnOnce(Client) -> F,
-) -> Result<T, Fault>
-where
-    F: Future<Output = Result<T, leasehold::Error>>,
-{
+/// Does the same with the client that `connecting` returns, such as a read-only one.
+pub fn request<T>(
+    connecting: impl Future<Output = Result<Client, Error>>,
+    ask: impl AsyncFnOnce(&Client) -> Result<T, Error>,
+) -> Result<T, Fault> {
     on_runtime(async {
         let client = connecting.await?;
-        let answer = ask(client.clone()).await;
+        let answer = ask(&client).await;
         disconnect(client).await;
         Ok(answer?)
     })

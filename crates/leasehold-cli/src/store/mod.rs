@@ -64,7 +64,7 @@ impl Store {
     pub fn choose_any(options: &StoreOptions) -> Result<Store, Fault> {
         let fallback = match &options.fallback {
             Some(url) => Some(clean_url(url)?),
-            None => variable("LEASEHOLD_FALLBACK")?,
+            None => variable("LEASEHOLD_FALLBACK", "do without")?,
         };
         let fallback = fallback.map(|url| {
             if url.eq_ignore_ascii_case(LOCAL_UNSAFE) { LOCAL_UNSAFE.to_owned() } else { url }
@@ -79,7 +79,7 @@ impl Store {
         let given = match (&options.url, &options.url_file) {
             (Some(url), _) => Some(clean_url(url)?),
             (None, Some(file)) => Some(url_file::first_url(file)?),
-            (None, None) => variable("LEASEHOLD_URL")?,
+            (None, None) => variable("LEASEHOLD_URL", "use the store of this user on this host")?,
         };
         // `sqlite:` without a path means the default file.
         if let Some(url) = given.filter(|url| url != "sqlite:") {
@@ -275,20 +275,14 @@ impl Observer for Unprotected {
 
 /// Reads a URL from the environment. An unusable one is an error: if it were ignored, the lock
 /// would be in another store.
-fn variable(name: &str) -> Result<Option<String>, Fault> {
+fn variable(name: &str, if_unset: &str) -> Result<Option<String>, Fault> {
     let Some(value) = std::env::var_os(name) else { return Ok(None) };
-    let Some(value) = value.to_str() else {
-        return Err(Fault::usage(format!("{name} is not UTF-8")));
-    };
-    let wrong = |why: String| Fault::usage(format!("{name}: {why}"));
-    let url = clean_url(value).map_err(|error| wrong(error.to_string()))?;
-    match (url.is_empty(), name) {
-        (false, _) => Ok(Some(url)),
-        (_, "LEASEHOLD_URL") => Err(Fault::usage(
-            "LEASEHOLD_URL is empty; unset it to use the store of this user on this host",
-        )),
-        _ => Err(Fault::usage(format!("{name} is empty; unset it to do without"))),
+    let value = value.to_str().ok_or_else(|| Fault::usage(format!("{name} is not UTF-8")))?;
+    let url = clean_url(value).map_err(|error| Fault::usage(format!("{name}: {error}")))?;
+    if url.is_empty() {
+        return Err(Fault::usage(format!("{name} is empty; unset it to {if_unset}")));
     }
+    Ok(Some(url))
 }
 
 /// Returns the URL that the user probably meant by hosts and ports: the usual port tells the store.

@@ -50,13 +50,11 @@ pub fn lasting_path(file: &Path) -> Option<PathBuf> {
 /// Returns the URL in the file if only its credentials differ from `first`. Otherwise warns, and
 /// returns the last such URL.
 pub fn current_url(file: &Path, first: &str) -> String {
-    let read =
-        read_url(file).and_then(|url| match Url::parse(&url).credentials_for(&Url::parse(first)) {
-            Some(_) => Ok(url),
-            None => {
-                Err("it now names another store or other options, which need a restart".to_owned())
-            }
-        });
+    let read = read_url(file).map_err(|error| error.to_string()).and_then(|url| {
+        let is_same = Url::parse(&url).credentials_for(&Url::parse(first)).is_some();
+        let why = "it now names another store or other options, which need a restart";
+        if is_same { Ok(url) } else { Err(why.to_owned()) }
+    });
     let mut state = state();
     match read {
         Ok(url) => (state.last_good, state.problem) = (Some(url), None),

@@ -68,11 +68,11 @@ fn quota(directory: &Path) -> Option<f64> {
 }
 
 fn judge(cpus: usize, limit: Option<&CpuLimit>) -> Finding {
-    let id = "host.cpu";
+    let (id, unlimited) = ("host.cpu", "no limit holds this process up");
     let Some(limit) = limit else {
         return Finding::ok(
             id,
-            "no limit holds this process up",
+            unlimited,
             format!("{cpus} processors; no limit of a group is seen"),
         );
     };
@@ -84,7 +84,7 @@ fn judge(cpus: usize, limit: Option<&CpuLimit>) -> Finding {
     );
     let share = if limit.periods < ENOUGH { 0 } else { limit.throttled * 100 / limit.periods };
     let check = match share {
-        0..=4 => return Finding::ok(id, "no limit holds this process up", seen),
+        0..=4 => return Finding::ok(id, unlimited, seen),
         5..=24 => Finding::note(id, "a limit of its group holds this process up at times", seen),
         _ => Finding::warning(id, "a limit of its group holds this process up", seen),
     };

@@ -27,41 +27,25 @@ fn clock() -> Finding {
             .means("deadlines cannot be told in time on this host: two may hold the lock")
             .remedy("uname -r    # Linux 3.15 or newer is needed")
     };
-    let now = |clock| {
-        let time = clock_gettime(clock);
-        Duration::new(
-            u64::try_from(time.tv_sec).unwrap_or(0),
-            u32::try_from(time.tv_nsec).unwrap_or(0),
-        )
-    };
+    let now = |clock| Duration::try_from(clock_gettime(clock)).unwrap_or_default();
     let (boot, before) = (now(ClockId::Boottime), now(ClockId::Monotonic));
     std::thread::sleep(Duration::from_millis(20));
     let (after, later) = (now(ClockId::Monotonic), now(ClockId::Boottime));
+    let (moved, passed) = (later.saturating_sub(boot), after.saturating_sub(before));
     // This clock counts at least the time in between. A suspend meanwhile makes it count more.
-    if later.saturating_sub(boot) + Duration::from_millis(1) < after.saturating_sub(before) {
-        return broken(format!(
-            "CLOCK_BOOTTIME moved by {:?} in {:?}",
-            later.saturating_sub(boot),
-            after.saturating_sub(before)
-        ));
+    if moved + Duration::from_millis(1) < passed {
+        return broken(format!("CLOCK_BOOTTIME moved by {moved:?} in {passed:?}"));
     }
-    match timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC) {
-        Err(error) => broken(format!("no timerfd of CLOCK_BOOTTIME: {error}")),
-        Ok(_) => {
-            let suspended = later.saturating_sub(after).as_secs();
-            Finding::ok(
-                id,
-                "the clock that counts suspend works",
-                format!("CLOCK_BOOTTIME has counted {suspended} s of suspend since the boot"),
-            )
-        }
+    if let Err(error) = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC) {
+        return broken(format!("no timerfd of CLOCK_BOOTTIME: {error}"));
     }
+    let suspended = later.saturating_sub(after).as_secs();
+    let seen = format!("CLOCK_BOOTTIME has counted {suspended} s of suspend since the boot");
+    Finding::ok(id, "the clock that counts suspend works", seen)
 }
 
 fn rate() -> Finding {
-    let id = "host.clock_rate";
-    let Ok(clock_correction) = os::clock_correction() else { return hidden(id) };
-    judge_rate(clock_correction.rate_ppm)
+    os::clock_correction().map_or_else(|_| hidden("host.clock_rate"), |it| judge_rate(it.rate_ppm))
 }
 
 fn judge_rate(ppm: i64) -> Finding {
@@ -81,12 +65,10 @@ fn judge_rate(ppm: i64) -> Finding {
 
 fn sync() -> Finding {
     let id = "host.sync";
-    let Ok(clock_correction) = os::clock_correction() else { return hidden(id) };
-    if !clock_correction.unsynchronised {
-        let seen = format!(
-            "synchronised, at most {:?} off",
-            Duration::from_micros(clock_correction.max_error_us.unsigned_abs())
-        );
+    let Ok(correction) = os::clock_correction() else { return hidden(id) };
+    if !correction.unsynchronised {
+        let error = Duration::from_micros(correction.max_error_us.unsigned_abs());
+        let seen = format!("synchronised, at most {error:?} off");
         return Finding::ok(id, "the time of day is synchronised", seen);
     }
     // Only the lowest token of a lock file depends on this clock. Virtual machines are often

@@ -121,7 +121,7 @@ async fn serve_pipes(server: &Rc<AgentServer>) -> Result<(), Fault> {
     }
     let streams = StandardStreams::new().map_err(no_pipe)?;
     let client = streams.connection().map_err(no_pipe)?;
-    Session::serve(server.context(), (client.input, client.output), client.process).await;
+    Session::serve(server.context(), client).await;
     Ok(())
 }
 

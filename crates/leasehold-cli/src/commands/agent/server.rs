@@ -72,8 +72,7 @@ impl AgentServer {
                 drop(outbox);
                 write.await;
             } else {
-                Session::serve(server.context(), (client.input, client.output), client.process)
-                    .await;
+                Session::serve(server.context(), client).await;
             }
             server.sessions.set(server.sessions.get() - 1);
             server.session_ended.notify_one();

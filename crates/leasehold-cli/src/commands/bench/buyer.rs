@@ -1,20 +1,17 @@
 //! A process of buyers. They acquire, read the stock, wait, sell and release until the sale ends.
 
-use super::messages::{BuyerMessage, BuyerSetup, ShopMessage};
-use super::protocols::{BenchHold, BenchLock, Connection, believed_until};
-use super::shop::Proof;
+use super::measure::all;
+use super::messages::{BuyerHold, BuyerMessage, BuyerSetup, ShopMessage, ShopReply};
+use super::protocols::{BenchHold, BenchLock};
 use crate::os::{self, child_process, json_lines, signals};
 use crate::output::exit;
 use crate::output::fault::{Fault, refused};
 use crate::store::Store;
-use crate::store::client::{disconnect, on_runtime};
-use std::cell::RefCell;
-use std::collections::HashMap;
+use crate::store::client::on_runtime;
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
 use std::os::unix::net::UnixStream as StdStream;
 use std::process::ExitCode;
-use std::rc::Rc;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::UnixStream;
@@ -75,42 +72,25 @@ async fn buy_all(
     lines: &mut MessageLines,
     to_parent: &UnboundedSender<BuyerMessage>,
 ) -> Result<(), Fault> {
-    let connection = Connection::open(&Store::at(&setup.url), setup.protocol).await?;
-    let lock = connection.lock(&setup.name, Duration::from_millis(setup.ttl_ms))?;
-    let counter = ShopClient { to_parent: to_parent.clone(), inboxes: Rc::default() };
+    let (store, ttl) = (Store::at(&setup.url), Duration::from_millis(setup.ttl_ms));
+    let lock = BenchLock::open(&store, setup.protocol, &setup.name, ttl).await?;
     let _ = to_parent.send(BuyerMessage::Up);
-    let answer = match next::<ShopMessage>(lines).await {
-        Some(ShopMessage::Open) => {
-            let mut buyers = JoinSet::new();
-            for buyer in 0..setup.buyers {
-                buyers.spawn_local(buy(lock.clone(), counter.shop(buyer)));
-            }
-            tokio::select! {
-                () = read_replies(lines, &counter) => Ok(()),
-                answer = first_fault(&mut buyers) => Err(answer),
-            }
+    let mut answer = Ok(());
+    if next(lines).await == Some(ShopMessage::Open) {
+        let (mut buyers, mut inboxes) = (JoinSet::new(), Vec::new());
+        for buyer in 0..setup.buyers {
+            let (inbox, replies) = unbounded_channel();
+            inboxes.push(inbox);
+            let shop = ShopConnection { buyer, to_parent: to_parent.clone(), replies };
+            buyers.spawn_local(buy(lock.clone(), shop));
         }
-        _ => Ok(()),
-    };
-    drop(lock);
-    if let Connection::Leasehold(client) = connection {
-        disconnect(client).await;
+        tokio::select! {
+            () = read_replies(lines, &inboxes) => {}
+            Err(fault) = all(buyers) => answer = Err(fault),
+        }
     }
+    lock.close().await;
     answer
-}
-
-/// Waits for a buyer that fails. Never returns if all buyers end normally.
-async fn first_fault(buyers: &mut JoinSet<Result<(), Fault>>) -> Fault {
-    while let Some(ended) = buyers.join_next().await {
-        match ended {
-            Ok(Ok(())) => {}
-            Ok(Err(fault)) => return fault,
-            Err(error) => {
-                return Fault { code: exit::LOST, message: format!("a buyer broke down: {error}") };
-            }
-        }
-    }
-    std::future::pending().await
 }
 
 /// One buyer, until the stock is sold out.
@@ -122,17 +102,15 @@ async fn buy(lock: BenchLock, mut shop: ShopConnection) -> Result<(), Fault> {
         let mut goes_on = true;
         if hold.is_held() {
             let waited_ns = entered_ns.saturating_sub(asked.as_nanos());
-            let entry = Entered {
+            let entry = BuyerHold {
                 waited_ns,
                 entered_ns,
                 deadline_ns: hold.deadline().as_nanos(),
                 proof: hold.proof(),
             };
             goes_on = shop.visit(entry, &hold).await;
-            shop.send(BuyerMessage::Left {
-                buyer: shop.buyer,
-                until_ns: believed_until(&hold).as_nanos(),
-            });
+            let until_ns = os::now().min(hold.deadline()).as_nanos();
+            shop.send(BuyerMessage::Left { buyer: shop.buyer, until_ns });
         }
         hold.release().await?;
         if !goes_on {
@@ -141,34 +119,11 @@ async fn buy(lock: BenchLock, mut shop: ShopConnection) -> Result<(), Fault> {
     }
 }
 
-/// The message of a buyer that enters the shop.
-struct Entered {
-    waited_ns: u64,
-    entered_ns: u64,
-    deadline_ns: u64,
-    proof: Option<Proof>,
-}
-
-/// The connection of this process's buyers to the shop.
-#[derive(Clone)]
-struct ShopClient {
-    to_parent: UnboundedSender<BuyerMessage>,
-    inboxes: Rc<RefCell<HashMap<u32, UnboundedSender<ShopMessage>>>>,
-}
-
-impl ShopClient {
-    fn shop(&self, buyer: u32) -> ShopConnection {
-        let (inbox, replies) = unbounded_channel();
-        self.inboxes.borrow_mut().insert(buyer, inbox);
-        ShopConnection { buyer, to_parent: self.to_parent.clone(), replies }
-    }
-}
-
 /// One buyer's connection to the shop.
 struct ShopConnection {
     buyer: u32,
     to_parent: UnboundedSender<BuyerMessage>,
-    replies: UnboundedReceiver<ShopMessage>,
+    replies: UnboundedReceiver<ShopReply>,
 }
 
 impl ShopConnection {
@@ -178,12 +133,11 @@ impl ShopConnection {
 
     /// Reads the stock, waits, checks the lock for the last time, and sells. Returns false if the
     /// stock is sold out.
-    async fn visit(&mut self, entry: Entered, hold: &BenchHold) -> bool {
+    async fn visit(&mut self, entry: BuyerHold, hold: &BenchHold) -> bool {
         let buyer = self.buyer;
-        let Entered { waited_ns, entered_ns, deadline_ns, proof } = entry;
-        self.send(BuyerMessage::Entered { buyer, waited_ns, entered_ns, deadline_ns, proof });
+        self.send(BuyerMessage::Entered { buyer, hold: entry });
         let left = match self.replies.recv().await {
-            Some(ShopMessage::Stock { left, .. }) => left,
+            Some(ShopReply::Stock(left)) => left,
             Some(_) => return true,
             None => return false,
         };
@@ -197,7 +151,7 @@ impl ShopConnection {
         // Between this check and the sale lies the gap that no lock can close. Here the parent
         // stops and kills processes.
         self.send(BuyerMessage::Ready { buyer });
-        if self.replies.recv().await == Some(ShopMessage::Go { buyer }) {
+        if self.replies.recv().await == Some(ShopReply::Go) {
             self.send(BuyerMessage::Sell { buyer, item: left });
             self.replies.recv().await;
         }
@@ -218,11 +172,10 @@ async fn write_messages(
 }
 
 /// Passes the parent's messages to the buyers, until the parent closes the socket.
-async fn read_replies(lines: &mut MessageLines, counter: &ShopClient) {
-    while let Some(reply) = next::<ShopMessage>(lines).await {
-        let inboxes = counter.inboxes.borrow();
-        if let Some(inbox) = reply.buyer().and_then(|buyer| inboxes.get(&buyer)) {
-            let _ = inbox.send(reply);
+async fn read_replies(lines: &mut MessageLines, inboxes: &[UnboundedSender<ShopReply>]) {
+    while let Some(message) = next(lines).await {
+        if let ShopMessage::To(buyer, reply) = message {
+            let _ = inboxes[buyer as usize].send(reply);
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The processes of buyers, as their parent sees them: starts, messages, kills, stops, and ends.
 
 use super::buyer::HIDDEN;
-use super::messages::{BuyerMessage, BuyerSetup, ShopMessage};
+use super::messages::{BuyerMessage, BuyerSetup, ShopMessage, ShopReply};
+use super::shop::Buyer;
 use crate::os::{self, child_process, json_lines};
 use nix::sys::signal::SigSet;
 use rustix::process::{Pid, Signal, kill_process};
@@ -55,19 +56,14 @@ impl BuyerProcesses {
         self.messages.recv().await.expect("each process's listener says its end last")
     }
 
-    /// Sends a message to a process. If that fails, the process is dead, which the parent finds out
-    /// separately.
-    pub fn send(&self, number: usize, message: &ShopMessage) {
-        if let Some(writer) = &self.members[number].writer {
-            let _ = writer.try_write(&json_lines::line(message));
-        }
+    /// Tells all processes that the shop is open.
+    pub fn open(&self) {
+        self.members.iter().for_each(|member| member.send(ShopMessage::Open));
     }
 
-    /// Sends a message to all processes.
-    pub fn send_all(&self, message: &ShopMessage) {
-        for number in 0..self.members.len() {
-            self.send(number, message);
-        }
+    /// Sends a reply to a buyer.
+    pub fn reply(&self, (process, buyer): Buyer, reply: ShopReply) {
+        self.members[process].send(ShopMessage::To(buyer, reply));
     }
 
     /// Kills a process, and returns when it is dead.
@@ -107,6 +103,13 @@ impl BuyerProcesses {
 }
 
 impl BuyerProcess {
+    /// If this fails, the process is dead, which the parent finds out separately.
+    fn send(&self, message: ShopMessage) {
+        if let Some(writer) = &self.writer {
+            let _ = writer.try_write(&json_lines::line(&message));
+        }
+    }
+
     fn signal(&self, signal: Signal) {
         if !self.ended {
             let _ = kill_process(Pid::from_child(&self.process), signal);

@@ -1,44 +1,38 @@
 //! All tasks share one lock: measures how often it changes hands, the waits, and the fairness.
 
 use super::figures::{Durations, jain, rate};
-use super::fresh_name;
-use super::measure::{MeasureSetup, SharedOverlapCheck, all};
+use super::measure::{FaultCounts, SharedOverlapCheck, all};
 use super::report::Contended;
 use super::workers::{PhaseSignal, Worker, side_by_side};
+use super::{BenchContext, fresh_name};
 use crate::os;
 use crate::output::fault::Fault;
 use leasehold::Mutex;
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 use tokio::task::JoinSet;
 
 /// Runs the measurement.
 ///
 /// # Errors
 /// Errors of the store, or the signal that ended it.
-pub async fn measure(setup: &MeasureSetup<'_>) -> Result<Contended, Fault> {
-    let (tasks, clients, ttl) =
-        (setup.context.args.load.tasks, setup.context.args.load.clients, setup.ttl);
-    let (name, check) = (fresh_name(":one"), SharedOverlapCheck::new(&setup.faults));
-    let gate = check.clone();
-    let work = move |worker: Worker| {
-        let (name, check) = (name.clone(), gate.clone());
-        async move {
-            let waits = Rc::new(RefCell::new(Durations::default()));
-            let mut running = JoinSet::new();
-            for _ in (0..tasks).filter(|task| task % clients == worker.number) {
-                let lock = worker.client.mutex(&name)?.ttl(ttl);
-                let task = ContendedTask {
-                    phase: worker.phase.clone(),
-                    check: check.clone(),
-                    waits: Rc::clone(&waits),
-                };
-                running.spawn_local(task.repeat(lock));
-            }
-            Ok((all(running).await?, waits.take()))
+pub async fn measure(
+    context: BenchContext<'_>,
+    faults: &Arc<FaultCounts>,
+) -> Result<Contended, Fault> {
+    let (tasks, clients, ttl) = (context.args.load.tasks, context.args.load.clients, context.ttl);
+    let (name, check) = (fresh_name(":one"), SharedOverlapCheck::new(faults));
+    let shared = check.clone();
+    let work = async move |worker: Worker| {
+        let task = ContendedTask { phase: worker.phase, check: shared, waits: Rc::default() };
+        let mut running = JoinSet::new();
+        for _ in (0..tasks).filter(|task| task % clients == worker.number) {
+            running.spawn_local(task.clone().repeat(worker.client.mutex(&name)?.ttl(ttl)));
         }
+        Ok((all(running).await?, task.waits.take()))
     };
-    let (found, elapsed) = side_by_side(setup.context, "one lock for all", clients, work).await?;
+    let (found, elapsed) = side_by_side(context, "one lock for all", clients, work).await?;
     check.close();
     let (mut turns, mut waits) = (Vec::new(), Durations::default());
     for (counts, spans) in &found {
@@ -54,6 +48,7 @@ pub async fn measure(setup: &MeasureSetup<'_>) -> Result<Contended, Fault> {
     })
 }
 
+#[derive(Clone)]
 struct ContendedTask {
     phase: PhaseSignal,
     check: SharedOverlapCheck,

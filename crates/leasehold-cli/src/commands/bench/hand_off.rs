@@ -1,10 +1,10 @@
 //! Two clients hand one lock on: measures from the call of the release to the other client's grant.
 
 use super::figures::Durations;
-use super::fresh_name;
-use super::measure::{MeasureSetup, SharedOverlapCheck};
+use super::measure::{FaultCounts, SharedOverlapCheck};
 use super::report::HandOff;
 use super::workers::{PhaseSignal, Worker, side_by_side};
+use super::{BenchContext, fresh_name};
 use crate::os;
 use crate::output::fault::Fault;
 use leasehold::{Client, Instant, Mutex};
@@ -21,38 +21,33 @@ const HOLD: Duration = Duration::from_millis(3);
 ///
 /// # Errors
 /// Errors of the store, or the signal that ended it.
-pub async fn measure(setup: &MeasureSetup<'_>) -> Result<HandOff, Fault> {
+pub async fn measure(
+    context: BenchContext<'_>,
+    faults: &Arc<FaultCounts>,
+) -> Result<HandOff, Fault> {
     let pass = Arc::new(HandOffTest {
-        name: fresh_name(":pass"),
-        ttl: setup.ttl,
-        check: SharedOverlapCheck::new(&setup.faults),
+        check: SharedOverlapCheck::new(faults),
         turn: Semaphore::new(0),
         done: Semaphore::new(0),
         released_ns: AtomicU64::new(0),
         spans: StdMutex::default(),
     });
-    let shared = Arc::clone(&pass);
-    let work = move |worker: Worker| {
-        let pass = Arc::clone(&shared);
-        async move {
-            let Worker { number, client, mut phase } = worker;
-            let until = phase.clone();
-            tokio::select! {
-                answer = pass.give(&client, &until), if number == 0 => answer,
-                answer = pass.take(&client), if number == 1 => answer,
-                () = phase.long_over() => Ok(()),
-            }
+    let (name, ttl, shared) = (fresh_name(":pass"), context.ttl, Arc::clone(&pass));
+    let work = async move |Worker { number, client, mut phase }| {
+        let (lock, until) = (client.mutex(&name)?.ttl(ttl), phase.clone());
+        tokio::select! {
+            answer = shared.give(&client, &lock, &until), if number == 0 => answer,
+            answer = shared.take(&lock), if number == 1 => answer,
+            () = phase.long_over() => Ok(()),
         }
     };
-    side_by_side(setup.context, "two clients that pass one lock on", 2, work).await?;
-    pass.check.clone().close();
+    side_by_side(context, "two clients that pass one lock on", 2, work).await?;
+    pass.check.close();
     let spans = pass.spans.lock().unwrap_or_else(PoisonError::into_inner);
     Ok(HandOff { count: spans.count(), latency_us: spans.spread() })
 }
 
 struct HandOffTest {
-    name: String,
-    ttl: Duration,
     check: SharedOverlapCheck,
     /// A permit for the taker to request the lock.
     turn: Semaphore,
@@ -64,20 +59,15 @@ struct HandOffTest {
 }
 
 impl HandOffTest {
-    fn lock(&self, client: &Client) -> Result<Mutex, Fault> {
-        Ok(client.mutex(&self.name)?.ttl(self.ttl))
-    }
-
     /// Acquires, waits until the other client is in the queue, and releases. Repeats this until the
     /// end.
-    async fn give(&self, client: &Client, until: &PhaseSignal) -> Result<(), Fault> {
-        let lock = self.lock(client)?;
+    async fn give(&self, client: &Client, lock: &Mutex, until: &PhaseSignal) -> Result<(), Fault> {
         while !until.is_over() {
             let guard = lock.acquire().await?;
             let ticket = self.check.enter(&guard);
             self.released_ns.store(0, Ordering::SeqCst);
             self.turn.add_permits(1);
-            while client.inspect(&self.name).await?.waiters.is_empty() {
+            while client.inspect(lock.resource()).await?.waiters.is_empty() {
                 sleep(Duration::from_millis(1)).await;
             }
             sleep(HOLD).await;
@@ -93,8 +83,7 @@ impl HandOffTest {
     }
 
     /// Acquires when it is its turn, records the time, and releases.
-    async fn take(&self, client: &Client) -> Result<(), Fault> {
-        let lock = self.lock(client)?;
+    async fn take(&self, lock: &Mutex) -> Result<(), Fault> {
         while await_one(&self.turn).await {
             let guard = lock.acquire().await?;
             let granted = os::now();

@@ -2,47 +2,35 @@
 
 use super::overlap::OverlapCheck;
 use super::report::MeasureReport;
-use super::workers::BenchContext;
-use super::{contended, fresh_name, hand_off, uncontended};
-use crate::args::Bench;
+use super::{BenchContext, contended, fresh_name, hand_off, uncontended};
 use crate::os;
-use crate::os::signals::Signals;
 use crate::output::exit;
 use crate::output::fault::Fault;
 use crate::output::view::millis;
 use crate::store::Store;
-use leasehold::{Guard, HoldPolicy};
+use leasehold::Guard;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
 /// The default TTL.
-const TTL: Duration = Duration::from_secs(10);
+pub const TTL: Duration = Duration::from_secs(10);
 
 /// Runs the three measurements one after the other: a lock for each task; one lock for all tasks;
 /// two clients that hand one lock on.
-pub async fn measure(
-    args: &Bench,
-    store: &Store,
-    signals: &Signals,
-) -> Result<MeasureReport, Fault> {
-    let ttl = args.ttl.unwrap_or(TTL);
-    HoldPolicy::with_ttl(ttl).check().map_err(|error| Fault::usage(format!("--ttl: {error}")))?;
+pub async fn measure(context: BenchContext<'_>) -> Result<MeasureReport, Fault> {
+    let BenchContext { args, store, ttl, .. } = context;
     // Without a name, every client would have a store of its own in memory.
     let shared = if store.url() == "memory:" {
         Store::at(format!("memory:{}", fresh_name("")))
     } else {
         store.clone()
     };
-    let setup = MeasureSetup {
-        context: BenchContext { args, store: &shared, signals },
-        ttl,
-        faults: Arc::default(),
-    };
-    let uncontended = uncontended::measure(&setup).await?;
-    let contended = contended::measure(&setup).await?;
-    let hand_off = hand_off::measure(&setup).await?;
+    let (context, faults) = (BenchContext { store: &shared, ..context }, Arc::default());
+    let uncontended = uncontended::measure(context, &faults).await?;
+    let contended = contended::measure(context, &faults).await?;
+    let hand_off = hand_off::measure(context, &faults).await?;
     Ok(MeasureReport {
         store: format!("{store:?}"),
         tasks: args.load.tasks,
@@ -51,21 +39,10 @@ pub async fn measure(
         uncontended,
         contended,
         hand_off,
-        overlaps: setup.faults.overlaps.load(Ordering::Relaxed),
-        tokens_out_of_order: setup.faults.disorder.load(Ordering::Relaxed),
-        lost: setup.faults.lost.load(Ordering::Relaxed),
+        overlaps: faults.overlaps.load(Ordering::Relaxed),
+        tokens_out_of_order: faults.disorder.load(Ordering::Relaxed),
+        lost: faults.lost.load(Ordering::Relaxed),
     })
-}
-
-/// The terms that all three measurements share.
-#[derive(Debug)]
-pub struct MeasureSetup<'a> {
-    /// The options, the store and the signals.
-    pub context: BenchContext<'a>,
-    /// The locks' TTL.
-    pub ttl: Duration,
-    /// The violations and the lost leases.
-    pub faults: Arc<FaultCounts>,
 }
 
 /// Counts broken promises of the lock, and lost leases.
@@ -120,7 +97,7 @@ impl SharedOverlapCheck {
     }
 
     /// Adds the violations of this lock to the total.
-    pub fn close(self) {
+    pub fn close(&self) {
         let door = self.door();
         self.faults.overlaps.fetch_add(door.overlaps, Ordering::Relaxed);
         self.faults.disorder.fetch_add(door.disorder, Ordering::Relaxed);
@@ -138,8 +115,7 @@ impl SharedOverlapCheck {
 pub async fn all<T: 'static>(mut tasks: JoinSet<Result<T, Fault>>) -> Result<Vec<T>, Fault> {
     let mut results = Vec::with_capacity(tasks.len());
     while let Some(ended) = tasks.join_next().await {
-        let broke_down =
-            |error| Fault { code: exit::LOST, message: format!("a task broke down: {error}") };
+        let broke_down = |error| Fault::new(exit::LOST, format!("a task broke down: {error}"));
         results.push(ended.map_err(broke_down)??);
     }
     Ok(results)

@@ -30,7 +30,7 @@ pub enum BuyerMessage {
     /// The process cannot go on.
     Failed { code: Code, message: String },
     /// A buyer holds the lock and reads the stock.
-    Entered { buyer: u32, waited_ns: u64, entered_ns: u64, deadline_ns: u64, proof: Option<Proof> },
+    Entered { buyer: u32, hold: BuyerHold },
     /// The buyer has waited, has checked its lock for the last time, and is about to sell.
     Ready { buyer: u32 },
     /// The buyer sells the last item of the stock that it read.
@@ -39,31 +39,35 @@ pub enum BuyerMessage {
     Left { buyer: u32, until_ns: u64 },
 }
 
-/// A message to a process.
+/// The hold of a buyer that enters the shop.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BuyerHold {
+    pub waited_ns: u64,
+    pub entered_ns: u64,
+    pub deadline_ns: u64,
+    pub proof: Option<Proof>,
+}
+
+/// A message to a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ShopMessage {
     /// The shop is open: all processes are up.
     Open,
-    /// The number of items in stock.
-    Stock { buyer: u32, left: u64 },
-    /// The buyer may sell.
-    Go { buyer: u32 },
-    /// The sale is done.
-    Sold { buyer: u32 },
-    /// The token is older than one that was seen.
-    TokenRefused { buyer: u32 },
+    /// A reply to the buyer with this number.
+    To(u32, ShopReply),
 }
 
-impl ShopMessage {
-    /// Returns the buyer that the message is for; `None` if it is for all.
-    pub fn buyer(&self) -> Option<u32> {
-        match *self {
-            ShopMessage::Open => None,
-            ShopMessage::Stock { buyer, .. }
-            | ShopMessage::Go { buyer }
-            | ShopMessage::Sold { buyer }
-            | ShopMessage::TokenRefused { buyer } => Some(buyer),
-        }
-    }
+/// The shop's reply to a buyer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ShopReply {
+    /// The number of items in stock.
+    Stock(u64),
+    /// The buyer may sell.
+    Go,
+    /// The sale is done.
+    Sold,
+    /// The token is older than one that was seen.
+    TokenRefused,
 }

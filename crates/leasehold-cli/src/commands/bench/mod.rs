@@ -22,10 +22,12 @@ use crate::args::Bench;
 use crate::os::signals::{self, ReceivedSignal, Signals};
 use crate::output::exit::{self, Code};
 use crate::output::fault::{Fault, refused};
-use crate::output::stdout::{print, print_json};
+use crate::output::stdout::print_as;
 use crate::store::Store;
 use crate::store::client::on_runtime;
+use leasehold::HoldPolicy;
 use std::hash::{BuildHasher, Hasher, RandomState};
+use std::time::Duration;
 
 /// Measures or verifies, and prints the results.
 pub fn bench(args: Bench) -> Result<Code, Fault> {
@@ -34,29 +36,38 @@ pub fn bench(args: Bench) -> Result<Code, Fault> {
     if store.fallback().is_some() {
         return Err(Fault::usage("bench measures one store: leave the fallback out"));
     }
-    let is_ok = if args.verify {
-        let found = on_runtime(async { verify::verify(&args, &store, &signals()?).await })?;
-        print_result(&args, &found, found.text())?;
-        found.ok
-    } else {
-        let found = on_runtime(async { measure::measure(&args, &store, &signals()?).await })?;
-        print_result(&args, &found, found.text())?;
-        found.is_ok()
-    };
-    Ok(if is_ok { exit::OK } else { exit::VIOLATED })
+    let ttl = args.ttl.unwrap_or(if args.verify { verify::TTL } else { measure::TTL });
+    HoldPolicy::with_ttl(ttl).check().map_err(|error| Fault::usage(format!("--ttl: {error}")))?;
+    on_runtime(async {
+        let signals = Signals::open().map_err(refused)?;
+        let context = BenchContext { args: &args, store: &store, signals: &signals, ttl };
+        let is_ok = if args.verify {
+            let found = verify::verify(context).await?;
+            print_as(args.json, &found, &found.text())?;
+            found.ok
+        } else {
+            let found = measure::measure(context).await?;
+            print_as(args.json, &found, &found.text())?;
+            found.is_ok()
+        };
+        Ok(if is_ok { exit::OK } else { exit::VIOLATED })
+    })
+}
+
+/// The terms of a measurement or a sale.
+#[derive(Clone, Copy, Debug)]
+struct BenchContext<'a> {
+    args: &'a Bench,
+    store: &'a Store,
+    /// The signals that end it early.
+    signals: &'a Signals,
+    /// The locks' TTL.
+    ttl: Duration,
 }
 
 /// Runs the hidden command of `bench`, if the words name it.
 pub fn hidden(words: &[std::ffi::OsString]) -> Option<std::process::ExitCode> {
     (words.get(1)? == buyer::HIDDEN).then(|| buyer::main(&words[2..]))
-}
-
-fn signals() -> Result<Signals, Fault> {
-    Signals::open().map_err(refused)
-}
-
-fn print_result(args: &Bench, found: &impl serde::Serialize, text: String) -> Result<(), Fault> {
-    if args.json { print_json(found) } else { print(&text) }
 }
 
 /// A name that no other run uses.

@@ -3,13 +3,15 @@
 use super::shop::Proof;
 use crate::args::Protocol;
 use crate::os;
-use crate::output::exit::{self, Code};
+use crate::output::exit;
 use crate::output::fault::Fault;
+use crate::output::view::millis;
 use crate::store::Store;
+use crate::store::client::disconnect;
 use leasehold::engines::redis::quorum::servers as servers_of;
 use leasehold::{Client, Guard, Instant, Mutex};
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, ErrorKind, RedisError, ServerErrorKind, cmd};
+use redis::{AsyncConnectionConfig, Cmd, ErrorKind, RedisError, ServerErrorKind, cmd};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -19,23 +21,65 @@ const RETRY: Duration = Duration::from_millis(5);
 /// How long a textbook protocol waits for an answer.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A handle to one lock.
+/// One lock, with its connection to the store.
 #[derive(Clone, Debug)]
 pub enum BenchLock {
     /// This library's.
-    Leasehold(Mutex),
+    Leasehold(Client, Mutex),
     /// A textbook's.
     Textbook(Textbook),
 }
 
 impl BenchLock {
+    /// Connects, and returns the lock `name`.
+    ///
+    /// # Errors
+    /// Errors of the store; bad usage for a textbook protocol on anything but a `redis://` URL.
+    pub async fn open(
+        store: &Store,
+        protocol: Protocol,
+        name: &str,
+        ttl: Duration,
+    ) -> Result<BenchLock, Fault> {
+        if protocol == Protocol::Leasehold {
+            let client = store.connect(Some("leasehold bench")).await?;
+            let lock = client.mutex(name)?.ttl(ttl);
+            return Ok(BenchLock::Leasehold(client, lock));
+        }
+        let (scheme, servers) = match protocol {
+            Protocol::Redlock => ("redlock://", "three or more Redis servers"),
+            _ => ("redis://", "a Redis server"),
+        };
+        if !store.url().starts_with(scheme) {
+            let needs = format!("{servers}: a URL that begins with {scheme}");
+            return Err(Fault::usage(format!("--protocol {} needs {needs}", protocol.name())));
+        }
+        let urls = match protocol {
+            Protocol::Redlock => servers_of(store.url())?,
+            _ => vec![store.url().to_owned()],
+        };
+        let mut connections = Vec::new();
+        for url in urls {
+            connections.push(connect(&url).await.map_err(fault)?);
+        }
+        let key = format!("leasehold:{name}");
+        Ok(BenchLock::Textbook(Textbook { connections, protocol, key, ttl }))
+    }
+
+    /// Disconnects from the store.
+    pub async fn close(self) {
+        if let BenchLock::Leasehold(client, _) = self {
+            disconnect(client).await;
+        }
+    }
+
     /// Acquires the lock, without a limit on the wait.
     ///
     /// # Errors
     /// Errors of the store that waiting cannot resolve.
     pub async fn acquire(&self) -> Result<BenchHold, Fault> {
         match self {
-            BenchLock::Leasehold(lock) => Ok(BenchHold::Leasehold(lock.acquire().await?)),
+            BenchLock::Leasehold(_, lock) => Ok(BenchHold::Leasehold(lock.acquire().await?)),
             BenchLock::Textbook(lock) => {
                 Ok(BenchHold::Textbook(lock.clone(), lock.acquire().await?))
             }
@@ -96,67 +140,6 @@ impl BenchHold {
     }
 }
 
-/// A client of a store, for any protocol.
-#[derive(Debug)]
-pub enum Connection {
-    /// This library's.
-    Leasehold(Client),
-    /// A bare connection to each server, and the protocol.
-    Textbook(Vec<MultiplexedConnection>, Protocol),
-}
-
-impl Connection {
-    /// Connects.
-    ///
-    /// # Errors
-    /// Errors of the store; bad usage for a textbook protocol on anything but a `redis://` URL.
-    pub async fn open(store: &Store, protocol: Protocol) -> Result<Connection, Fault> {
-        if protocol == Protocol::Leasehold {
-            return Ok(Connection::Leasehold(store.connect(Some("leasehold bench")).await?));
-        }
-        let (scheme, servers) = match protocol {
-            Protocol::Redlock => ("redlock://", "three or more Redis servers"),
-            _ => ("redis://", "a Redis server"),
-        };
-        if !store.url().starts_with(scheme) {
-            let message = format!(
-                "--protocol {} needs {servers}: a URL that begins with {scheme}",
-                protocol.name()
-            );
-            return Err(Fault::usage(message));
-        }
-        let urls = if protocol == Protocol::Redlock {
-            servers_of(store.url())?
-        } else {
-            vec![store.url().to_owned()]
-        };
-        let mut connections = Vec::new();
-        for url in urls {
-            connections.push(connect(&url).await.map_err(fault)?);
-        }
-        Ok(Connection::Textbook(connections, protocol))
-    }
-
-    /// The lock `name`.
-    ///
-    /// # Errors
-    /// Bad usage, if it is not a legal name.
-    pub fn lock(&self, name: &str, ttl: Duration) -> Result<BenchLock, Fault> {
-        Ok(match self {
-            Connection::Leasehold(client) => BenchLock::Leasehold(client.mutex(name)?.ttl(ttl)),
-            Connection::Textbook(connections, protocol) => {
-                let connections = connections.clone();
-                BenchLock::Textbook(Textbook {
-                    connections,
-                    protocol: *protocol,
-                    key: format!("leasehold:{name}"),
-                    ttl,
-                })
-            }
-        })
-    }
-}
-
 async fn connect(url: &str) -> Result<MultiplexedConnection, RedisError> {
     // The Redis driver does not know our own options, such as the prefix.
     let bare = url.split(['?', '#']).next().unwrap_or_default();
@@ -203,14 +186,12 @@ impl Textbook {
         value: &str,
     ) -> Result<bool, RedisError> {
         let mut connection = connection.clone();
-        let ttl_ms = u64::try_from(self.ttl.as_millis()).unwrap_or(u64::MAX);
+        let ttl_ms = millis(self.ttl);
         if matches!(self.protocol, Protocol::SetNxEx | Protocol::Redlock) {
             let mut set = cmd("SET");
             set.arg(&self.key).arg(value).arg("NX").arg("PX").arg(ttl_ms);
-            return set
-                .query_async(&mut connection)
-                .await
-                .map(|answer: Option<String>| answer.is_some());
+            let answer: Option<String> = set.query_async(&mut connection).await?;
+            return Ok(answer.is_some());
         }
         let is_ours: bool =
             cmd("SETNX").arg(&self.key).arg(value).query_async(&mut connection).await?;
@@ -224,12 +205,8 @@ impl Textbook {
         if !matches!(self.protocol, Protocol::SetNxEx | Protocol::Redlock) {
             return self.delete().await;
         }
-        for connection in &self.connections {
-            let mut script = cmd("EVAL");
-            script.arg(include_str!("lua/delete_own.lua")).arg(1).arg(&self.key).arg(value);
-            let () = script.query_async(&mut connection.clone()).await.map_err(fault)?;
-        }
-        Ok(())
+        let script = include_str!("lua/delete_own.lua");
+        self.on_each_server(cmd("EVAL").arg(script).arg(1).arg(&self.key).arg(value)).await
     }
 
     /// Deletes the lock, even if another client holds it.
@@ -237,12 +214,12 @@ impl Textbook {
     /// # Errors
     /// Errors of the store.
     pub async fn delete(&self) -> Result<(), Fault> {
+        self.on_each_server(cmd("DEL").arg(&self.key)).await
+    }
+
+    async fn on_each_server(&self, command: &Cmd) -> Result<(), Fault> {
         for connection in &self.connections {
-            let () = cmd("DEL")
-                .arg(&self.key)
-                .query_async(&mut connection.clone())
-                .await
-                .map_err(fault)?;
+            command.exec_async(&mut connection.clone()).await.map_err(fault)?;
         }
         Ok(())
     }
@@ -251,27 +228,16 @@ impl Textbook {
 /// Translates an error of a bare connection for the user. Leaves out its text where that may
 /// contain a secret.
 fn fault(error: RedisError) -> Fault {
-    let with = |code: Code, message: String| Fault { code, message };
-    match error.kind() {
-        ErrorKind::InvalidClientConfig => Fault::usage("the URL cannot be read"),
-        ErrorKind::AuthenticationFailed => {
-            with(exit::PERMISSION, "the server refuses this user or password".into())
+    let refuses = |what| Fault::new(exit::PERMISSION, format!("the server refuses {what}"));
+    let unavailable = |why| Fault::new(exit::UNAVAILABLE, why);
+    match (error.kind(), error.code()) {
+        (ErrorKind::InvalidClientConfig, _) => Fault::usage("the URL cannot be read"),
+        (ErrorKind::Server(ServerErrorKind::NoPerm), _) => refuses("this user a command"),
+        (ErrorKind::Io, _) => unavailable(format!("the server cannot be reached: {error}")),
+        (ErrorKind::AuthenticationFailed, _) | (_, Some("NOAUTH" | "WRONGPASS")) => {
+            refuses("this user or password")
         }
-        ErrorKind::Server(ServerErrorKind::NoPerm) => {
-            with(exit::PERMISSION, "the server refuses this user a command".into())
-        }
-        ErrorKind::Io => with(exit::UNAVAILABLE, format!("the server cannot be reached: {error}")),
-        _ => match error.code() {
-            Some("NOAUTH" | "WRONGPASS") => {
-                with(exit::PERMISSION, "the server refuses this user or password".into())
-            }
-            Some(code) => with(exit::UNAVAILABLE, format!("the server answers {code}")),
-            None => with(exit::UNAVAILABLE, "the server's answer makes no sense".into()),
-        },
+        (_, Some(code)) => unavailable(format!("the server answers {code}")),
+        (_, None) => unavailable("the server's answer makes no sense".into()),
     }
-}
-
-/// Returns until when the holder believes to hold, as of now.
-pub fn believed_until(hold: &BenchHold) -> Instant {
-    os::now().min(hold.deadline())
 }

@@ -36,7 +36,6 @@ pub struct MeasureReport {
 
 /// The results with a lock for each task.
 #[derive(Clone, Debug, Serialize)]
-#[allow(missing_docs)]
 pub struct Uncontended {
     pub cycles: u64,
     pub cycles_per_s: f64,
@@ -46,7 +45,6 @@ pub struct Uncontended {
 
 /// The results with one lock for all tasks.
 #[derive(Clone, Debug, Serialize)]
-#[allow(missing_docs)]
 pub struct Contended {
     pub hand_offs: u64,
     pub hand_offs_per_s: f64,
@@ -56,7 +54,6 @@ pub struct Contended {
 
 /// The results of two clients that hand one lock on.
 #[derive(Clone, Debug, Serialize)]
-#[allow(missing_docs)]
 pub struct HandOff {
     pub count: u64,
     pub latency_us: Percentiles,
@@ -133,7 +130,6 @@ impl fmt::Display for SaleMode {
 
 /// The results of a verification, in the stable format of `--json`.
 #[derive(Clone, Debug, Serialize)]
-#[allow(missing_docs)]
 pub struct VerifyReport {
     pub store: String,
     pub processes: u32,
@@ -214,15 +210,11 @@ impl VerifyReport {
     /// Formats the results for people.
     pub fn text(&self) -> String {
         let ttl = text::humane(Duration::from_millis(self.ttl_ms));
-        let columns: Vec<_> = self.runs.iter().map(|run| run.figures(self.stock)).collect();
-        let rows: Vec<[String; 3]> = (0..columns[0].len())
-            .map(|row| {
-                let cell = |run: usize| {
-                    columns.get(run).map_or(String::new(), |column| column[row].1.clone())
-                };
-                [columns[0][row].0.into(), cell(0), cell(1)]
-            })
-            .collect();
+        let mut others = self.runs.get(1).into_iter().flat_map(|run| run.figures(self.stock));
+        let row = |(what, first): (&str, String)| {
+            [what.into(), first, others.next().map(|(_, second)| second).unwrap_or_default()]
+        };
+        let rows: Vec<_> = self.runs[0].figures(self.stock).into_iter().map(row).collect();
         let more = match self.runs.get(1) {
             Some(run) if run.oversold > 0 => {
                 "\nWithout the check, the holder that was paused between its last look at the lock and its sale\n\

@@ -3,10 +3,10 @@
 use super::children::BuyerProcesses;
 use super::faults::{FaultPlan, InjectedFault, PausedProcess};
 use super::figures::{Durations, rate};
-use super::messages::{BuyerMessage, ShopMessage};
+use super::messages::{BuyerHold, BuyerMessage, ShopReply};
 use super::overlap::{BelievedHold, audit};
 use super::report::{SaleMode, SaleReport};
-use super::shop::{Buyer, Proof, Shop};
+use super::shop::{Buyer, Shop};
 use crate::args::{Protocol, SaleArgs};
 use crate::os;
 use crate::output::exit;
@@ -45,14 +45,6 @@ pub struct Sale {
     /// How long no item has been sold, and when that was checked.
     idle: Duration,
     checked_at: Instant,
-}
-
-/// A buyer that holds the lock.
-#[derive(Clone, Debug)]
-struct BuyerHold {
-    entered: Instant,
-    deadline: Instant,
-    proof: Option<Proof>,
 }
 
 /// How a sale ended.
@@ -122,19 +114,12 @@ impl Sale {
             // A message that a process sent before it was killed comes too late.
             _ if self.children.is_gone(process) => {}
             None => {
-                return Err(Fault {
-                    code: exit::LOST,
-                    message: format!("process {} of the buyers ended by itself", process + 1),
-                });
+                let message = format!("process {} of the buyers ended by itself", process + 1);
+                return Err(Fault::new(exit::LOST, message));
             }
             Some(BuyerMessage::Failed { code, message }) => return Err(Fault { code, message }),
             Some(BuyerMessage::Up) => self.is_up(),
-            Some(BuyerMessage::Entered { buyer, waited_ns, entered_ns, deadline_ns, proof }) => {
-                let (entered, deadline) =
-                    (Instant::from_nanos(entered_ns), Instant::from_nanos(deadline_ns));
-                self.waits.record(Duration::from_nanos(waited_ns));
-                self.entered((process, buyer), BuyerHold { entered, deadline, proof });
-            }
+            Some(BuyerMessage::Entered { buyer, hold }) => self.entered((process, buyer), hold),
             Some(BuyerMessage::Ready { buyer }) => self.ready((process, buyer)),
             Some(BuyerMessage::Sell { buyer, item }) => self.sell((process, buyer), item),
             Some(BuyerMessage::Left { buyer, until_ns }) => {
@@ -149,17 +134,15 @@ impl Sale {
         if self.up == self.processes {
             self.opened = Some(os::now());
             self.idle = Duration::ZERO;
-            self.children.send_all(&ShopMessage::Open);
+            self.children.open();
         }
     }
 
     fn entered(&mut self, buyer: Buyer, visit: BuyerHold) {
-        let answer = match self.shop.read(visit.proof.as_ref()) {
-            Ok(left) => ShopMessage::Stock { buyer: buyer.1, left },
-            Err(_) => ShopMessage::TokenRefused { buyer: buyer.1 },
-        };
+        self.waits.record(Duration::from_nanos(visit.waited_ns));
+        let stock = self.shop.read(visit.proof.as_ref());
         self.inside.insert(buyer, visit);
-        self.children.send(buyer.0, &answer);
+        self.children.reply(buyer, stock.map_or(ShopReply::TokenRefused, ShopReply::Stock));
     }
 
     /// Faults happen at this moment: the buyer has checked its lock for the last time, and has not
@@ -172,7 +155,7 @@ impl Sale {
                 self.paused += 1;
                 self.plan.pause(PausedProcess { buyer, since: os::now(), sold: self.shop.sold });
             }
-            None => self.children.send(buyer.0, &ShopMessage::Go { buyer: buyer.1 }),
+            None => self.children.reply(buyer, ShopReply::Go),
         }
     }
 
@@ -181,12 +164,16 @@ impl Sale {
         self.killed += 1;
         let now = os::now();
         self.last_death = Some(now);
-        let dead: Vec<Buyer> =
-            self.inside.keys().copied().filter(|buyer| buyer.0 == process).collect();
-        for buyer in dead {
-            // The holder may have renewed since then, but it did not report the new deadline.
-            let until = self.inside.get(&buyer).map_or(now, |visit| visit.deadline.min(now));
-            self.left(buyer, until);
+        self.end_holds(now, |buyer| buyer.0 == process);
+    }
+
+    /// Ends the holds of buyers that report no more.
+    fn end_holds(&mut self, now: Instant, is_over: impl Fn(&Buyer) -> bool) {
+        // A holder may have renewed since it entered, but it did not report the new deadline.
+        let over = self.inside.iter().filter(|(buyer, _)| is_over(buyer));
+        let deadlines: Vec<_> = over.map(|(buyer, visit)| (*buyer, visit.deadline_ns)).collect();
+        for (buyer, deadline_ns) in deadlines {
+            self.left(buyer, Instant::from_nanos(deadline_ns).min(now));
         }
     }
 
@@ -195,17 +182,18 @@ impl Sale {
         let answer = match self.shop.sell(buyer, item, proof.as_ref()) {
             Ok(()) => {
                 self.idle = Duration::ZERO;
-                ShopMessage::Sold { buyer: buyer.1 }
+                ShopReply::Sold
             }
-            Err(_) => ShopMessage::TokenRefused { buyer: buyer.1 },
+            Err(_) => ShopReply::TokenRefused,
         };
-        self.children.send(buyer.0, &answer);
+        self.children.reply(buyer, answer);
     }
 
     fn left(&mut self, buyer: Buyer, until: Instant) {
         if let Some(visit) = self.inside.remove(&buyer) {
-            let token = visit.proof.map(|proof| proof.token);
-            self.beliefs.push(BelievedHold { from: visit.entered, until, token });
+            let (from, token) =
+                (Instant::from_nanos(visit.entered_ns), visit.proof.map(|it| it.token));
+            self.beliefs.push(BelievedHold { from, until, token });
         }
     }
 
@@ -213,7 +201,7 @@ impl Sale {
         let at_most = self.standstill() / 2;
         while let Some(buyer) = self.plan.next_to_go_on(now, self.shop.sold, at_most) {
             self.children.go_on(buyer.0);
-            self.children.send(buyer.0, &ShopMessage::Go { buyer: buyer.1 });
+            self.children.reply(buyer, ShopReply::Go);
         }
     }
 
@@ -238,11 +226,7 @@ impl Sale {
     pub async fn close(mut self, end: SaleEnd) -> SaleReport {
         let now = os::now();
         let elapsed = now.since(self.opened.unwrap_or(now));
-        let inside: Vec<(Buyer, Instant)> =
-            self.inside.iter().map(|(buyer, visit)| (*buyer, visit.deadline.min(now))).collect();
-        for (buyer, until) in inside {
-            self.left(buyer, until);
-        }
+        self.end_holds(now, |_| true);
         self.children.see_out().await;
         let door = audit(self.beliefs);
         let shop = self.shop;

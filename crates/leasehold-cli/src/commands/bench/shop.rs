@@ -15,7 +15,7 @@ pub struct Proof {
 pub type Buyer = (usize, u32);
 
 /// The stock and its ledger.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Shop {
     stock: u64,
     /// True if the shop compares tokens.
@@ -50,16 +50,7 @@ impl Shop {
     /// A shop with this stock.
     pub fn new(stock: u64, checks: bool) -> Shop {
         let items = usize::try_from(stock).unwrap_or(0);
-        Shop {
-            stock,
-            checks,
-            greatest: None,
-            ledger: vec![None; items],
-            sold: 0,
-            oversold: 0,
-            fenced: 0,
-            first_oversold: None,
-        }
+        Shop { stock, checks, ledger: vec![None; items], ..Shop::default() }
     }
 
     /// The number of items left, according to the shelf.

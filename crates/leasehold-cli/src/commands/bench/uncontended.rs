@@ -1,10 +1,10 @@
 //! Measures a cycle without contention: every task has a lock of its own.
 
 use super::figures::{Durations, rate};
-use super::fresh_name;
-use super::measure::{FaultCounts, MeasureSetup, all};
+use super::measure::{FaultCounts, all};
 use super::report::Uncontended;
 use super::workers::{PhaseSignal, Worker, side_by_side};
+use super::{BenchContext, fresh_name};
 use crate::os;
 use crate::output::fault::Fault;
 use leasehold::{Mutex, Released};
@@ -17,27 +17,23 @@ use tokio::task::JoinSet;
 ///
 /// # Errors
 /// Errors of the store, or the signal that ended it.
-pub async fn measure(setup: &MeasureSetup<'_>) -> Result<Uncontended, Fault> {
-    let (tasks, clients, ttl) =
-        (setup.context.args.load.tasks, setup.context.args.load.clients, setup.ttl);
-    let (prefix, faults) = (fresh_name(":own:"), Arc::clone(&setup.faults));
-    let work = move |worker: Worker| {
-        let (prefix, faults) = (prefix.clone(), Arc::clone(&faults));
-        async move {
-            let tally = Rc::new(RefCell::new(CycleTimes::default()));
-            let cycle =
-                CycleTask { phase: worker.phase, greatest: 0, faults, tally: Rc::clone(&tally) };
-            let mut running = JoinSet::new();
-            for task in (0..tasks).filter(|task| task % clients == worker.number) {
-                let lock = worker.client.mutex(format!("{prefix}{task}"))?.ttl(ttl);
-                running.spawn_local(cycle.clone().repeat(lock));
-            }
-            all(running).await?;
-            Ok(tally.take())
+pub async fn measure(
+    context: BenchContext<'_>,
+    faults: &Arc<FaultCounts>,
+) -> Result<Uncontended, Fault> {
+    let (tasks, clients, ttl) = (context.args.load.tasks, context.args.load.clients, context.ttl);
+    let (prefix, faults) = (fresh_name(":own:"), Arc::clone(faults));
+    let work = async move |worker: Worker| {
+        let cycle = CycleTask { phase: worker.phase, greatest: 0, faults, tally: Rc::default() };
+        let mut running = JoinSet::new();
+        for task in (0..tasks).filter(|task| task % clients == worker.number) {
+            let lock = worker.client.mutex(format!("{prefix}{task}"))?.ttl(ttl);
+            running.spawn_local(cycle.clone().repeat(lock));
         }
+        all(running).await?;
+        Ok(cycle.tally.take())
     };
-    let (tallies, elapsed) =
-        side_by_side(setup.context, "a lock for each task", clients, work).await?;
+    let (tallies, elapsed) = side_by_side(context, "a lock for each task", clients, work).await?;
     let mut total = CycleTimes::default();
     for tally in &tallies {
         total.acquire.add(&tally.acquire);

@@ -1,17 +1,13 @@
 //! Several clients side by side, each with its own thread and runtime. They begin and end together.
 
-use super::interrupted;
 use super::measure::all;
 use super::progress::bar;
-use crate::args::Bench;
+use super::{BenchContext, interrupted};
 use crate::os;
-use crate::os::signals::Signals;
 use crate::output::fault::Fault;
 use crate::output::{exit, view};
-use crate::store::Store;
 use crate::store::client::{disconnect, on_runtime};
 use leasehold::Client;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
@@ -24,17 +20,6 @@ const STEP: Duration = Duration::from_millis(100);
 /// How long requests in progress may take at the end. A dropped request is withdrawn in the
 /// background, which is slower.
 const GRACE: Duration = Duration::from_secs(2);
-
-/// The options, the store and the signals of a measurement.
-#[derive(Clone, Copy, Debug)]
-pub struct BenchContext<'a> {
-    /// The options.
-    pub args: &'a Bench,
-    /// The store.
-    pub store: &'a Store,
-    /// The signals that end the measurement early.
-    pub signals: &'a Signals,
-}
 
 /// Signals the begin and the end to a client.
 #[derive(Clone, Debug)]
@@ -82,23 +67,18 @@ pub struct Worker {
 ///
 /// # Errors
 /// The first error of any client, or the signal that ended the measurement.
-pub async fn side_by_side<T, W, F>(
+pub async fn side_by_side<T: Send + 'static>(
     context: BenchContext<'_>,
     what: &str,
     count: u32,
-    work: W,
-) -> Result<(Vec<T>, Duration), Fault>
-where
-    T: Send + 'static,
-    W: Fn(Worker) -> F + Send + Sync + 'static,
-    F: Future<Output = Result<T, Fault>>,
-{
+    work: impl AsyncFnOnce(Worker) -> Result<T, Fault> + Clone + Send + 'static,
+) -> Result<(Vec<T>, Duration), Fault> {
     let (phase, phases) = watch::channel(Phase::Before);
-    let (ready, work) = (Arc::new(Semaphore::new(0)), Arc::new(work));
+    let ready = Arc::new(Semaphore::new(0));
     let mut workers = JoinSet::new();
     for number in 0..count {
         let (store, mut phase) = (context.store.clone(), PhaseSignal(phases.clone()));
-        let (ready, work) = (Arc::clone(&ready), Arc::clone(&work));
+        let (ready, work) = (Arc::clone(&ready), work.clone());
         let run = async move || {
             // The connection for claims belongs to the runtime that opens it.
             let client = store.connect(Some("leasehold bench")).await?;
@@ -114,14 +94,16 @@ where
         };
         workers.spawn_blocking(move || on_runtime(run()));
     }
+    let measuring = async {
+        let _ = ready.acquire_many(count).await;
+        phase.send_replace(Phase::Now);
+        measure(context, what).await
+    };
     let measured = tokio::select! {
-        lasted = measure(context, what, async {
-            let _ = ready.acquire_many(count).await;
-            phase.send_replace(Phase::Now);
-        }) => Ok(lasted),
+        lasted = measuring => Ok(lasted),
         Some(ended) = workers.join_next() => Err(match ended {
             Ok(Err(fault)) => fault,
-            _ => Fault { code: exit::LOST, message: "a client broke down".into() },
+            _ => Fault::new(exit::LOST, "a client broke down"),
         }),
         signal = context.signals.end() => Err(interrupted(signal)),
     };
@@ -130,14 +112,8 @@ where
     Ok((all(workers).await?, elapsed))
 }
 
-/// Waits for the time that the options give, once the measurement has `begun`. Returns how long it
-/// took.
-async fn measure(
-    context: BenchContext<'_>,
-    what: &str,
-    begun: impl Future<Output = ()>,
-) -> Duration {
-    begun.await;
+/// Waits for the time that the options give. Returns how long it took.
+async fn measure(context: BenchContext<'_>, what: &str) -> Duration {
     let begun = os::now();
     let whole = context.args.load.seconds;
     let bar = bar(context.args, view::millis(whole), what);

@@ -71,10 +71,8 @@ impl HistoryFile {
         let outage = read.troubles.iter().find(|it| it.kind == TroubleKind::StoreDown && it.is_now);
         let outage = outage.map(|it| [it.from, it.to].map(Duration::from_millis));
         let (past, troubles) = (Past::kept(read.locks), Troubles::kept(read.troubles));
-        Ok((
-            file,
-            Kept { past, troubles, samples: read.samples, open_holds: read.open_holds, outage },
-        ))
+        let ReadHistory { samples, open_holds, .. } = read;
+        Ok((file, Kept { past, troubles, samples, open_holds, outage }))
     }
 
     /// Returns the text that the file is to have.

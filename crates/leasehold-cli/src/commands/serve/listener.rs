@@ -4,7 +4,6 @@ use crate::os::service::file_limit;
 use axum::extract::connect_info::Connected;
 use axum::serve::{IncomingStream, Listener};
 use std::collections::VecDeque;
-use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -55,15 +54,9 @@ impl Listener for LimitedListener {
         }
         let (stays, is_out) = oneshot::channel();
         self.inside.push_back(stays);
+        let (end, peer) = (Box::pin(sleep(PATIENCE)), Peer::new(address));
         (
-            LimitedConnection {
-                stream,
-                end: Box::pin(sleep(PATIENCE)),
-                is_out,
-                is_over: false,
-                was_answered: false,
-                peer: Peer::new(address),
-            },
+            LimitedConnection { stream, end, is_out, is_over: false, was_answered: false, peer },
             address,
         )
     }

@@ -34,7 +34,7 @@ use futures_util::future::join;
 use listener::{LimitedListener, Peer};
 use monitor::StoreMonitor;
 use state::ServerState;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
@@ -87,26 +87,22 @@ async fn run(args: Serve, access: Access, store: Store) -> Result<Code, Fault> {
         findings: Mutex::default(),
     };
     let (notify, notified) = tokio::sync::oneshot::channel();
-    let ending = Arc::clone(&watcher);
-    let code = Arc::new(OnceLock::new());
-    let found = Arc::clone(&code);
-    let graceful = async move {
-        let _ = found.set(Code::of_service(ended.await));
-        ending.end();
-        // A request in progress may be answered, but must not delay the end.
-        let _ = notify.send(());
-    };
+    let graceful = async move { notified.await.unwrap_or_default() };
     let service = routes(server).into_make_service_with_connect_info::<Peer>();
     let serving =
         axum::serve(LimitedListener::new(listener), service).with_graceful_shutdown(graceful);
-    let limit = async {
-        let _ = notified.await;
+    let mut code = exit::OK;
+    let ending = async {
+        code = Code::of_service(ended.await);
+        watcher.end();
+        // A request in progress may be answered, but must not delay the end.
+        let _ = notify.send(());
         sleep(FAREWELL).await;
     };
     let answering = async {
         let done = tokio::select! {
             done = serving => done,
-            () = limit => Ok(()),
+            () = ending => Ok(()),
         };
         watcher.end();
         done
@@ -114,7 +110,7 @@ async fn run(args: Serve, access: Access, store: Store) -> Result<Code, Fault> {
     let (done, ()) = join(answering, watcher.run(file)).await;
     done.map_err(refused)?;
     watcher.monitor.disconnect().await;
-    Ok(code.get().copied().unwrap_or(exit::OK))
+    Ok(code)
 }
 
 fn routes(server: ServerState) -> Router {

@@ -9,9 +9,8 @@ use crate::store::client::disconnect;
 use crate::store::revoke::{Revoked, revoke};
 use leasehold::observers::Metrics;
 use leasehold::{Client, Error, ErrorKind, Inspection};
-use metrics::{Counter, Key, KeyName, Level, Metadata, Recorder};
+use metrics::{Counter, Recorder, counter, describe_counter, with_local_recorder};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
@@ -35,11 +34,6 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 /// The name that a health check inspects. Users may still use it for a lock.
 const PROBE: &str = "leasehold:healthz";
 
-/// Removes that name from an error of a health check.
-fn without_probe(why: String) -> String {
-    why.replace(&format!(" (resource {PROBE:?})"), "")
-}
-
 /// The result of an inspection: all holders and waiters, or the reason why they are unknown; and
 /// its duration.
 pub struct StoreSnapshot {
@@ -56,12 +50,8 @@ pub struct StoreMonitor {
     failures: Counter,
 }
 
-/// The connection to the store.
-enum StoreState {
-    Up(Client),
-    /// The reason why there is no connection.
-    Down(String),
-}
+/// The client, or the reason why there is none.
+type StoreState = Result<Client, String>;
 
 impl StoreMonitor {
     /// Begins to connect. Returns once that is done, or will take a while.
@@ -69,27 +59,22 @@ impl StoreMonitor {
     /// # Errors
     /// Errors that do not pass with time: a wrong URL, a refused password.
     pub async fn start(store: Store) -> Result<StoreMonitor, Fault> {
-        let recorder = Arc::new(
-            PrometheusBuilder::new()
-                .set_buckets(&Metrics::BUCKETS)
-                .map_err(no_buckets)?
-                .build_recorder(),
-        );
+        let builder = PrometheusBuilder::new().set_buckets(&Metrics::BUCKETS);
+        let recorder = Arc::new(builder.expect("there are buckets").build_recorder());
         let adapter =
             Arc::new(Metrics::on(Arc::clone(&recorder) as Arc<dyn Recorder + Send + Sync>));
         adapter.register();
         let own = recorder.handle();
-        let scrapes = counter(
-            &recorder,
-            "leasehold_store_scrapes_total",
-            "Looks into the store for /metrics",
-        );
-        let failures = counter(
-            &recorder,
-            "leasehold_store_scrape_errors_total",
-            "Looks that the store did not answer",
-        );
-        let state = Arc::new(Mutex::new(StoreState::Down("not connected yet".into())));
+        let counter = |name: &'static str, meaning: &'static str| {
+            with_local_recorder(&*recorder, || {
+                describe_counter!(name, meaning);
+                counter!(name)
+            })
+        };
+        let scrapes = counter("leasehold_store_scrapes_total", "Looks into the store for /metrics");
+        let failures =
+            counter("leasehold_store_scrape_errors_total", "Looks that the store did not answer");
+        let state = Arc::new(Mutex::new(Err("not connected yet".into())));
         let (sender, first) = tokio::sync::oneshot::channel();
         tokio::spawn(connect(store.clone(), adapter, Arc::clone(&state), sender));
         match timeout(START, first).await {
@@ -101,7 +86,7 @@ impl StoreMonitor {
     /// Returns all locks that are held or waited for.
     pub async fn inspect(&self) -> StoreSnapshot {
         let begun = Instant::now();
-        let seen = self.request(|client| async move { client.list().await }).await;
+        let seen = async { within(LIMIT, self.client()?.list()).await }.await;
         self.scrapes.increment(1);
         if seen.is_err() {
             self.failures.increment(1);
@@ -114,40 +99,33 @@ impl StoreMonitor {
     /// # Errors
     /// The reason why the store does not answer.
     pub async fn look(&self, clock: SteadyClock) -> Result<Snapshot, String> {
-        let request = |client| async move { look(&client, || clock.now()).await };
-        let probe = format!(" (resource {:?})", crate::monitor::PROBE);
-        self.request_within(LIST_LIMIT, request).await.map_err(|why| why.replace(&probe, ""))
+        within(LIST_LIMIT, look(&self.client()?, || clock.now())).await
     }
 
     /// Force-releases a lock.
     ///
     /// # Errors
     /// The reason why the store does not answer, or refuses.
-    pub async fn revoke(&self, name: String, now: bool) -> Result<Revoked, String> {
+    pub async fn revoke(&self, name: &str, now: bool) -> Result<Revoked, String> {
+        self.client()?;
         // The client that inspects is read-only.
-        let revoking = |_| async move {
+        let revoking = async {
             let client = self.store.connect(None).await?;
-            let revoked = revoke(&client, &name, now).await;
+            let revoked = revoke(&client, name, now).await;
             disconnect(client).await;
             revoked
         };
-        self.request_within(REVOKE_LIMIT, revoking).await
+        within(REVOKE_LIMIT, revoking).await
     }
 
-    /// Returns the client, unless the store has never been reached.
-    pub fn client(&self) -> Option<Client> {
-        match &*lock(&self.state) {
-            StoreState::Up(client) => Some(client.clone()),
-            StoreState::Down(_) => None,
-        }
+    /// Returns the client; if the store has never been reached, the reason.
+    pub fn client(&self) -> Result<Client, String> {
+        lock(&self.state).clone()
     }
 
     /// Checks that the store answers; if not, returns the reason.
     pub async fn is_up(&self) -> Result<(), String> {
-        self.request(|client| async move { client.inspect(PROBE).await })
-            .await
-            .map(|_| ())
-            .map_err(without_probe)
+        within(LIMIT, self.client()?.inspect(PROBE)).await.map(drop)
     }
 
     /// Returns the metrics of this process: its locks and its inspections.
@@ -157,36 +135,20 @@ impl StoreMonitor {
 
     /// Disconnects from the store.
     pub async fn disconnect(&self) {
-        let link = std::mem::replace(&mut *lock(&self.state), StoreState::Down("it ends".into()));
-        if let StoreState::Up(client) = link {
+        let state = std::mem::replace(&mut *lock(&self.state), Err("it ends".into()));
+        if let Ok(client) = state {
             disconnect(client).await;
         }
     }
+}
 
-    async fn request<T, F>(&self, request: impl FnOnce(Client) -> F) -> Result<T, String>
-    where
-        F: Future<Output = Result<T, Error>>,
-    {
-        self.request_within(LIMIT, request).await
-    }
-
-    async fn request_within<T, F>(
-        &self,
-        limit: Duration,
-        request: impl FnOnce(Client) -> F,
-    ) -> Result<T, String>
-    where
-        F: Future<Output = Result<T, Error>>,
-    {
-        let client = match &*lock(&self.state) {
-            StoreState::Up(client) => client.clone(),
-            StoreState::Down(why) => return Err(why.clone()),
-        };
-        match timeout(limit, request(client)).await {
-            Ok(answer) => answer.map_err(|error| Fault::from(error).message),
-            Err(_) => Err("the store did not answer in time".into()),
-        }
-    }
+/// Waits for the answer to a request, for a limited time.
+async fn within<T>(
+    limit: Duration,
+    request: impl Future<Output = Result<T, Error>>,
+) -> Result<T, String> {
+    let answer = timeout(limit, request).await.map_err(|_| "the store did not answer in time")?;
+    answer.map_err(|error| Fault::from(error).message)
 }
 
 /// Tries to connect until it succeeds. Reports the error of the first attempt if further attempts
@@ -200,12 +162,10 @@ async fn connect(
     let mut first = Some(first);
     let mut pause = Duration::from_millis(100);
     loop {
-        let error = match store
-            .connect_by(Client::builder().read_only(true).observer(adapter.clone()))
-            .await
-        {
+        let builder = Client::builder().read_only(true).observer(adapter.clone());
+        let error = match store.connect_by(builder).await {
             Ok(client) => {
-                *lock(&state) = StoreState::Up(client);
+                *lock(&state) = Ok(client);
                 drop(first.map(|first| first.send(None)));
                 return;
             }
@@ -220,22 +180,10 @@ async fn connect(
             }
             print_message(format_args!("waiting for the store: {}", fault.message));
         }
-        *lock(&state) = StoreState::Down(fault.message);
+        *lock(&state) = Err(fault.message);
         sleep(pause).await;
         pause = (pause * 2).min(LONGEST_PAUSE);
     }
-}
-
-fn counter(recorder: &impl Recorder, name: &'static str, meaning: &'static str) -> Counter {
-    recorder.describe_counter(KeyName::from_const_str(name), None, meaning.into());
-    recorder.register_counter(
-        &Key::from_static_name(name),
-        &Metadata::new("leasehold", Level::INFO, None),
-    )
-}
-
-fn no_buckets(error: metrics_exporter_prometheus::BuildError) -> Fault {
-    Fault::usage(error.to_string())
 }
 
 fn lock(state: &Mutex<StoreState>) -> std::sync::MutexGuard<'_, StoreState> {

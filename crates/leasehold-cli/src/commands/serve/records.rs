@@ -50,7 +50,7 @@ pub struct Kept {
 }
 
 /// The locks of a store: as the last inspection showed them, and their past.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Records {
     /// The locks now, and the changes of their holders.
     pub history: History,
@@ -89,21 +89,9 @@ pub struct DeadlockStep {
 impl Records {
     /// Begins with the past that a file has kept. `every` is the time between two inspections.
     pub fn new(every: Duration, kept: Kept) -> Records {
-        let Kept { past, troubles, samples, open_holds, outage } = kept;
-        Records {
-            history: History::new(every),
-            past,
-            troubles,
-            samples,
-            deadlocks: Vec::new(),
-            endings: Vec::new(),
-            last: None,
-            down: None,
-            detector: Deadlocks::default(),
-            notices: HashSet::new(),
-            kept_holds: open_holds,
-            kept_outage: outage,
-        }
+        let Kept { past, troubles, samples, open_holds: kept_holds, outage: kept_outage } = kept;
+        let history = History::new(every);
+        Records { history, past, troubles, samples, kept_holds, kept_outage, ..Records::default() }
     }
 
     /// Takes an inspection of all locks.

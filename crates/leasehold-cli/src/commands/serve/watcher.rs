@@ -2,7 +2,7 @@
 
 use super::history_file::HistoryFile;
 use super::monitor::StoreMonitor;
-use super::records::{Kept, Records};
+use super::records::Records;
 use crate::monitor::{SnapshotTime, matches};
 use crate::os;
 use crate::output::fault::Fault;
@@ -81,11 +81,10 @@ impl Watcher {
         file: Option<&Path>,
     ) -> Result<(Arc<Watcher>, Option<HistoryFile>), Fault> {
         let (file, kept) = file.map(HistoryFile::open).transpose()?.unzip();
-        let kept: Kept = kept.unwrap_or_default();
         let watcher = Watcher {
             monitor,
             clock: SteadyClock::new(),
-            records: Mutex::new(Records::new(EVERY * UNWATCHED, kept)),
+            records: Mutex::new(Records::new(EVERY * UNWATCHED, kept.unwrap_or_default())),
             pattern,
             news: watch::Sender::new(PageNews::Looked),
             opened: Notify::new(),
@@ -131,8 +130,8 @@ impl Watcher {
     pub async fn follow(self: Arc<Watcher>, resource: ResourceName) -> Infallible {
         let client = loop {
             match self.monitor.client() {
-                Some(client) => break client,
-                None => sleep(EVERY).await,
+                Ok(client) => break client,
+                Err(_) => sleep(EVERY).await,
             }
         };
         // An election's leader is the holder of the lock of that name, so this works for any lock.

@@ -3,10 +3,8 @@
 use super::model::Row;
 use super::view::TextKind;
 use crate::monitor::ChangeRate;
-use crate::output::stderr::printable;
 use crate::output::view;
 use leasehold::ClaimState;
-use leasehold::diagnose::text::humane;
 use ratatui::text::Span;
 
 /// The most waiters of one lock that some stores return.
@@ -76,13 +74,12 @@ impl Cells {
         let (holders, waiters) = (&row.lock.holders, &row.lock.waiters);
         let holder = holders.first();
         let dash = || String::from("-");
-        let more =
-            if holders.len() > 1 { format!(" +{}", holders.len() - 1) } else { String::new() };
+        let [name, who, held, left] = view::summary(&row.lock);
         let texts = [
-            printable(row.lock.resource.as_str()),
-            holder.map_or_else(dash, |holder| view::client_text(holder) + &more),
-            holder.and_then(|holder| holder.since).map_or_else(dash, humane),
-            holder.map_or_else(dash, view::lease_left_text),
+            name,
+            who,
+            held,
+            left,
             count(waiters.len()),
             match view::has_permits(&row.lock) {
                 true => view::permits_text(&row.lock, holders),

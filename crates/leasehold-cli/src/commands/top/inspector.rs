@@ -11,7 +11,6 @@ use std::io;
 use std::sync::mpsc::Sender;
 use std::thread;
 use std::time::{Duration, Instant};
-use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -53,7 +52,7 @@ impl Inspector {
         let (orders, mode) = watch::channel(InspectorMode::Inspect);
         let (done, ended) = std::sync::mpsc::sync_channel(1);
         thread::Builder::new().name("leasehold-top-look".into()).spawn(move || {
-            work(&runtime, &setup, mode);
+            runtime.block_on(work(&setup, mode));
             let _ = done.send(());
         })?;
         Ok(Inspector { orders, ended })
@@ -71,18 +70,15 @@ impl Inspector {
     }
 }
 
-fn work(runtime: &Runtime, setup: &InspectorSetup, mut mode: watch::Receiver<InspectorMode>) {
-    let mut client = None;
-    runtime.block_on(async {
-        let mut until_end = mode.clone();
-        tokio::select! {
-            _ = until_end.wait_for(|order| *order == InspectorMode::End) => {}
-            () = inspect_forever(setup, &mut mode, &mut client) => {}
-        }
-        if let Some(client) = client.take() {
-            disconnect(client).await;
-        }
-    });
+async fn work(setup: &InspectorSetup, mut mode: watch::Receiver<InspectorMode>) {
+    let (mut client, mut until_end) = (None, mode.clone());
+    tokio::select! {
+        _ = until_end.wait_for(|order| *order == InspectorMode::End) => {}
+        () = inspect_forever(setup, &mut mode, &mut client) => {}
+    }
+    if let Some(client) = client {
+        disconnect(client).await;
+    }
 }
 
 async fn inspect_forever(

@@ -68,14 +68,9 @@ pub fn top(args: Top) -> Result<Code, Fault> {
         every: args.every,
         colours: std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()),
     };
-    let inspector = Inspector::start(InspectorSetup {
-        store,
-        every: args.every,
-        begun,
-        sender: sender.clone(),
-    })
-    .map_err(refused)?;
-    let mut app = App { model: Model::new(args.every), context, begun, inspector, is_stale: true };
+    let setup = InspectorSetup { store, every: args.every, begun, sender: sender.clone() };
+    let inspector = Inspector::start(setup).map_err(refused)?;
+    let mut app = App { model: Model::new(args.every), context, begun, inspector };
     let ended = app.run(&events, sender);
     app.inspector.end(GOODBYE);
     ended
@@ -104,8 +99,6 @@ struct App {
     context: ScreenContext,
     begun: Instant,
     inspector: Inspector,
-    /// True if the screen does not show the current model.
-    is_stale: bool,
 }
 
 impl App {
@@ -118,18 +111,11 @@ impl App {
         let mut screen = Screen::enter().map_err(refused)?;
         read_keys(sender);
         loop {
-            if self.is_stale {
-                self.draw(&mut screen).map_err(terminal_gone)?;
-            }
-            let tick = TICK.saturating_sub(Duration::from_nanos(u64::from(
-                self.begun.elapsed().subsec_nanos(),
-            )));
-            let first = match events.recv_timeout(tick) {
+            self.draw(&mut screen).map_err(terminal_gone)?;
+            let since_tick = Duration::from_nanos(self.begun.elapsed().subsec_nanos().into());
+            let first = match events.recv_timeout(TICK.saturating_sub(since_tick)) {
                 Ok(event) => event,
-                Err(RecvTimeoutError::Timeout) => {
-                    self.is_stale = true;
-                    continue;
-                }
+                Err(RecvTimeoutError::Timeout) => continue,
                 Err(RecvTimeoutError::Disconnected) => {
                     unreachable!("the inspector lives as long as this")
                 }
@@ -147,13 +133,11 @@ impl App {
         self.context.now = self.begun.elapsed();
         let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         self.context.clock = now.get(11..19).map_or(now.clone(), |time| format!("{time} UTC"));
-        self.is_stale = false;
         screen.draw(|buffer| view::draw(buffer, &mut self.model, &self.context))
     }
 
     /// Handles an event. Returns the result if the program ends.
     fn handle(&mut self, event: Event, screen: Option<&mut Screen>) -> Option<Result<Code, Fault>> {
-        self.is_stale = true;
         match event {
             // The result of an inspection that began before the pause is not shown.
             Event::Seen(_) | Event::Failed(..) if self.model.is_paused => {}
@@ -193,10 +177,10 @@ fn resume(screen: Option<&mut Screen>) -> Option<Result<Code, Fault>> {
 }
 
 fn terminal_gone(error: io::Error) -> Fault {
-    Fault {
-        code: exit::UNAVAILABLE,
-        message: format!("the terminal is gone: {}", printable(&error.to_string())),
-    }
+    Fault::new(
+        exit::UNAVAILABLE,
+        format!("the terminal is gone: {}", printable(&error.to_string())),
+    )
 }
 
 /// Sends every key as an event. The thread ends with the process.

@@ -24,9 +24,10 @@ pub struct Row {
 }
 
 /// The sort order of the rows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Sort {
     /// By name, ascending.
+    #[default]
     Name,
     /// By the time of the hold, the longest first.
     Age,
@@ -37,9 +38,10 @@ pub enum Sort {
 }
 
 /// A pane over or beside the rows.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Pane {
     /// No pane.
+    #[default]
     None,
     /// The help.
     Help,
@@ -74,7 +76,7 @@ pub struct StoreHealth {
 }
 
 /// The state of the program.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Model {
     rows: Vec<Row>,
     shown: Vec<usize>,
@@ -105,23 +107,7 @@ pub struct Model {
 impl Model {
     /// An empty model, for inspections at this interval.
     pub fn new(every: Duration) -> Model {
-        Model {
-            rows: Vec::new(),
-            shown: Vec::new(),
-            history: History::new(every),
-            chosen: None,
-            cursor: 0,
-            offset: 0,
-            page: 1,
-            health: StoreHealth::default(),
-            sort: Sort::Name,
-            reverse: false,
-            filter: String::new(),
-            is_typing: false,
-            is_paused: false,
-            pane: Pane::None,
-            scroll: 0,
-        }
+        Model { history: History::new(every), page: 1, ..Model::default() }
     }
 
     /// Takes the result of an inspection.
@@ -129,13 +115,8 @@ impl Model {
         self.history.absorb(&look);
         self.health = StoreHealth { last: Some((look.when, look.round_trip)), down: None };
         if let Pane::Lock(seen) = &mut self.pane {
-            let free = || Inspection::free(seen.resource.clone());
-            *seen = look
-                .all
-                .iter()
-                .find(|lock| lock.resource == seen.resource)
-                .cloned()
-                .unwrap_or_else(free);
+            let now = look.all.iter().find(|lock| lock.resource == seen.resource);
+            *seen = now.cloned().unwrap_or_else(|| Inspection::free(seen.resource.clone()));
         }
         let row = |lock: Inspection| {
             let (hand_offs, ran_out) = self.history.of(&lock.resource, look.when.answered);
@@ -309,14 +290,8 @@ impl Model {
                 .then_with(|| a.lock.resource.cmp(&b.lock.resource))
         });
         self.shown = shown;
-        let position = match &self.chosen {
-            None => 0,
-            Some(name) => self
-                .shown
-                .iter()
-                .position(|&at| self.rows[at].lock.resource == *name)
-                .unwrap_or(self.cursor),
-        };
+        let find = |name| self.shown.iter().position(|&at| &self.rows[at].lock.resource == name);
+        let position = self.chosen.as_ref().map_or(0, |name| find(name).unwrap_or(self.cursor));
         self.cursor = position.min(self.shown.len().saturating_sub(1));
     }
 

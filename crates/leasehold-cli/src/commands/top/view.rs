@@ -3,6 +3,7 @@
 use super::columns::{Cells, columns, count, short_rate};
 use super::model::{Model, Pane};
 use crate::args::COLUMNS;
+use crate::monitor::SnapshotTime;
 use crate::output::stderr::printable;
 use crate::output::view;
 use leasehold::diagnose::text::humane;
@@ -35,31 +36,30 @@ pub fn draw(buffer: &mut Buffer, model: &mut Model, context: &ScreenContext) {
     if area.is_empty() {
         return;
     }
-    let styles = Styles { colours: context.colours };
     let heads = header(model, context, area.height);
     let keys = footer(model, area);
     let mut rest = area;
     for (text, style) in &heads {
-        put(buffer, take_top(&mut rest, 1), text, styles.of(*style));
+        put(buffer, take_top(&mut rest, 1), text, context.style(*style));
     }
     for (text, line) in keys.iter().rev().map(|text| (text, take_bottom(&mut rest, 1))) {
-        put(buffer, line, text, styles.of(TextKind::Keys));
+        put(buffer, line, text, context.style(TextKind::Keys));
     }
     match model.pane.clone() {
-        Pane::None => rows(buffer, rest, model, styles),
+        Pane::None => rows(buffer, rest, model, context),
         Pane::Help => pane(buffer, rest, &help(), &mut model.scroll),
         Pane::Lock(seen) => {
             let height = if rest.height >= 12 { rest.height / 2 } else { rest.height };
-            let below = take_bottom(&mut rest, height);
-            rows(buffer, rest, model, styles);
-            styles.lock_pane(buffer, below, &seen, &mut model.scroll);
+            let mut below = take_bottom(&mut rest, height);
+            rows(buffer, rest, model, context);
+            lock_title(buffer, take_top(&mut below, 1), &seen, context);
+            pane(buffer, below, &view::inspect(&seen), &mut model.scroll);
         }
     }
 }
 
 /// The kind of a text, which determines its style.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum TextKind {
     Plain,
     Title,
@@ -71,13 +71,8 @@ pub enum TextKind {
     Old,
 }
 
-#[derive(Clone, Copy)]
-struct Styles {
-    colours: bool,
-}
-
-impl Styles {
-    fn of(self, look: TextKind) -> Style {
+impl ScreenContext {
+    fn style(&self, look: TextKind) -> Style {
         let colour = |style: Style, colour| if self.colours { style.fg(colour) } else { style };
         let style = Style::new();
         match look {
@@ -113,11 +108,11 @@ fn header(model: &Model, context: &ScreenContext, height: u16) -> Vec<(String, T
         TextKind::Title,
     );
     let counts = (counts(model), TextKind::Plain);
-    let (status, is_urgent) = status(model, context);
+    let alert = alert(model, context);
     match height {
-        10.. => vec![title, counts, status],
-        7..10 => vec![title, if is_urgent { status } else { counts }],
-        _ => vec![if is_urgent { status } else { counts }],
+        10.. => vec![title, counts, alert.unwrap_or_else(|| (order(model), TextKind::Plain))],
+        7..10 => vec![title, alert.unwrap_or(counts)],
+        _ => vec![alert.unwrap_or(counts)],
     }
 }
 
@@ -136,44 +131,39 @@ fn counts(model: &Model) -> String {
     )
 }
 
-/// Returns the status line, and whether it is more important than the counts.
-fn status(model: &Model, context: &ScreenContext) -> ((String, TextKind), bool) {
-    let age = |at: Duration| humane(context.now.saturating_sub(at));
-    let seen = model.health.last.map(|(when, _)| when.answered);
+/// Returns the status line if the rows are not up to date. It is more important than the counts.
+fn alert(model: &Model, context: &ScreenContext) -> Option<(String, TextKind)> {
+    let age = |at: Duration| context.now.saturating_sub(at);
+    let seen = model.health.last.map(|(when, _)| when);
+    let old = seen.map_or(String::new(), |when| {
+        format!(" — shown is what was seen {} ago", humane(age(when.answered)))
+    });
     if let Some((since, why)) = &model.health.down {
-        let old =
-            seen.map_or(String::new(), |at| format!(" — shown is what was seen {} ago", age(at)));
-        return (
-            (format!("store down since {}: {}{old}", age(*since), printable(why)), TextKind::Bad),
-            true,
-        );
+        let text = format!("store down since {}: {}{old}", humane(age(*since)), printable(why));
+        return Some((text, TextKind::Bad));
     }
-    let Some(at) = seen else {
-        return (("asking the store for the first time …".into(), TextKind::Note), true);
-    };
-    if model.is_paused {
-        return (
-            (format!("paused — shown is what was seen {} ago; p goes on", age(at)), TextKind::Note),
-            true,
-        );
-    }
-    let took = model.health.last.map_or(Duration::ZERO, |(when, _)| when.answered - when.requested);
     // The pause after an inspection is up to ten times as long as the inspection.
-    if context.now.saturating_sub(at) > context.every.max(took * 10) * 2 + Duration::from_secs(2) {
-        return (
-            (
-                format!("the store takes its time — shown is what was seen {} ago", age(at)),
-                TextKind::Note,
-            ),
-            true,
-        );
-    }
+    let is_late = |when: SnapshotTime| {
+        let pause = context.every.max((when.answered - when.requested) * 10);
+        age(when.answered) > pause * 2 + Duration::from_secs(2)
+    };
+    let text = match seen {
+        None => "asking the store for the first time …".into(),
+        Some(_) if model.is_paused => format!("paused{old}; p goes on"),
+        Some(when) if is_late(when) => format!("the store takes its time{old}"),
+        Some(_) => return None,
+    };
+    Some((text, TextKind::Note))
+}
+
+/// Describes the order of the rows, and the filter.
+fn order(model: &Model) -> String {
     let order = if model.reverse { ", reversed" } else { "" };
     let mut text = format!("sorted by {}{order}", model.sort.name());
     if !model.filter.is_empty() {
         text += &format!(" · {} match {:?}", model.count(), model.filter);
     }
-    ((text, TextKind::Plain), false)
+    text
 }
 
 /// Returns the last lines: the keys that work now.
@@ -220,7 +210,7 @@ fn footer(model: &Model, area: Rect) -> Vec<String> {
     lines
 }
 
-fn rows(buffer: &mut Buffer, mut area: Rect, model: &mut Model, styles: Styles) {
+fn rows(buffer: &mut Buffer, mut area: Rect, model: &mut Model, context: &ScreenContext) {
     let is_old = model.health.down.is_some();
     let is_empty = model.health.last.is_some() && model.count() == 0;
     let nothing = if model.filter.is_empty() {
@@ -236,24 +226,18 @@ fn rows(buffer: &mut Buffer, mut area: Rect, model: &mut Model, styles: Styles) 
     if !heading.is_empty() {
         let titles: Vec<(u16, &str)> =
             columns.iter().map(|column| (column.width, column.title)).collect();
-        line(buffer, heading, &titles, styles.of(TextKind::Columns));
+        line(buffer, heading, &titles, context.style(TextKind::Columns));
     }
     if is_empty {
-        put(
-            buffer,
-            Rect { height: area.height.min(1), ..area },
-            nothing,
-            styles.of(TextKind::Plain),
-        );
+        let first = Rect { height: area.height.min(1), ..area };
+        put(buffer, first, nothing, context.style(TextKind::Plain));
     }
     for (at, cells) in cells.iter().enumerate() {
         let here = Rect { y: area.y + at as u16, height: 1, ..area };
-        let base = if is_old { TextKind::Old } else { cells.look };
-        let style = styles.of(base).patch(if at == selected {
-            styles.of(TextKind::Selected)
-        } else {
-            Style::new()
-        });
+        let mut style = context.style(if is_old { TextKind::Old } else { cells.look });
+        if at == selected {
+            style = style.patch(context.style(TextKind::Selected));
+        }
         let texts: Vec<(u16, &str)> =
             columns.iter().map(|column| (column.width, cells.of(column.field))).collect();
         line(buffer, here, &texts, style);
@@ -284,19 +268,11 @@ fn put(buffer: &mut Buffer, area: Rect, text: &str, style: Style) {
     }
 }
 
-impl Styles {
-    fn lock_pane(self, buffer: &mut Buffer, mut area: Rect, seen: &Inspection, scroll: &mut usize) {
-        let title = format!(
-            "{} — {} held, {} waiting ",
-            printable(seen.resource.as_str()),
-            seen.holders.len(),
-            count(seen.waiters.len())
-        );
-        let head = take_top(&mut area, 1);
-        buffer.set_style(head, self.of(TextKind::Title));
-        put(buffer, head, &title, self.of(TextKind::Columns));
-        pane(buffer, area, &view::inspect(seen), scroll);
-    }
+fn lock_title(buffer: &mut Buffer, area: Rect, lock: &Inspection, context: &ScreenContext) {
+    let (name, held) = (printable(lock.resource.as_str()), lock.holders.len());
+    let title = format!("{name} — {held} held, {} waiting ", count(lock.waiters.len()));
+    buffer.set_style(area, context.style(TextKind::Title));
+    put(buffer, area, &title, context.style(TextKind::Columns));
 }
 
 fn pane(buffer: &mut Buffer, area: Rect, text: &str, scroll: &mut usize) {

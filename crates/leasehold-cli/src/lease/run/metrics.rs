@@ -3,11 +3,10 @@
 use crate::lease::run::report::RunReport;
 use crate::output::exit;
 use crate::output::file::write_file;
-use crate::output::metrics::{label, rendered};
-use metrics::{describe_gauge, gauge};
+use crate::output::metrics::{label, rendered, set_gauge};
 use std::io;
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The program that collects the metrics may read them, even if the job has a strict umask.
 const READABLE: u32 = 0o644;
@@ -26,39 +25,23 @@ fn of_run(report: &RunReport) -> String {
     let lost = report.lost.is_some();
     let success = granted && !lost && report.exit_code == Some(exit::OK);
     let yes = |it: bool| if it { 1.0 } else { 0.0 };
-    let seconds = |span: Option<Duration>| span.unwrap_or_default().as_secs_f64();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).ok();
-    let all = [
-        ("leasehold_run_granted", "1 if the last run was granted its lock", yes(granted)),
-        (
-            "leasehold_run_refused",
-            "1 if others held the lock until the end of the last run's wait",
-            yes(report.refused),
-        ),
-        ("leasehold_run_lost", "1 if the last run lost its lock", yes(lost)),
-        (
-            "leasehold_run_success",
-            "1 if the last run was granted its lock, kept it, and its command exited 0",
-            yes(success),
-        ),
-        (
-            "leasehold_run_wait_seconds",
-            "How long the last run waited for its lock",
-            seconds(report.waited),
-        ),
-        ("leasehold_run_hold_seconds", "How long the last run held its lock", seconds(report.held)),
-        (
-            "leasehold_run_exit_code",
-            "The exit code of the last run",
-            report.exit_code.map_or(0.0, |code| i32::from(code).into()),
-        ),
-        ("leasehold_run_timestamp_seconds", "When the last run ended, since 1970", seconds(now)),
-    ];
+    let [waited, held, now] =
+        [report.waited, report.held, now].map(|span| span.unwrap_or_default().as_secs_f64());
+    let code = report.exit_code.map_or(0.0, |code| i32::from(code).into());
+    let name = [label("name", &report.name)];
+    let set = |metric, meaning, value| set_gauge(metric, meaning, &name, value);
     rendered(|| {
-        for (name, meaning, value) in all {
-            describe_gauge!(name, meaning);
-            gauge!(name, "name" => label(&report.name)).set(value);
-        }
+        set("leasehold_run_granted", "1 if the last run was granted its lock", yes(granted));
+        let meaning = "1 if others held the lock until the end of the last run's wait";
+        set("leasehold_run_refused", meaning, yes(report.refused));
+        set("leasehold_run_lost", "1 if the last run lost its lock", yes(lost));
+        let meaning = "1 if the last run was granted its lock, kept it, and its command exited 0";
+        set("leasehold_run_success", meaning, yes(success));
+        set("leasehold_run_wait_seconds", "How long the last run waited for its lock", waited);
+        set("leasehold_run_hold_seconds", "How long the last run held its lock", held);
+        set("leasehold_run_exit_code", "The exit code of the last run", code);
+        set("leasehold_run_timestamp_seconds", "When the last run ended, since 1970", now);
     })
 }
 

@@ -10,7 +10,7 @@ mod running;
 pub use plan::{Leftovers, RunPlan, program};
 
 use super::acquire::LockClient;
-use super::nested::{self, OuterLock, OuterRun};
+use super::nested::{self, OuterLock};
 use super::set::{Lease, LeaseSet, LeaseSource};
 use crate::args::options::Share;
 use crate::keeper::handle::KeeperHandle;
@@ -20,7 +20,9 @@ use crate::os::signals::{self, Signals};
 use crate::os::{self, Pid};
 use crate::output::exit::Code;
 use crate::output::fault::{Fault, refused};
+use crate::output::file::write_file;
 use crate::output::stderr::print_message;
+use crate::output::stdout::json;
 use crate::output::view::millis;
 use crate::store::Store;
 use crate::store::client::on_runtime;
@@ -72,7 +74,7 @@ fn write_files(plan: &RunPlan, report: &RunReport) {
         }
     };
     if let Some(file) = &plan.report {
-        complain("--report", file, report.write(file));
+        complain("--report", file, write_file(file, json(report).as_bytes(), None));
     }
     if let Some(file) = &plan.metrics_file {
         complain("--metrics-file", file, metrics::write(report, file));
@@ -142,14 +144,12 @@ fn warn_of_parallel_runs(plan: &RunPlan, set: &LeaseSet, keeper: Pid) {
         Share::Mutex | Share::Writer => (1, 1),
     };
     for held in set.iter() {
-        let outer = match &held.source {
-            LeaseSource::Outer(outer) => Some(outer),
-            LeaseSource::Resumed(_, outer) => outer.as_ref(),
-            LeaseSource::Own(_) => None,
+        let (LeaseSource::Outer(outer) | LeaseSource::Resumed(_, Some(outer))) = &held.source
+        else {
+            continue;
         };
-        let admitted = |outer: &OuterRun| outer.held.part().unwrap_or(capacity) / count;
-        if outer.is_some_and(|outer| outer.parallel_runs(keeper) >= admitted(outer).max(1) as usize)
-        {
+        let admitted = outer.held.part().unwrap_or(capacity) / count;
+        if outer.parallel_runs(keeper) >= admitted.max(1) as usize {
             print_message(format_args!(
                 "warning: parallel runs share the hold on {} of the `leasehold run` around them, so it does not limit them: give the inner runs another lock name",
                 held.name

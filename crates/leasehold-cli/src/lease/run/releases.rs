@@ -41,10 +41,14 @@ pub async fn release_leases(
     let is_silent = Cell::new(false);
     let answers = releases.buffered(CONCURRENT).inspect(|answer| is_silent.set(answer.is_none()));
     let words: Vec<_> = answers.take_while(|_| ready(!is_silent.get())).collect().await;
-    for word in words.into_iter().flatten().chain(is_silent.get().then_some("failed")) {
-        let earlier = report.release.replace(word.into());
-        report.keep_worse_release(earlier);
-    }
+    let words = words.into_iter().flatten().chain(is_silent.get().then_some("failed"));
+    // The report has the last answer that tells the most: trouble before success, and a release
+    // before a lock that goes on.
+    report.release = words.max_by_key(|word| match *word {
+        "joined" | "kept" => 0,
+        "released" => 1,
+        _ => 2,
+    });
     !is_silent.get()
 }
 

@@ -2,12 +2,9 @@
 
 use crate::keeper::messages::CommandEnd;
 use crate::output::exit::{self, Code};
-use crate::output::file::write_file;
 use crate::output::view::timestamp;
 use leasehold::Instant;
 use serde::Serialize;
-use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 /// The report of a run, in a stable format: `null` for events that did not happen. Times are RFC
@@ -38,7 +35,7 @@ pub struct RunReport {
     pub lost: Option<String>,
     /// The store's answer to the release: released, expired, gone, taken, joined, kept (a lock from
     /// `acquire`) or failed.
-    pub release: Option<String>,
+    pub release: Option<&'static str>,
     /// The reason why the run could not continue.
     pub error: Option<String>,
     /// Our own exit code.
@@ -76,34 +73,10 @@ impl RunReport {
         code == exit::LOST && is_lost && !self.told_to_end
     }
 
-    /// Keeps the answer to an earlier release, if that tells more than the last one: trouble before
-    /// success, and a release before a lock that goes on.
-    pub fn keep_worse_release(&mut self, before: Option<String>) {
-        let weight = |answer: &Option<String>| match answer.as_deref() {
-            None => 0,
-            Some("joined" | "kept") => 1,
-            Some("released") => 2,
-            Some(_) => 3,
-        };
-        if weight(&before) > weight(&self.release) {
-            self.release = before;
-        }
-    }
-
     /// Records that the lock is not held any more, if it was held until now.
     pub fn not_held(&mut self, now: Instant) {
         if let (Some(since), None) = (self.held_since, self.held) {
             self.held = Some(now.since(since));
         }
-    }
-
-    /// Writes the report to `file`, in one step.
-    ///
-    /// # Errors
-    /// Errors of the operating system.
-    pub fn write(&self, file: &Path) -> io::Result<()> {
-        let mut text = serde_json::to_vec_pretty(self)?;
-        text.push(b'\n');
-        write_file(file, &text, None)
     }
 }

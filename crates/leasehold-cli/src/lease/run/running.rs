@@ -37,8 +37,6 @@ pub struct RunningCommand<'a> {
 /// The state of a run.
 #[derive(Debug, Default)]
 pub struct RunState {
-    /// How the command ended.
-    end: Option<CommandEnd>,
     /// True once the keeper told the tree to end because of the lease.
     ending: bool,
     /// True once the command has reached `--max-runtime`.
@@ -60,7 +58,7 @@ impl RunningCommand<'_> {
     pub async fn wait(&mut self, mut keeper: KeeperHandle) -> Code {
         let (pid, claims) = (keeper.pid(), self.leases.claims());
         loop {
-            let to_sweep = self.state.end.is_some()
+            let to_sweep = self.report.command.is_some()
                 && !self.state.swept
                 && !self.state.timed_out
                 && self.plan.leftovers != Leftovers::Await;
@@ -95,7 +93,7 @@ impl RunningCommand<'_> {
         match event {
             KeeperEvent::Started(_) | KeeperEvent::Gone(_) => {}
             KeeperEvent::NotStarted(errno) => {
-                self.command_ended(CommandEnd::NotStarted(errno));
+                self.report.command = Some(CommandEnd::NotStarted(errno));
                 let command = self.plan.command[0].to_string_lossy();
                 let advice = hints::by_shell(&self.plan.command)
                     .map_or(String::new(), |line| format!("; for a line of shell: -- {line}"));
@@ -110,13 +108,13 @@ impl RunningCommand<'_> {
                 sleep(Duration::from_millis(100)).await;
                 keeper.send(KeeperOrder::Continue);
             }
-            KeeperEvent::Exited(code) => self.command_ended(CommandEnd::Exited(code)),
+            KeeperEvent::Exited(code) => self.report.command = Some(CommandEnd::Exited(code)),
             KeeperEvent::Killed { signal, in_front, borrowed } => {
                 let is_interrupt = signal == signals::INTERRUPT;
                 let code = if borrowed { Code::CTRL_C_FOR_JOB } else { Code::CTRL_C };
                 self.state.by_ctrl_c =
                     (is_interrupt && in_front && !self.state.interrupted).then_some(code);
-                self.command_ended(CommandEnd::Killed(signal));
+                self.report.command = Some(CommandEnd::Killed(signal));
             }
             KeeperEvent::Ending => self.lease_ends(),
             KeeperEvent::TimedOut => {
@@ -138,11 +136,6 @@ impl RunningCommand<'_> {
                 ));
             }
         }
-    }
-
-    fn command_ended(&mut self, end: CommandEnd) {
-        self.state.end = Some(end);
-        self.report.command = Some(end);
     }
 
     fn lease_ends(&mut self) {
@@ -203,9 +196,9 @@ impl RunningCommand<'_> {
         let with_failures = !self.plan.reopen_on_failure && !self.report.told_to_end;
         let is_done = !lost
             && !self.state.timed_out
-            && self.state.end.is_some_and(|end| end.is_done(with_failures));
+            && self.report.command.is_some_and(|end| end.is_done(with_failures));
         self.report.leaves_open &= !is_done;
-        if lost && self.state.end.is_none() && !self.state.ending {
+        if lost && self.report.command.is_none() && !self.state.ending {
             print_message(format_args!(
                 "too little was left of the lock {} to start the command",
                 self.leases.next_end().0
@@ -217,10 +210,10 @@ impl RunningCommand<'_> {
                 if self.plan.is_candidate { "" } else { "; --leave-tree spares such processes" };
             print_message(left_running_text(&self.state.left_running) + advice);
         }
-        match self.state.end {
+        match self.report.command {
             _ if lost => exit::LOST,
             _ if self.state.timed_out => exit::TIMED_OUT,
-            Some(CommandEnd::Exited(code)) => Code::of_command(code),
+            Some(CommandEnd::Exited(code)) => Code::new(code),
             Some(CommandEnd::Killed(signal)) => {
                 self.state.by_ctrl_c.unwrap_or(Code::of_signal(signal))
             }

@@ -17,7 +17,7 @@ use super::requests::{
     AcquireOrder, AgentRequest, CheckOrder, CredentialsOrder, OfHold, OfName, ResizeOrder,
 };
 use crate::os::now;
-use crate::os::peer::ClientProcess;
+use crate::os::peer::ClientConnection;
 use crate::output::view::{LockView, millis};
 use crate::store::notices;
 use crate::store::revoke::revoke_holds;
@@ -29,7 +29,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinHandle, spawn_local};
 use tokio::time::sleep;
@@ -73,16 +73,17 @@ impl Session {
     /// Serves one connection until the client closes it.
     pub async fn serve(
         SessionContext { clients, closes }: SessionContext<'_>,
-        (input, output): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
-        peer: ClientProcess,
+        client: ClientConnection<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
     ) {
+        let ClientConnection { input, output, process: peer, .. } = client;
         let (outbox, write) = Outbox::new(output);
         let work = async move {
             let mut input = RequestReader::new(input);
             if let Some((version, store)) =
                 hello::begin(clients, &mut input, &outbox, peer.pid).await
             {
-                let (session, losses) = Session::new(version, store, outbox);
+                let (sender, losses) = unbounded_channel();
+                let session = Rc::new(Session::new(version, store, outbox, sender));
                 let supervisor = Rc::clone(&session).supervise(closes, peer, losses);
                 let mut supervisor = spawn_local(supervisor);
                 tokio::select! {
@@ -101,25 +102,20 @@ impl Session {
         version: u64,
         store: Rc<StoreLink>,
         outbox: Outbox,
-    ) -> (Rc<Session>, UnboundedReceiver<(u64, LostWhy)>) {
-        let (losses, lost) = unbounded_channel();
-        let (claims, wakes_at, wake) = (RefCell::default(), Cell::new(Instant::FAR), Notify::new());
-        let (supplier, last_grant, poster) = (Cell::new(None), Cell::new(None), Cell::new(None));
-        (
-            Rc::new(Session {
-                version,
-                store,
-                claims,
-                outbox,
-                losses,
-                wakes_at,
-                wake,
-                last_grant,
-                poster,
-                supplier,
-            }),
-            lost,
-        )
+        losses: UnboundedSender<(u64, LostWhy)>,
+    ) -> Session {
+        Session {
+            version,
+            store,
+            claims: RefCell::default(),
+            outbox,
+            losses,
+            wakes_at: Cell::new(Instant::FAR),
+            wake: Notify::new(),
+            last_grant: Cell::new(None),
+            poster: Cell::new(None),
+            supplier: Cell::new(None),
+        }
     }
 
     /// Performs the client's requests until it closes the connection.
@@ -343,9 +339,8 @@ impl Session {
                 spawn_local(async move {
                     let only = if let [guard] = hold.guards() { Some(guard.claim()) } else { None };
                     let was_held = hold.release().await;
-                    session
-                        .outbox
-                        .answer(id, TimeLeft::from(if was_held { left } else { Duration::ZERO }));
+                    let told = if was_held { left } else { Duration::ZERO };
+                    session.outbox.answer(id, TimeLeft::from(told));
                     // Only the release has revealed this loss.
                     if let Some(claim) = only.filter(|_| !was_held && !left.is_zero()) {
                         session.post(vec![Notice::Lost(claim)]);

@@ -17,8 +17,8 @@ use axum::http::request::Parts;
 use axum::http::{HeaderName, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream::unfold;
-use leasehold::ResourceName;
 use leasehold::diagnose::{Finding, Severity};
+use leasehold::{ClaimInfo, ResourceName};
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use std::convert::Infallible;
@@ -294,49 +294,36 @@ async fn release(server: &ServerState, request: &Parts) -> Result<Response, Refu
     if !server.watcher.shows(&name) {
         return Err(bad("this server does not show locks of this name".into()));
     }
-    let shown = query("holders");
-    if !shown.is_empty() && !server.is_held_by(&name, &shown) {
+    // The person may have read for minutes what the page asks, and another client may have the lock
+    // since.
+    let (shown, holders) = (query("holders"), server.holders(&name));
+    let mut claims = holders.iter().filter_map(|holder| holder.claim);
+    if !shown.is_empty() && !claims.any(|claim| shown.contains(&claim.to_string())) {
         let why = "the lock has another holder now, so it was not released";
         return Err((StatusCode::CONFLICT, why.into()));
     }
-    let holders = server.holders(&name);
-    let answer = server.watcher.monitor.revoke(name.clone(), now).await;
-    let result = match &answer {
-        Ok(revoked) if revoked.is_foreign => FOREIGN,
-        Ok(revoked) => revoked_text(*revoked, now),
-        Err(why) => why.as_str(),
+    let names: Vec<String> = holders.iter().map(view::client_text).collect();
+    let from = if names.is_empty() { String::new() } else { format!(" from {}", names.join(", ")) };
+    let (status, result) = match server.watcher.monitor.revoke(&name, now).await {
+        Ok(revoked) if revoked.is_foreign => (StatusCode::CONFLICT, FOREIGN.into()),
+        Ok(revoked) => (StatusCode::OK, revoked_text(revoked, now).into()),
+        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, why),
     };
     print_message(format_args!(
-        "{} {by:?} at {} takes the lock {name:?} away{}{holders}: {result}",
+        "{} {by:?} at {} takes the lock {name:?} away{}{from}: {result}",
         timestamp(),
         peer(request).address,
         if now { " at once" } else { "" },
     ));
-    let status = match &answer {
-        Ok(revoked) if revoked.is_foreign => StatusCode::CONFLICT,
-        Ok(_) => StatusCode::OK,
-        Err(_) => StatusCode::SERVICE_UNAVAILABLE,
-    };
-    Ok((status, result.to_owned()).into_response())
+    Ok((status, result).into_response())
 }
 
 impl ServerState {
-    /// Returns true if one of these claims holds the lock. The person may have read for minutes what
-    /// the page asks, and another client may have the lock since.
-    fn is_held_by(&self, name: &str, claims: &str) -> bool {
+    /// Returns the holders of a lock in the last inspection.
+    fn holders(&self, name: &str) -> Vec<ClaimInfo> {
         let records = self.watcher.records();
         let lock = ResourceName::new(name).ok().and_then(|name| records.history.lock(&name));
-        let held = lock.into_iter().flat_map(|lock| &lock.holds).filter_map(|hold| hold.info.claim);
-        held.map(|claim| claim.to_string()).any(|claim| claims.contains(&claim))
-    }
-
-    /// Names the holders of a lock, for the log.
-    fn holders(&self, name: &str) -> String {
-        let records = self.watcher.records();
-        let lock = ResourceName::new(name).ok().and_then(|name| records.history.lock(&name));
-        let holds = lock.into_iter().flat_map(|lock| &lock.holds);
-        let holders: Vec<String> = holds.map(|hold| view::client_text(&hold.info)).collect();
-        if holders.is_empty() { String::new() } else { format!(" from {}", holders.join(", ")) }
+        lock.into_iter().flat_map(|lock| &lock.holds).map(|hold| hold.info.clone()).collect()
     }
 }
 
