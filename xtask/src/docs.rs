@@ -36,7 +36,8 @@ pub struct Check {
 pub fn run(root: &Path) -> io::Result<bool> {
     let place = tempfile::Builder::new().prefix("leasehold-docs-").tempdir()?;
     processes::succeed(Command::new(processes::cargo()).arg("build").current_dir(root))?;
-    let checks = check_all(root, place.path())?;
+    let mut checks = check_all(root, place.path())?;
+    checks.extend(check_builds(root, place.path())?);
     let wrong: Vec<&Check> = checks.iter().filter(|check| check.wrong.is_some()).collect();
     for check in &wrong {
         println!("{}: {}", check.what, check.wrong.as_deref().unwrap_or_default());
@@ -45,15 +46,33 @@ pub fn run(root: &Path) -> io::Result<bool> {
     Ok(wrong.is_empty())
 }
 
-/// Checks the texts, and then runs the commands in `place`.
+/// Checks the texts, and then runs the commands in `place`, except those that compile.
 ///
 /// # Errors
 /// Errors of the file system.
 pub fn check_all(root: &Path, place: &Path) -> io::Result<Vec<Check>> {
     let files = tree::text_files(root)?;
-    let mut checks = check_texts(root, &files);
+    let commands = run_blocks(root, place, &files, |block| !block.compiles())?;
+    Ok([check_texts(root, &files), commands].concat())
+}
+
+/// Runs the commands that compile.
+///
+/// # Errors
+/// Errors of the file system.
+pub fn check_builds(root: &Path, place: &Path) -> io::Result<Vec<Check>> {
+    run_blocks(root, place, &tree::text_files(root)?, Block::compiles)
+}
+
+fn run_blocks(
+    root: &Path,
+    place: &Path,
+    files: &[TextFile],
+    is_chosen: fn(&Block) -> bool,
+) -> io::Result<Vec<Check>> {
+    let mut checks = Vec::new();
     for file in files.iter().filter(|file| file.ends_with(".md")) {
-        for block in blocks(&file.text) {
+        for block in blocks(&file.text).into_iter().filter(is_chosen) {
             checks.extend(run_block(root, place, &file.path, &block)?);
         }
     }
@@ -182,6 +201,12 @@ struct Block {
     servers: usize,
     /// Each command, and its expected output lines.
     commands: Vec<(String, Vec<String>)>,
+}
+
+impl Block {
+    fn compiles(&self) -> bool {
+        self.commands.iter().any(|(command, _)| command.starts_with("cargo "))
+    }
 }
 
 /// Returns the blocks whose commands are run.

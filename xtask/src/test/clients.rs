@@ -78,14 +78,14 @@ impl GroupRun<'_> {
         Ok(())
     }
 
-    pub(super) fn run_python(&mut self) -> io::Result<()> {
+    pub(super) fn run_python(&mut self, tests: &str) -> io::Result<()> {
         let root = self.setup.root;
         let mut command = self.pytest(python::PACKAGE)?;
         if self.setup.long {
             command.args(["-m", "long or not long"]);
             command.env("LEASEHOLD_SHIPPED_PROGRAM", dist::build(root, env::consts::ARCH)?);
         }
-        self.run_pytest(&mut command)
+        self.run_pytest(command.arg(tests))
     }
 
     /// The command that runs the Python tests of a folder.

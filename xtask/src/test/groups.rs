@@ -3,6 +3,7 @@
 use super::clients::{CLIENTS, Client};
 use super::packages::{OTHER_SERVERS, OtherServer};
 use super::schedule::Job;
+use crate::python;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -22,9 +23,14 @@ impl Job for Group {
 }
 
 impl Group {
+    /// True if it has this name, or is a part of it: `python/fence` is a part of `python`.
+    pub fn is(&self, name: &str) -> bool {
+        self.name == name || self.name.split('/').next() == Some(name)
+    }
+
     /// True if it needs the machine to itself.
     pub fn runs_alone(&self, long: bool) -> bool {
-        ALONE.contains(&self.name.as_str()) || long && self.how == How::Python
+        ALONE.contains(&self.name.as_str()) || long && self.is("python")
     }
 
     /// The longest groups start first, so that none of them runs alone at the end.
@@ -39,10 +45,11 @@ const BUSY: [&str; 7] =
 /// These compare speeds, or start so many processes that other groups would lose their leases.
 const ALONE: [&str; 5] = ["faults", "figures", "redlock_speed", "rivals", "windows"];
 
-const LONGEST: [&str; 15] = [
+const LONGEST: [&str; 16] = [
     CROWDS,
+    "builds",
     "java",
-    "python",
+    "python/check",
     "conformance",
     "docs",
     "go",
@@ -66,14 +73,16 @@ pub enum How {
     DocTests,
     /// Checks the completion scripts that the program prints for shells.
     Completions,
-    /// Runs the tests of the Python client.
-    Python,
+    /// Runs the tests of the Python client in this file.
+    Python(String),
     /// Runs the tests of another client.
     Client(&'static Client),
     /// Checks the documents.
     Docs,
     /// Installs the program and the libraries outside of the checkout.
     Install,
+    /// Compiles the program and the library with the commands that users are given.
+    Builds,
     /// Type-checks the program for macOS.
     Macos,
     /// Runs the Windows build under Wine.
@@ -152,7 +161,7 @@ pub fn all(root: &Path, long: bool) -> io::Result<Vec<Group>> {
     }
     groups.push(Group { name: "doc-tests".into(), how: How::DocTests });
     groups.push(Group { name: "completions".into(), how: How::Completions });
-    groups.push(Group { name: "python".into(), how: How::Python });
+    groups.extend(python_files(root, long)?);
     groups.extend(CLIENTS.iter().map(|it| Group { name: it.name.into(), how: How::Client(it) }));
     groups.push(Group { name: "docs".into(), how: How::Docs });
     groups.push(Group { name: "install".into(), how: How::Install });
@@ -161,6 +170,23 @@ pub fn all(root: &Path, long: bool) -> io::Result<Vec<Group>> {
         groups.push(Group { name: "windows".into(), how: How::Windows });
         groups.extend(LONG.map(|name| modules(name, Selection::of(&[name]))));
     }
+    Ok(groups)
+}
+
+/// Returns a group for each file of the Python tests, since pytest runs one test at a time.
+fn python_files(root: &Path, long: bool) -> io::Result<Vec<Group>> {
+    let mut groups = Vec::new();
+    for entry in fs::read_dir(root.join(python::PACKAGE).join("tests")).into_iter().flatten() {
+        let path = entry?.path();
+        let file = path.file_name().unwrap_or_default().to_string_lossy();
+        if let Some(name) = file.strip_prefix("test_").and_then(|it| it.strip_suffix(".py"))
+            && (long || !fs::read_to_string(&path)?.contains("pytestmark = pytest.mark.long"))
+        {
+            let how = How::Python(format!("tests/{file}"));
+            groups.push(Group { name: format!("python/{name}"), how });
+        }
+    }
+    groups.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(groups)
 }
 
@@ -199,6 +225,21 @@ mod tests {
         assert!(short.contains(&"valkey-9".to_owned()) && !short.contains(&"support".to_owned()));
         let long = ["macos", "windows", CROWDS, MIXED_FLEET, "migrations"].map(String::from);
         assert_eq!(names(true), [&short[..], &long].concat());
+    }
+
+    #[test]
+    fn every_python_test_file_is_a_group_unless_all_its_tests_are_long() {
+        let dir = tempfile::tempdir().unwrap();
+        let tests = dir.path().join("clients/python/tests");
+        fs::create_dir_all(&tests).unwrap();
+        let long = "pytestmark = pytest.mark.long\n";
+        for (file, text) in [("test_b.py", ""), ("test_a.py", long), ("conftest.py", "")] {
+            fs::write(tests.join(file), text).unwrap();
+        }
+
+        let b = Group { name: "python/b".into(), how: How::Python("tests/test_b.py".into()) };
+        assert_eq!(python_files(dir.path(), false).unwrap(), [b]);
+        assert_eq!(python_files(dir.path(), true).unwrap()[0].name, "python/a");
     }
 
     #[test]

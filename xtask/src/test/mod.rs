@@ -33,9 +33,13 @@ pub struct TestOptions {
     /// Runs at most so many groups at once [default: two per core, while processors are idle].
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
+    /// Adds the group `builds`, which compiles everything again with the commands of the README
+    /// and the installation page.
+    #[arg(long)]
+    builds: bool,
     /// Repeats each decisive test (`faults`, `rivals`) 100 times instead of 20, lets processes
-    /// contend for longer, and adds the tests that take minutes: the slowest suites, a type-check for
-    /// macOS, `windows` under Wine, and `mixed_fleet`, for which it builds the earlier releases.
+    /// contend for longer, and adds the tests that take minutes: the slowest suites, `builds`, a
+    /// type-check for macOS, `windows` under Wine, and `mixed_fleet`, for which it builds the earlier releases.
     #[arg(long)]
     long: bool,
 }
@@ -45,7 +49,11 @@ pub struct TestOptions {
 /// # Errors
 /// The reason why the tests could not run at all.
 pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
-    let groups = chosen(groups::all(root, options.long)?, &options.only)?;
+    let mut groups = groups::all(root, options.long)?;
+    if options.builds || options.long {
+        groups.push(Group { name: "builds".into(), how: How::Builds });
+    }
+    let groups = chosen(groups, &options.only)?;
     if options.list {
         groups.iter().for_each(|group| println!("{}", group.name));
         return Ok(true);
@@ -70,7 +78,7 @@ pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
 fn prepare(root: &Path, groups: &[Group]) -> io::Result<()> {
     for group in groups {
         match &group.how {
-            How::Python | How::Install => drop(python::environment(root)?),
+            How::Python(_) | How::Install => drop(python::environment(root)?),
             How::Rust(_) if group.name == MIXED_FLEET => drop(last_release::programs(root)?),
             How::Rust(selection) => {
                 selection.server.map(|server| server.program(&tree::target(root))).transpose()?;
@@ -102,14 +110,15 @@ fn run_groups(setup: &Setup<'_>, mut groups: Vec<Group>, limits: Limits) -> Repo
 }
 
 fn chosen(all: Vec<Group>, only: &[String]) -> io::Result<Vec<Group>> {
-    if let Some(unknown) = only.iter().find(|name| !all.iter().any(|group| group.name == **name)) {
+    if let Some(unknown) = only.iter().find(|name| !all.iter().any(|group| group.is(name))) {
         let names: Vec<&str> = all.iter().map(|group| group.name.as_str()).collect();
         return Err(io::Error::other(format!(
             "there is no group {unknown:?}, only: {}",
             names.join(" ")
         )));
     }
-    Ok(all.into_iter().filter(|group| only.is_empty() || only.contains(&group.name)).collect())
+    let is_chosen = |group: &Group| only.is_empty() || only.iter().any(|name| group.is(name));
+    Ok(all.into_iter().filter(is_chosen).collect())
 }
 
 #[cfg(test)]
@@ -125,6 +134,14 @@ mod tests {
         let error = chosen(vec![group("units"), group("docs")], &["unit".into()]).unwrap_err();
 
         assert_eq!(error.to_string(), "there is no group \"unit\", only: units docs");
+    }
+
+    #[test]
+    fn a_name_chooses_all_parts_of_its_group() {
+        let all = ["python/a", "python/b", "python-3"].map(group).to_vec();
+
+        assert_eq!(chosen(all.clone(), &["python".into()]).unwrap(), all[..2]);
+        assert_eq!(chosen(all.clone(), &["python/b".into()]).unwrap(), all[1..2]);
     }
 
     #[test]

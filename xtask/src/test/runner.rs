@@ -55,12 +55,17 @@ impl GroupRun<'_> {
         let checks = match &self.group.how {
             How::Rust(selection) => return self.run_selection(selection),
             How::DocTests => return self.run_doc_tests(),
-            How::Python => return self.run_python(),
+            How::Python(tests) => return self.run_python(tests),
             How::Windows => return self.run_windows(),
             How::Client(client) => return self.run_client(client),
             How::Completions => self.check_completions()?,
             How::Docs => docs::check_all(root, place)?,
-            How::Install => install::check_all(root, place, self.setup.long)?,
+            How::Install if self.setup.long => install::check(root, place, &install::PACKAGES)?,
+            How::Install => install::check(root, place, &[install::WHEEL])?,
+            How::Builds => {
+                let of_documents = docs::check_builds(root, place)?;
+                [of_documents, install::check(root, place, &install::FROM_GIT)?].concat()
+            }
             How::Macos => {
                 let wrong = (!cross::check_for_macos(root)?).then(|| "see above".to_owned());
                 vec![Check { what: "type-check for macOS".into(), wrong }]

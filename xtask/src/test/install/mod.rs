@@ -7,34 +7,42 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
 
-/// The timeout of one way: without `--long`, and with it.
-const WAY_MAX: [Duration; 2] = [Duration::from_secs(20 * 60), Duration::from_secs(60 * 60)];
+/// The time limit of one way.
+const WAY_MAX: Duration = Duration::from_secs(60 * 60);
 
-/// The ways to install, each in an empty folder. `$SOURCE` is the address of the checkout, of which
-/// cargo takes the last commit.
-const WAYS: [(&str, &str); 3] = [
-    ("pip install", include_str!("pip.sh")),
+/// A way to install: its name, and a script that runs in an empty folder. `$SOURCE` is the address of
+/// the checkout, of which cargo takes the last commit.
+type Way = (&'static str, &'static str);
+
+/// The way that compiles nothing.
+pub const WHEEL: Way = ("pip install", include_str!("pip.sh"));
+
+/// The ways that compile our crates again, but reuse most dependencies.
+pub const FROM_GIT: [Way; 2] = [
     ("cargo install --git", include_str!("program.sh")),
     ("cargo add --git", include_str!("library.sh")),
 ];
 
-/// The ways that build everything once more, so only `--long` tries them.
-const LONG_WAYS: [(&str, &str); 2] = [
+/// All of these but the wheel compile the dependencies again too.
+pub const PACKAGES: [Way; 3] = [
+    WHEEL,
     ("cargo package", include_str!("packages.sh")),
     ("pip install git", include_str!("pip_git.sh")),
 ];
 
-/// Tries every way in `place`. The wheel gets the debug program, which was built already.
+/// Tries the ways in `place`. The wheel gets the debug program, which was built already.
 ///
 /// # Errors
 /// Errors of the file system, and of packing the wheel.
-pub fn check_all(root: &Path, place: &Path, long: bool) -> io::Result<Vec<Check>> {
+pub fn check(root: &Path, place: &Path, ways: &[Way]) -> io::Result<Vec<Check>> {
     let place = place.join("install");
     let target = tree::target(root);
-    let platform = format!("linux_{}", std::env::consts::ARCH);
-    python::pack(root, &tree::program(root), &platform, &place.join("wheels"))?;
+    if ways.contains(&WHEEL) {
+        let platform = format!("linux_{}", std::env::consts::ARCH);
+        python::pack(root, &tree::program(root), &platform, &place.join("wheels"))?;
+    }
     let mut checks = Vec::new();
-    for (way, script) in WAYS.into_iter().chain(LONG_WAYS.into_iter().filter(|_| long)) {
+    for &(way, script) in ways {
         let folder = place.join(way.replace(' ', "-"));
         fs::create_dir_all(&folder)?;
         let mut command = Command::new("bash");
@@ -43,7 +51,7 @@ pub fn check_all(root: &Path, place: &Path, long: bool) -> io::Result<Vec<Check>
         processes::build_aside(&mut command, &target);
         command.env("CHECKOUT", root).env("SOURCE", format!("file://{}", root.display()));
         command.env_remove("LEASEHOLD_URL").env_remove("XDG_STATE_HOME");
-        let (outcome, left) = processes::run(&mut command, WAY_MAX[usize::from(long)], &place)?;
+        let (outcome, left) = processes::run(&mut command, WAY_MAX, &place)?;
         let wrong = if outcome.success() {
             left.first().map(|process| format!("left {} running", process.what))
         } else {
