@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::Duration;
 
 /// The time limit of a document's command.
-const COMMAND_MAX: Duration = Duration::from_secs(20 * 60);
+const COMMAND_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// The mark before a block whose commands are not run.
 const NO_RUN: &str = "<!-- no-run -->";

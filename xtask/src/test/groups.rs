@@ -28,9 +28,14 @@ impl Group {
         self.name == name || self.name.split('/').next() == Some(name)
     }
 
-    /// True if it needs the machine to itself.
-    pub fn runs_alone(&self, long: bool) -> bool {
-        ALONE.contains(&self.name.as_str()) || long && self.is("python")
+    pub fn lane(&self, long: bool) -> Lane {
+        if ALONE.contains(&self.name.as_str()) || long && self.is("python") {
+            Lane::Alone
+        } else if BACKGROUND.contains(&self.name.as_str()) {
+            Lane::Background
+        } else {
+            Lane::Shared
+        }
     }
 
     /// The longest groups start first, so that none of them runs alone at the end.
@@ -39,18 +44,30 @@ impl Group {
     }
 }
 
-const BUSY: [&str; 7] =
-    ["chaos", CROWDS, "cross_process", "kinds", "page", "redis_list", "simulation"];
+/// When a group runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lane {
+    /// Beside other groups.
+    Shared,
+    /// Beside the shared lane, at a low priority.
+    Background,
+    /// At the end, with the machine to itself.
+    Alone,
+}
+
+const BUSY: [&str; 5] = ["chaos", "cross_process", "kinds", "page", "redis_list"];
+
+/// These only compute, and no real clock decides their result.
+const BACKGROUND: [&str; 3] = ["builds", CROWDS, "simulation"];
 
 /// These compare speeds, or start so many processes that other groups would lose their leases.
 const ALONE: [&str; 5] = ["faults", "figures", "redlock_speed", "rivals", "windows"];
 
-const LONGEST: [&str; 16] = [
-    CROWDS,
-    "builds",
+const LONGEST: [&str; 12] = [
     "java",
-    "python/check",
+    "page",
     "conformance",
+    "python/check",
     "docs",
     "go",
     "node",
@@ -59,9 +76,6 @@ const LONGEST: [&str; 16] = [
     "units",
     "kinds",
     "doctor",
-    "simulation",
-    "install",
-    "fallback",
 ];
 
 /// How a group is run.

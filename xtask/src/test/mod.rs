@@ -13,13 +13,17 @@ mod schedule;
 mod windows;
 
 use crate::{python, tree};
-use groups::{Group, How, MIXED_FLEET};
+use groups::{Group, How, Lane, MIXED_FLEET};
 use report::{Report, Row};
 use runner::Setup;
 use schedule::Limits;
 use std::io::{self, Write};
 use std::path::Path;
 use std::time::Instant;
+use std::{panic, thread};
+
+/// Leaves the background lane about a tenth of a busy processor.
+const BACKGROUND_NICENESS: i32 = 10;
 
 /// The tests to run, and how often.
 #[derive(Clone, Debug, clap::Args)]
@@ -30,7 +34,7 @@ pub struct TestOptions {
     /// Lists the groups, and runs no tests.
     #[arg(long)]
     list: bool,
-    /// Runs at most so many groups at once [default: two per core, while processors are idle].
+    /// Runs at most so many groups at once [default: three per core, while processors are idle].
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
     /// Adds the group `builds`, which compiles everything again with the commands of the README
@@ -91,22 +95,37 @@ fn prepare(root: &Path, groups: &[Group]) -> io::Result<()> {
 
 /// Runs the groups, and prints the output of each when it ends.
 fn run_groups(setup: &Setup<'_>, mut groups: Vec<Group>, limits: Limits) -> Report {
-    let (started, mut rows) = (Instant::now(), Vec::new());
+    let started = Instant::now();
     groups.sort_by_key(Group::start_order);
-    let (alone, shared): (Vec<_>, Vec<_>) =
-        groups.into_iter().partition(|group| group.runs_alone(setup.long));
-    for (groups, limits) in [(shared, limits), (alone, Limits::ONE)] {
-        let work = |group: &Group| runner::run(setup, group);
-        schedule::run(&groups, limits, work, |group, result| {
-            let result = result.unwrap_or_else(|_| Err(io::Error::other("xtask panicked")));
-            let row = result.unwrap_or_else(|error| Row::failed(&group.name, &error));
-            // The tests continue even if the reader of our output has gone away.
-            let _ = writeln!(io::stdout(), "\n=== {} ===\n{}", group.name, row.output.join("\n"));
-            rows.push(row);
+    let run = |lane, limits| {
+        let own: Vec<_> = groups.iter().filter(|it| it.lane(setup.long) == lane).cloned().collect();
+        run_lane(setup, &own, limits)
+    };
+    let mut rows = thread::scope(|scope| {
+        let background = scope.spawn(|| {
+            // On Linux, the priority is that of this thread and of what it starts.
+            let _ = rustix::process::nice(BACKGROUND_NICENESS);
+            run(Lane::Background, Limits::ONE)
         });
-    }
+        let shared = run(Lane::Shared, limits);
+        [shared, background.join().unwrap_or_else(|panic| panic::resume_unwind(panic))].concat()
+    });
+    rows.extend(run(Lane::Alone, Limits::ONE));
     rows.sort_by(|a, b| a.group.cmp(&b.group));
     Report { rows, took: started.elapsed() }
+}
+
+fn run_lane(setup: &Setup<'_>, groups: &[Group], limits: Limits) -> Vec<Row> {
+    let mut rows = Vec::new();
+    let work = |group: &Group| runner::run(setup, group);
+    schedule::run(groups, limits, work, |group, result| {
+        let result = result.unwrap_or_else(|_| Err(io::Error::other("xtask panicked")));
+        let row = result.unwrap_or_else(|error| Row::failed(&group.name, &error));
+        // The tests continue even if the reader of our output has gone away.
+        let _ = writeln!(io::stdout(), "\n=== {} ===\n{}", group.name, row.output.join("\n"));
+        rows.push(row);
+    });
+    rows
 }
 
 fn chosen(all: Vec<Group>, only: &[String]) -> io::Result<Vec<Group>> {

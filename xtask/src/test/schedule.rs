@@ -28,7 +28,7 @@ impl Limits {
     /// The limits for this machine, with at most `most` jobs.
     pub fn of_machine(most: Option<usize>) -> Limits {
         let cores = thread::available_parallelism().map_or(1, usize::from);
-        let most = most.unwrap_or(2 * cores).max(1);
+        let most = most.unwrap_or(3 * cores).max(1);
         Limits { always: cores.min(most), most }
     }
 }
@@ -82,6 +82,7 @@ pub fn run<J: Job, R: Send>(
 /// The time of all processors since the boot. Zero on a system without `/proc`.
 #[derive(Clone, Copy, Debug)]
 struct Ticks {
+    /// Includes the time of processes with a low priority, which give way.
     idle: u64,
     total: u64,
 }
@@ -95,7 +96,8 @@ impl Ticks {
         // user, nice, system, idle, iowait, irq, softirq, steal
         let fields = stat.split_whitespace().skip(1).take(8);
         let fields: Vec<u64> = fields.map_while(|field| field.parse().ok()).collect();
-        Ticks { idle: fields.get(3).copied().unwrap_or(0), total: fields.iter().sum() }
+        let idle = [1, 3].iter().filter_map(|at| fields.get(*at)).sum();
+        Ticks { idle, total: fields.iter().sum() }
     }
 
     fn was_idle_since(self, before: Ticks) -> bool {
@@ -166,6 +168,7 @@ mod tests {
         let has_room = |stat| Ticks::parse(stat).was_idle_since(before);
 
         assert!(has_room("cpu  140 0 60 1050 5 0 0 0 0 0"));
+        assert!(has_room("cpu  140 50 60 1000 5 0 0 0 0 0"));
         assert!(!has_room("cpu  180 0 60 1010 5 0 0 0 0 0"));
         assert!(!Ticks::parse("").was_idle_since(Ticks::parse("")));
     }
