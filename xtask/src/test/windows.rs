@@ -17,7 +17,9 @@ impl GroupRun<'_> {
     pub(super) fn run_windows(&mut self) -> io::Result<()> {
         let root = self.setup.root;
         packages::install_missing(&packages::WINE)?;
-        succeed(cross::cargo(root, "zigbuild", cross::WINDOWS)?.args(cross::PORTABLE))?;
+        // With a test among the targets, the dependencies get the same features as for all tests.
+        let mut build = cross::cargo(root, "zigbuild", cross::WINDOWS)?;
+        succeed(build.args(cross::PORTABLE).args(["--bins", "--test", "windows"]))?;
         let built = tree::target(root).join(cross::WINDOWS).join("debug");
         build_shim(root, &built)?;
         self.run_rust_under_wine(&built)?;
