@@ -137,6 +137,29 @@ def test_each_spelling_of_a_path_names_the_same_file(windows: Windows) -> None:
     assert file.exists()
 
 
+@pytest.mark.parametrize("separator", ["\\", "/"])
+def test_a_path_without_a_drive_gets_a_warning(windows: Windows, separator: str) -> None:
+    whole = spell(windows.folder / "locks.db").replace("\\", separator)
+
+    ended = windows.leasehold("acquire", "a", "--ttl", "1m", "--url", f"sqlite:{whole[2:]}")
+
+    assert "another lock file on each drive" in ended.errors
+    for path in (whole, f"///{whole}"):
+        assert windows.leasehold("inspect", "a", "--url", f"sqlite:{path}").errors == ""
+
+
+def test_the_batch_file_of_the_manual_works_only_under_the_lock(windows: Windows) -> None:
+    page = Path(__file__).parents[2] / "docs/reference/platforms.md"
+    script = page.read_text("utf-8").split("```bat\n")[1].split("```")[0]
+    start = f"@echo off\nset PATH={spell(windows.program.parent)};%PATH%\n"
+    (windows.folder / "job.bat").write_text(start + script, newline="\r\n")
+
+    assert "building" in windows.run("cmd", "/c", "job.bat").output()
+    acquire(windows, "build", "--wait", "0s")
+    refused = windows.run("cmd", "/c", "job.bat")
+    assert (refused.code, refused.lines) == (1, [])
+
+
 def test_the_binary_runs_from_a_path_with_spaces(windows: Windows) -> None:
     (folder := windows.folder / "Program Files (ü)").mkdir()
     program = Path(shutil.copy(windows.program, folder))

@@ -214,6 +214,23 @@ def test_a_batch_file_gets_its_arguments_as_text(windows: Windows, command: str)
     assert not (windows.folder / "injected").exists()
 
 
+def test_a_line_for_cmd_may_have_quotes(windows: Windows) -> None:
+    (windows.folder / "a b.txt").write_text("second")
+
+    ended = windows.leasehold("run", "a", "--", "cmd", "/c", 'echo first&& type "a b.txt"')
+
+    assert ended.output() == "first\nsecond"
+
+
+@pytest.mark.parametrize(
+    ("command", "hint"), [("mkdir", "-- cmd /c mkdir"), ("job.ps1", "-- powershell -File job.ps1")]
+)
+def test_a_command_that_needs_another_program_gets_a_hint(
+    windows: Windows, command: str, hint: str
+) -> None:
+    assert hint in windows.leasehold("run", "a", "--", command).errors
+
+
 @pytest.mark.parametrize("code", [0, 1, 42, 256, 3010, 0xC0000005])
 def test_the_exit_code_is_that_of_the_command(windows: Windows, code: int) -> None:
     call = "import subprocess, sys; print(subprocess.call(sys.argv[1:]))"

@@ -1,7 +1,7 @@
 //! The right form of a command line that is wrong, if it is plain what the user meant.
 
 use crate::args::Cli;
-use crate::os::shell::{BUILTINS, RUN_LINE, quoted};
+use crate::os::shell::{BUILTINS, INTERPRETERS, RUN_LINE, quoted};
 use crate::output::stderr::printable;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser};
@@ -145,9 +145,20 @@ fn claim_or_force(words: &[OsString], error: &clap::Error) -> Option<String> {
     })
 }
 
+/// Returns the right form of a command that could not be started, if it needs another program.
+pub fn to_start(words: &[OsString]) -> Option<String> {
+    let first = words.first()?.to_str()?;
+    match INTERPRETERS.iter().find(|(extension, _)| first.to_lowercase().ends_with(extension)) {
+        Some((_, program)) => {
+            Some(format!("a script needs its interpreter: -- {program} {}", quoted(first)))
+        }
+        None => Some(format!("for a line of shell: -- {}", by_shell(words)?)),
+    }
+}
+
 /// Returns how a shell runs these words, if they are no program with its arguments but a line for a
 /// shell.
-pub fn by_shell(words: &[OsString]) -> Option<String> {
+fn by_shell(words: &[OsString]) -> Option<String> {
     let first = words.first()?.to_str()?;
     let is_line = first.contains(|c: char| c.is_whitespace() || "|&;<>()$`=".contains(c));
     if !is_line && !BUILTINS.contains(&first) {

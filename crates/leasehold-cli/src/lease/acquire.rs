@@ -87,9 +87,13 @@ impl<'a> LockClient<'a> {
     /// until the end of the wait.
     pub async fn acquire(&mut self, name: &str, signals: &Signals) -> Result<Guard, Fault> {
         let trimmed = name.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
-        if trimmed != name && !self.request.quiet {
+        // `cmd.exe` keeps single quotes, and files of variables keep both kinds.
+        let unquoted = ['\'', '"'].iter().find_map(|it| name.strip_prefix(*it)?.strip_suffix(*it));
+        let (cause, meant) =
+            unquoted.map_or(("white space surrounds", trimmed), |meant| ("quotes surround", meant));
+        if meant != name && !self.request.quiet {
             print_message(format_args!(
-                "warning: white space surrounds the name, so this is another lock than {trimmed}"
+                "warning: {cause} the name, so this is another lock than {meant}"
             ));
         }
         // One attempt may take as long as the store needs: a distant one answers late.

@@ -103,14 +103,17 @@ impl Store {
         if let Some(meant) = with_scheme(&url) {
             return Err(Fault::usage(format!("{url:?} has no scheme; did you mean {meant}?")));
         }
-        let Some(whole) = from_root(&url) else { return Ok(Store::at(url)) };
-        if !quiet {
-            let path = Url::parse(&whole).path();
-            print_message(format_args!(
-                "using {path}: a relative path names another lock file in each directory"
-            ));
+        let whole = from_root(&url);
+        let doubt = if lacks_drive(&url) {
+            Some("a path without a drive letter names another lock file on each drive")
+        } else {
+            whole.as_ref().map(|_| "a relative path names another lock file in each directory")
+        };
+        let url = whole.unwrap_or(url);
+        if let Some(doubt) = doubt.filter(|_| !quiet) {
+            print_message(format_args!("using {}: {doubt}", Url::parse(&url).path()));
         }
-        Ok(Store::at(whole))
+        Ok(Store::at(url))
     }
 
     /// Returns the store at a URL that was chosen before.
@@ -311,6 +314,13 @@ fn with_scheme(text: &str) -> Option<String> {
 /// Returns true for a `sqlite:` URL that means another file in each directory.
 pub fn is_relative(url: &str) -> bool {
     from_root(url).is_some()
+}
+
+/// Returns true for a `sqlite:` URL whose path starts at the root of the current drive. Only Windows
+/// has such paths.
+fn lacks_drive(url: &str) -> bool {
+    let path = Path::new(Url::parse(url).path());
+    url.starts_with("sqlite:") && path.has_root() && !path.is_absolute()
 }
 
 /// Makes the relative path of a `sqlite:` URL absolute.

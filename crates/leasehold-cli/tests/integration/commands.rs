@@ -264,9 +264,11 @@ fn a_url_in_quotes_or_without_content_is_named() {
 #[test]
 fn a_name_that_looks_like_another_one_is_told() {
     let place = Place::new();
-    let output = place.output(&["run", "deploy ", "--", "true"]);
-    assert_eq!(code(&output), 0);
-    assert!(err(&output).contains("another lock than deploy"), "{output:?}");
+    for name in ["deploy ", "'deploy'", "\"deploy\""] {
+        let output = place.output(&["run", name, "--", "true"]);
+        assert_eq!(code(&output), 0);
+        assert!(err(&output).contains("another lock than deploy"), "{output:?}");
+    }
 }
 
 #[test]

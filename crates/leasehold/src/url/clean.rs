@@ -48,7 +48,7 @@ pub fn clean_url(url: &str) -> Result<String, Error> {
     let ends_with_quote = url.ends_with(quotes) && !url.contains(char::is_whitespace);
     if url.starts_with(quotes) || ends_with_quote || url.contains("=\"") {
         return Err(Error::config(
-            "the URL of the store is in quotes: leave them out, since secrets and the --env-file of docker keep them",
+            "the URL of the store is in quotes: leave them out, since secrets, the --env-file of docker and the set of cmd keep them",
         ));
     }
     let url = url.replace(['\t', '\n', '\r'], "");

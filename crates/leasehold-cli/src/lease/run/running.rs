@@ -95,8 +95,8 @@ impl RunningCommand<'_> {
             KeeperEvent::NotStarted(errno) => {
                 self.report.command = Some(CommandEnd::NotStarted(errno));
                 let command = self.plan.command[0].to_string_lossy();
-                let advice = hints::by_shell(&self.plan.command)
-                    .map_or(String::new(), |line| format!("; for a line of shell: -- {line}"));
+                let advice = hints::to_start(&self.plan.command)
+                    .map_or(String::new(), |advice| format!("; {advice}"));
                 let error = io::Error::from_raw_os_error(errno);
                 print_message(format_args!("{command}: {error}{advice}"));
             }

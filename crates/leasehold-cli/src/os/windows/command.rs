@@ -1,10 +1,11 @@
-//! Finds a user's command as the shells of Windows do.
+//! Finds a user's command by `PATH` and `PATHEXT`.
 //!
 //! The standard library finds only `.exe` files. Given the path of a `.cmd` or `.bat` file, it
 //! escapes the arguments for `cmd.exe`, and refuses those with a line break.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
+use std::os::windows::process::CommandExt;
 use std::path::{self, Path, PathBuf};
 use std::process::Command;
 
@@ -17,11 +18,26 @@ pub fn command(words: &[OsString]) -> Command {
     let extensions = env::var("PATHEXT").unwrap_or_else(|_| STARTABLE.join(";"));
     let found = find(Path::new(&words[0]), &directories, &extensions);
     let mut command = Command::new(found.as_deref().map_or(&*words[0], Path::as_os_str));
-    command.args(&words[1..]);
+    match words {
+        // `cmd.exe` knows no escaped quotes. It removes the outer ones, and reads the rest as typed.
+        [_, options @ .., line] if is_quoted_line(words) => {
+            command.args(options).raw_arg(format!("\"{}\"", line.display()))
+        }
+        _ => command.args(&words[1..]),
+    };
     command
 }
 
+/// Returns true for `cmd /c LINE`, where the line has quotes.
+fn is_quoted_line(words: &[OsString]) -> bool {
+    let [program, .., option, line] = words else { return false };
+    Path::new(program).file_stem().is_some_and(|name| name.eq_ignore_ascii_case("cmd"))
+        && option.eq_ignore_ascii_case("/c")
+        && line.as_encoded_bytes().contains(&b'"')
+}
+
 /// Searches `directories`, then the working directory, for the program with one of `extensions`.
+/// `cmd.exe` has the opposite order, which lets a stray file replace a system program.
 fn find(program: &Path, directories: &OsStr, extensions: &str) -> Option<PathBuf> {
     let name = program.to_string_lossy().to_ascii_lowercase();
     let own = STARTABLE.iter().any(|it| name.ends_with(it)).then_some("");
