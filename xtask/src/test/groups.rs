@@ -55,13 +55,14 @@ pub enum Lane {
     Alone,
 }
 
-const BUSY: [&str; 5] = ["chaos", "cross_process", "kinds", "page", "redis_list"];
+const BUSY: [&str; 4] = ["chaos", "cross_process", "kinds", "page"];
 
 /// These only compute, and no real clock decides their result.
 const BACKGROUND: [&str; 3] = ["builds", CROWDS, "simulation"];
 
-/// These compare speeds, or start so many processes that other groups would lose their leases.
-const ALONE: [&str; 5] = ["faults", "figures", "redlock_speed", "rivals", "windows"];
+/// These compare speeds, renew hundreds of leases a second, or start so many processes that other
+/// groups would lose their leases.
+const ALONE: [&str; 6] = ["faults", "figures", "redis_list", "redlock_speed", "rivals", "windows"];
 
 const LONGEST: [&str; 12] = [
     "java",

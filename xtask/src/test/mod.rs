@@ -34,7 +34,7 @@ pub struct TestOptions {
     /// Lists the groups, and runs no tests.
     #[arg(long)]
     list: bool,
-    /// Runs at most so many groups at once [default: three per core, while processors are idle].
+    /// Runs at most so many groups at once [default: two per core, while processors are idle].
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
     /// Adds the group `builds`, which compiles everything again with the commands of the README

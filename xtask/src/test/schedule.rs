@@ -28,7 +28,7 @@ impl Limits {
     /// The limits for this machine, with at most `most` jobs.
     pub fn of_machine(most: Option<usize>) -> Limits {
         let cores = thread::available_parallelism().map_or(1, usize::from);
-        let most = most.unwrap_or(3 * cores).max(1);
+        let most = most.unwrap_or(2 * cores).max(1);
         Limits { always: cores.min(most), most }
     }
 }

@@ -26,19 +26,21 @@ async fn a_list_of_many_locks_is_kept_alive_without_writing_it_again_and_mended_
     for n in 0..1_200 {
         held.push(lock(n).acquire().await.unwrap());
     }
+    // On a busy machine a long list may time out. That must not break the connection of the holder.
+    let reader = leasehold::Client::connect(&server.url()).await.unwrap();
     let listed = async || {
-        // On a busy machine a long list may time out, and the client reconnects.
         let mut locks = Vec::new();
-        until("the server answers", async || client.list().await.map(|it| locks = it).is_ok())
+        until("the server answers", async || reader.list().await.map(|it| locks = it).is_ok())
             .await;
         locks.iter().filter(|seen| seen.holders[0].about.is_some()).count()
     };
     let all_listed = async || {
-        for _ in 0..1_000 {
+        for _ in 0..120 {
             if listed().await == 1_200 {
                 return;
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            assert!(held.iter().all(|guard| guard.check(Duration::ZERO).is_ok()), "a lock is lost");
+            tokio::time::sleep(Duration::from_millis(500)).await;
         }
         panic!("{} of 1200 locks are listed", listed().await);
     };
