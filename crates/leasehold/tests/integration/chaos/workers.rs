@@ -14,6 +14,10 @@ use std::time::Duration;
 /// Tells a process its task.
 pub const WORKER: &str = "LEASEHOLD_CHAOS_WORKER";
 
+/// A file beside the counter that keeps the processes going: on a slow machine, the last fault and
+/// its quiet phase last beyond the planned end.
+const UNFINISHED: &str = "unfinished";
+
 /// One hold as its holder saw it: between the return of the acquire and the last look at the guard.
 #[derive(Clone, Debug)]
 pub struct Held {
@@ -36,6 +40,7 @@ impl Workers {
         let directory = tempfile::tempdir().unwrap();
         let counter = directory.path().join("counter");
         fs::write(&counter, "0").unwrap();
+        fs::write(directory.path().join(UNFINISHED), "").unwrap();
         let end = clock::now() + lasts.as_nanos() as u64;
         let processes =
             (0..PROCESSES).map(|worker| spawn(&url(worker), &counter, (worker, end))).collect();
@@ -44,6 +49,7 @@ impl Workers {
 
     /// Waits for the processes. Returns their holds in order, and the value of the counter.
     pub fn wait(self) -> (Vec<Held>, usize) {
+        fs::remove_file(self.directory.path().join(UNFINISHED)).unwrap();
         let mut holds = Vec::new();
         for (worker, process) in self.processes.into_iter().enumerate() {
             let output = process.wait_with_output().unwrap();
@@ -74,10 +80,14 @@ fn spawn(url: &str, counter: &Path, (worker, end): (usize, u64)) -> Child {
         .unwrap()
 }
 
+fn is_over(counter: &Path, end: u64) -> bool {
+    clock::now() >= end && !counter.with_file_name(UNFINISHED).exists()
+}
+
 pub async fn count(client: &Client, counter: &Path, end: u64) {
     let lock = client.mutex("counter").unwrap().ttl(TTL);
     for turn in 0.. {
-        if clock::now() >= end {
+        if is_over(counter, end) {
             return;
         }
         // Without a majority this fails, and is tried again.
@@ -97,11 +107,11 @@ pub async fn count(client: &Client, counter: &Path, end: u64) {
 }
 
 /// Counts with nothing but the token to tell a lost lock: the guard is never asked.
-pub async fn count_fenced(client: &Client, counter: &Path, end: u64) {
+pub async fn count_fenced(client: &Client, path: &Path, end: u64) {
     let lock = client.mutex("counter").unwrap().ttl(TTL);
-    let mut counter = Fenced::open(counter);
+    let mut counter = Fenced::open(path);
     for turn in 0.. {
-        if clock::now() >= end {
+        if is_over(path, end) {
             return;
         }
         // While no primary answers this fails, and is tried again.
