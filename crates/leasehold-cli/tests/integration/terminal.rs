@@ -242,7 +242,7 @@ fn ctrl_z_stops_a_script_as_a_whole_and_fg_continues_it() {
     let place = Place::new();
     std::fs::write(
         place.path("script"),
-        "$L run a -- sh -c 'echo up; read x; echo \"got <$x>\"'\necho last\n",
+        "(echo $BASHPID >pid; exec $L run a -- sh -c 'echo up; read x; echo \"got <$x>\"')\necho last\n",
     )
     .unwrap();
     let mut shell = Shell::start(&place);
@@ -250,7 +250,8 @@ fn ctrl_z_stops_a_script_as_a_whole_and_fg_continues_it() {
     shell.expect("up");
     shell.press("\x1a");
     shell.expect("Stopped");
-    shell.line("fg");
+    // The shell reports the script's stop. On a busy machine, `leasehold` stops a little later.
+    shell.line("until grep -q stopped /proc/$(cat pid)/status; do sleep 0.1; done; fg");
     shell.expect("bash script");
     std::thread::sleep(std::time::Duration::from_millis(300));
     shell.line("text");
