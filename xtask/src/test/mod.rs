@@ -22,8 +22,8 @@ use std::path::Path;
 use std::time::Instant;
 use std::{panic, thread};
 
-/// Leaves the background lane about a tenth of a busy processor.
-const BACKGROUND_NICENESS: i32 = 10;
+/// Gives the background lane a third of the processor time that another process gets.
+const BACKGROUND_NICENESS: i32 = 5;
 
 /// The tests to run, and how often.
 #[derive(Clone, Debug, clap::Args)]

@@ -1,7 +1,7 @@
 //! Runs one group of tests in a temporary directory of its own, and collects its result.
 
 use super::binaries::Binary;
-use super::groups::{Group, How};
+use super::groups::{Group, How, Lane};
 use super::report::{Row, Tally};
 use super::{install, packages};
 use crate::docs::{self, Check};
@@ -12,7 +12,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{env, io};
 
-/// The time limit of a command: without `--long`, and with it.
+/// The time limit of a command: the usual one, and that for `--long` or a low priority.
 const COMMAND_MAX: [Duration; 2] = [Duration::from_secs(20 * 60), Duration::from_secs(3 * 3600)];
 
 /// What all groups share.
@@ -89,7 +89,8 @@ impl GroupRun<'_> {
         let folders = env::split_paths(&path).chain(self.setup.clouds.folders.iter().cloned());
         command.env("PATH", env::join_paths(folders).map_err(io::Error::other)?);
         command.env("TMPDIR", self.place).env_remove("LEASEHOLD_URL");
-        let limit = COMMAND_MAX[usize::from(self.setup.long)];
+        let may_starve = self.group.lane(self.setup.long) == Lane::Background;
+        let limit = COMMAND_MAX[usize::from(self.setup.long || may_starve)];
         let (outcome, left) = processes::run(command, limit, self.place)?;
         self.result.output.extend(outcome.errors.iter().chain(&outcome.lines).cloned());
         self.note_leftovers(left);
