@@ -37,8 +37,8 @@ pub struct TestOptions {
     /// Runs at most so many groups at once [default: two per core, while processors are idle].
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
-    /// Adds the group `builds`, which compiles everything again with the commands of the README
-    /// and the installation page.
+    /// Adds the group `builds`, which compiles everything again: with the README's `cargo run`, with
+    /// `cargo install --git` and with `cargo add --git`.
     #[arg(long)]
     builds: bool,
     /// Repeats each decisive test (`faults`, `rivals`) 100 times instead of 20, lets processes
