@@ -66,7 +66,15 @@ fn at_least(measured: &Measured, kinds: [Kind; 2], least: f64) -> Option<Check> 
 }
 
 fn uncontended(measured: &Measured) -> Vec<Check> {
-    at_least(measured, [Kind::Ours, Kind::Bare], 0.85).into_iter().collect()
+    let speed = at_least(measured, [Kind::Ours, Kind::Bare], 0.85);
+    speed.into_iter().chain(server_time(measured)).collect()
+}
+
+fn server_time(measured: &Measured) -> Option<Check> {
+    let ratios = measured.ratios(Kind::Ours, Kind::Bare, |outcome| outcome.server_cpu);
+    let passed = spread(&ratios)?.median <= 1.45;
+    let what = format!("{}: ours against bare, server CPU", measured.group.name);
+    Some(Check::new(what, "≤ 1.45 ×".into(), table::ratio(&ratios), passed))
 }
 
 fn one_key(measured: &Measured, tasks: &str) -> Vec<Check> {

@@ -3,10 +3,10 @@
 
 use crate::support::redis::RedisServer;
 use leasehold::{Client, Mutex, ResourceName};
-use leasehold_core::{ClaimId, LeaseTerms, ReleaseMode, Token};
+use leasehold_core::{ClaimId, Token};
 use leasehold_testkit::clock;
-use leasehold_wire::{Change, ClientRegistry, HoldState, NativeClaim, Space, registry, release};
-use redis::{Pipeline, cmd};
+use leasehold_wire::{Change, ClientRegistry, HoldState, Space, registry};
+use redis::cmd;
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
@@ -54,6 +54,29 @@ fn an_uncontended_cycle_is_two_requests() {
         // requests.
         assert!((1_000..1_010).contains(&requests(&server)), "in 500 cycles: {:?}", calls(&server));
     });
+}
+
+/// The textbook lock executes the same commands, except for the `INCR` of the token.
+/// `cargo xtask bench` compares the server's time.
+#[test]
+fn an_uncontended_cycle_executes_one_command_more_than_the_textbook() {
+    const CYCLES: u64 = 500;
+    let server = RedisServer::start();
+    runtime().block_on(async {
+        let client = Client::connect(&server.url()).await.unwrap();
+        reset(&server);
+        for n in 0..CYCLES {
+            let lock = client.mutex(format!("order:{n}:pay")).unwrap();
+            lock.acquire().await.unwrap().release().await.unwrap();
+        }
+    });
+
+    // The client's registry adds a few commands per second, so the division rounds them away.
+    let calls = calls(&server);
+    let per_cycle = calls.iter().map(|(name, count)| (name.as_str(), count / CYCLES));
+    let mut per_cycle: Vec<_> = per_cycle.filter(|(_, count)| *count > 0).collect();
+    per_cycle.sort_unstable();
+    assert_eq!(per_cycle, [("del", 1), ("evalsha", 1), ("get", 1), ("incr", 1), ("set", 1)]);
 }
 
 #[test]
@@ -123,97 +146,6 @@ fn idle_waiters_send_nothing_but_beats() {
         drop(guard);
         tasks.iter().for_each(tokio::task::JoinHandle::abort);
     });
-}
-
-/// How many cycles go out in one write.
-const BATCH: u64 = 64;
-/// How many batches are measured at a time: a few milliseconds of the server.
-const SLICE: u32 = 24;
-/// How many such slices of each kind, in turn.
-const SLICES: usize = 80;
-
-/// `SET NX PX`, compare and delete: the lock of the textbook, without token and queue.
-fn textbook(server: &RedisServer) -> Pipeline {
-    let source = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) else return 0 end";
-    let delete = redis::Script::new(source);
-    server.query::<()>(&["SCRIPT", "LOAD", source]);
-    let mut batch = redis::pipe();
-    for n in 0..BATCH {
-        let (key, id) = (format!("leasehold:order:{n}:pay"), ClaimId::new(n, n).to_string());
-        batch.cmd("SET").arg(&key).arg(&id).arg("NX").arg("PX").arg(30_000);
-        batch.cmd("EVALSHA").arg(delete.get_hash()).arg(1).arg(&key).arg(&id);
-    }
-    batch
-}
-
-/// The same number of our uncontended cycles, as the engine sends them.
-fn ours(server: &RedisServer) -> Pipeline {
-    let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
-    let ms = Duration::from_millis;
-    let terms = LeaseTerms {
-        ttl: ms(30_000),
-        lock_delay: ms(0),
-        place_life: ms(6_000),
-        place_margin: ms(2_000),
-    };
-    let mut batch = redis::pipe();
-    for n in 0..BATCH {
-        let (name, id) =
-            (ResourceName::new(&format!("order:{n}:pay")).unwrap(), ClaimId::new(n, n));
-        let keys = space.keys(&name);
-        let claim = NativeClaim::new(&keys, id, terms);
-        batch.cmd("SET").arg(&claim.lock).arg(&claim.value).arg("NX").arg("PX").arg(claim.px_ms);
-        batch.cmd("INCR").arg(claim.counter);
-        let call = release(space.keys(&name), id, ReleaseMode::Own { keep: Duration::ZERO });
-        let hash = redis::Script::new(call.script.source).get_hash().to_owned();
-        batch.cmd("EVALSHA").arg(hash).arg(call.keys().len()).arg(call.keys()).arg(call.args());
-        if n == 0 {
-            server.query::<()>(&["SCRIPT", "LOAD", call.script.source]);
-        }
-    }
-    batch
-}
-
-/// The time of the server's own thread that a slice of such batches took, in seconds.
-fn server_time(connection: &mut redis::Connection, batch: &Pipeline) -> f64 {
-    let used = |connection: &mut redis::Connection| -> f64 {
-        let cpu: String = cmd("INFO").arg("cpu").query(connection).unwrap();
-        let lines = cpu
-            .lines()
-            .filter_map(|line| line.split_once(':'))
-            .filter(|(name, _)| name.ends_with("main_thread"));
-        lines.map(|(_, seconds)| seconds.trim().parse::<f64>().unwrap()).sum()
-    };
-    let began = used(connection);
-    for _ in 0..SLICE {
-        batch.exec(connection).unwrap();
-    }
-    used(connection) - began
-}
-
-/// Returns the time of an undisturbed slice. Other processes can only add to the server's time, so
-/// this is one of the lowest values.
-fn undisturbed(mut times: Vec<f64>) -> f64 {
-    times.sort_by(f64::total_cmp);
-    times[times.len() / 8]
-}
-
-#[test]
-fn an_uncontended_cycle_takes_the_server_at_most_1_45_times_that_of_the_textbook() {
-    let server = RedisServer::start();
-    server.query::<()>(&["SET", "leasehold:\u{1}token", "1700000000000000"]);
-    let (textbook, ours) = (textbook(&server), ours(&server));
-    let mut connection = server.connection();
-    let mut passes = || {
-        let slice =
-            |_| (server_time(&mut connection, &ours), server_time(&mut connection, &textbook));
-        let (ours, textbook): (Vec<f64>, Vec<f64>) = (0..SLICES).map(slice).unzip();
-        let ratio = undisturbed(ours) / undisturbed(textbook);
-        println!("server time of a cycle: {ratio:.2} times the textbook's");
-        ratio <= 1.45
-    };
-    assert!((0..3).any(|_| passes()), "see above");
-    assert_eq!(server.keys(), ["leasehold:\u{1}token"], "each cycle locked and unlocked");
 }
 
 /// How many locks one client holds.
