@@ -145,12 +145,18 @@ pub fn free_port() -> u16 {
     }
 }
 
-/// Waits until `is_so`.
+/// Waits until `is_so`. A check that starts a program is repeated less often, since it would take
+/// the processor from the server that it waits for.
 pub fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
+    const PAUSE: Range<Duration> = Duration::from_millis(10)..Duration::from_millis(300);
     let patience = Instant::now() + Duration::from_secs(60);
-    while !is_so() {
+    loop {
+        let began = Instant::now();
+        if is_so() {
+            return;
+        }
         assert!(Instant::now() < patience, "{what}");
-        sleep(Duration::from_millis(10));
+        sleep((began.elapsed() * 10).clamp(PAUSE.start, PAUSE.end));
     }
 }
 

@@ -62,11 +62,12 @@ impl ZookeeperServer {
         let settings = self.folder.join("settings").display().to_string();
         let class = [
             "-cp",
-            "/usr/share/java/*",
+            "/usr/share/java/zookeeper.jar",
             "org.apache.zookeeper.server.quorum.QuorumPeerMain",
             &settings,
         ];
-        let command = [&["java", "-Xmx256m", "-XX:TieredStopAtLevel=1"], &class[..]].concat();
+        let java = ["java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
+        let command = [java, class].concat();
         self.process = Some(Process::start(&self.folder.join("log"), &command));
     }
 
