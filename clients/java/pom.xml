@@ -82,6 +82,10 @@
           <version>3.14.0</version>
           <configuration>
             <parameters>true</parameters>
+            <compilerArgs>
+              <!-- Concatenation by invokedynamic slows down the first lock of a JVM. -->
+              <arg>-XDstringConcat=inline</arg>
+            </compilerArgs>
           </configuration>
         </plugin>
         <plugin>
@@ -145,11 +149,9 @@
                 <id>default-compile</id>
                 <configuration>
                   <failOnWarning>true</failOnWarning>
-                  <compilerArgs>
+                  <compilerArgs combine.children="append">
                     <arg>-Xlint:all,-processing,-try,-classfile,-exports</arg>
                     <arg>-Xdoclint:all,-missing</arg>
-                    <!-- Concatenation by invokedynamic slows down the first lock of a JVM. -->
-                    <arg>-XDstringConcat=inline</arg>
                     <arg>-XDcompilePolicy=simple</arg>
                     <arg>--should-stop=ifError=FLOW</arg>
                     <arg>-Xplugin:ErrorProne -Xep:NullAway:ERROR -XepOpt:NullAway:AnnotatedPackages=dev.leasehold</arg>

@@ -15,7 +15,7 @@ func TestClientPassesTheConformanceSuite(t *testing.T) {
 func conform(t *testing.T, options ...string) {
 	driver := filepath.Join(t.TempDir(), "driver")
 	run(t, ".", nil, "go", "build", "-race", "-o", driver, "./driver")
-	suite := append([]string{"python3", "-B", "../../check.py", "--driver"}, options...)
+	suite := append([]string{"python3", "../../check.py", "--driver"}, options...)
 
 	report := run(t, ".", []string{"GORACE=halt_on_error=1"}, append(suite, "--", driver)...)
 

@@ -83,15 +83,6 @@ def assert_caught(outcomes: dict[Case, Outcome], control: Control, cases: list[C
         assert control.reason in outcomes[case].why, case
 
 
-@pytest.fixture(scope="module", autouse=True)
-def _bytecode(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Compile the package once for all drivers, outside of the checkout."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("PYTHONPYCACHEPREFIX", str(tmp_path_factory.mktemp("bytecode")))
-        patch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)
-        yield
-
-
 @pytest.fixture(scope="module")
 def commands() -> Iterator[dict[str, subprocess.Popen[str]]]:
     """Start `check.py` with each holder."""

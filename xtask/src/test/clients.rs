@@ -4,6 +4,7 @@ use super::packages;
 use super::report::Tally;
 use super::runner::GroupRun;
 use crate::{dist, processes, python, tree};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, io};
 
@@ -25,7 +26,7 @@ pub const CLIENTS: [Client; 3] = [
         name: "java",
         toolchain: &["javac", "mvn"],
         steps: &[
-            "mvn --batch-mode --no-transfer-progress verify",
+            "mvn --batch-mode --no-transfer-progress verify -Dquick",
             "python3 ../check.py --driver -- java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC \
              -XX:-UsePerfData -cp core/target/classes:core/target/test-classes dev.leasehold.Driver",
         ],
@@ -34,7 +35,10 @@ pub const CLIENTS: [Client; 3] = [
     Client {
         name: "node",
         toolchain: &["node", "npm"],
-        steps: &["npm ci --no-audit --no-fund && npm test"],
+        steps: &[
+            "{ [ node_modules/.package-lock.json -nt package-lock.json ] || npm ci --no-audit --no-fund; } \
+             && npm test",
+        ],
         long_steps: &["npm run test:long"],
     },
     Client {
@@ -61,9 +65,7 @@ impl GroupRun<'_> {
         for step in client.steps.iter().chain(client.long_steps.iter().filter(|_| long)) {
             let mut command = processes::heedful("sh".as_ref());
             command.args(["-c", step]).current_dir(root.join("clients").join(client.name));
-            command
-                .env("LEASEHOLD_PROGRAM", tree::program(root))
-                .env("PYTHONDONTWRITEBYTECODE", "1");
+            command.envs(environment(root));
             command.env("MAVEN_OPTS", env::var("MAVEN_OPTS").unwrap_or(MAVEN_OPTIONS.into()));
             let outcome = self.execute(&mut command)?;
             let tally = Tally::of_client(&outcome.lines);
@@ -93,8 +95,7 @@ impl GroupRun<'_> {
         let root = self.setup.root;
         let mut command = processes::heedful(python::environment(root)?.join("python").as_os_str());
         command.args(["-m", "pytest", "--color=no", "--no-fold-skipped"]);
-        command.env("LEASEHOLD_PROGRAM", tree::program(root)).env("PYTHONDONTWRITEBYTECODE", "1");
-        command.current_dir(root.join(folder));
+        command.envs(environment(root)).current_dir(root.join(folder));
         Ok(command)
     }
 
@@ -112,4 +113,13 @@ impl GroupRun<'_> {
         }
         Ok(())
     }
+}
+
+/// The program under test, and a place outside of the sources where hundreds of Python processes
+/// share their bytecode.
+fn environment(root: &Path) -> [(&'static str, PathBuf); 2] {
+    [
+        ("LEASEHOLD_PROGRAM", tree::program(root)),
+        ("PYTHONPYCACHEPREFIX", tree::target(root).join("bytecode")),
+    ]
 }
