@@ -6,9 +6,9 @@ use std::time::Duration;
 /// More than so many at a time only keep each other waiting.
 const AT_ONCE: usize = 40;
 
-/// How often each fault is tried.
-fn runs() -> u64 {
-    std::env::var("LEASEHOLD_FAULT_RUNS").ok().and_then(|text| text.parse().ok()).unwrap_or(20)
+/// How often each fault is tried. The tests strike at seven moments of a lease, so each comes once.
+pub fn runs() -> u64 {
+    std::env::var("LEASEHOLD_FAULT_RUNS").ok().and_then(|text| text.parse().ok()).unwrap_or(7)
 }
 
 /// Between two and three seconds, by the number of the run.

@@ -38,6 +38,11 @@ impl Group {
         }
     }
 
+    /// True if its tests mostly wait, so that more of them than there are cores can run at once.
+    pub fn mostly_waits(&self, long: bool) -> bool {
+        !self.is_busy() || !long && REPEATED.contains(&self.name.as_str())
+    }
+
     /// The longest groups start first, so that none of them runs alone at the end.
     pub fn start_order(&self) -> usize {
         LONGEST.iter().position(|name| *name == self.name).unwrap_or(LONGEST.len())
@@ -63,6 +68,9 @@ const BACKGROUND: [&str; 3] = ["builds", CROWDS, "simulation"];
 /// These compare speeds, renew hundreds of leases a second, or start so many processes that other
 /// groups would lose their leases.
 const ALONE: [&str; 6] = ["faults", "figures", "redis_list", "redlock_speed", "rivals", "windows"];
+
+/// These run many copies of each test side by side, and far more with `--long`.
+const REPEATED: [&str; 2] = ["faults", "rivals"];
 
 const LONGEST: [&str; 12] = [
     "java",
@@ -153,11 +161,11 @@ const CROWDS: &str = "crowds";
 /// The modules whose tests only `--long` runs.
 const LONG: [&str; 3] = [CROWDS, MIXED_FLEET, "migrations"];
 
-/// Returns every group.
+/// Returns the groups: those of every run, and those that `--long` or `--builds` adds.
 ///
 /// # Errors
 /// Errors of the file system.
-pub fn all(root: &Path, long: bool) -> io::Result<Vec<Group>> {
+pub fn all(root: &Path, long: bool, builds: bool) -> io::Result<Vec<Group>> {
     let modules = |name: &str, selection| Group { name: name.into(), how: How::Rust(selection) };
     let binary = |name, target| modules(name, Selection { target, ..Selection::default() });
     let mut groups = vec![binary("units", None)];
@@ -180,6 +188,9 @@ pub fn all(root: &Path, long: bool) -> io::Result<Vec<Group>> {
     groups.extend(CLIENTS.iter().map(|it| Group { name: it.name.into(), how: How::Client(it) }));
     groups.push(Group { name: "docs".into(), how: How::Docs });
     groups.push(Group { name: "install".into(), how: How::Install });
+    if builds || long {
+        groups.push(Group { name: "builds".into(), how: How::Builds });
+    }
     if long {
         groups.push(Group { name: "macos".into(), how: How::Macos });
         groups.push(Group { name: "windows".into(), how: How::Windows });
@@ -233,12 +244,13 @@ mod tests {
         }
 
         let names = |long| -> Vec<String> {
-            all(dir.path(), long).unwrap().into_iter().map(|group| group.name).collect()
+            all(dir.path(), long, false).unwrap().into_iter().map(|group| group.name).collect()
         };
         let short = names(false);
         assert_eq!(short[..3], ["units", "big", "faults"]);
         assert!(short.contains(&"valkey-9".to_owned()) && !short.contains(&"support".to_owned()));
-        let long = ["macos", "windows", CROWDS, MIXED_FLEET, "migrations"].map(String::from);
+        let long =
+            ["builds", "macos", "windows", CROWDS, MIXED_FLEET, "migrations"].map(String::from);
         assert_eq!(names(true), [&short[..], &long].concat());
     }
 

@@ -41,7 +41,7 @@ pub struct TestOptions {
     /// `cargo install --git` and with `cargo add --git`.
     #[arg(long)]
     builds: bool,
-    /// Repeats each decisive test (`faults`, `rivals`) 100 times instead of 20, lets processes
+    /// Repeats each decisive test (`faults`, `rivals`) 100 times instead of 7, lets processes
     /// contend for longer, and adds the tests that take minutes: the slowest suites, `builds`, a
     /// type-check for macOS, `windows` under Wine, and `mixed_fleet`, for which it builds the earlier releases.
     #[arg(long)]
@@ -53,11 +53,7 @@ pub struct TestOptions {
 /// # Errors
 /// The reason why the tests could not run at all.
 pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
-    let mut groups = groups::all(root, options.long)?;
-    if options.builds || options.long {
-        groups.push(Group { name: "builds".into(), how: How::Builds });
-    }
-    let groups = chosen(groups, &options.only)?;
+    let groups = chosen(groups::all(root, options.long, options.builds)?, &options.only)?;
     if options.list {
         groups.iter().for_each(|group| println!("{}", group.name));
         return Ok(true);

@@ -4,7 +4,6 @@ use super::binaries::Binary;
 use super::groups::{MIXED_FLEET, Selection};
 use super::report::{self, Tally};
 use super::runner::GroupRun;
-use super::schedule::Job;
 use super::{last_release, packages};
 use crate::{cargo, processes, tree};
 use std::process::Command;
@@ -109,7 +108,7 @@ impl GroupRun<'_> {
         let root = self.setup.root;
         let mut command = processes::heedful(binary.path.as_os_str());
         command.arg("--exact").current_dir(&binary.package);
-        if !self.group.is_busy() {
+        if self.group.mostly_waits(self.setup.long) {
             command.env("RUST_TEST_THREADS", AT_ONCE);
         }
         if let Some(server) = selection.server {

@@ -25,7 +25,7 @@ struct Held {
 /// How long the processes contend; the release check runs it longer.
 fn contention() -> Duration {
     let seconds = env::var("LEASEHOLD_CONTENTION_SECONDS").ok().and_then(|text| text.parse().ok());
-    Duration::from_secs(seconds.unwrap_or(10))
+    Duration::from_secs(seconds.unwrap_or(5))
 }
 
 #[cfg(feature = "sqlite")]

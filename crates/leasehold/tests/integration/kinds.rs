@@ -615,8 +615,7 @@ fn all_permits_are_there(url: &str, count: u32) {
 
 /// Processes are killed while each has ten permits.
 fn kill_holders(url: &str) {
-    let runs = env::var("LEASEHOLD_FAULT_RUNS").ok().and_then(|text| text.parse().ok());
-    for _ in 0..runs.unwrap_or(20) {
+    for _ in 0..leasehold_testkit::rounds::runs() {
         let mut holder = spawn("hold", url);
         let lines = BufReader::new(holder.stdout.take().unwrap()).lines();
         assert!(lines.map_while(Result::ok).any(|line| line == "holds"), "it died by itself");
