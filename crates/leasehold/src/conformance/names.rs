@@ -91,9 +91,12 @@ pub async fn strange_names_are_resources_of_their_own(store: &dyn Store) {
         all.filter(|resource| resource.as_str().contains(&run)).collect::<Vec<_>>() == expected
     };
     eventually(store, "strange names are listed as they were given", listed).await;
+    // A search for residue can be slow, and the other leases would expire meanwhile.
     for attempt in &held {
         attempt.released().await;
-        no_residue(store, &first, &attempt.resource).await;
+    }
+    for resource in &names {
+        no_residue(store, &first, resource).await;
     }
 }
 

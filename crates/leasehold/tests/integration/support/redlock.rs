@@ -40,7 +40,7 @@ impl Store for Fixture {
             // A release succeeds once a majority has answered, so the last server may get it later.
             for _ in 0..1_000 {
                 if self.servers.residue(resource).is_empty() {
-                    break;
+                    return Vec::new();
                 }
                 self.world.sleep(Duration::from_millis(10)).await;
             }
