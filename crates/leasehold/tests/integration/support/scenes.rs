@@ -312,7 +312,7 @@ pub async fn use_one_connection(url: &str, connections: impl Fn() -> usize) {
     for name in ["a", "b", "deploy:prod", "migrate"] {
         let guard = acquire(&client, name).await;
         let rival = client.mutex(name).unwrap().local_queue(false);
-        assert!(rival.acquire_timeout(Duration::from_millis(50)).await.unwrap().is_none());
+        assert!(rival.acquire_timeout(Duration::from_secs(1)).await.unwrap().is_none());
         assert_eq!(connections(), 1, "{name}");
         guard.release().await.unwrap();
     }
