@@ -40,7 +40,7 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Windows]:
     """Set up Wine and Windows Python, unless this is Windows."""
     program, python = named("LEASEHOLD_WINDOWS_PROGRAM"), Path(sys.executable)
     variables = environment(PYTHONIOENCODING="utf-8", PYTHONUNBUFFERED="1")
-    for name in ("LEASEHOLD_PROGRAM", "PYTHONPATH", "PYTHONPYCACHEPREFIX"):
+    for name in ("LEASEHOLD_PROGRAM", "PYTHONPATH", "PYTHONDONTWRITEBYTECODE"):
         variables.pop(name, None)
     with ExitStack() as stack:
         if not IS_NATIVE:

@@ -27,7 +27,7 @@ def run(*words: str, **environment: str) -> str:
     done = subprocess.run(
         command,
         cwd=EXAMPLES,
-        env={**os.environ, "PYTHONDONTWRITEBYTECODE": "1", **environment},
+        env={**os.environ, **environment},
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,

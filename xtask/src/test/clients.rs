@@ -117,9 +117,11 @@ impl GroupRun<'_> {
 
 /// The program under test, and a place outside of the sources where hundreds of Python processes
 /// share their bytecode.
-fn environment(root: &Path) -> [(&'static str, PathBuf); 2] {
+fn environment(root: &Path) -> [(&'static str, PathBuf); 3] {
     [
         ("LEASEHOLD_PROGRAM", tree::program(root)),
         ("PYTHONPYCACHEPREFIX", tree::target(root).join("bytecode")),
+        // Container images often set this, and each process would then compile the standard library.
+        ("PYTHONDONTWRITEBYTECODE", PathBuf::new()),
     ]
 }
