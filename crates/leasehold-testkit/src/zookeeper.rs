@@ -6,6 +6,11 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+/// The server, and what it needs for TLS besides the jars that its manifest names. A search of all
+/// installed jars would slow down each start.
+const JARS: [&str; 4] =
+    ["zookeeper", "netty-codec", "netty-resolver", "netty-transport-native-unix-common"];
+
 /// A server that ends when this is dropped.
 pub struct ZookeeperServer {
     process: Option<Process>,
@@ -60,12 +65,8 @@ impl ZookeeperServer {
     fn run(&mut self) {
         self.process = None;
         let settings = self.folder.join("settings").display().to_string();
-        let class = [
-            "-cp",
-            "/usr/share/java/zookeeper.jar",
-            "org.apache.zookeeper.server.quorum.QuorumPeerMain",
-            &settings,
-        ];
+        let jars = JARS.map(|jar| format!("/usr/share/java/{jar}.jar")).join(":");
+        let class = ["-cp", &jars, "org.apache.zookeeper.server.quorum.QuorumPeerMain", &settings];
         let java = ["java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
         let command = [java, class].concat();
         self.process = Some(Process::start(&self.folder.join("log"), &command));
