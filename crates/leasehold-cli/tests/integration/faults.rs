@@ -5,14 +5,13 @@
 
 use crate::support::{Place, Running, children, code, until, until_exists};
 use leasehold_testkit::redis::RedisServer;
+use leasehold_testkit::rounds;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// How often each fault is repeated.
-const ROUNDS: usize = 20;
 /// How many rounds run at a time. Their trees fork all the time, and the machine must still serve
 /// them.
-const AT_A_TIME: usize = 6;
+const AT_A_TIME: usize = 4;
 
 /// A tree that ignores all signals it can, double-forks into new sessions, and forks all the time.
 const TREE: &str = "
@@ -39,7 +38,10 @@ fn set_up(ttl: &str) -> Fault {
 /// `None` if the lease ended before the setup was complete.
 fn try_to_set_up(ttl: &str) -> Option<Fault> {
     let (place, mut holder) = tree(&["--ttl", ttl])?;
-    assert!(!is_tree_gone(&place) || holder.has_ended(), "the tree's flock tells nothing");
+    if is_tree_gone(&place) {
+        assert_eq!(holder.end().code(), Some(70), "only a lost lease frees the tree's flock");
+        return None;
+    }
     let rival =
         place.start("rival", &["run", "a", "--ttl", "10s", "--", "flock", "-n", "tree", "true"]);
     let in_line = until("the rival in line", || {
@@ -73,11 +75,10 @@ impl Fault {
 
 /// Runs all rounds, several at a time, with several TTLs.
 fn in_rounds(test: impl Fn(&str) + Sync) {
-    let next = AtomicUsize::new(0);
+    let (next, rounds) = (AtomicUsize::new(0), usize::try_from(rounds::runs()).unwrap());
+    let ttls = || ["1s", "2s", "3s"].iter().cycle().take(rounds);
     let work = || {
-        while let Some(ttl) =
-            ["1s", "2s", "3s"].iter().cycle().take(ROUNDS).nth(next.fetch_add(1, Ordering::Relaxed))
-        {
+        while let Some(ttl) = ttls().nth(next.fetch_add(1, Ordering::Relaxed)) {
             test(ttl);
         }
     };
