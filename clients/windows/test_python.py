@@ -104,6 +104,18 @@ def test_a_virtual_environment_finds_the_binary_of_its_wheel(windows: Windows, w
     assert ended.output() == "True"
 
 
+def test_an_installation_for_one_user_finds_its_binary(windows: Windows, wheel: Path) -> None:
+    del windows.environment["PYTHONPATH"]
+    base = windows.folder / "AppData"
+    pip = (windows.python, "-m", "pip", "--disable-pip-version-check")
+    windows.run(*pip, "install", "--no-index", "--user", wheel, PYTHONUSERBASE=base).output()
+
+    code = PRELUDE + "with locks.lock('a') as held: print(held.left > 0)"
+    ended = windows.run(windows.python, "-c", code, PYTHONUSERBASE=base)
+
+    assert ended.output() == "True"
+
+
 def test_a_process_that_exits_while_it_holds_locks_frees_them_silently(windows: Windows) -> None:
     code = """
         locks.lock("a", ttl=3600).acquire()

@@ -32,4 +32,5 @@ def _folders() -> list[Path]:
         return [package]  # a PyInstaller bundle; the directories around it are not ours
     # With `pip install`, also with --user or --prefix, then with --target, then an editable one.
     packages = package.parent
-    return [packages / system.SCRIPTS, packages / "bin", Path(sysconfig.get_path("scripts"))]
+    installed = [packages / scripts for scripts in (*system.SCRIPTS, "bin")]
+    return [*installed, Path(sysconfig.get_path("scripts"))]

@@ -26,7 +26,7 @@ from .shared import Address, exited, is_of_system, not_installed
 
 PROGRAM = "leasehold"
 
-SCRIPTS = "../../../bin"
+SCRIPTS = ("../../../bin",)
 """Where pip puts the binary, seen from `site-packages`."""
 
 _HAS_ABSTRACT_SOCKETS = sys.platform == "linux"

@@ -25,8 +25,8 @@ from .shared import Address, exited, is_of_system, not_installed
 
 PROGRAM = "leasehold.exe"
 
-SCRIPTS = "../../Scripts"
-"""Where pip puts the binary, seen from `site-packages`."""
+SCRIPTS = ("../Scripts", "../../Scripts")
+"""Where pip puts the binary, seen from `site-packages`: with `--user`, and without."""
 
 _PIPES = "\\\\.\\pipe\\"
 
