@@ -4,7 +4,9 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static java.util.concurrent.TimeUnit.NANOSECONDS;
 
 import dev.leasehold.LeaseLock;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
 import org.redisson.api.RLock;
 
 /**
@@ -19,6 +21,8 @@ public final class RedissonMigrationLock extends MigrationLock {
 
   /** Covers a grant that arrives after the wait time, as while the agent starts. */
   private static final long MARGIN_MILLIS = 3_000;
+
+  private static final long ANSWER_MILLIS = 1_000;
 
   /** Redis refuses an expiry that overflows. */
   private static final long LONGEST_MILLIS = Long.MAX_VALUE / 8;
@@ -67,9 +71,24 @@ public final class RedissonMigrationLock extends MigrationLock {
                     NANOSECONDS));
   }
 
-  /** Returns whether this thread holds both locks. It asks Redis about Redisson's. */
+  /**
+   * Returns whether this thread holds both locks. If Redis does not answer about Redisson's within
+   * a second, Leasehold's alone decides, so that a guarded {@code unlock()} runs in an outage too.
+   */
   public boolean isHeldByCurrentThread() {
-    return newLock.isHeldByCurrentThread() && oldLock.isHeldByCurrentThread();
+    // Leasehold's lock may be lost during the wait for Redis.
+    return newLock.isHeldByCurrentThread() && !isOldLockGone() && newLock.isHeldByCurrentThread();
+  }
+
+  private boolean isOldLockGone() {
+    try {
+      return oldLock.getHoldCountAsync().get(ANSWER_MILLIS, MILLISECONDS) == 0;
+    } catch (InterruptedException e) {
+      Thread.currentThread().interrupt();
+      return false;
+    } catch (ExecutionException | TimeoutException e) {
+      return false;
+    }
   }
 
   /** Returns whether any client holds one of the two locks. */

@@ -234,6 +234,37 @@ class MigrationLockTest {
   }
 
   @Test
+  void theGuardOfAnUnlockHoldsWhileRedisIsFrozen() throws Exception {
+    both.lock();
+
+    signalRedis("STOP");
+    try {
+      assertThat(both.isLocked() && both.isHeldByCurrentThread()).isTrue();
+    } finally {
+      signalRedis("CONT");
+    }
+
+    both.unlock();
+    assertThat(both.isLocked()).isFalse();
+  }
+
+  private static void signalRedis(String signal) throws Exception {
+    String command = "kill -" + signal + " " + redis.pid();
+    assertThat(new ProcessBuilder("sh", "-c", command).start().waitFor()).isZero();
+  }
+
+  @Test
+  void theLossOfRedissonsLockIsNoticed() throws Exception {
+    both.lock();
+
+    oldLock.forceUnlock();
+
+    await(() -> !both.isHeldByCurrentThread());
+    assertThatThrownBy(both::unlock).isInstanceOf(IllegalMonitorStateException.class);
+    assertThat(both.isLocked()).isFalse();
+  }
+
+  @Test
   void sharingRedissonsKeyIsAnErrorThatLeavesNothingLocked() {
     try (Leasehold sameKeys = Leasehold.connect(url + "?prefix=")) {
       Lock lock = new MigrationLock(oldLock, sameKeys.getLock(name));
