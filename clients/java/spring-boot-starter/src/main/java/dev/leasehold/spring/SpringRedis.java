@@ -117,7 +117,13 @@ final class SpringRedis {
       String authority = text(pem + ".truststore.certificate");
       String certificate = text(pem + ".keystore.certificate");
       if (authority.isEmpty() && certificate.isEmpty()) {
-        throw unusable("ssl.bundle must be a PEM bundle");
+        throw unusable(
+            "ssl.bundle must be a PEM bundle, not a JKS or PKCS #12 one: "
+                + pem
+                + " names no certificate");
+      }
+      if (!secret(pem + ".keystore.private-key-password").isEmpty()) {
+        throw unusable("ssl.bundle must not have an encrypted private key");
       }
       option("ca", file(authority));
       option("cert", file(certificate));
@@ -139,7 +145,8 @@ final class SpringRedis {
     } catch (FileNotFoundException e) {
       // The location may be a private key, so no message repeats it.
     }
-    throw unusable("ssl.bundle must name files that exist outside of a jar");
+    throw unusable(
+        "ssl.bundle must name PEM files that exist outside of a jar, not contain their text");
   }
 
   private void option(String name, String value) {

@@ -12,7 +12,6 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
-import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.core.env.SimpleCommandLinePropertySource;
 import org.springframework.core.env.StandardEnvironment;
 
@@ -70,18 +69,22 @@ class SpringRedisTest {
   }
 
   @ParameterizedTest
-  @ValueSource(
-      strings = {
-        "url=redis://:secret^@h",
-        "url=http://:secret@h",
-        "sentinel.master=m",
-        "masterreplica.nodes=a:1",
-        "host=h ssl.bundle=jks",
-        "host=h ssl.bundle=b spring.ssl.bundle.pem.b.keystore.certificate=secret"
-      })
-  void whatCannotBeTranslatedStopsTheApplication(String properties) {
+  @CsvSource(
+      delimiter = '|',
+      textBlock =
+          """
+          url=redis://:secret^@h | url is malformed
+          url=http://:secret@h | url must have the form
+          sentinel.master=m | needs both master and nodes
+          masterreplica.nodes=a:1 | which server is the primary
+          host=h ssl.bundle=b spring.ssl.bundle.jks.b.truststore.location=ca.p12 | must be a PEM bundle
+          host=h ssl.bundle=b spring.ssl.bundle.pem.b.keystore.certificate=secret | must name PEM files
+          host=h ssl.bundle=b spring.ssl.bundle.pem.b.truststore.certificate=base64:secret | must name PEM files
+          host=h ssl.bundle=b spring.ssl.bundle.pem.b.keystore.certificate=pom.xml spring.ssl.bundle.pem.b.keystore.private-key-password=secret | encrypted private key
+          """)
+  void whatCannotBeTranslatedStopsTheApplication(String properties, String reason) {
     assertThatThrownBy(() -> store(properties))
-        .hasMessageContaining("set leasehold.url")
+        .hasMessageContainingAll("set leasehold.url", reason)
         .hasMessageNotContaining("secret");
   }
 
