@@ -80,19 +80,18 @@ final class LockedCall {
     // A loss becomes a suppressed exception if the method throws one of its own.
     try (AutoCloseable release = () -> leave(lock, hold)) {
       Object result = CurrentLock.proceed(call, hold);
-      return result == null || !ResultKind.isDeferred(result.getClass()) ? result : cover(result);
+      return result == null ? null : cover(result);
     }
   }
 
   /**
-   * Brings the work of a stream, or of a result that is declared as a wider type, under the lock.
+   * Brings the work of a sequence, or of a result that is declared as a wider type, under the lock.
    */
   private Object cover(Object result) throws InterruptedException {
     Class<?> declared = call.getMethod().getReturnType();
-    if (result instanceof Stream<?> stream && declared.isAssignableFrom(Stream.class)) {
-      try (stream) {
-        return stream.toList().stream();
-      }
+    Optional<Object> copy = Sequences.read(result, declared);
+    if (copy.isPresent() || !ResultKind.isDeferred(result.getClass())) {
+      return copy.orElse(result);
     }
     ResultKind kind = ResultKind.ofValue(result);
     if (kind.isReactive() && declared == Object.class) {

@@ -2,14 +2,12 @@ package dev.leasehold.spring;
 
 import java.lang.reflect.Method;
 import java.util.Arrays;
-import java.util.Iterator;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 import java.util.function.Supplier;
-import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 import org.springframework.core.KotlinDetector;
 import org.springframework.core.ReactiveAdapterRegistry;
@@ -50,8 +48,7 @@ enum ResultKind {
           "org.springframework.web.servlet.mvc.method.annotation.StreamingResponseBody");
 
   /** Also deferred, but a class that merely implements one of them is a value. */
-  private static final Set<Class<?>> LAZY =
-      Set.of(Callable.class, Iterator.class, Runnable.class, Supplier.class);
+  private static final Set<Class<?>> LAZY = Set.of(Callable.class, Runnable.class, Supplier.class);
 
   private static final int MAX_NESTING = 4;
   private static final Map<Class<?>, Boolean> IS_DEFERRED = new ConcurrentReferenceHashMap<>();
@@ -78,7 +75,7 @@ enum ResultKind {
     } else if (LAZY.contains(type)) {
       throw deferred(type);
     }
-    boolean isCovered = kind != VALUE || type == Stream.class;
+    boolean isCovered = kind != VALUE || Sequences.isSequence(type);
     rejectDeferred(isCovered ? result.getGeneric(0) : result, MAX_NESTING);
     return kind;
   }
@@ -148,8 +145,9 @@ enum ResultKind {
 
   static IllegalArgumentException deferred(Class<?> type) {
     return new IllegalArgumentException(
-        ("the work of its %s goes on after it returns: return a CompletableFuture, a Mono or a Flux"
-                + " of plain values, or use Leasehold.withLockAsync")
+        ("the work of its %s goes on after it returns: finish the work in the method; or return a"
+                + " CompletableFuture, a Mono or a Flux of plain values; or replace @Locked with"
+                + " Leasehold.withLock or withLockAsync around the work")
             .formatted(type.getSimpleName()));
   }
 }

@@ -12,6 +12,7 @@ import dev.leasehold.LossReason;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Iterator;
 import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CancellationException;
@@ -20,9 +21,11 @@ import java.util.concurrent.Executor;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
+import java.util.concurrent.SubmissionPublisher;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Lock;
 import java.util.stream.IntStream;
+import java.util.stream.LongStream;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -95,6 +98,16 @@ class LockedTest {
     @Locked("stream")
     public Stream<Boolean> stream() {
       return Stream.of("stream").map(LockedTest::isLocked);
+    }
+
+    @Locked("stream")
+    public LongStream numbers() {
+      return LongStream.of(7).filter(it -> isLocked("stream"));
+    }
+
+    @Locked("stream")
+    public Iterator<Boolean> iterator() {
+      return Stream.of("stream").map(LockedTest::isLocked).iterator();
     }
 
     @Async
@@ -345,10 +358,15 @@ class LockedTest {
     Executor later = CompletableFuture.delayedExecutor(100, TimeUnit.MILLISECONDS);
 
     assertThat(service.stream()).containsExactly(true);
+    assertThat(service.numbers()).containsExactly(7L);
+    assertThat(service.iterator()).toIterable().containsExactly(true);
+    assertThat(service.run("h", () -> IntStream.of(7).filter(it -> isLocked("h"))).sum())
+        .isEqualTo(7);
     assertThat(service.run("i", () -> CompletableFuture.supplyAsync(() -> isLocked("i"), later)))
         .isCompletedWithValue(true);
     assertThat(service.run("j", () -> Mono.fromSupplier(() -> isLocked("j"))).block()).isTrue();
-    assertThatThrownBy(() -> service.run("k", IntStream::empty)).hasMessageContaining("goes on");
+    assertThatThrownBy(() -> service.run("k", SubmissionPublisher::new))
+        .hasMessageContaining("goes on");
   }
 
   private static boolean isLocked(String name) {

@@ -95,8 +95,8 @@ class StartUpTest {
 
   static class LazyNumbers {
     @Locked("a")
-    IntStream run() {
-      return IntStream.empty();
+    Optional<IntStream> run() {
+      return Optional.empty();
     }
   }
 
@@ -189,7 +189,7 @@ class StartUpTest {
         arguments(SkippedResult.class, "needs a void method"),
         arguments(StreamInMono.class, "its Flux goes on after it returns"),
         arguments(LazyNumbers.class, "its IntStream goes on"),
-        arguments(Task.class, "its Callable goes on"),
+        arguments(Task.class, "its Callable goes on after it returns: finish the work"),
         arguments(Futures.class, "its CompletableFuture goes on"),
         arguments(NameAndNames.class, "both name and names"),
         arguments(PlainFuture.class, "return a CompletableFuture"),
