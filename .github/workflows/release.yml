@@ -104,6 +104,10 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: clients/go/dev/go.mod
+          cache: false
       - run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
       - run: cargo xtask dist
       - name: Collect the files of all platforms
@@ -324,3 +328,55 @@ jobs:
             test "$(gh api "repos/$GITHUB_REPOSITORY/git/ref/$tag" --jq .object.sha)" = "$GITHUB_SHA"
         env:
           GH_TOKEN: ${{ github.token }}
+
+  # This module has a repository of its own, so that no binary enters this one. It requires the client's tag.
+  go-binary:
+    needs: [test, native, linux, macos, go]
+    if: ${{ !failure() && !cancelled() }} # `go` is skipped in a run that publishes nothing
+    runs-on: ubuntu-24.04
+    environment: release
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: clients/go/dev/go.mod
+          cache: false
+      - uses: actions/download-artifact@v5
+        with:
+          path: files
+          merge-multiple: true
+      - name: Pack the binaries of all platforms
+        run: |
+          binaries=()
+          for platform in linux-x86_64 linux-aarch64 macos-x86_64 macos-aarch64; do
+            mkdir -p "binaries/$platform"
+            tar -xzf files/leasehold-[0-9]*-"${platform#*-}-${platform%-*}".tar.gz --strip-components 1 -C "binaries/$platform"
+            binaries+=("$platform=$PWD/binaries/$platform/leasehold")
+          done
+          unzip -j files/leasehold-*-x86_64-windows.zip -d binaries/windows-x86_64
+          binaries+=("windows-x86_64=$PWD/binaries/windows-x86_64/leasehold.exe")
+          version=$(binaries/linux-x86_64/leasehold --version | cut -d ' ' -f 2)
+          go run -C clients/go/dev ./pack -version "$version" "$PWD/proxy" "${binaries[@]}"
+          unzip -j proxy/github.com/*/leasehold-go-binary/@v/*.zip -d module
+      - uses: actions/checkout@v5
+        if: github.event_name == 'push'
+        with:
+          repository: ${{ github.repository_owner }}/leasehold-go-binary
+          ssh-key: ${{ secrets.GO_BINARY_DEPLOY_KEY }}
+          path: published
+      # Go records the checksum of a version for ever, so a tag is never moved.
+      - name: Push the module as a tag without history, unless the tag is there
+        if: github.event_name == 'push'
+        working-directory: published
+        run: |
+          existing=$(git ls-remote origin "refs/tags/$GITHUB_REF_NAME")
+          if [ -z "$existing" ]; then
+            git switch --orphan release
+            cp ../module/* .
+            git add --all
+            git -c user.name="$GITHUB_ACTOR" -c user.email="$GITHUB_ACTOR@users.noreply.github.com" \
+              commit --message "$GITHUB_REF_NAME, from $GITHUB_REPOSITORY@$GITHUB_SHA"
+            git push origin "HEAD:refs/tags/$GITHUB_REF_NAME"
+          fi

@@ -10,12 +10,16 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/OWNER/leasehold/clients/go/internal/bundled"
 )
 
-const howToInstall = "put the leasehold binary into the PATH, name it in LEASEHOLD_PROGRAM, or name the socket " +
-	"of a running agent in LEASEHOLD_AGENT; in a Dockerfile: COPY --from=leasehold /usr/bin/leasehold /usr/local/bin/"
+const howToInstall = `import _ "github.com/OWNER/leasehold-go-binary", put the leasehold binary into the PATH, name it in ` +
+	"LEASEHOLD_PROGRAM, or name the socket of a running agent in LEASEHOLD_AGENT; in a Dockerfile: " +
+	"COPY --from=leasehold /usr/bin/leasehold /usr/local/bin/"
 
-// An endpoint is either the socket of a shared agent, or the binary from which to start one.
+// An endpoint is either the socket of a shared agent, or the binary from which to start one. The zero
+// value stands for the embedded binary.
 type endpoint struct {
 	socket, program string
 }
@@ -24,10 +28,14 @@ func findAgent(config clientConfig) (found endpoint, err error) {
 	if config.program == "" {
 		config.socket = cmp.Or(config.socket, os.Getenv("LEASEHOLD_AGENT"))
 	}
+	config.program = cmp.Or(config.program, os.Getenv("LEASEHOLD_PROGRAM"))
+	if config.socket == "" && config.program == "" && len(bundled.Commands) > 0 {
+		return endpoint{}, nil
+	}
 	// Paths are made absolute, since this process may change its directory.
 	if config.socket != "" {
 		found.socket, err = filepath.Abs(config.socket)
-	} else if found.program, err = exec.LookPath(cmp.Or(config.program, os.Getenv("LEASEHOLD_PROGRAM"), "leasehold")); err == nil {
+	} else if found.program, err = exec.LookPath(cmp.Or(config.program, "leasehold")); err == nil {
 		found.program, err = filepath.Abs(found.program)
 	}
 	if err != nil {
@@ -53,8 +61,11 @@ func (t *transport) kill() {
 }
 
 func (e endpoint) open() (*transport, error) {
+	if e == (endpoint{}) {
+		return startEmbedded()
+	}
 	if e.socket == "" {
-		started, err := startAgent(e.program)
+		started, err := startAgent(exec.Command(e.program))
 		if err != nil {
 			return nil, errorf(ErrUnavailable, "the agent does not start (%v): %s", err, howToInstall)
 		}
@@ -70,10 +81,27 @@ func (e endpoint) open() (*transport, error) {
 	return &transport{socket, socket, nil, describeEnd}, nil
 }
 
+func startEmbedded() (*transport, error) {
+	var failures []string
+	for _, command := range bundled.Commands {
+		cmd, err := command()
+		if err == nil {
+			var started *transport
+			if started, err = startAgent(cmd); err == nil {
+				return started, nil
+			}
+		}
+		failures = append(failures, err.Error())
+	}
+	return nil, errorf(ErrUnavailable, "the embedded agent does not start (%s): it needs /proc on Linux, or a writable cache directory; "+
+		"otherwise set LEASEHOLD_PROGRAM or LEASEHOLD_AGENT", strings.Join(failures, "; "))
+}
+
 // startAgent starts an agent on pipes. Ctrl-C does not reach it, and it exits when its
 // input ends, so it outlives this process just long enough to release the locks.
-func startAgent(program string) (*transport, error) {
-	cmd := exec.Command(program, "agent", "--quiet")
+func startAgent(cmd *exec.Cmd) (*transport, error) {
+	program := cmd.Args[0]
+	cmd.Args = append(cmd.Args, "agent", "--quiet")
 	cmd.SysProcAttr = agentAttributes()
 	var stderr firstBytes
 	cmd.Stderr, cmd.WaitDelay = &stderr, time.Second

@@ -2,7 +2,6 @@ package leasehold_test
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -139,8 +138,7 @@ func socketPath(t *testing.T) string {
 
 func startSharedAgent(t *testing.T, socket string) (kill func()) {
 	t.Helper()
-	program := cmp.Or(os.Getenv("LEASEHOLD_PROGRAM"), "leasehold")
-	kill, err := testkit.StartServer(exec.Command(program, "agent", "--quiet", "--socket", socket), socket)
+	kill, err := testkit.StartServer(exec.Command(testkit.Program(t), "agent", "--quiet", "--socket", socket), socket)
 	wantError(t, err, nil)
 	t.Cleanup(kill)
 	return kill

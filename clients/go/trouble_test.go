@@ -31,6 +31,7 @@ func TestMissingAgentErrorHasTheDockerfileLine(t *testing.T) {
 
 		wantError(t, err, leasehold.ErrUnavailable)
 		wantText(t, err.Error(), "COPY --from=leasehold /usr/bin/leasehold /usr/local/bin/")
+		wantText(t, err.Error(), `import _ "github.com/OWNER/leasehold-go-binary"`)
 		wantText(t, err.Error(), program)
 	}
 }

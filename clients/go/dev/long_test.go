@@ -13,7 +13,7 @@ func TestLongClientPassesEveryVariantOfTheConformanceSuite(t *testing.T) {
 
 func TestLongClientBuildsWithoutCgoForOtherSystems(t *testing.T) {
 	for _, target := range [][]string{{"GOOS=darwin", "GOARCH=arm64"}, {"GOOS=linux", "GOARCH=arm64"}} {
-		run(t, "..", append(target, "CGO_ENABLED=0"), "go", "vet", ".")
+		run(t, "..", append(target, "CGO_ENABLED=0"), "go", "vet", "./...")
 	}
 }
 

@@ -1,8 +1,6 @@
 package dev
 
 import (
-	"archive/zip"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,60 +9,57 @@ import (
 	"github.com/OWNER/leasehold/clients/go/internal/testkit"
 )
 
-const module = "github.com/OWNER/leasehold/clients/go"
+const (
+	module       = "github.com/OWNER/leasehold/clients/go"
+	binaryModule = "github.com/OWNER/leasehold-go-binary"
+)
 
-func TestModuleOutsideTheCheckoutRunsTheFirstProgramOfThePage(t *testing.T) {
+func TestFirstProgramOfThePageNeedsOnlyGoGet(t *testing.T) {
 	t.Parallel()
-	project, program := t.TempDir(), goBlocks(t, page)[0]
-	program = strings.Replace(program, "redis://localhost", testkit.NewRedis(t).URL(), 1)
-	ok(t, os.WriteFile(filepath.Join(project, "main.go"), []byte(program), 0o600))
-	env := []string{
-		"GOPROXY=file://" + publish(t, "v0.1.0"), "GONOSUMDB=" + module, "GOMODCACHE=" + t.TempDir(),
-		"GOFLAGS=-modcacherw", "GOWORK=off",
-	}
+	// The script stands in for the binary, whose debug build would take long to compress.
+	script := write(t, t.TempDir(), "leasehold", "#!/bin/sh\nexec '"+testkit.Program(t)+"' \"$@\"\n")
+	source := strings.Replace(goBlocks(t, page)[0], "redis://localhost", testkit.NewRedis(t).URL(), 1)
+	shop := newProject(t, source, "linux-x86_64="+script, "linux-aarch64="+script, "macos-x86_64="+script, "macos-aarch64="+script)
 
-	run(t, project, env, "go", "mod", "init", "example.com/shop")
-	run(t, project, env, "go", "get", module+"@v0.1.0")
-	output := run(t, project, env, "go", "run", "-race", ".") // as the tests, whose compiled packages it reuses
+	program := shop.build(t, nil, "-race") // as the tests, whose compiled packages it reuses
+	output := run(t, shop.dir, []string{"LEASEHOLD_PROGRAM=", "PATH=", "HOME=" + t.TempDir()}, program)
 
 	if !strings.HasPrefix(output, "paying with token ") {
 		t.Errorf("the program printed %q", output)
 	}
-	if modules := run(t, project, env, "go", "list", "-m", "all"); modules != "example.com/shop\n"+module+" v0.1.0\n" {
-		t.Errorf("the client has dependencies:\n%s", modules)
+	want := "example.com/shop\n" + binaryModule + " v0.1.0\n" + module + " v0.1.0\n"
+	if modules := run(t, shop.dir, shop.env, "go", "list", "-m", "all"); modules != want {
+		t.Errorf("the modules have dependencies:\n%s", modules)
 	}
 }
 
-// publish packs the client as a module proxy does, and returns the proxy's directory.
-func publish(t *testing.T, version string) string {
-	proxy, escaped := t.TempDir(), ""
-	for _, letter := range module {
-		if 'A' <= letter && letter <= 'Z' {
-			escaped += "!"
-		}
-		escaped += strings.ToLower(string(letter))
-	}
-	base := filepath.Join(proxy, escaped, "@v", version)
-	ok(t, os.MkdirAll(filepath.Dir(base), 0o700))
-	ok(t, os.WriteFile(base+".info", []byte(`{"Version":"`+version+`"}`), 0o600))
-	ok(t, os.WriteFile(base+".mod", []byte(read(t, "../go.mod")), 0o600))
-	file, err := os.Create(base + ".zip")
-	ok(t, err)
-	archive := zip.NewWriter(file)
-	ok(t, fs.WalkDir(os.DirFS(".."), ".", func(path string, entry fs.DirEntry, err error) error {
-		if path == "dev" {
-			return fs.SkipDir // a nested module is no part of its parent
-		}
-		if err != nil || entry.IsDir() {
-			return err
-		}
-		packed, err := archive.Create(module + "@" + version + "/" + path)
-		if err == nil {
-			_, err = packed.Write([]byte(read(t, "../"+path)))
-		}
-		return err
-	}))
-	ok(t, archive.Close())
-	ok(t, file.Close())
-	return proxy
+// A project is a user's module outside of the checkout, which gets its dependencies from a packed proxy.
+type project struct {
+	dir string
+	env []string
+}
+
+func newProject(t *testing.T, source string, binaries ...string) project {
+	proxy := t.TempDir()
+	run(t, ".", nil, append([]string{"go", "run", "-race", "./pack", "-version", "0.1.0", proxy}, binaries...)...)
+	p := project{t.TempDir(), []string{
+		"GOPROXY=file://" + proxy, "GOSUMDB=off", "GOMODCACHE=" + t.TempDir(), "GOFLAGS=-modcacherw", "GOWORK=off",
+	}}
+	write(t, p.dir, "main.go", source)
+	run(t, p.dir, p.env, "go", "mod", "init", "example.com/shop")
+	run(t, p.dir, p.env, "go", "get", binaryModule)
+	return p
+}
+
+// build returns the path of the program, which is alone in its directory.
+func (p project) build(t *testing.T, env []string, flags ...string) string {
+	program := filepath.Join(t.TempDir(), "shop")
+	run(t, p.dir, append(env, p.env...), append([]string{"go", "build", "-o", program}, flags...)...)
+	return program
+}
+
+func write(t *testing.T, dir, name, text string) string {
+	path := filepath.Join(dir, name)
+	ok(t, os.WriteFile(path, []byte(text), 0o600))
+	return path
 }

@@ -2,6 +2,7 @@
 package testkit
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -21,6 +22,16 @@ func IsolateEnvironment() {
 	for _, name := range []string{"LEASEHOLD_AGENT", "LEASEHOLD_FALLBACK", "LEASEHOLD_URL", "LEASEHOLD_URL_FILE"} {
 		os.Unsetenv(name)
 	}
+}
+
+// Program returns the path of the leasehold binary under test.
+func Program(t testing.TB) string {
+	t.Helper()
+	path, err := exec.LookPath(cmp.Or(os.Getenv("LEASEHOLD_PROGRAM"), "leasehold"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return path
 }
 
 // Until waits for a condition, and fails the test after Limit.
