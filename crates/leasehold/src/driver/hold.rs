@@ -39,6 +39,8 @@ pub(crate) struct HoldState {
     pub(crate) lost: Option<LostWhy>,
     pub(crate) released: Option<Released<Error>>,
     pub(crate) detached: bool,
+    /// False if its claim must not pass to another task of this client.
+    pub(crate) may_hand_off: bool,
     /// True after the last event.
     pub(crate) done: bool,
     pub(crate) last_deadline: Instant,
@@ -64,6 +66,7 @@ impl ActiveHold {
             lost: None,
             released: None,
             detached: false,
+            may_hand_off: true,
             done: false,
             last_deadline: now,
             changes: 0,
@@ -87,8 +90,9 @@ impl ActiveHold {
         &self.queue.spec.resource
     }
 
-    pub(crate) fn is_resumed(&self) -> bool {
-        self.queue.spec.resumed.is_some()
+    /// True if this client only renews the hold, so that its claim sends no release.
+    pub(crate) fn is_borrowed(&self) -> bool {
+        self.queue.spec.resumed.is_some_and(|resumed| !resumed.is_owned)
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, HoldState> {

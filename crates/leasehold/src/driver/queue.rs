@@ -169,7 +169,14 @@ impl QueueStep<'_> {
     /// Releases a task's hold. Returns true if the lock was handed on to the next task. `used` is
     /// false if the task never learnt that it holds.
     pub(super) fn give_back(&mut self, hold: &Arc<ActiveHold>, used: bool) -> bool {
-        hold.lock().end(self.now);
+        let mut state = hold.lock();
+        state.end(self.now);
+        let may_hand_off = state.may_hand_off;
+        drop(state);
+        if !may_hand_off {
+            self.state.machine.handle(self.now, hold.claim, Input::Release);
+            return false;
+        }
         self.state.machine.give_back(self.now, hold.claim, used)
     }
 

@@ -1,6 +1,6 @@
 //! A hold that outlives its client, by its claim's id.
 
-use crate::driver::{PreparedLock, Resumed, WaitLimit, lease_terms, plain_answer};
+use crate::driver::{LockSpec, PreparedLock, Resumed, WaitLimit, lease_terms, plain_answer};
 use crate::engine::{ClaimInfo, ClaimState, Operation, Request};
 use crate::error::Error;
 use crate::lock::guard::Guard;
@@ -50,7 +50,7 @@ impl Claimed {
     /// # Cancel safety
     /// The store may still execute the renewal.
     pub async fn renew(&self, ttl: Duration) -> Result<Option<Instant>, Error> {
-        Ok(self.renewed(ttl).await?.map(|resumed| resumed.deadline))
+        Ok(self.renewed(&HoldPolicy::with_ttl(ttl)).await?.map(|resumed| resumed.deadline))
     }
 
     /// Renews the hold, and returns a guard that keeps renewing it by `ttl`, at least every 5 s.
@@ -67,20 +67,33 @@ impl Claimed {
     /// # Cancel safety
     /// The store may still execute the renewal.
     pub async fn resume(&self, ttl: Duration) -> Result<Option<Guard>, Error> {
-        let Some(resumed) = self.renewed(ttl).await? else { return Ok(None) };
+        let Some(resumed) = self.renewed(&HoldPolicy::with_ttl(ttl)).await? else {
+            return Ok(None);
+        };
+        let mut spec = self.session.spec(self.resource.clone(), Want::ALL_OF_ONE);
+        spec.policy.ttl = ttl;
+        self.guard(spec, resumed).await
+    }
+
+    /// Returns a guard that continues the hold on the terms of `spec`. Sends no request.
+    pub(crate) async fn guard(
+        &self,
+        mut spec: LockSpec,
+        resumed: Resumed,
+    ) -> Result<Option<Guard>, Error> {
         if self.session.driver().drives(self.claim) {
-            let why = "this client has a guard of that claim already";
+            let why = "this client has resumed that hold already";
             return Err(Error::config(why).about(&self.resource));
         }
-        let mut spec = self.session.spec(self.resource.clone(), Want::ALL_OF_ONE);
-        (spec.policy.ttl, spec.resumed) = (ttl, Some(resumed));
+        spec.resumed = Some(resumed);
         spec.policy.longest_renewal_interval = LONGEST_RENEWAL_INTERVAL;
         let hold = self.session.acquire(&PreparedLock::new(spec), None, WaitLimit::Once).await?;
         Ok(hold.map(Guard::of))
     }
 
-    async fn renewed(&self, ttl: Duration) -> Result<Option<Resumed>, Error> {
-        let (driver, policy) = (self.session.driver(), HoldPolicy::with_ttl(ttl));
+    /// Renews the hold once. `None` if the claim does not hold.
+    pub(crate) async fn renewed(&self, policy: &HoldPolicy) -> Result<Option<Resumed>, Error> {
+        let driver = self.session.driver();
         self.session.check_writable()?;
         policy.check()?;
         let holder = self.holder().await?;
@@ -89,14 +102,15 @@ impl Claimed {
         let detached = holder.state != ClaimState::Live;
         let sent_at = driver.world().now();
         let renewal = Operation::Renew { detached, tokens: 0 };
-        let request =
-            Request::new(self.resource.clone(), self.claim, lease_terms(&policy), renewal);
-        let reply = driver.renew(Request { want: driver.as_held(), ..request }).await?;
+        let request = Request::new(self.resource.clone(), self.claim, lease_terms(policy), renewal);
+        let (want, durability) = (driver.as_held(), policy.durability);
+        let reply = driver.renew(Request { want, durability, ..request }).await?;
         Ok(matches!(reply, RenewReply::Renewed(_)).then(|| Resumed {
             claim: self.claim,
             token: holder.token.or(Token::new(0, 1)).expect("1 is a token"),
-            deadline: driver.timing().deadline(sent_at, ttl),
+            deadline: driver.timing().deadline(sent_at, policy.ttl),
             is_detached: detached,
+            is_owned: false,
         }))
     }
 

@@ -282,6 +282,13 @@ impl Guard {
         }
     }
 
+    /// Makes the release of this hold go to the store, even if other tasks of this client wait. Its
+    /// claim id then never names a later hold.
+    #[doc(hidden)]
+    pub fn forbid_hand_off(&self) {
+        self.hold.active.lock().may_hand_off = false;
+    }
+
     /// Ends the hold as one that was never used, unless other clones exist.
     pub(crate) fn give_back_unused(self) {
         if let Some(hold) = Arc::into_inner(self.hold) {

@@ -289,7 +289,7 @@ impl Hold {
     pub(crate) async fn release(mut self) -> Result<Released, Error> {
         self.ended = true;
         let released = self.driver().release(&self.active).await;
-        if !self.active.is_resumed() {
+        if !self.active.is_borrowed() {
             return released;
         }
         let (session, resource) = (Arc::clone(&self.session), self.active.resource().clone());

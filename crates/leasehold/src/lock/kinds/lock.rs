@@ -89,6 +89,10 @@ impl Lock {
         &self.session
     }
 
+    pub(super) fn spec(&self) -> &LockSpec {
+        &self.order
+    }
+
     pub(super) fn want(&self) -> Want {
         self.order.want
     }

@@ -1,15 +1,18 @@
 //! Several locks at once: taken one by one in the order of their names.
 
 use super::Lock;
-use crate::driver::WaitLimit;
+use crate::driver::{Resumed, WaitLimit};
 use crate::error::Error;
+use crate::fence::Fence;
+use crate::lock::claimed::Claimed;
 use crate::lock::guard::Guard;
 use crate::outcome::Released;
 use futures_util::StreamExt;
 use futures_util::future::{Either, select, try_join_all};
 use futures_util::stream::FuturesUnordered;
-use leasehold_core::Instant;
+use leasehold_core::{Instant, ResourceName};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Several locks that are held together, from [`Client::lock_all`](crate::Client::lock_all).
@@ -121,6 +124,37 @@ impl LockSet {
     pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Option<GuardSet>, Error> {
         let give_up = self.now() + timeout;
         self.take(|| WaitLimit::For(give_up.since(self.now()))).await
+    }
+
+    /// Takes over detached holds of these locks, whose claims and tokens `hold_of` returns. Unlike
+    /// those of [`Claimed::resume`], the guards have the options of the locks, and a drop releases
+    /// them. `None` if one of the holds is lost; the others are then released.
+    ///
+    /// # Errors
+    /// Those of [`Claimed::resume`]. If the store does not answer, the holds stay detached.
+    ///
+    /// # Cancel safety
+    /// Dropping the future leaves the holds detached, or releases them if all were renewed.
+    #[doc(hidden)]
+    pub async fn resume(
+        &self,
+        hold_of: impl Fn(&ResourceName) -> Fence,
+    ) -> Result<Option<GuardSet>, Error> {
+        let renew = async |lock: &Lock| {
+            let Fence { token, claim } = hold_of(lock.resource());
+            let claimed = Claimed::new(Arc::clone(lock.session()), lock.resource().clone(), claim);
+            let renewed = claimed.renewed(&lock.spec().policy).await?;
+            Ok::<_, Error>(renewed.map(|it| (claimed, Resumed { token, is_owned: true, ..it })))
+        };
+        let renewed = try_join_all(self.locks.iter().map(renew)).await?;
+        let mut part = PartOfSet { guards: Vec::with_capacity(self.locks.len()) };
+        for (lock, renewed) in self.locks.iter().zip(renewed) {
+            if let Some((claimed, resumed)) = renewed {
+                part.guards.extend(claimed.guard(lock.spec().clone(), resumed).await?);
+            }
+        }
+        let is_whole = part.guards.len() == self.locks.len();
+        Ok(is_whole.then(|| GuardSet { guards: std::mem::take(&mut part.guards) }))
     }
 
     async fn take(&self, limit: impl Fn() -> WaitLimit) -> Result<Option<GuardSet>, Error> {
