@@ -157,6 +157,11 @@ impl Store {
         self.fallback.as_deref().filter(|url| *url != LOCAL_UNSAFE)
     }
 
+    /// True if a database or this process's memory serves while the store is down.
+    pub fn has_fallback(&self) -> bool {
+        self.fallback.is_some()
+    }
+
     /// Warns if the URL names a lock file that does not exist yet. A command that only reads may
     /// have a mistyped path.
     pub fn warn_if_missing(&self) {
@@ -255,7 +260,7 @@ impl Store {
 
 /// FNV-1a gives the same result in every version of this program, unlike the standard library's
 /// hashes.
-fn hashed(text: &str) -> String {
+pub fn hashed(text: &str) -> String {
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });

@@ -18,6 +18,7 @@ mod doctor;
 mod fallback;
 mod faults;
 mod first_hour;
+mod handover;
 mod host;
 mod max_runtime;
 mod metrics_file;

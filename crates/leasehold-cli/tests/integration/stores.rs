@@ -1,5 +1,6 @@
 //! The program behaves the same on every store. Only the URL changes.
 
+use crate::support::agent::Agent;
 use crate::support::metrics::Served;
 use crate::support::server::Server;
 use crate::support::{Place, until};
@@ -12,6 +13,7 @@ use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
 use leasehold_testkit::zookeeper::ZookeeperServer;
 use rustix::process::Signal;
+use serde_json::json;
 use std::process::Output;
 use std::time::{Duration, Instant};
 
@@ -85,6 +87,24 @@ fn does_the_same(url: &str) {
     let text = String::from_utf8(doctor.stdout).unwrap();
     assert!(text.contains("ok       lock.mutex: "), "{text}");
     assert!(text.contains("latency") || url.starts_with("sqlite:"), "{text}");
+    changes_agents(&place, url);
+}
+
+/// A lock is detached, resumed by a second agent, and freed by the first once the second is dead.
+fn changes_agents(place: &Place, url: &str) {
+    let [mut first, mut second] = [(); 2].map(|()| Agent::start(place, url));
+    let grant = first.acquire(json!({"name": "job"}));
+    let ticket = first.detach(&grant, 50_000);
+
+    let resumed = second.resume(&ticket);
+    assert_eq!(resumed["token"], grant["token"], "{resumed}");
+    let ticket = second.detach(&resumed, 50_000);
+    let resumed = first.resume(&ticket);
+    assert!(first.release(&resumed) && second.is_free("job"));
+
+    let grant = second.acquire(json!({"name": "job"}));
+    second.process.signal("KILL");
+    assert!(first.free(&second.hello, json!({"job": grant["claim"]}), 0) && first.is_free("job"));
 }
 
 /// The user at `url` may not create the tables: the last line of the message mends that.

@@ -1,5 +1,6 @@
 //! The answers and notifications of the agent's protocol (`docs/internals/protocol.md`).
 
+use super::requests::AcquireOrder;
 use crate::output::view::{LockView, millis};
 use leasehold::{ClaimId, Error, ErrorKind, Token};
 use serde::{Serialize, Serializer};
@@ -24,9 +25,18 @@ pub struct Greeting {
     pub version: u64,
     /// The agent's own version.
     pub agent: &'static str,
+    /// The agent's process id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pid: Option<u32>,
     /// True if no URL was given, so that the locks are those of this user on this host.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub default_store: bool,
+    /// Identifies the agent's process, for a later `free`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub instance: Option<&'static str>,
+    /// True if locks can be detached and resumed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub detach: bool,
 }
 
 /// The answer to `credentials`.
@@ -36,7 +46,7 @@ pub struct CredentialsAnswer {
     pub wanted: bool,
 }
 
-/// The answer to an `acquire` that was granted.
+/// The answer to an `acquire` that was granted, and to a `resume`.
 #[derive(Debug, Serialize)]
 pub struct GrantAnswer<'a> {
     /// The fencing token of the lock, or of the first of several.
@@ -48,12 +58,54 @@ pub struct GrantAnswer<'a> {
     /// For several locks, the token of each.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tokens: BTreeMap<&'a str, AsText<Token>>,
+    /// For several locks, the claim of each.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub claims: BTreeMap<&'a str, AsText<ClaimId>>,
+    /// Set for a `resume`.
+    #[serde(flatten)]
+    pub resumed: Option<ResumedLock<'a>>,
     /// Locks whose number of permits differs from the client's.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub capacities: Vec<OtherCapacity>,
     /// Surprising effects that the names have in this store, for people.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+}
+
+/// What the client of a `resume` would know if it had sent the `acquire`.
+#[derive(Debug, Serialize)]
+pub struct ResumedLock<'a> {
+    name: &'a str,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    names: &'a [String],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    permits: Option<(u32, u32)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shared: Option<bool>,
+    ttl_ms: u64,
+    min_hold_ms: u64,
+    lock_delay_ms: u64,
+}
+
+impl<'a> From<&'a AcquireOrder> for ResumedLock<'a> {
+    fn from(order: &'a AcquireOrder) -> ResumedLock<'a> {
+        ResumedLock {
+            name: order.first_name(),
+            names: &order.names,
+            permits: order.permits,
+            shared: order.shared,
+            ttl_ms: millis(order.ttl()),
+            min_hold_ms: order.min_hold_ms,
+            lock_delay_ms: order.lock_delay_ms,
+        }
+    }
+}
+
+/// The answer to `detach`.
+#[derive(Debug, Serialize)]
+pub struct DetachAnswer {
+    /// The string for `resume`.
+    pub ticket: String,
 }
 
 /// The answer to an `acquire` that was not granted in time.
@@ -115,6 +167,8 @@ pub enum StoreAnswer {
     Revoked(usize),
     /// To `resize`: the earlier number of permits.
     Before(Option<u32>),
+    /// To `free`: whether the locks were released.
+    Freed(bool),
 }
 
 /// The answer to a request that failed.

@@ -53,6 +53,13 @@ impl SessionClaims {
         Some(claim)
     }
 
+    /// Takes a hold out; `None` if `id` names none.
+    pub fn remove_hold(&mut self, id: u64) -> Option<Box<AgentHold>> {
+        self.with_hold(id, |_| ())?;
+        let Some(SessionClaim::Holds(hold)) = self.remove(id) else { return None };
+        Some(hold)
+    }
+
     /// Applies `change` to a hold; `None` if `id` names none.
     pub fn with_hold<T>(&mut self, id: u64, change: impl FnOnce(&mut AgentHold) -> T) -> Option<T> {
         let Some(SessionClaim::Holds(hold)) = self.by_id.get_mut(&id) else { return None };

@@ -1,22 +1,27 @@
 //! The locks of one `acquire`, which the agent holds for a client, and the reasons to lose them.
 
 use super::requests::AcquireOrder;
+use super::ticket::Ticket;
 use crate::os::now;
 use crate::output::released::no_cooldown;
 use crate::output::stderr::print_message;
 use crate::store::notices;
 use futures_util::FutureExt;
-use futures_util::future::join_all;
-use leasehold::{Client, Error, Guard, GuardSet, Instant, LostWhy, Notice, Released};
+use futures_util::future::{join_all, try_join_all};
+use leasehold::{
+    Claimed, Client, Error, Guard, GuardSet, HoldPolicy, Instant, LostWhy, Notice, Released,
+};
 use std::fmt;
 use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long the store may take to confirm a `detach`.
+const DETACH_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// What one `acquire` of a client has brought: a lock, or several at once.
 pub struct AgentHold {
     guards: GuardSet,
-    ttl: Duration,
-    silence: Duration,
-    lock_delay: Duration,
+    order: Box<AcquireOrder>,
     /// The end of `min_hold_ms`.
     cools_until: Instant,
     /// The end of `max_hold_ms`.
@@ -33,7 +38,7 @@ pub struct AgentHold {
 pub struct ReleaseResult {
     /// False if the store no longer had one of the locks.
     pub was_held: bool,
-    /// Set if the cooldown may be missing.
+    /// Set if the cooldown may be missing, or if the lock may still be held.
     pub warning: Option<String>,
 }
 
@@ -79,13 +84,10 @@ impl fmt::Display for LossReason {
 
 impl AgentHold {
     /// Keeps locks that were granted just now.
-    pub fn new(guards: GuardSet, order: &AcquireOrder) -> AgentHold {
+    pub fn new(guards: GuardSet, order: Box<AcquireOrder>) -> AgentHold {
         let granted = now();
         AgentHold {
             guards,
-            ttl: order.ttl(),
-            silence: order.silence_ms.map_or(Duration::MAX, Duration::from_millis),
-            lock_delay: Duration::from_millis(order.lock_delay_ms),
             cools_until: granted + Duration::from_millis(order.min_hold_ms),
             ends: order
                 .max_hold_ms
@@ -93,7 +95,13 @@ impl AgentHold {
             told: granted,
             asked: granted,
             is_reported: false,
+            order,
         }
+    }
+
+    /// Returns what the client has asked for.
+    pub fn order(&self) -> &AcquireOrder {
+        &self.order
     }
 
     /// Returns the guards, in the order of their names.
@@ -162,25 +170,69 @@ impl AgentHold {
         if now >= self.ends {
             return Some(LossReason::MaxHold);
         }
-        if now.since(ran_at) > self.ttl {
+        if now.since(ran_at) > self.order.ttl() {
             return Some(LossReason::Stopped);
         }
-        (now.since(self.asked) > self.silence).then_some(LossReason::Silence)
+        let silence = self.order.silence_ms.map_or(Duration::MAX, Duration::from_millis);
+        (now.since(self.asked) > silence).then_some(LossReason::Silence)
     }
 
     /// Releases the locks for their client. If the store does not answer, they were held until now by
     /// our clock.
     pub async fn release(self) -> ReleaseResult {
-        let name = self.starts_cooldown().then(|| self.guards()[0].resource().to_string());
+        let (name, starts_cooldown) = (self.guards()[0].resource().clone(), self.starts_cooldown());
         // A downgrade that is under way keeps the lock, and releases it at its end.
         let was_held =
             |released: &Released| matches!(released, Released::Released | Released::StillHeld(_));
         let was_held = self.guards.release().await.ok().map(|all| all.iter().all(was_held));
-        let warning = name.filter(|_| was_held != Some(true)).map(|name| no_cooldown(&name));
-        if let Some(warning) = &warning {
-            print_message(format_args!("warning: {warning}"));
-        }
+        let warning = match was_held {
+            Some(false) | None if starts_cooldown => {
+                let warning = no_cooldown(name.as_str());
+                print_message(format_args!("warning: {warning}"));
+                Some(warning)
+            }
+            None => Some(format!(
+                "the store did not confirm the release of {name}, so it may stay locked until its TTL expires"
+            )),
+            Some(_) => None,
+        };
         ReleaseResult { was_held: was_held.unwrap_or(true), warning }
+    }
+
+    /// Leaves the locks in the store for at least `ttl`, and returns their ticket. `store` is the
+    /// store's fingerprint.
+    ///
+    /// # Errors
+    /// A TTL beyond its limits, too many locks, a loss, and errors of the store. The locks are then
+    /// released.
+    pub async fn detach(
+        self,
+        client: &Client,
+        ttl: Duration,
+        store: &str,
+    ) -> Result<Ticket, Error> {
+        // After a failure the locks are released by their claim ids, which must not have passed on.
+        self.guards().iter().for_each(Guard::forbid_hand_off);
+        HoldPolicy::with_ttl(ttl).check()?;
+        let AgentHold { guards: set, order, cools_until, .. } = self;
+        let guards = set.guards().to_vec();
+        drop(set);
+        let ticket = Ticket::new(&guards, &order, cools_until.since(now()), store)?;
+        let claims = guards.iter().map(|guard| client.claimed(guard.resource(), guard.claim()));
+        let claims = claims.collect::<Result<Vec<Claimed>, Error>>()?;
+        let detach = async |(guard, claimed): (Guard, &Claimed)| {
+            guard.detach().await?;
+            claimed.renew(ttl).await?.ok_or_else(|| Error::lost(LostWhy::Store.to_string()))
+        };
+        let detached = try_join_all(guards.into_iter().zip(&claims).map(detach));
+        let error = match timeout(DETACH_TIMEOUT, detached).await {
+            Ok(Ok(_)) => return Ok(ticket),
+            Ok(Err(error)) => error,
+            Err(_) => Error::unavailable("the store did not confirm that the lock is detached"),
+        };
+        let keep = cools_until.since(now());
+        join_all(claims.iter().map(|claimed| claimed.release_abandoned(keep))).await;
+        Err(error)
     }
 
     fn starts_cooldown(&self) -> bool {
@@ -190,14 +242,17 @@ impl AgentHold {
     /// Gives the locks up as lost ones: `lock_delay` keeps others out, since the client may have left
     /// work behind.
     async fn abandon(self, client: &Client) {
-        if self.lock_delay.is_zero() {
+        // The client may still `free` these claim ids, so no later hold may have them.
+        self.guards().iter().for_each(Guard::forbid_hand_off);
+        let lock_delay = Duration::from_millis(self.order.lock_delay_ms);
+        if lock_delay.is_zero() {
             // Otherwise the drop of the guards releases the locks.
             if self.starts_cooldown() {
                 self.release().await;
             }
             return;
         }
-        let keep = self.lock_delay.max(self.cools_until.since(now()));
+        let keep = lock_delay.max(self.cools_until.since(now()));
         let end = async |guard: &Guard| {
             let Ok(claimed) = client.claimed(guard.resource(), guard.claim()) else { return };
             // Until the store answers, the guard keeps the lock.

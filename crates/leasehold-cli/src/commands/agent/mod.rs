@@ -6,11 +6,13 @@ mod claims;
 mod clients;
 mod credentials;
 mod hold;
+mod instance;
 mod lines;
 mod link;
 mod requests;
 mod server;
 mod session;
+mod ticket;
 
 use crate::args::Agent;
 use crate::os::listener::{self, AgentListener};

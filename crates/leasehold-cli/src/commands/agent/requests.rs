@@ -10,6 +10,7 @@ use serde::de::value::StrDeserializer;
 use serde::de::{self, Deserializer, IgnoredAny, MapAccess, Visitor};
 use smallvec::SmallVec;
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -32,6 +33,12 @@ pub enum AgentRequest {
     Downgrade(OfHold),
     /// Releases a lock, or cancels a wait or a watch.
     Release(OfHold),
+    /// Leaves a lock in the store for another process.
+    Detach(DetachOrder),
+    /// Takes over a detached lock.
+    Resume(ResumeOrder),
+    /// Releases a lock whose agent has exited.
+    Free(Box<FreeOrder>),
     /// Lists the locks of the store.
     List,
     /// Shows the holders and waiters of a lock.
@@ -99,6 +106,37 @@ pub struct AcquireOrder {
     pub fsync: bool,
     /// Shown by `leasehold list` instead of the client's label.
     pub label: Option<String>,
+    /// True if this comes from the ticket of a `resume`.
+    #[serde(skip)]
+    pub is_resumed: bool,
+}
+
+/// A `detach`.
+#[derive(Debug, Deserialize)]
+pub struct DetachOrder {
+    /// The id of the `acquire` or `resume`.
+    pub hold: u64,
+    /// How long the store keeps the lock at least.
+    pub ttl_ms: u64,
+}
+
+/// A `resume`.
+#[derive(Debug, Deserialize)]
+pub struct ResumeOrder {
+    /// The answer of a `detach`, as the user has passed it.
+    pub ticket: String,
+}
+
+/// A `free`.
+#[derive(Debug, Deserialize)]
+pub struct FreeOrder {
+    /// The agent that held the locks.
+    pub instance: String,
+    /// The claim of each lock, by name.
+    pub claims: BTreeMap<String, String>,
+    /// How long the locks stay in cooldown.
+    #[serde(default)]
+    pub min_hold_ms: u64,
 }
 
 /// A `check`, which may also change the limits of its hold.
@@ -221,6 +259,9 @@ enum AgentVerb {
     Check,
     Downgrade,
     Release,
+    Detach,
+    Resume,
+    Free,
     List,
     Inspect,
     Watch,
@@ -245,6 +286,9 @@ impl AgentVerb {
             (AgentVerb::Acquire, _) => &OF_ACQUIRE,
             (AgentVerb::Check, _) => &["hold", "max_hold_ms", "min_hold_ms"],
             (AgentVerb::Downgrade | AgentVerb::Release, _) => &["hold"],
+            (AgentVerb::Detach, _) => &["hold", "ttl_ms"],
+            (AgentVerb::Resume, _) => &["ticket"],
+            (AgentVerb::Free, _) => &["instance", "claims", "min_hold_ms"],
             (AgentVerb::List, _) => &[],
             (AgentVerb::Inspect | AgentVerb::Watch | AgentVerb::Revoke, _) => &["name"],
             (AgentVerb::Resize, _) => &["name", "permits"],
@@ -291,6 +335,9 @@ impl<'a> RequestHead<'a> {
             AgentVerb::Check => AgentRequest::Check(serde_json::from_slice(line)?),
             AgentVerb::Downgrade => AgentRequest::Downgrade(serde_json::from_slice(line)?),
             AgentVerb::Release => AgentRequest::Release(serde_json::from_slice(line)?),
+            AgentVerb::Detach => AgentRequest::Detach(serde_json::from_slice(line)?),
+            AgentVerb::Resume => AgentRequest::Resume(serde_json::from_slice(line)?),
+            AgentVerb::Free => AgentRequest::Free(serde_json::from_slice(line)?),
             AgentVerb::List => AgentRequest::List,
             AgentVerb::Inspect => AgentRequest::Inspect(serde_json::from_slice(line)?),
             AgentVerb::Watch => AgentRequest::Watch(serde_json::from_slice(line)?),
@@ -329,6 +376,11 @@ impl AcquireOrder {
     /// Returns the TTL of the lock.
     pub fn ttl(&self) -> Duration {
         self.ttl_ms.map_or(DEFAULT_TTL, Duration::from_millis)
+    }
+
+    /// Returns the name of the lock, or the first of several.
+    pub fn first_name(&self) -> &str {
+        self.names.first().unwrap_or(&self.name)
     }
 
     /// Refuses what no store can grant, so that the client need not wait for the store.

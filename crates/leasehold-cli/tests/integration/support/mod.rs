@@ -1,5 +1,6 @@
 //! Real processes of this program on an embedded store in a directory of its own.
 
+pub mod agent;
 pub mod browser;
 pub mod metrics;
 pub mod server;

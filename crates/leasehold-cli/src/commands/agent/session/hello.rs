@@ -2,6 +2,7 @@
 
 use crate::commands::agent::answers::Greeting;
 use crate::commands::agent::clients::StoreClients;
+use crate::commands::agent::instance;
 use crate::commands::agent::lines::{Outbox, RequestReader};
 use crate::commands::agent::link::StoreLink;
 use crate::commands::agent::requests::{AgentRequest, Hello, VERSION};
@@ -28,8 +29,15 @@ pub async fn begin(
     };
     let store = connect(clients, &hello, pid).await.map_err(|error| outbox.fail(id, error)).ok()?;
     let version = hello.version.min(VERSION);
-    let default_store = version > 1 && clients.is_default(&hello);
-    outbox.answer(id, Greeting { version, agent: env!("CARGO_PKG_VERSION"), default_store });
+    let greeting = Greeting {
+        version,
+        agent: env!("CARGO_PKG_VERSION"),
+        pid: (version > 1).then(std::process::id),
+        default_store: version > 1 && clients.is_default(&hello),
+        instance: instance::own().filter(|_| version > 1),
+        detach: version > 1 && !store.key().store.has_fallback(),
+    };
+    outbox.answer(id, greeting);
     Some((version, store))
 }
 

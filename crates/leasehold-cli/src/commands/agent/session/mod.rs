@@ -1,12 +1,13 @@
 //! One connection of a client: its requests, its waits and its locks, which all end with it.
 
 mod concurrency;
+mod handover;
 mod hello;
 mod supervisor;
 
 use super::answers::{
     AsText, BusyAnswer, ChangeNotice, CredentialsAnswer, GrantAnswer, LossNotice, OtherCapacity,
-    StoreAnswer, TimeLeft,
+    ResumedLock, StoreAnswer, TimeLeft,
 };
 use super::claims::{SessionClaim, SessionClaims};
 use super::clients::StoreClients;
@@ -131,7 +132,10 @@ impl Session {
     }
 
     fn perform(self: &Rc<Session>, id: u64, request: AgentRequest, read_at: Instant) {
-        let begins = matches!(request, AgentRequest::Acquire(_) | AgentRequest::Watch(_));
+        let begins = matches!(
+            request,
+            AgentRequest::Acquire(_) | AgentRequest::Resume(_) | AgentRequest::Watch(_)
+        );
         if begins && self.claims.borrow().contains(id) {
             return self.outbox.fail(id, Error::config("this id names another lock"));
         }
@@ -141,6 +145,11 @@ impl Session {
             AgentRequest::Check(order) => self.check(id, &order, read_at),
             AgentRequest::Downgrade(OfHold { hold }) => self.downgrade(id, hold, read_at),
             AgentRequest::Release(OfHold { hold }) => self.release(id, hold, read_at),
+            AgentRequest::Detach(order) => self.detach(id, &order, read_at),
+            AgentRequest::Resume(order) => self.resume(id, &order.ticket, read_at),
+            AgentRequest::Free(order) => self.call(id, async move |client| {
+                Ok(StoreAnswer::Freed(handover::free(client, &order).await?))
+            }),
             AgentRequest::Credentials(order) => self.supply(id, *order),
             AgentRequest::List => self.call(id, async |client| {
                 Ok(StoreAnswer::Locks(client.list().await?.iter().map(LockView::from).collect()))
@@ -196,7 +205,9 @@ impl Session {
             let granted = session.wait_for_grant(&order, read_at).await;
             // No await follows: a release finds either the wait or the lock.
             match granted {
-                Ok(Some(guards)) => return session.hold(id, (guards, &order), read_at),
+                Ok(Some(guards)) => {
+                    return session.hold(id, AgentHold::new(guards, order), read_at);
+                }
                 Ok(None) => session.outbox.answer(id, BusyAnswer::new(session.capacities())),
                 Err(error) => session.outbox.fail(id, error),
             }
@@ -233,10 +244,10 @@ impl Session {
     }
 
     /// Keeps granted locks, and answers their client.
-    fn hold(&self, id: u64, (guards, order): (GuardSet, &AcquireOrder), read_at: Instant) {
-        let mut hold = Box::new(AgentHold::new(guards, order));
+    fn hold(&self, id: u64, hold: AgentHold, read_at: Instant) {
+        let mut hold = Box::new(hold);
         let for_ms = millis(hold.tell(read_at));
-        let guards = hold.guards();
+        let (guards, order) = (hold.guards(), hold.order());
         for guard in guards {
             let losses = self.losses.clone();
             guard.on_lost(move |why| losses.send((id, why)).unwrap_or_default());
@@ -246,14 +257,14 @@ impl Session {
             guards.iter().find(|guard| named.is_some_and(|it| it == guard.resource().as_str()));
         let first = first.unwrap_or(&guards[0]);
         self.last_grant.set(Some(first.claim()));
-        let tokens = guards.iter().filter(|_| named.is_some());
+        let of_set = || guards.iter().filter(|_| named.is_some());
         let answer = GrantAnswer {
             token: AsText(first.token()),
             claim: AsText(first.claim()),
             for_ms,
-            tokens: tokens
-                .map(|guard| (guard.resource().as_str(), AsText(guard.token())))
-                .collect(),
+            tokens: of_set().map(|it| (it.resource().as_str(), AsText(it.token()))).collect(),
+            claims: of_set().map(|it| (it.resource().as_str(), AsText(it.claim()))).collect(),
+            resumed: order.is_resumed.then(|| ResumedLock::from(order)),
             capacities: self.capacities(),
             warnings: self.store.connected().map(|it| it.warnings(guards)).unwrap_or_default(),
         };

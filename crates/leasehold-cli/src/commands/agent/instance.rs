@@ -1,0 +1,49 @@
+//! Identifies an agent's process, so that its successor can tell that it has certainly exited.
+
+use crate::os::peer::ProcessState;
+use crate::os::service::state_of;
+use crate::store::hashed;
+use std::sync::LazyLock;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// How long a process may take to exit after its connections have closed.
+const EXIT_TIMEOUT: Duration = Duration::from_millis(500);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+static OWN: LazyLock<Option<String>> =
+    LazyLock::new(|| Some(format!("{}:{}", std::process::id(), pid_scope()?)));
+
+/// Returns this process's id and the scope of that id. `None` if the scope is unknown.
+pub fn own() -> Option<&'static str> {
+    OWN.as_deref()
+}
+
+/// True if that agent has certainly exited. False if it runs, if its id belongs to a new process,
+/// or if it ran in another container or on another host.
+pub async fn has_exited(instance: &str) -> bool {
+    let Some(pid) = visible_pid(instance).filter(|_| own() != Some(instance)) else { return false };
+    let exited = async {
+        while state_of(pid) != ProcessState::Exited {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    timeout(EXIT_TIMEOUT, exited).await.is_ok()
+}
+
+/// Returns the id of an agent if it means the same process here.
+fn visible_pid(instance: &str) -> Option<i32> {
+    let (pid, scope) = instance.split_once(':')?;
+    pid.parse().ok().filter(|_| own().and_then(|own| own.split_once(':')).unzip().1 == Some(scope))
+}
+
+/// Returns a text that differs between the PID namespaces of Linux, and between its boots.
+fn pid_scope() -> Option<String> {
+    if !cfg!(target_os = "linux") {
+        return Some(String::new());
+    }
+    let namespace = std::fs::read_link("/proc/self/ns/pid").ok()?;
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    Some(hashed(&format!("{boot}{}", namespace.display())))
+}

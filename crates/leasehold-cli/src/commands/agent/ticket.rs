@@ -1,0 +1,239 @@
+//! The string with which a detached lock is resumed: `lh1.`, JSON in base64, and a checksum.
+//!
+//! Tickets wait in queues and databases during an upgrade, so this format must stay readable.
+
+use super::requests::AcquireOrder;
+use crate::output::view::millis;
+use crate::store::hashed;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use leasehold::fence::Fence;
+use leasehold::{ClaimId, Error, Guard, ResourceName, Token};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+const PREFIX: &str = "lh1.";
+
+/// How many locks one ticket may have.
+const MAX_LOCKS: usize = 100;
+
+/// How many digits of a hash a ticket keeps.
+const HASH_DIGITS: usize = 8;
+
+/// Detached locks, and the options with which they are resumed.
+#[derive(Debug, PartialEq)]
+pub struct Ticket {
+    /// Never empty. The first lock of the `acquire` comes first.
+    locks: Vec<(String, Fence)>,
+    options: TicketOptions,
+}
+
+/// The JSON form: the name, claim and token of each lock, and the options.
+type TicketJson<Options> = (Vec<(String, String, u64)>, Options);
+
+/// The keys are short, so that a ticket fits into a column of 255 characters.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct TicketOptions {
+    /// A part of the store's fingerprint.
+    #[serde(rename = "u")]
+    store: String,
+    /// True if the `acquire` had `names`.
+    #[serde(rename = "n", skip_serializing_if = "is_default")]
+    is_set: bool,
+    #[serde(rename = "p", skip_serializing_if = "is_default")]
+    permits: Option<(u32, u32)>,
+    #[serde(rename = "s", skip_serializing_if = "is_default")]
+    shared: Option<bool>,
+    #[serde(rename = "t", skip_serializing_if = "is_default")]
+    ttl_ms: Option<u64>,
+    /// What was left of it at the `detach`.
+    #[serde(rename = "m", skip_serializing_if = "is_default")]
+    min_hold_ms: u64,
+    #[serde(rename = "d", skip_serializing_if = "is_default")]
+    lock_delay_ms: u64,
+    #[serde(rename = "r", skip_serializing_if = "is_default")]
+    replicas: u8,
+    #[serde(rename = "f", skip_serializing_if = "is_default")]
+    fsync: bool,
+}
+
+impl Ticket {
+    /// Describes held locks. `min_hold` is what is left of it, and `store` the store's fingerprint.
+    ///
+    /// # Errors
+    /// Too many locks.
+    pub fn new(
+        guards: &[Guard],
+        order: &AcquireOrder,
+        min_hold: Duration,
+        store: &str,
+    ) -> Result<Ticket, Error> {
+        if guards.len() > MAX_LOCKS {
+            let why = format!("at most {MAX_LOCKS} locks can be detached, got {}", guards.len());
+            return Err(Error::config(why));
+        }
+        let mut locks: Vec<_> =
+            guards.iter().map(|guard| (guard.resource().to_string(), guard.fence())).collect();
+        locks.sort_by_key(|(name, _)| name != order.first_name());
+        let options = TicketOptions {
+            store: short(store).into(),
+            is_set: !order.names.is_empty(),
+            permits: order.permits,
+            shared: order.shared,
+            ttl_ms: order.ttl_ms,
+            min_hold_ms: millis(min_hold),
+            lock_delay_ms: order.lock_delay_ms,
+            replicas: order.replicas,
+            fsync: order.fsync,
+        };
+        Ok(Ticket { locks, options })
+    }
+
+    /// Returns the ticket as URL-safe text.
+    pub fn encode(&self) -> String {
+        let locks = self.locks.iter();
+        let locks = locks.map(|(name, it)| (name.clone(), it.claim.to_string(), it.token.as_u64()));
+        let json: TicketJson<_> = (locks.collect(), &self.options);
+        let body = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&json).expect("its keys are strings"));
+        format!("{PREFIX}{body}.{}", short(&hashed(&body)))
+    }
+
+    /// Reads a ticket, which may have white space anywhere and quotes around it.
+    ///
+    /// # Errors
+    /// Any other text. The message does not repeat it, since a ticket gives access to its lock.
+    pub fn decode(text: &str) -> Result<Ticket, Error> {
+        let text = text.replace(|it: char| it.is_whitespace() || it == '\u{feff}', "");
+        let text = text.trim_matches(['"', '\'', '`', '“', '”', '‘', '’']);
+        let why = match text.strip_prefix(PREFIX).map(|rest| rest.rsplit_once('.')) {
+            Some(Some((body, checksum))) if checksum == short(&hashed(body)) => {
+                match Ticket::read(body) {
+                    Some(ticket) => return Ok(ticket),
+                    None => "this agent cannot read it; it may be from a later release",
+                }
+            }
+            Some(_) => "it was cut off or changed",
+            None if text.is_empty() => "it is empty",
+            None if text.parse::<ClaimId>().is_ok() => {
+                "this is a claim id; expected the string that detach returns"
+            }
+            None if text.starts_with(&PREFIX.to_uppercase()) => "its letter case was changed",
+            None => "expected the string that detach returns, which starts with `lh1.`",
+        };
+        Err(Error::config(format!("invalid ticket: {why}")))
+    }
+
+    fn read(body: &str) -> Option<Ticket> {
+        let (locks, options): TicketJson<TicketOptions> =
+            serde_json::from_slice(&URL_SAFE_NO_PAD.decode(body).ok()?).ok()?;
+        let max_locks = if options.is_set { MAX_LOCKS } else { 1 };
+        let lock = |(name, claim, token): (String, String, u64)| {
+            let epoch = u16::try_from(token >> Token::MAX_COUNTER.count_ones()).ok()?;
+            let token = Token::new(epoch, token & Token::MAX_COUNTER)?;
+            Some((name, Fence { token, claim: claim.parse().ok()? }))
+        };
+        let locks: Vec<_> = locks.into_iter().map(lock).collect::<Option<_>>()?;
+        (1..=max_locks).contains(&locks.len()).then_some(Ticket { locks, options })
+    }
+
+    /// Returns the `acquire` that a `resume` of this ticket stands for.
+    pub fn order(&self) -> AcquireOrder {
+        let (options, mut names) = (&self.options, self.locks.iter().map(|(name, _)| name.clone()));
+        AcquireOrder {
+            name: if options.is_set { String::new() } else { names.next().unwrap_or_default() },
+            names: names.collect(),
+            permits: options.permits,
+            shared: options.shared,
+            ttl_ms: options.ttl_ms,
+            min_hold_ms: options.min_hold_ms,
+            lock_delay_ms: options.lock_delay_ms,
+            replicas: options.replicas,
+            fsync: options.fsync,
+            is_resumed: true,
+            ..AcquireOrder::default()
+        }
+    }
+
+    /// Returns the claim and the token of one of the locks of [`Ticket::order`].
+    pub fn hold_of(&self, name: &ResourceName) -> Fence {
+        let lock = self.locks.iter().find(|(known, _)| known == name.as_str());
+        lock.expect("the order has only the names of its ticket").1
+    }
+
+    /// True if the locks were detached in the store with this fingerprint.
+    pub fn is_from(&self, store: &str) -> bool {
+        self.options.store == short(store)
+    }
+}
+
+fn short(hash: &str) -> &str {
+    &hash[hash.len().saturating_sub(HASH_DIGITS)..]
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ticket() -> Ticket {
+        let fence = Fence { token: Token::new(3, 17).unwrap(), claim: ClaimId::new(1, 2) };
+        let options = TicketOptions {
+            store: "01234567".into(),
+            permits: Some((2, 5)),
+            ttl_ms: Some(4000),
+            ..TicketOptions::default()
+        };
+        Ticket { locks: vec![("größe 1".into(), fence)], options }
+    }
+
+    fn with_checksum(json: &str) -> String {
+        let body = URL_SAFE_NO_PAD.encode(json);
+        format!("lh1.{body}.{}", &hashed(&body)[8..])
+    }
+
+    #[test]
+    fn the_format_is_that_of_its_first_release() {
+        let json = r#"[[["größe 1","00000000000000010000000000000002",27021597764222993]],{"u":"01234567","p":[2,5],"t":4000}]"#;
+
+        assert_eq!(ticket().encode(), with_checksum(json));
+    }
+
+    #[test]
+    fn a_pasted_ticket_is_read_like_the_clean_one() {
+        let text = ticket().encode();
+        let (start, end) = text.split_at(76);
+
+        for pasted in [
+            format!(" {text}\r\n"),
+            format!("\"{text}\"\n"),
+            format!("\u{feff}'{text}'"),
+            format!("{start}\n{end}"),
+        ] {
+            assert_eq!(Ticket::decode(&pasted).unwrap(), ticket(), "{pasted}");
+        }
+    }
+
+    #[test]
+    fn the_error_for_another_text_names_the_cause() {
+        let text = ticket().encode();
+
+        for (wrong, cause) in [
+            (" ".into(), "empty"),
+            ("job 7".into(), "starts with"),
+            (ClaimId::new(1, 2).to_string(), "claim id"),
+            (text[..64].into(), "cut off"),
+            (text[..text.len() - 1].into(), "cut off"),
+            (text.to_lowercase(), "changed"),
+            (text.to_uppercase(), "letter case"),
+            (with_checksum("[[],{}]"), "cannot read"),
+            (with_checksum(r#"[[["a","no claim",1]],{}]"#), "cannot read"),
+        ] {
+            let message = Ticket::decode(&wrong).unwrap_err().to_string();
+            assert!(message.contains(cause), "{wrong}: {message}");
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! An agent, and a client's connection to it in the current protocol.
+
+use super::{LONG, Place, Running, until};
+use serde_json::{Value, json};
+use std::io::{BufRead, BufReader, Write};
+use std::ops::{Deref, DerefMut};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// An agent at a socket, with its first connection.
+pub struct Agent {
+    pub process: Running,
+    socket: PathBuf,
+    first: Connection,
+}
+
+/// A connection that has said `hello`.
+pub struct Connection {
+    /// The agent's answer.
+    pub hello: Value,
+    stream: BufReader<UnixStream>,
+    unread: Vec<Value>,
+    last_id: u64,
+}
+
+impl Agent {
+    pub fn start(place: &Place, url: &str) -> Agent {
+        static COUNT: AtomicU32 = AtomicU32::new(0);
+        let name = format!("agent{}", COUNT.fetch_add(1, Ordering::Relaxed));
+        let process = place.start(&name, &["agent", "--socket", &name, "--url", url]);
+        let socket = place.path(&name);
+        let stream = until("the agent", || UnixStream::connect(&socket).ok());
+        Agent { process, socket, first: Connection::open(stream, json!({})) }
+    }
+
+    /// Opens another connection, with these fields in its `hello`.
+    pub fn connect(&self, hello: Value) -> Connection {
+        Connection::open(UnixStream::connect(&self.socket).unwrap(), hello)
+    }
+}
+
+impl Deref for Agent {
+    type Target = Connection;
+
+    fn deref(&self) -> &Connection {
+        &self.first
+    }
+}
+
+impl DerefMut for Agent {
+    fn deref_mut(&mut self) -> &mut Connection {
+        &mut self.first
+    }
+}
+
+impl Connection {
+    fn open(stream: UnixStream, mut hello: Value) -> Connection {
+        stream.set_read_timeout(Some(LONG)).unwrap();
+        let stream = BufReader::new(stream);
+        let mut opened = Connection { hello: Value::Null, stream, unread: Vec::new(), last_id: 0 };
+        hello["version"] = json!(2);
+        opened.hello = opened.ask("hello", hello);
+        opened
+    }
+
+    pub fn send(&mut self, verb: &str, mut request: Value) -> u64 {
+        self.last_id += 1;
+        (request["id"], request["do"]) = (json!(self.last_id), json!(verb));
+        self.stream.get_mut().write_all(format!("{request}\n").as_bytes()).unwrap();
+        self.last_id
+    }
+
+    pub fn answer(&mut self, id: u64) -> Value {
+        loop {
+            if let Some(index) = self.unread.iter().position(|message| message["id"] == id) {
+                return self.unread.remove(index);
+            }
+            let mut line = String::new();
+            self.stream.read_line(&mut line).unwrap();
+            self.unread.push(serde_json::from_str(&line).unwrap());
+        }
+    }
+
+    pub fn ask(&mut self, verb: &str, request: Value) -> Value {
+        let id = self.send(verb, request);
+        self.answer(id)
+    }
+
+    /// Returns the grant.
+    pub fn acquire(&mut self, request: Value) -> Value {
+        let grant = self.ask("acquire", request);
+        assert!(grant["token"].is_string(), "{grant}");
+        grant
+    }
+
+    /// Returns whether the hold was still held.
+    pub fn release(&mut self, grant: &Value) -> bool {
+        self.ask("release", json!({"hold": grant["id"]}))["for_ms"] != 0
+    }
+
+    /// Returns the ticket.
+    pub fn detach(&mut self, grant: &Value, ttl_ms: u64) -> String {
+        let answer = self.ask("detach", json!({"hold": grant["id"], "ttl_ms": ttl_ms}));
+        answer["ticket"].as_str().unwrap_or_else(|| panic!("{answer}")).to_owned()
+    }
+
+    pub fn resume(&mut self, ticket: &str) -> Value {
+        self.ask("resume", json!({"ticket": ticket}))
+    }
+
+    /// Frees claims of the agent that has answered this `hello`.
+    pub fn free(&mut self, hello: &Value, claims: Value, min_hold_ms: u64) -> bool {
+        let mut request = json!({"instance": hello["instance"], "min_hold_ms": min_hold_ms});
+        request["claims"] = claims;
+        let answer = self.ask("free", request);
+        answer["freed"].as_bool().unwrap_or_else(|| panic!("{answer}"))
+    }
+
+    pub fn holders(&mut self, name: &str) -> Vec<Value> {
+        let answer = self.ask("inspect", json!({"name": name}));
+        answer["lock"]["holders"].as_array().unwrap_or_else(|| panic!("{answer}")).clone()
+    }
+
+    pub fn is_free(&mut self, name: &str) -> bool {
+        self.holders(name).is_empty()
+    }
+}
