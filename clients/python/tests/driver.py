@@ -36,7 +36,7 @@ if register_at_fork:
     vars(os)["register_at_fork"] = ignore_hooks_of_the_package
 
 import leasehold_lock  # noqa: E402
-from leasehold_lock import AsyncHeld, Held, Lock, Locks  # noqa: E402
+from leasehold_lock import AsyncHeld, DetachedLock, Held, Lock, Locks  # noqa: E402
 
 Message = dict[str, Any]
 
@@ -44,6 +44,7 @@ OPTIONS = {
     "ttl_ms": "ttl",
     "wait_ms": "timeout",
     "max_hold_ms": "max_hold",
+    "min_hold_ms": "min_hold",
     "silence_ms": "silence",
 }
 
@@ -61,6 +62,7 @@ RESULTS: dict[type[BaseException], str] = {
     leasehold_lock.Lost: "lost",
     leasehold_lock.Unavailable: "unavailable",
     leasehold_lock.InvalidRequest: "invalid",
+    leasehold_lock.Unsupported: "unsupported",
     Thrown: "thrown",
     Interrupted: "cancelled",
     asyncio.CancelledError: "cancelled",
@@ -126,8 +128,10 @@ class Driver:
     def __init__(self) -> None:
         self.objects: dict[str, Lock] = {}
 
-    def lock(self, command: Message) -> Lock:
-        if command.get("forget"):
+    def lock(self, command: Message) -> Lock | DetachedLock:
+        if "ticket" in command:
+            return self.locks.resume(command["ticket"])
+        if command.get("forget") or command.get("new_client"):
             return new_lock(leasehold_lock.connect(self.url), command)
         key = repr([command.get(field) for field in ("name", "kind", "capacity", *OPTIONS)])
         if key not in self.objects:
@@ -198,6 +202,12 @@ class Threads(Driver):
             held.on_lost(lambda _: say(lost=number))
         return status(held)
 
+    resume = acquire
+
+    def detach(self, command: Message) -> Message:
+        ticket = self.holds[command["hold"]].detach(command["ttl_ms"] / 1000)
+        return {"result": "detached", "ticket": ticket}
+
     def status(self, command: Message) -> Message:
         return status(self.holds[command["hold"]], "ok", command.get("block_ms", 0))
 
@@ -240,7 +250,7 @@ class Tasks(Driver):
         super().__init__()
         self.holds: dict[int, AsyncHeld] = {}
         self.blocks: dict[int, asyncio.Task[None]] = {}
-        self.entered: dict[int, Lock] = {}
+        self.entered: dict[int, Lock | DetachedLock] = {}
         self.endings: dict[int, asyncio.Queue[Message]] = {}
 
     async def serve(self) -> None:
@@ -269,6 +279,12 @@ class Tasks(Driver):
         if not entered.done():
             await block
         return entered.result()
+
+    resume = acquire
+
+    async def detach(self, command: Message) -> Message:
+        ticket = await self.holds[command["hold"]].detach(command["ttl_ms"] / 1000)
+        return {"result": "detached", "ticket": ticket}
 
     async def block(self, command: Message, entered: asyncio.Future[Message]) -> None:
         number = command["id"]

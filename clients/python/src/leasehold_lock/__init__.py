@@ -25,7 +25,7 @@ from ._errors import (
 )
 from ._fence import Fence, SqlFence
 from ._held import AsyncHeld, Held
-from ._lock import Lock, TryLock
+from ._lock import DetachedLock, Lock, TryLock
 from ._locks import Locks, connect
 from ._options import Duration, OnLost, Terms
 
@@ -33,6 +33,7 @@ __all__ = [
     "AsyncHeld",
     "Busy",
     "ClaimInfo",
+    "DetachedLock",
     "Duration",
     "Election",
     "Fence",

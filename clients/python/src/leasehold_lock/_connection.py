@@ -88,7 +88,11 @@ class Connection:
         self.ids = itertools.count(_HELLO + 1)
         self.version = 0
         """The protocol version, once the agent has answered."""
+        self.greeting: Message = {}
+        """The agent's answer to `hello`."""
         self.ended: LockError | None = None
+        self.was_cut = False
+        """Whether it was the agent's side that ended it."""
         self.is_private = False
         """Whether it serves one hold at a time, and then returns to its pool."""
         self.has_reader = False
@@ -101,6 +105,8 @@ class Connection:
         self._on_hello = on_hello
         self._outbox = bytearray(f'{{"id":1,"do":"hello"{protocol.encode(hello)}}}\n'.encode())
         self._written: list[int] = []
+        self._refused = bytearray()
+        self._was_full = False
         self._inbox: list[bytes] = []
         self._later: deque[Callable[[], object]] = deque()
         self.socket, self.address = agent.connect()
@@ -148,10 +154,19 @@ class Connection:
             try:
                 written.extend(map(self.socket.send, (outbox,), _FLAGS))
             except BlockingIOError:
+                self._was_full = True
                 self._flush_later()
                 return
             except ConnectionError:
+                self._refused += outbox
                 outbox.clear()  # the next read finds out why
+
+    def has_written(self, call: Call) -> bool:
+        """Return whether a request may have reached the agent, once the connection has ended."""
+        with self.mutex:
+            unwritten = self._refused + self._outbox[sum(self._written) :]
+        # On Windows, a write that would block goes on in the background.
+        return self._was_full or b'{"id":%d,"do"' % call.id not in unwritten
 
     def _flush_later(self) -> None:
         """Arrange for the rest to be written. Here, `wait` does that."""
@@ -229,6 +244,7 @@ class Connection:
             else:
                 self._notice(message)
         if chunks and not chunks[-1]:
+            self.was_cut = self.was_cut or not self.ended
             self._end(NoAgent("the agent has exited"))
 
     def _answer(self, call: Call, message: Message) -> None:
@@ -259,7 +275,7 @@ class Connection:
             if error := protocol.error_of_hello(message):
                 self._end(error)
             else:
-                self.version = message["version"]
+                self.greeting, self.version = message, message["version"]
                 self._later.append(lambda: self._on_hello(message))
         elif "id" not in message and "error" in message:
             self._later.append(lambda: log.warning("the agent reports: %s", message.get("message")))

@@ -31,7 +31,7 @@ Its URL is probably wrong, and an error is more useful than a process that hangs
 _NOTABLE_WAIT = 0.1
 """After how many seconds a wait is logged."""
 
-_LEAST_LEFT = 0.05
+LEAST_LEFT = 0.05
 """A grant with fewer seconds left is checked before user code starts."""
 
 _LOOKUP_PAUSE = 0.01
@@ -82,8 +82,10 @@ class Acquisition:
             elif not self._is_grant(answer):
                 hold.forget()
                 return None
-            elif hold.left(now()) > _LEAST_LEFT or (yield from self._is_fresh(hold)):
+            elif hold.left(now()) > LEAST_LEFT or (yield from self._is_fresh(hold)):
                 hold.grant_message, hold.is_granted = answer, True
+                if hold.min_hold:
+                    hold.cools_until = now() + hold.min_hold
                 if hold.is_logged:
                     self._log_grant(answer)
                 return hold
@@ -216,7 +218,7 @@ def ask(
         connection = connect()
         call = Call(connection, limit or protocol.ANSWER_LIMIT)
         try:
-            if connection.version and verb in ("revoke", "resize"):
+            if connection.version and verb in ("revoke", "resize", "free"):
                 connection.read()  # these are not repeated, so find out first if the agent is gone
                 if connection.ended:
                     continue

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TypeVar
+from collections.abc import Callable
+from typing import ParamSpec, TypeVar
 
+from . import _handover as handover
 from . import _protocol as protocol
 from ._connection import Call
 from ._errors import Lost
@@ -16,6 +18,8 @@ from ._tasks import answered, run_async
 from ._threads import Flow, run
 
 Callback = TypeVar("Callback", bound=OnLost)
+P = ParamSpec("P")
+R = TypeVar("R")
 
 
 class BaseHeld:
@@ -63,6 +67,7 @@ class BaseHeld:
             raise protocol.too_old("it cannot change min_hold")
         milliseconds = round(seconds("min_hold", min_hold) * 1000)
         self._hold.min_hold = milliseconds / 1000
+        self._hold.cools_until = protocol.now() + self._hold.min_hold
         return self._hold.change("check", {"min_hold_ms": milliseconds})
 
     def __repr__(self) -> str:
@@ -98,6 +103,13 @@ class Held(BaseHeld):
         """Replace `min_hold`, counted from now. With 0, a release frees the lock at once."""
         run(self._set_min_hold(min_hold))
 
+    def detach(self, ttl: Duration) -> str:
+        """Keep the lock for at least `ttl` without this process. Return a ticket for `resume`.
+
+        This hold is then over, and the end of its block releases nothing.
+        """
+        return run(handover.detach(self._hold, ttl))
+
     def release(self) -> None:
         """Release this hold, from any thread. Raise `Lost` if it was lost before."""
         release(self._hold)
@@ -131,15 +143,41 @@ class AsyncHeld(BaseHeld):
         """Replace `min_hold`, counted from now. With 0, a release frees the lock at once."""
         await self._run(self._set_min_hold(min_hold))
 
+    async def detach(self, ttl: Duration) -> str:
+        """Keep the lock for at least `ttl` without this process. Return a ticket for `resume`.
+
+        This hold is then over, and the end of its block releases nothing.
+        """
+        return await self._run(handover.detach(self._hold, ttl))
+
+    async def to_thread(self, work: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Do what `asyncio.to_thread` does, and keep the lock until the thread has finished.
+
+        A cancellation or a timeout does not stop a thread. If the task leaves its block or releases
+        the lock meanwhile, the thread performs the release at its end. Raise `Lost` without calling
+        `work` if the hold is over.
+        """
+        hold = self._hold
+
+        def work_under_lock() -> R:
+            hold.enter_thread()
+            try:
+                return work(*args, **kwargs)
+            finally:
+                if hold.leave_thread():
+                    release(hold)
+
+        return await asyncio.to_thread(work_under_lock)
+
     async def release(self) -> None:
         """Release this hold, from any task. Raise `Lost` if it was lost before."""
         await release_async(self._hold, self._hold.begin_release())
         if self._hold.state is LOST:
             raise self._informing(self._hold.error())
 
-    async def _run(self, flow: Flow[None]) -> None:
+    async def _run(self, flow: Flow[R]) -> R:
         try:
-            await run_async(flow)
+            return await run_async(flow)
         except Lost as error:
             self._informing(error)
             raise
@@ -157,7 +195,10 @@ def release(hold: Hold) -> None:
         call = hold.begin_release()
         if call:
             call.connection.wait(call)
+        is_orphaned = hold.state is LOST and hold.is_orphaned()
         hold.end_release(call)
+        if is_orphaned:
+            run(handover.free(hold, hold.pool.for_thread))
     except BaseException:
         hold.abandon()
         raise
@@ -168,7 +209,10 @@ async def release_async(hold: Hold, call: Call | None) -> None:
     try:
         if call:
             await answered(call)
+        is_orphaned = hold.state is LOST and hold.is_orphaned()
         hold.end_release(call)
+        if is_orphaned:
+            await run_async(handover.free(hold, hold.pool.for_task))
     except BaseException:
         hold.abandon()
         raise

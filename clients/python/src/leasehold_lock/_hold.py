@@ -34,10 +34,17 @@ class Hold(Lease):
     grant_message: Message
     ttl = 30.0
     min_hold = 0.0
-    is_downgraded = False
+    cools_until = 0.0
+    is_downgraded = is_detached = False
+    ending: Call | None = None
+    """The `release` or `detach` that was sent."""
+    threads = 0
+    """How many calls of `to_thread` run."""
+    is_release_due = False
+    """Whether the last of those threads is to release it."""
     informed: tuple[int, ...] = ()
     """The ids of the tasks to which a check has raised the loss."""
-    logs_loss = True
+    logs_loss = can_free = True
     _options: tuple[OnLost, ...] = ()
 
     def __init__(self, name: str, pool: Pool, connection: Connection, limit: float) -> None:
@@ -53,11 +60,11 @@ class Hold(Lease):
         """The blocks that are open: more than one if it is re-entrant."""
         self.listeners: list[Callable[[], object]] = []
 
-    def send(self, fields: str) -> Call:
+    def send(self, fields: str, verb: str = "acquire") -> Call:
         """Ask for the lock."""
         _holds.add(self)
         self.connection.leases[self.id] = self
-        return self.connection.send(self.request, "acquire", fields, can_wait=True)
+        return self.connection.send(self.request, verb, fields, can_wait=True)
 
     def remaining(self) -> float:
         """Return for how many seconds the lock is held for sure."""
@@ -71,7 +78,7 @@ class Hold(Lease):
         if self.state is not HELD or self.connection.pid != os.getpid():
             return False
         if self.loop and self.loop.is_closed():
-            self._step(lambda _: self.lose("loop", "the event loop of its block was closed"))
+            self.report_loss("loop", "the event loop of its block was closed")
         return self.state is HELD
 
     def error(self) -> Lost:
@@ -80,10 +87,10 @@ class Hold(Lease):
             reason, text = self.reason, f"was lost: {self.why}; another process may have it"
         elif not self.connection.is_ours():
             reason, text = "forked", "belongs to the parent of this process"
-        elif self.state is HELD:
+        elif self.state is HELD and not self.is_release_due:
             reason, text = "min_left", f"is held for {self.left(now()):.3f} s only"
         else:
-            reason, text = "released", "was released"
+            reason, text = "released", "was detached" if self.is_detached else "was released"
         error = Lost(f"the lock {self.name!r} {text}")
         error.name, error.reason = self.name, reason
         return error
@@ -127,6 +134,10 @@ class Hold(Lease):
         call = Call(self.connection, limit, self)
         return self.connection.send(call, verb, f',"hold":{self.id}{fields}')
 
+    def report_loss(self, reason: str, why: str) -> None:
+        """Lose the hold, unless it is over already, and notify its listeners."""
+        self._step(lambda _: self.lose(reason, why))
+
     def _step(self, step: Callable[[float], None]) -> None:
         with self.connection.mutex:
             step(now())
@@ -142,9 +153,13 @@ class Hold(Lease):
         with connection.mutex:
             if self.state is not HELD:
                 return None
+            if self.threads:
+                self.is_release_due = True
+                return None
             self.release()
             # During an outage, the agent retries a cooldown until it is over or the lease expires.
-            call = Call(connection, protocol.ANSWER_LIMIT + min(self.min_hold, self.ttl))
+            limit = protocol.ANSWER_LIMIT + min(self.min_hold, self.ttl)
+            call = self.ending = Call(connection, limit)
             return connection.send(call, "release", f',"hold":{self.id}', can_wait=True)
 
     def end_release(self, call: Call | None) -> None:
@@ -171,6 +186,9 @@ class Hold(Lease):
         if self.is_closed or not connection.is_ours():
             return
         with connection.mutex:
+            if self.threads:
+                self.is_release_due = True
+                return
             self.release()
             self.settle(True, 0.0)
         if self.state is LOST and self._is_unanswered and connection.is_private:
@@ -178,6 +196,36 @@ class Hold(Lease):
         else:
             connection.cancel(self.id)
         self.forget()
+
+    def enter_thread(self) -> None:
+        """Postpone every release until `leave_thread`. Raise `Lost` if it is too late for that."""
+        is_live = self.is_live()
+        with self.connection.mutex:
+            if not is_live or self.state is not HELD or self.is_release_due:
+                raise self.error()
+            self.threads += 1
+
+    def leave_thread(self) -> bool:
+        """Return whether the caller must now perform a postponed release."""
+        with self.connection.mutex:
+            self.threads -= 1
+            return self.is_release_due and not self.threads
+
+    def is_orphaned(self) -> bool:
+        """Return whether its agent may have died with it, so that a release frees it (rule 13)."""
+        connection = self.connection
+        if not (self.can_free and connection.was_cut and self.has_claim()):
+            return False
+        is_last_user = not self.is_closed and not self.threads and connection.is_ours()
+        return is_last_user and "instance" in connection.greeting
+
+    def has_claim(self) -> bool:
+        """Return whether it was lost with its connection, and its claim id is still its own.
+
+        After a release, the agent may have passed that id on to another hold.
+        """
+        is_unsent = self.ending is None or not self.connection.has_written(self.ending)
+        return self.reason == "agent" and is_unsent
 
     def forget(self) -> None:
         """Clean up, once the agent no longer has the request."""

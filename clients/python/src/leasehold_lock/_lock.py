@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar, cast, overl
 from . import _flows as flows
 from ._errors import InvalidRequest, NotHeld
 from ._flows import Acquisition, Connect
+from ._handover import Resumption
 from ._held import AsyncHeld, Held, release, release_async
 from ._hold import Hold
 from ._lease import LOST
@@ -45,9 +46,10 @@ class Scope:
 
 
 class BaseLock:
-    """Entering and leaving, for `Lock` and `TryLock`."""
+    """Entering and leaving, for `Lock`, `TryLock` and `DetachedLock`."""
 
     _raises_busy = True
+    _acquisition = Acquisition
 
     def __init__(self, scope: Scope, name: str, kind: Message, terms: Terms) -> None:
         self.name = name
@@ -100,7 +102,7 @@ class BaseLock:
             yield from hold.check(0.0)
             section.held = outer
         else:
-            acquisition = Acquisition(self._scope.pool, connect, self.name, request)
+            acquisition = self._acquisition(self._scope.pool, connect, self.name, request)
             try:
                 hold = section.hold = yield from acquisition.run()
             except BaseException:
@@ -328,6 +330,9 @@ class Lock(BaseLock):
         return leaving
 
     def _releasable(self) -> Section:
+        own = _own(list(self._sections))
+        if own and own[-1].hold and own[-1].hold.is_detached:
+            return own[-1]
         if section := self._current() or _choose_orphan(list(self._sections)):
             return section
         raise NotHeld(
@@ -409,6 +414,18 @@ class TryLock(BaseLock):
         raise TypeError("write `with lock.try_acquire() as held:` and then `if held:`")
 
 
+class DetachedLock(BaseLock):
+    """A lock that another process has detached: `with` and `async with` resume and release it."""
+
+    _acquisition = Resumption
+
+    if TYPE_CHECKING:
+
+        def __enter__(self) -> Held: ...
+
+        async def __aenter__(self) -> AsyncHeld: ...
+
+
 async def _leave(section: Section, hold: Hold | None, call: Any, error: object) -> None:
     """Complete an `__aexit__`. A loss never masks the body's own exception (rule 11)."""
     is_our_cancellation = section.uncancel() and isinstance(error, asyncio.CancelledError)
@@ -452,11 +469,14 @@ def _is_lost(section: Section) -> bool:
 
 
 def _is_stale(section: Section) -> bool:
-    """Close a section whose hold was released through its handle. Return whether it was."""
-    if section.hold and section.hold.is_closed and not section.is_paired:
+    """Close a section whose hold was ended through its handle. Return whether it was."""
+    hold = section.hold
+    if hold is None or not hold.is_closed or section.is_paired:
+        return False
+    # The owner of a detached hold may still call `release()`.
+    if not hold.is_detached or _own([section]) or _is_orphan(section):
         section.close()
-        return True
-    return False
+    return True
 
 
 def _is_orphan(section: Section) -> bool:
@@ -472,7 +492,7 @@ def _is_orphan(section: Section) -> bool:
 
 
 def _is_open(hold: Hold) -> bool:
-    return not hold.is_closed and hold.connection.is_ours()
+    return not hold.is_closed and not hold.is_release_due and hold.connection.is_ours()
 
 
 def _downgraded(kind: Message) -> Message:

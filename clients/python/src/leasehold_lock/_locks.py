@@ -12,7 +12,7 @@ from ._claims import LockInfo
 from ._credentials import CredentialProvider
 from ._election import Election
 from ._errors import InvalidRequest
-from ._lock import Lock, Scope
+from ._lock import DetachedLock, Lock, Scope
 from ._options import Terms
 from ._os import system
 from ._pool import Pool, own_agent, warn_of_default_store
@@ -68,6 +68,19 @@ class Locks:
     def election(self, name: str, **terms: Unpack[Terms]) -> Election:
         """Make a lock whose holder leads, and is known to the others."""
         return Election(self._scope, name, terms)
+
+    def resume(self, ticket: str | bytes) -> DetachedLock:
+        """Take over a lock from `held.detach()`, for the length of a `with` or `async with`.
+
+        The statement raises `Lost` if the lock has expired or was released. An example::
+
+            with locks.resume(ticket) as held:
+                export(held.token)
+        """
+        text: object = ticket.decode(errors="replace") if isinstance(ticket, bytes) else ticket
+        if not isinstance(text, str):
+            raise InvalidRequest(f"a ticket must be a string, got {type(ticket).__name__}")
+        return DetachedLock(self._scope, "detached lock", {"ticket": text}, {})
 
     def list(self) -> list[LockInfo]:
         """Return every lock of this store that is held or waited for."""

@@ -15,7 +15,7 @@ from ._agent import Agent, new_mutex
 from ._claims import LockInfo
 from ._connection import Connection
 from ._credentials import CredentialProvider, Supplier
-from ._errors import LockError
+from ._errors import LockError, Unsupported
 from ._os import system
 from ._protocol import NEWEST_VERSION, Message, log
 from ._tasks import LoopConnection
@@ -98,7 +98,12 @@ class Pool:
         """Return the connection of the running event loop."""
         if _pid != os.getpid():
             _after_fork()
-        loop = asyncio.get_running_loop()
+        try:
+            loop = asyncio.get_running_loop()
+        except RuntimeError:
+            raise Unsupported(
+                "asynchronous locks need a running asyncio event loop; trio is not supported"
+            ) from None
         connection = self.loops.get(loop)
         if connection is None or connection.ended:
             connection = LoopConnection(self.agent, self._greeting(), _on_hello)

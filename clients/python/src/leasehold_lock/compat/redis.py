@@ -144,6 +144,7 @@ class Lock(_Base):
         token.hold = hold
         _holds[key], self.local.token = hold, token
         hold.logs_loss = False  # expiry is a normal end of such a lock
+        hold.can_free = False  # `do_release` deletes the key itself
         hold.listen(partial(_on_lost, hold))
 
     def _drop_if_deleted(self, key: tuple[str, str]) -> None:
@@ -176,7 +177,7 @@ class Lock(_Base):
         release(hold)
         _forget(hold)
         # Without its agent, the key would stay until it expires.
-        if hold.reason == "agent" and self.redis.eval(_DELETE, 1, self.name, _claim(hold)):
+        if hold.has_claim() and self.redis.eval(_DELETE, 1, self.name, _claim(hold)):
             return
         if was_released or hold.state is LOST:
             raise self._not_owned("release")

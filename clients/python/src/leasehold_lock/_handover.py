@@ -1,0 +1,104 @@
+"""Locks that change hands between agents: detaching, resuming, and freeing after a crash."""
+
+from __future__ import annotations
+
+from math import ceil
+
+from . import _protocol as protocol
+from ._connection import Call
+from ._errors import InvalidRequest, LockError, Lost, Unsupported
+from ._flows import LEAST_LEFT, Acquisition, Connect, ask
+from ._hold import Hold
+from ._lease import HELD, LOST
+from ._options import Duration, seconds
+from ._protocol import Message, encode, log, now
+from ._threads import Flow
+
+_MIN_TTL, _MAX_TTL = 0.4, 86_400.0
+
+# How many seconds each request waits for its answer.
+_DETACH_LIMIT = 15.0
+_RESUME_LIMIT = 30.0
+_FREE_LIMIT = 5.0
+
+
+def detach(hold: Hold, ttl: Duration) -> Flow[str]:
+    """Leave a lock in the store, and return its ticket. Once this is sent, the hold is over."""
+    duration, connection = seconds("ttl", ttl), hold.connection
+    if not _MIN_TTL <= duration <= _MAX_TTL:
+        raise InvalidRequest(f"ttl must be {_MIN_TTL} to {_MAX_TTL:.0f} seconds, got {ttl!r}")
+    hold.remaining()  # reads of a loss
+    if not hold.is_live():
+        raise hold.error()
+    if not connection.greeting.get("detach"):
+        raise Unsupported("detaching a lock needs an agent of 0.3.0 or later, and no fallback")
+    call = Call(connection, _DETACH_LIMIT)
+    try:
+        with connection.mutex:
+            _check_detachable(hold)
+            hold.ending, hold.is_detached = call, True
+            hold.release()
+            connection.send(
+                call, "detach", encode({"hold": hold.id, "ttl_ms": ceil(duration * 1e3)})
+            )
+        yield call
+        if call.answer and call.answer.get("error") == "lost":
+            hold.report_loss("store", call.answer["message"])
+        if hold.state is LOST and "ticket" not in (call.answer or {}):
+            raise hold.error()
+        ticket: str = call.result()["ticket"]
+        return ticket
+    finally:
+        if hold.ending is call:
+            connection.calls.pop(call.id, None)
+            hold.abandon()
+
+
+def _check_detachable(hold: Hold) -> None:
+    if hold.state is not HELD:
+        raise hold.error()
+    if len(hold.sections) > 1 or hold.threads:
+        user = "a thread of `to_thread`" if hold.threads else "an outer block"
+        raise InvalidRequest(f"the lock {hold.name!r} cannot be detached while {user} uses it")
+
+
+class Resumption(Acquisition):
+    """One `resume`. Unlike an acquire it has no queue to wait in."""
+
+    def run(self) -> Flow[Hold]:
+        """Return the hold. On any exception, call `abandon`."""
+        fields, self._until = encode(self._request), self._began
+        while True:
+            hold = self.hold = Hold(self._name, self._pool, self._connect(), _RESUME_LIMIT)
+            call = hold.send(fields, "resume")
+            yield call
+            if call.answer is not None:
+                break
+            yield from self._recover(hold, call)
+        if "error" in (answer := call.answer):
+            error = protocol.error_of(answer)
+            if isinstance(error, Lost):
+                error.reason = "store"
+            raise error
+        self._is_grant(answer)
+        hold.name = ", ".join(answer.get("names", [answer["name"]]))
+        hold.ttl, hold.min_hold = answer["ttl_ms"] / 1000, answer["min_hold_ms"] / 1000
+        hold.cools_until = now() + hold.min_hold
+        if hold.left(now()) <= LEAST_LEFT:
+            yield from hold.check(0.0)
+        hold.grant_message, hold.is_granted = answer, True
+        return hold
+
+
+def free(hold: Hold, connect: Connect) -> Flow[None]:
+    """Release an orphaned hold through a new agent, which checks that the old one has exited."""
+    grant = hold.grant_message
+    request: Message = {
+        "instance": hold.connection.greeting["instance"],
+        "claims": grant.get("claims") or {hold.name: grant["claim"]},
+        "min_hold_ms": ceil(max(hold.cools_until - now(), 0.0) * 1000),
+    }
+    try:
+        yield from ask(hold.pool, connect, "free", request, _FREE_LIMIT)
+    except LockError as error:
+        log.debug("the lock %r stays locked until its TTL expires: %s", hold.name, error)

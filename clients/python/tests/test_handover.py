@@ -1,0 +1,170 @@
+"""Locks that change hands: detached and resumed, or freed after their agent has died."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import threading
+import time
+from pathlib import Path
+
+import pytest
+
+import leasehold_lock
+from conftest import KINDS, LIMIT, Start, eventually
+from leasehold_lock import InvalidRequest, Locks, Lost, Unsupported
+
+HOUR = 3600
+
+
+def states(locks: Locks, name: str) -> list[str]:
+    return [holder.state for holder in locks.inspect(name).holders]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_detached_lock_outlives_its_block_and_is_resumed(
+    locks: Locks, name: str, kind: str
+) -> None:
+    with KINDS[kind](locks, name) as held:
+        ticket = held.detach(HOUR)
+    assert (held.left, states(locks, name)) == (0, ["detached"])
+
+    with locks.resume(ticket.encode()) as resumed:
+        resumed.check(min_left=10)
+
+    assert (resumed.name, resumed.tokens) == (held.name, held.tokens)
+    assert resumed.fence() == held.fence()
+    assert states(locks, name) == []
+    with (
+        pytest.raises(Lost, match="expired, was released or revoked") as lost,
+        locks.resume(ticket),
+    ):
+        pytest.fail("a stale ticket was resumed")
+    assert lost.value.reason == "store"
+
+
+def test_a_lock_outlives_its_process_and_its_ttl(start: Start, locks: Locks, name: str) -> None:
+    child = start(f"""
+        with locks.lock({name!r}, ttl=1) as held:
+            say(held.detach({HOUR}))
+    """)
+    ticket = child.line()
+    child.says("(end)")
+
+    time.sleep(1.2)
+
+    assert states(locks, name) == ["detached"]
+    assert len(ticket) < 255
+
+
+def test_a_lock_that_is_not_resumed_expires(locks: Locks, name: str) -> None:
+    with locks.lock(name, ttl=1) as held:
+        ticket = held.detach(0.5)
+
+    with locks.lock(name, timeout=LIMIT) as later:
+        with pytest.raises(Lost), locks.resume(ticket):
+            pass
+        later.check()
+
+
+def test_the_loss_of_a_resumed_lock_cancels_its_task(locks: Locks, name: str) -> None:
+    async def main() -> None:
+        async with locks.lock(name, ttl=3) as held:
+            ticket = await held.detach(HOUR)
+        async with locks.resume(ticket):
+            await asyncio.to_thread(locks.revoke, name)
+            await asyncio.sleep(LIMIT)
+
+    with pytest.raises(Lost):
+        asyncio.run(main())
+
+    eventually(lambda: not states(locks, name))
+
+
+def test_a_release_after_a_detach_does_nothing(locks: Locks, name: str) -> None:
+    lock = locks.lock(name)
+    lock.acquire()
+    held = lock.held
+    held.detach(HOUR)
+    other = threading.Thread(target=lock.owned)
+    other.start()
+    other.join()
+
+    lock.release()
+    held.release()
+
+    assert states(locks, name) == ["detached"]
+    with pytest.raises(Lost, match="was detached"):
+        held.detach(HOUR)
+
+
+def test_a_refused_detach_keeps_the_hold(url: str, locks: Locks, name: str) -> None:
+    lock = locks.lock(name, reentrant=True)
+    with lock as held:
+        with lock, pytest.raises(InvalidRequest, match="an outer block"):
+            held.detach(HOUR)
+        for ttl in (0, 25 * HOUR, float("nan")):
+            with pytest.raises(InvalidRequest, match="ttl must be"):
+                held.detach(ttl)
+        held.check()
+        ticket = held.detach(HOUR)
+
+    with leasehold_lock.connect(url, fallback="local-unsafe") as other:
+        with other.lock(f"{name}:other") as held:
+            with pytest.raises(Unsupported, match="fallback"):
+                held.detach(HOUR)
+            held.check()
+        with pytest.raises(Unsupported, match="fallback"), other.resume(ticket):
+            pass
+
+
+@pytest.mark.parametrize("text", ["", "job 7", b"\xff", "\ud800", None])
+def test_what_is_no_ticket_is_invalid(locks: Locks, text: str) -> None:
+    with pytest.raises(InvalidRequest), locks.resume(text):
+        pass
+
+
+@pytest.mark.parametrize(
+    "block",
+    [
+        "with lock: kill_agent()",
+        "asyncio.run(main(kill_agent))",
+        "asyncio.run(main(lambda: kill_agent() or asyncio.sleep(60)))",
+    ],
+)
+def test_a_block_that_never_checks_frees_the_locks_of_its_dead_agent(
+    start: Start, locks: Locks, name: str, block: str
+) -> None:
+    child = start(f"""
+        lock = locks.lock_all([{name!r}, "{name}:too"], ttl={HOUR})
+        def kill_agent():
+            signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGURG])
+            say("held")
+            signal.sigwait([signal.SIGURG])
+        async def main(work):
+            async with lock:
+                if waiting := work():
+                    await waiting
+        try:
+            {block}
+        except Lost as error:
+            say(error.reason)
+    """)
+    child.says("held")
+    agent = child.agent()
+    os.kill(agent, signal.SIGKILL)
+    eventually(lambda: has_exited(agent))
+
+    child.kill(signal.SIGURG)
+
+    child.says("agent")
+    assert states(locks, name) == states(locks, f"{name}:too") == []
+
+
+def has_exited(pid: int) -> bool:
+    try:
+        status = Path(f"/proc/{pid}/status").read_text()
+    except OSError:
+        return True
+    return "State:\tZ" in status and "Threads:\t1\n" in status
