@@ -63,6 +63,31 @@ fn every_kind_of_lock_is_resumed_on_redis() {
     every_kind_changes_hands(&place, &crate::support::server::Server::start(&place, &[]).url());
 }
 
+#[cfg(feature = "_servers")]
+#[test]
+fn a_resumed_lock_leaves_nothing_in_the_registry_of_its_first_process() {
+    let place = Place::new();
+    let server = crate::support::server::Server::start(&place, &[]);
+    let [mut first, mut second] = [(); 2].map(|()| Agent::start(&place, &server.url()));
+    let registries = || {
+        let read = "return redis.call('HVALS', redis.call('KEYS', '*client:*')[1] or '')";
+        server.query(&format!("EVAL \"{read}\" 0"))
+    };
+    for request in [json!({"name": "job"}), json!({"name": "job", "permits": [1, 2]})] {
+        for is_same_process in [true, false] {
+            let grant = first.acquire(request.clone());
+            let ticket = first.detach(&grant, HOUR_MS);
+            assert!(registries().contains(" job"), "{}", registries());
+            let worker = if is_same_process { &mut first } else { &mut second };
+
+            let resumed = worker.resume(&ticket);
+            assert!(worker.release(&resumed));
+
+            until("an empty registry", || (!registries().contains(" job")).then_some(()));
+        }
+    }
+}
+
 #[test]
 fn a_resumed_lock_keeps_its_options_and_ends_with_its_connection() {
     let place = Place::new();

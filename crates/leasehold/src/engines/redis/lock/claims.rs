@@ -165,6 +165,11 @@ impl Claims {
         self.open.iter().filter(|(_, open)| of(&open.resource)).map(|(claim, _)| *claim).collect()
     }
 
+    /// False for a claim of another client, and for one that this client has detached.
+    pub(crate) fn is_open(&self, claim: ClaimId) -> bool {
+        self.open.contains_key(&claim)
+    }
+
     /// The resource of a claim that has not ended.
     pub(crate) fn resource(&self, claim: ClaimId) -> Option<ResourceName> {
         Some(self.open.get(&claim)?.resource.clone())

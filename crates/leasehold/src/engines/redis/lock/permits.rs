@@ -97,6 +97,9 @@ impl Locks {
                 Some(request.terms.ttl + request.terms.lock_delay)
             }
             Operation::Release(ReleaseMode::Own { keep }) => {
+                if keep.is_zero() && !self.claims().is_open(request.claim) {
+                    self.forget_elsewhere(request.claim);
+                }
                 Some(keep).filter(|keep| !keep.is_zero())
             }
             _ => None,

@@ -136,7 +136,7 @@ fn released(locks: &Arc<Locks>, script: Script, reply: Result<Answer, CommandErr
             return;
         }
         (ReleaseReply::Released, ReleaseMode::Own { .. } | ReleaseMode::RevokeNow)
-            if request.claim.client() != locks.client =>
+            if !locks.claims().is_open(request.claim) =>
         {
             locks.forget_elsewhere(request.claim);
         }
