@@ -9,8 +9,9 @@ import (
 	"time"
 )
 
-// agentAttributes returns none: the agent leaves this process group by itself.
-func agentAttributes() *syscall.SysProcAttr { return nil }
+// agentAttributes gives the agent a process group of its own from the start. It then survives a signal
+// to this program's group, and can release the locks.
+func agentAttributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
 
 // identify adds nothing to hello: the agent looks the process up.
 func identify(*request) {}
