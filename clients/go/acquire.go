@@ -29,6 +29,7 @@ var verdictWait = 100 * time.Millisecond
 type acquisition struct {
 	client  *Client
 	request request
+	timeout time.Duration
 	invalid error
 
 	began, until time.Duration
@@ -38,8 +39,8 @@ type acquisition struct {
 }
 
 func (c *Client) acquire(ctx context.Context, target request, opts []Option) (*Hold, error) {
-	a := &acquisition{client: c, request: target, began: now(), until: never}
-	a.request.Do = "acquire"
+	a := &acquisition{client: c, request: target, timeout: never}
+	a.request.Do, a.request.Label = "acquire", c.label
 	for _, opt := range opts {
 		opt(a)
 	}
@@ -49,6 +50,15 @@ func (c *Client) acquire(ctx context.Context, target request, opts []Option) (*H
 	if a.invalid != nil {
 		return nil, a.invalid
 	}
+	if inBubble() {
+		return a.acquireInBubble(ctx)
+	}
+	return a.run(ctx)
+}
+
+func (a *acquisition) run(ctx context.Context) (*Hold, error) {
+	a.began = now()
+	a.until = min(a.began+a.timeout, never)
 	if deadline, ok := ctx.Deadline(); ok {
 		if until := now() + min(time.Until(deadline), longest); until < a.until {
 			a.until, a.endsWithContext = until, true
@@ -82,12 +92,17 @@ func (a *acquisition) attempt(ctx context.Context) (*Hold, error) {
 		return nil, a.backOff(ctx, err, false)
 	}
 	// The hold is registered first, since its loss may follow the grant at once.
-	hold := newHold(ctx, conn, &a.request)
+	hold := newHold(ctx, a.client, conn, &a.request)
 	reply := a.wait(ctx, conn.request(hold.id, body, max(a.until, sent+firstConnect)))
 	if reply.err != nil {
 		a.abandon(hold)
 		if reply.isDisconnect {
 			return nil, a.backOff(ctx, reply.err, conn.lines.Load() > 0)
+		}
+		// In protocol 1, an acquire has no label, so a client that shares its link goes without one.
+		if reply.Error == "config" && conn.greeting().Version == 1 && a.request.Label != "" && a.request.Label == a.client.label {
+			a.request.Label = ""
+			return nil, nil
 		}
 		// A timeout shorter than a round trip to the store looks like an outage to the agent. The next
 		// attempt is non-blocking, and so gets the store's answer.
@@ -201,7 +216,7 @@ func (a *acquisition) backOff(ctx context.Context, err error, hasAnswered bool) 
 		until = a.began + firstContact
 	}
 	// A shared agent may be restarting, but a binary that does not start will not start later.
-	mayRecover := hasAnswered || a.client.endpoint.socket != ""
+	mayRecover := hasAnswered || a.client.link.endpoint.socket != ""
 	left := until - now()
 	a.failures++
 	if !errors.Is(err, ErrUnavailable) || a.failures >= mostAttempts && (left <= 0 || !mayRecover) {

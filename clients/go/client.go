@@ -3,6 +3,9 @@
 //
 // The package is a thin client of the leasehold binary, whose agent renews the locks and talks to
 // the store: Redis, PostgreSQL, MySQL, etcd and others. It needs no cgo and has no dependencies.
+// This import compiles the binary into your program, so that nothing needs to be installed:
+//
+//	import _ "github.com/OWNER/leasehold-go-binary"
 //
 // Locks are not reentrant: as with [sync.Mutex], a second Lock waits for the first to be released.
 package leasehold
@@ -22,25 +25,25 @@ import (
 // A Client gives access to the locks of one store. It is safe for concurrent use, and one is enough
 // for a process.
 type Client struct {
-	hello    request
-	endpoint endpoint
-	logger   *slog.Logger
-	closed   chan struct{}
+	link *link
+	// label is sent with each acquire, if the link does not have it.
+	label  string
+	logger *slog.Logger
+	closed chan struct{}
 
 	hasSeenStore atomic.Bool
 	warnOnce     sync.Once
-
-	mu   sync.Mutex
-	conn *connection
+	closeOnce    sync.Once
 }
 
 // Connect returns a client for the store at url, such as "redis://localhost". An empty url means
 // $LEASEHOLD_URL, or else a file that only this user's processes on this host share. The store
-// "memory:" is for tests.
+// "memory:" is for tests; the clients of one process share it.
 //
 // The client uses the agent at the socket $LEASEHOLD_AGENT. Without one, it starts its own from the
-// binary $LEASEHOLD_PROGRAM, or from leasehold in the PATH, and Connect fails with [ErrUnavailable]
-// if that is missing. Nothing is started or contacted before the first request; see [Client.Ping].
+// binary $LEASEHOLD_PROGRAM, the embedded binary, or leasehold in the PATH, and Connect fails with
+// [ErrUnavailable] if there is none. Nothing is started or contacted before the first request; see
+// [Client.Ping].
 func Connect(url string, opts ...ClientOption) (*Client, error) {
 	var config clientConfig
 	for _, opt := range opts {
@@ -60,7 +63,19 @@ func Connect(url string, opts ...ClientOption) (*Client, error) {
 	} else {
 		hello.Fallback = fallback
 	}
-	return &Client{hello: hello, endpoint: endpoint, logger: config.logger, closed: make(chan struct{})}, nil
+	client := &Client{link: joinLink(hello, endpoint), logger: config.logger, closed: newSignal()}
+	if client.link.hello.Label == "" {
+		client.label = config.label
+	}
+	return client, nil
+}
+
+// newSignal returns a channel that goroutines outside of the caller's synctest bubble can use.
+func newSignal() chan struct{} {
+	if inBubble() {
+		return outside(newSignal)
+	}
+	return make(chan struct{})
 }
 
 // absoluteURL resolves the path of a SQLite file, since the agent may run in another directory.
@@ -140,32 +155,28 @@ func (c *Client) LockAll(ctx context.Context, names []string, opts ...Option) (*
 // Close cancels all waits and watches, and makes later requests fail with [ErrClosed]. It never frees
 // a lock under running work: holds stay valid, and the connection closes after the last one's release.
 func (c *Client) Close() error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if !isClosed(c.closed) {
+	if inBubble() {
+		return outside(c.Close)
+	}
+	c.closeOnce.Do(func() {
 		close(c.closed)
-	}
-	if c.conn != nil {
-		c.conn.closeIfUnused()
-	}
+		c.link.leave()
+	})
 	return nil
 }
 
 // connection returns the connection to the agent, and opens one if there is none.
 func (c *Client) connection() (*connection, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
 	if isClosed(c.closed) {
 		return nil, ErrClosed
 	}
-	if c.conn == nil || isClosed(c.conn.ended) {
-		conn, err := openConnection(c)
-		if err != nil {
-			return nil, err
-		}
-		c.conn = conn
-	}
-	return c.conn, nil
+	return c.link.connection(c)
+}
+
+func (c *Client) warnOfDefaultStore() {
+	c.warnOnce.Do(func() {
+		c.log().Warn("leasehold: no store is configured, so locks exclude only this user's processes on this host; pass a URL or set LEASEHOLD_URL")
+	})
 }
 
 func (c *Client) log() *slog.Logger {

@@ -32,19 +32,23 @@ const surelyBuffered = 512
 type call struct {
 	due     time.Duration
 	overdue int
+	// isUnsent is true if the request could not be written.
+	isUnsent bool
 	// deliver gets exactly one answer, without the connection's mutex. It must not block.
 	deliver func(*answer)
 }
 
-// A connection multiplexes all requests of a client to one agent. Ids mean nothing outside of it.
+// A connection multiplexes all requests of a link to one agent. Ids mean nothing outside of it.
 type connection struct {
-	client    *Client
+	link      *link
 	transport *transport
 	hasOutput chan struct{}
 	ended     chan struct{}
 
-	lastID  atomic.Uint64
-	version atomic.Int32
+	lastID atomic.Uint64
+	hello  atomic.Pointer[answer]
+	// hasHungUp is true if the connection was ended by the agent's side.
+	hasHungUp atomic.Bool
 	// lines counts the messages of the agent.
 	lines atomic.Uint64
 
@@ -59,37 +63,38 @@ type connection struct {
 	unanswered int
 }
 
-func openConnection(client *Client) (*connection, error) {
-	hello, err := client.hello.encode()
+func openConnection(link *link, onDefaultStore func()) (*connection, error) {
+	hello, err := link.hello.encode()
 	if err != nil {
 		return nil, err
 	}
-	transport, err := client.endpoint.open()
+	transport, err := link.endpoint.open()
 	if err != nil {
 		return nil, err
 	}
 	c := &connection{
-		client: client, transport: transport,
+		link: link, transport: transport,
 		hasOutput: make(chan struct{}, 1), ended: make(chan struct{}),
 		calls: map[uint64]call{}, holds: map[uint64]*Hold{}, watches: map[uint64]func(*answer){},
 	}
-	c.send(c.nextID(), hello, call{due: never, deliver: c.onHello})
+	c.send(c.nextID(), hello, call{due: never, deliver: func(reply *answer) { c.onHello(reply, onDefaultStore) }})
 	go c.write()
 	go c.read()
 	go c.sweep()
 	return c, nil
 }
 
-func (c *connection) onHello(reply *answer) {
-	c.version.Store(reply.Version)
+func (c *connection) onHello(reply *answer, onDefaultStore func()) {
+	c.hello.Store(reply)
 	if reply.err != nil {
 		c.end(reply.err)
 	} else if reply.DefaultStore {
-		go c.client.warnOnce.Do(func() {
-			c.client.log().Warn("leasehold: no store is configured, so locks exclude only this user's processes on this host; pass a URL or set LEASEHOLD_URL")
-		})
+		go onDefaultStore()
 	}
 }
+
+// greeting returns the answer to hello, which is empty until it has arrived.
+func (c *connection) greeting() *answer { return cmp.Or(c.hello.Load(), new(answer)) }
 
 func (c *connection) nextID() uint64 { return c.lastID.Add(1) }
 
@@ -103,7 +108,7 @@ func (c *connection) send(id uint64, body []byte, pending call) {
 func (c *connection) sendLocked(id uint64, body []byte, pending call) {
 	if c.err != nil {
 		if pending.deliver != nil {
-			go pending.deliver(&answer{err: c.err, isDisconnect: true})
+			go pending.deliver(&answer{err: c.err, isDisconnect: true, isUnsent: true})
 		}
 		return
 	}
@@ -113,7 +118,10 @@ func (c *connection) sendLocked(id uint64, body []byte, pending call) {
 	c.output = appendLine(c.output, id, body)
 	if c.unanswered++; c.unanswered == 1 && len(c.output) <= surelyBuffered {
 		// The agent has read all earlier requests, so this cannot block, and saves waking the writer.
-		_, _ = c.transport.out.Write(c.output) // the reader notices a broken connection
+		if n, _ := c.transport.out.Write(c.output); n == 0 && pending.deliver != nil {
+			pending.isUnsent = true // the reader notices the broken connection
+			c.calls[id] = pending
+		}
 		c.output = c.output[:0]
 		return
 	}
@@ -176,6 +184,7 @@ func (c *connection) read() {
 	for {
 		line, err := lines.ReadBytes('\n')
 		if err != nil {
+			c.hasHungUp.Store(!isClosed(c.ended))
 			c.end(errorf(ErrUnavailable, "%s", c.transport.describeEnd()))
 			return
 		}
@@ -234,7 +243,7 @@ func (c *connection) sweep() {
 			c.end(errorf(ErrUnavailable, "the agent has stopped answering"))
 			c.transport.kill()
 		}
-		c.closeIfUnused()
+		c.link.closeIfUnused()
 	}
 }
 
@@ -288,17 +297,10 @@ func (c *connection) cancel(id uint64) {
 	c.notify(aboutHold("release", id, ""))
 }
 
-// closeIfUnused ends the connection of a closed client, unless that would free a lock.
-func (c *connection) closeIfUnused() {
-	if !isClosed(c.client.closed) {
-		return
-	}
+func (c *connection) hasHolds() bool {
 	c.mu.Lock()
-	isUnused := len(c.holds) == 0
-	c.mu.Unlock()
-	if isUnused {
-		c.end(ErrClosed)
-	}
+	defer c.mu.Unlock()
+	return len(c.holds) > 0
 }
 
 // end closes the connection. Its holds are lost first, since the agent then frees their locks.
@@ -324,6 +326,6 @@ func (c *connection) end(err error) {
 	c.transport.out.Close()
 	c.transport.in.Close()
 	for _, pending := range calls {
-		pending.deliver(&answer{err: err, isDisconnect: true})
+		pending.deliver(&answer{err: err, isDisconnect: true, isUnsent: pending.isUnsent})
 	}
 }

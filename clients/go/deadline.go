@@ -19,6 +19,7 @@ func (h *Hold) start(grant *answer, deadline, maxEnd time.Duration) bool {
 		return false
 	}
 	h.grant, h.state, h.maxEnd = grant, held, maxEnd
+	h.cooldownEnd = t + h.minHold
 	h.setDeadline(deadline, t)
 	return true
 }
@@ -127,7 +128,7 @@ func (h *Hold) loseLocked(reason Reason, why string) {
 		h.conn.notify(aboutHold("check", h.id, `,"max_hold_ms":0`))
 		h.conn.forget(h.id)
 		// A blocked log must not delay the loss of another hold.
-		go h.conn.client.log().WarnContext(h.ctx.Context, "leasehold: lost", "lock", h.name, "token", h.Token(), "reason", string(reason), "why", why)
+		go h.client.log().WarnContext(h.ctx.Context, "leasehold: lost", "lock", h.name, "token", h.Token(), "reason", string(reason), "why", why)
 	}
 }
 

@@ -2,6 +2,7 @@ package leasehold
 
 import (
 	"context"
+	"errors"
 	"iter"
 	"slices"
 )
@@ -47,6 +48,9 @@ func (e *Election) Watch(ctx context.Context) iter.Seq2[*ClaimInfo, error] {
 
 // watch follows the lock on one connection, and reports whether to go on with another.
 func (e *Election) watch(ctx context.Context, yield func(*ClaimInfo, error) bool) (again bool, err error) {
+	if inBubble() {
+		return false, errorf(errors.ErrUnsupported, "Watch would stop the clock of testing/synctest: call Leader instead")
+	}
 	body, err := (&request{Do: "watch", Name: &e.name}).encode()
 	if err != nil {
 		return false, err

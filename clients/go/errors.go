@@ -41,12 +41,15 @@ const (
 
 // A LostError reports that a lock is no longer held. It matches [ErrLost].
 type LostError struct {
-	Name   string
+	Name   string // empty if [Client.Resume] found the lock lost
 	Reason Reason
 	why    string
 }
 
 func (e *LostError) Error() string {
+	if e.Name == "" {
+		return "leasehold: " + e.why
+	}
 	return fmt.Sprintf("leasehold: the lock %q is no longer held: %s", e.Name, e.why)
 }
 

@@ -64,6 +64,30 @@ func ExampleHold_Context() {
 	// Output: report revoked
 }
 
+func ExampleHold_Detach() {
+	ctx := context.Background()
+	client, _ := leasehold.Connect("memory:")
+	defer client.Close()
+	queued, err := client.Lock(ctx, "report:7")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer queued.Release()
+	ticket, err := queued.Detach(ctx, 10*time.Minute)
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	// The worker, usually another process, gets the ticket with its job.
+	hold, err := client.Resume(ctx, ticket)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer hold.Release()
+	fmt.Println(hold.Name(), hold.Token() == queued.Token())
+	// Output: report:7 true
+}
+
 func ExampleClient_Semaphore() {
 	ctx := context.Background()
 	client, _ := leasehold.Connect("memory:")

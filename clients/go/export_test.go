@@ -10,12 +10,12 @@ func init() { verdictWait = 30 * time.Second }
 
 // OwnAgent returns the agent that the client has started last.
 func (c *Client) OwnAgent() *os.Process {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.conn == nil {
+	c.link.mu.Lock()
+	defer c.link.mu.Unlock()
+	if c.link.conn == nil {
 		return nil
 	}
-	return c.conn.transport.process
+	return c.link.conn.transport.process
 }
 
 // SkipToDeadline has the effect of a suspend, after which the clock has moved on but no timer has.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"log/slog"
 	"strconv"
 	"sync"
 	"time"
@@ -21,11 +20,14 @@ const (
 // A Hold is one grant of a lock. It belongs to no goroutine, and is safe for concurrent use. Always
 // release it, also after a loss: garbage collection never does.
 type Hold struct {
-	conn  *connection
-	id    uint64
-	name  string
-	grant *answer
-	ctx   holdContext
+	client *Client
+	conn   *connection
+	id     uint64
+	name   string
+	grant  *answer
+	ctx    holdContext
+	// userCtx points to ctx, unless the hold was acquired in a synctest bubble.
+	userCtx *holdContext
 
 	releaseOnce sync.Once
 	releaseErr  error
@@ -34,8 +36,9 @@ type Hold struct {
 	state                     state
 	loss                      *LostError
 	deadline, checkAt, maxEnd time.Duration
+	cooldownEnd               time.Duration
 	ttl, minHold              time.Duration
-	isChecking                bool
+	isChecking, isDetached    bool
 	timer                     *time.Timer
 	// During the check after a pause, graceOver is open until graceEnd at the latest.
 	graceOver chan struct{}
@@ -44,12 +47,16 @@ type Hold struct {
 
 const defaultTTL = 30 * time.Second
 
-func newHold(ctx context.Context, conn *connection, asked *request) *Hold {
-	h := &Hold{conn: conn, id: conn.nextID(), name: asked.names()[0], ttl: cmp.Or(fromMillis(asked.TTL), defaultTTL)}
+func newHold(ctx context.Context, client *Client, conn *connection, asked *request) *Hold {
+	h := &Hold{client: client, conn: conn, id: conn.nextID(), ttl: cmp.Or(fromMillis(asked.TTL), defaultTTL)}
+	if names := asked.names(); len(names) > 0 { // Resume learns the name from the answer
+		h.name = names[0]
+	}
 	if asked.MinHold != nil {
 		h.minHold = fromMillis(*asked.MinHold)
 	}
 	h.ctx = h.newContext(context.WithoutCancel(ctx))
+	h.userCtx = &h.ctx
 	conn.remember(h)
 	return h
 }
@@ -75,14 +82,21 @@ func (h *Hold) Claim() string { return h.grant.Claim }
 
 // Context returns a context that is cancelled when the lock is lost or released. After a loss,
 // [context.Cause] is a [*LostError]. The context has the values of the one that acquired the lock,
-// but neither its deadline nor its cancellation.
+// but neither its deadline nor its cancellation; [Hold.Do] keeps both.
 //
 // If a pause of this process has outlasted the deadline, Done is closed up to 200 ms late, while the
 // client asks the agent once. Err waits for that answer, so nil always means that the lock is held.
-func (h *Hold) Context() context.Context { return &h.ctx }
+func (h *Hold) Context() context.Context { return h.userCtx }
 
 // Left returns how long the lock is certain to be held, or zero. It reads only the clock.
 func (h *Hold) Left() time.Duration {
+	if inBubble() {
+		return outside(h.Left)
+	}
+	return h.left()
+}
+
+func (h *Hold) left() time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.state != held {
@@ -94,7 +108,10 @@ func (h *Hold) Left() time.Duration {
 // Check returns nil if the lock is held, and otherwise a [*LostError], which is final. It reads the
 // clock, and waits only after a pause, as [Hold.Context] describes.
 func (h *Hold) Check() error {
-	for h.Left() == 0 {
+	if inBubble() {
+		return h.callOutside(h.Check)
+	}
+	for h.left() == 0 {
 		h.supervise()
 		h.mu.Lock()
 		state, loss, graceOver := h.state, h.loss, h.graceOver
@@ -115,7 +132,7 @@ func (h *Hold) Check() error {
 // when ctx is done or the lock is lost. Do returns the error of work, joined with that of a loss.
 func (h *Hold) Do(ctx context.Context, work func(context.Context, *Hold) error) (err error) {
 	inner := h.newContext(ctx)
-	stop := context.AfterFunc(h.ctx.Context, func() { inner.cancel(context.Cause(h.ctx.Context)) })
+	stop := context.AfterFunc(h.userCtx.Context, func() { inner.cancel(context.Cause(h.ctx.Context)) })
 	defer func() {
 		stop()
 		inner.cancel(nil)
@@ -131,73 +148,43 @@ func (h *Hold) Do(ctx context.Context, work func(context.Context, *Hold) error) 
 	return work(&inner, h)
 }
 
-// Release frees the lock. It returns a [*LostError] if the lock was lost before, since the work may
-// then have overlapped with another holder's. Later calls return the same result.
-//
-// Release takes no context, so it works after the caller's was cancelled. It waits about 10 s at most
-// for the store, which frees the lock after its TTL in any case.
-func (h *Hold) Release() error {
-	h.releaseOnce.Do(func() {
-		if loss := h.release(); loss != nil {
-			h.releaseErr = loss
-		} else if log := h.conn.client.log(); log.Enabled(h.ctx.Context, slog.LevelDebug) {
-			log.DebugContext(h.ctx.Context, "leasehold: released", "lock", h.name, "token", h.Token())
-		}
-		h.conn.closeIfUnused()
-	})
-	return h.releaseErr
-}
-
-func (h *Hold) release() *LostError {
-	h.mu.Lock()
-	loss, sent := h.loss, now()
-	wasHeld := sent < h.deadline
-	// During an outage, the agent retries a cooldown until it is over or the lease expires.
-	due := sent + min(h.minHold, h.ttl)
-	h.finish(nil)
-	h.mu.Unlock()
-	if loss != nil {
-		h.conn.cancel(h.id)
-		return loss
-	}
-	reply := <-h.conn.request(h.conn.nextID(), aboutHold("release", h.id, ""), due)
-	h.conn.forget(h.id)
-	h.conn.client.logWarnings(reply)
-	// Without an answer, the clock says whether the lock covered the work.
-	if reply.ForMillis > 0 || reply.err != nil && wasHeld {
-		return nil
-	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if wasHeld {
-		h.loseLocked(ReasonStore, "the store no longer had it at its release")
-	} else {
-		h.expireLocked()
-	}
-	return h.loss
-}
-
 // Downgrade turns a write lock into a read lock, or keeps one permit of a semaphore, without letting
 // a writer in between.
 func (h *Hold) Downgrade(ctx context.Context) error {
-	return h.change(ctx, aboutHold("downgrade", h.id, ""))
+	return h.whileHeld(ctx, func(ctx context.Context) error { return h.change(ctx, aboutHold("downgrade", h.id, "")) })
 }
 
 // SetMinHold replaces the value of [WithMinHold], counted from now.
 func (h *Hold) SetMinHold(ctx context.Context, span time.Duration) error {
-	if h.conn.version.Load() == 1 {
+	if h.conn.greeting().Version == 1 {
 		return errorf(errors.ErrUnsupported, "the agent is too old for SetMinHold: upgrade the leasehold binary")
 	}
-	h.mu.Lock()
-	h.minHold = span
-	h.mu.Unlock()
-	return h.change(ctx, aboutHold("check", h.id, `,"min_hold_ms":`+strconv.FormatInt(millis(span), 10)))
+	return h.whileHeld(ctx, func(ctx context.Context) error {
+		span = min(span, longest)
+		err := h.change(ctx, aboutHold("check", h.id, `,"min_hold_ms":`+strconv.FormatInt(millis(span), 10)))
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		if err == nil {
+			h.minHold, h.cooldownEnd = span, now()+span
+		} else if !errors.Is(err, ErrInvalid) { // the agent may have either value
+			h.minHold, h.cooldownEnd = max(h.minHold, span), max(h.cooldownEnd, now()+span)
+		}
+		return err
+	})
 }
 
-func (h *Hold) change(ctx context.Context, body []byte) error {
+// whileHeld calls ask, unless ctx is done or the hold is over.
+func (h *Hold) whileHeld(ctx context.Context, ask func(context.Context) error) error {
 	if err := errors.Join(ctx.Err(), h.Check()); err != nil {
 		return err
 	}
+	if inBubble() {
+		return h.callOutside(func() error { return ask(context.WithoutCancel(ctx)) })
+	}
+	return ask(ctx)
+}
+
+func (h *Hold) change(ctx context.Context, body []byte) error {
 	reply := await(ctx, h.conn.request(h.conn.nextID(), body, now()))
 	if reply.err == nil && reply.ForMillis == 0 {
 		h.lose(ReasonOther, "the agent no longer has it")

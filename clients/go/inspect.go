@@ -92,6 +92,9 @@ func (c *Client) Resize(ctx context.Context, name string, capacity int) (int, er
 
 // ask performs a request that holds nothing. If the agent exits meanwhile, it tries up to attempts.
 func (c *Client) ask(ctx context.Context, r request, attempts int) *answer {
+	if inBubble() && ctx.Err() == nil {
+		return outside(func() *answer { return c.ask(context.WithoutCancel(ctx), r, attempts) })
+	}
 	body, err := r.encode()
 	if err != nil {
 		return &answer{err: err}

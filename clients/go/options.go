@@ -20,7 +20,7 @@ func WithAgent(socket string) ClientOption {
 }
 
 // WithProgram starts an agent from this binary, even if $LEASEHOLD_AGENT is set. The default is
-// $LEASEHOLD_PROGRAM, or else leasehold in the PATH.
+// $LEASEHOLD_PROGRAM, the embedded binary, or leasehold in the PATH, in this order.
 func WithProgram(path string) ClientOption {
 	return func(c *clientConfig) { c.program = path }
 }
@@ -48,7 +48,7 @@ type Option func(*acquisition)
 // WithTimeout bounds the wait, after which the error is [ErrBusy] or [ErrUnavailable]. Zero or less
 // does not wait. By default, only the context bounds the wait.
 func WithTimeout(timeout time.Duration) Option {
-	return func(a *acquisition) { a.until = a.began + min(max(timeout, 0), longest) }
+	return func(a *acquisition) { a.timeout = min(max(timeout, 0), longest) }
 }
 
 // WithTTL sets how long the lock outlives a crashed host: 400 ms to 24 h. The lock is renewed, so the

@@ -37,6 +37,10 @@ type request struct {
 	URL        string   `json:"url,omitempty"`
 	Fallback   string   `json:"fallback,omitempty"`
 	NoFallback bool     `json:"no_fallback,omitempty"`
+
+	Ticket   *string           `json:"ticket,omitempty"`
+	Instance string            `json:"instance,omitempty"`
+	Claims   map[string]string `json:"claims,omitempty"`
 }
 
 func (r *request) names() []string {
@@ -81,6 +85,7 @@ type answer struct {
 	Token      uint64                 `json:"token,string"`
 	Tokens     map[string]json.Number `json:"tokens"`
 	Claim      string                 `json:"claim"`
+	Claims     map[string]string      `json:"claims"`
 	Busy       bool                   `json:"busy"`
 	Warnings   []string               `json:"warnings"`
 	Capacities []struct {
@@ -100,10 +105,20 @@ type answer struct {
 	Revoked      int        `json:"revoked"`
 	Before       int        `json:"before"`
 
+	Instance      string `json:"instance"`
+	CanDetach     bool   `json:"detach"`
+	Freed         bool   `json:"freed"`
+	Ticket        string `json:"ticket"`
+	Name          string `json:"name"`
+	TTLMillis     int64  `json:"ttl_ms"`
+	MinHoldMillis int64  `json:"min_hold_ms"`
+
 	// err is the agent's refusal, or the reason why no answer came.
 	err error
 	// isDisconnect is true if the connection ended before an answer came.
 	isDisconnect bool
+	// isUnsent is true if it is also certain that the request never reached the agent.
+	isUnsent bool
 }
 
 var errorKinds = map[string]error{

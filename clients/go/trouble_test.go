@@ -102,7 +102,9 @@ func TestFrozenAgentLosesItsHoldInTimeAndIsReplaced(t *testing.T) {
 }
 
 func TestFrozenAgentBlocksNoCallForEver(t *testing.T) {
-	ctx, client, _ := twoClients(t)
+	t.Parallel()
+	var log logBuffer
+	ctx, client := t.Context(), connect(t, testkit.NewRedis(t).URL(), log.option())
 	hold := granted(t)(client.Lock(ctx, "a", leasehold.WithTTL(time.Hour)))
 	granted(t)(client.Lock(ctx, "keeps the agent from being replaced", leasehold.WithTTL(time.Hour)))
 	freezeAgent(t, client)
@@ -114,6 +116,7 @@ func TestFrozenAgentBlocksNoCallForEver(t *testing.T) {
 
 	wantError(t, err, leasehold.ErrUnavailable)
 	wantError(t, receive(t, released), nil)
+	log.await(t, `level=WARN msg="leasehold: the release was not confirmed`)
 }
 
 func TestContextReadsTheClockAfterASuspend(t *testing.T) {

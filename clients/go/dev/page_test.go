@@ -63,8 +63,36 @@ func TestSnippetsDoWhatThePageSays(t *testing.T) {
 		return term.Err()
 	}))
 
-	if got := strings.Join(events, ", "); got != "pay, export, import, term, term" {
+	ok(t, queueJob(ctx, client, func(ctx context.Context, ticket string) error {
+		return runJob(ctx, client, ticket, note("report"))
+	}))
+
+	if got := strings.Join(events, ", "); got != "pay, export, import, term, term, report" {
 		t.Error(got)
+	}
+}
+
+func TestSnippetsKeepTheCancellationOfTheCaller(t *testing.T) {
+	client := connect(t, "memory:")
+	for name, snippet := range map[string]func(context.Context, *leasehold.Client, job) error{
+		"skipIfBusy": skipIfBusy, "export": export, "payWithLeasehold": payWithLeasehold,
+		"lead": func(ctx context.Context, client *leasehold.Client, work job) error {
+			return lead(ctx, client, "", work)
+		},
+		"readme": func(ctx context.Context, client *leasehold.Client, work job) error {
+			return readme(ctx, client, func(ctx context.Context, _ uint64) error { return work(ctx) })
+		},
+		"runJob": func(ctx context.Context, client *leasehold.Client, work job) error {
+			return queueJob(ctx, client, func(ctx context.Context, ticket string) error { return runJob(ctx, client, ticket, work) })
+		},
+	} {
+		ctx, cancel := context.WithCancel(t.Context())
+
+		err := snippet(ctx, client, func(work context.Context) error { cancel(); return work.Err() })
+
+		if !errors.Is(err, context.Canceled) {
+			t.Errorf("%s: the work went on after the caller had cancelled it: %v", name, err)
+		}
 	}
 }
 

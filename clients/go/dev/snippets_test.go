@@ -28,8 +28,7 @@ func skipIfBusy(ctx context.Context, client *leasehold.Client, importAll job) er
 	} else if err != nil {
 		return err
 	}
-	defer hold.Release()
-	return importAll(hold.Context())
+	return hold.Do(ctx, func(ctx context.Context, _ *leasehold.Hold) error { return importAll(ctx) })
 }
 
 func export(ctx context.Context, client *leasehold.Client, exportAll job) error {
@@ -68,6 +67,26 @@ func payWithLeasehold(ctx context.Context, client *leasehold.Client, pay job) er
 	if err != nil {
 		return fmt.Errorf("lock the order: %w", err)
 	}
-	defer hold.Release()
-	return pay(hold.Context())
+	return hold.Do(ctx, func(ctx context.Context, _ *leasehold.Hold) error { return pay(ctx) })
+}
+
+func queueJob(ctx context.Context, client *leasehold.Client, enqueue func(context.Context, string) error) error {
+	hold, err := client.TryLock(ctx, "report:7")
+	if err != nil {
+		return err
+	}
+	defer hold.Release() // does nothing after Detach
+	ticket, err := hold.Detach(ctx, 10*time.Minute)
+	if err != nil {
+		return err
+	}
+	return enqueue(ctx, ticket)
+}
+
+func runJob(ctx context.Context, client *leasehold.Client, ticket string, report job) error {
+	hold, err := client.Resume(ctx, ticket)
+	if err != nil {
+		return err // ErrLost if the lock has expired
+	}
+	return hold.Do(ctx, func(ctx context.Context, _ *leasehold.Hold) error { return report(ctx) })
 }

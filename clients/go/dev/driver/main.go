@@ -19,7 +19,10 @@ import (
 type command struct {
 	ID, Hold, Capacity  int
 	Do, URL, Name, Kind string
+	Ticket              string
 	Throw, Forget       bool
+	NewClient           bool `json:"new_client"`
+	MinHold             *int `json:"min_hold_ms"`
 	TTL                 *int `json:"ttl_ms"`
 	Wait                *int `json:"wait_ms"`
 	MaxHold             *int `json:"max_hold_ms"`
@@ -28,7 +31,7 @@ type command struct {
 
 type message = map[string]any
 
-// A block is an acquire command, from its wait until its release.
+// A block is an acquire or resume command, from its wait until its release.
 type block struct {
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -57,7 +60,7 @@ func main() {
 			return
 		}
 		b := d.blocks[c.Hold]
-		if c.Do == "acquire" {
+		if c.Do == "acquire" || c.Do == "resume" {
 			b = new(block)
 			b.ctx, b.cancel = context.WithCancel(context.Background())
 			d.blocks[c.ID] = b
@@ -88,7 +91,7 @@ func (d *driver) perform(c command, b *block) message {
 		d.url = c.URL
 		d.client, err = leasehold.Connect(c.URL)
 		return result(err, message{"result": "ok", "cannot": []string{"fork", "silence"}})
-	case "acquire":
+	case "acquire", "resume":
 		return d.acquire(c, b)
 	case "status":
 		time.Sleep(time.Duration(c.Block) * time.Millisecond)
@@ -101,6 +104,9 @@ func (d *driver) perform(c command, b *block) message {
 			err = errThrown
 		}
 		return result(b.leave(err), message{"result": "released"})
+	case "detach":
+		ticket, err := b.hold.Detach(context.Background(), time.Duration(*c.TTL)*time.Millisecond)
+		return result(err, message{"result": "detached", "ticket": ticket})
 	case "cancel":
 		b.cancel()
 	case "close":
@@ -113,7 +119,7 @@ func (d *driver) perform(c command, b *block) message {
 
 func (d *driver) acquire(c command, b *block) message {
 	client, err := d.client, error(nil)
-	if c.Forget {
+	if c.Forget || c.NewClient {
 		if client, err = leasehold.Connect(d.url); err != nil {
 			return result(err, nil)
 		}
@@ -134,7 +140,9 @@ func (d *driver) acquire(c command, b *block) message {
 			case err := <-ending:
 				return err
 			case <-ctx.Done():
-				d.say(message{"lost": c.ID})
+				if errors.Is(context.Cause(ctx), leasehold.ErrLost) { // and not detached
+					d.say(message{"lost": c.ID})
+				}
 				return <-ending
 			}
 		})
@@ -148,6 +156,9 @@ func (d *driver) acquire(c command, b *block) message {
 }
 
 func lock(ctx context.Context, client *leasehold.Client, c command) (*leasehold.Hold, error) {
+	if c.Do == "resume" {
+		return client.Resume(ctx, c.Ticket)
+	}
 	var opts []leasehold.Option
 	add := func(option func(time.Duration) leasehold.Option, ms *int) {
 		if ms != nil {
@@ -157,6 +168,7 @@ func lock(ctx context.Context, client *leasehold.Client, c command) (*leasehold.
 	add(leasehold.WithTTL, c.TTL)
 	add(leasehold.WithTimeout, c.Wait)
 	add(leasehold.WithMaxHold, c.MaxHold)
+	add(leasehold.WithMinHold, c.MinHold)
 	switch c.Kind {
 	case "semaphore":
 		return client.Semaphore(ctx, c.Name, c.Capacity, opts...)
@@ -187,6 +199,8 @@ func result(err error, success message) message {
 		return message{"result": "unavailable", "message": err.Error()}
 	case errors.Is(err, leasehold.ErrInvalid):
 		return message{"result": "invalid"}
+	case errors.Is(err, errors.ErrUnsupported):
+		return message{"result": "unsupported"}
 	case errors.Is(err, context.Canceled):
 		return message{"result": "cancelled"}
 	default:

@@ -1,0 +1,47 @@
+//go:build unix
+
+package leasehold_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	leasehold "github.com/OWNER/leasehold/clients/go"
+	"github.com/OWNER/leasehold/clients/go/internal/testkit"
+)
+
+// withScript starts a shell script in place of the binary.
+func withScript(t *testing.T, script string) leasehold.ClientOption {
+	program := filepath.Join(t.TempDir(), "agent")
+	syscall.ForkLock.RLock() // a child that inherited the open file would keep it from being executed
+	defer syscall.ForkLock.RUnlock()
+	wantError(t, os.WriteFile(program, []byte("#!/bin/sh\n"+script+"\n"), 0o700), nil)
+	return leasehold.WithProgram(program)
+}
+
+func TestAgentIsNeverInTheProcessGroupOfItsClient(t *testing.T) {
+	t.Parallel()
+	// This program does not leave the group by itself, like an agent that is still starting.
+	client := connect(t, "memory:", withScript(t, "exec sleep 60"))
+
+	go client.Ping(t.Context())
+
+	testkit.Until(t, "the agent has started", func() bool { return client.OwnAgent() != nil })
+	wantEqual(t, must(syscall.Getpgid(client.OwnAgent().Pid)), client.OwnAgent().Pid)
+}
+
+func TestAgentOfProtocol1LocksButCannotDetach(t *testing.T) {
+	t.Parallel()
+	old := withScript(t, `{ read -r _; echo '{"id":1,"do":"hello","version":1,"url":"memory:"}'; cat; } | '`+testkit.Program(t)+`' "$@"`)
+	ctx, client := t.Context(), connect(t, "memory:", old, leasehold.WithClientLabel("mine"))
+
+	hold := granted(t)(client.Lock(ctx, "a"))
+
+	wantError(t, errorOf(hold.Detach(ctx, time.Hour)), errors.ErrUnsupported)
+	wantError(t, errorOf(client.Resume(ctx, "ticket")), errors.ErrUnsupported)
+	wantError(t, hold.Release(), nil)
+}
