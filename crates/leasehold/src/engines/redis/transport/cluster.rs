@@ -8,6 +8,7 @@ use super::errors::CommandError;
 use super::handshake;
 use super::node::{CONNECT, ClientEnd, Node};
 use super::script::replies;
+use super::slots::SlotOwners;
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
 use crate::world::{Unpoisoned, World};
@@ -15,7 +16,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::Instant;
-use leasehold_wire::{Reply, SLOTS, SlotRange, slot};
+use leasehold_wire::{Reply, SlotRange, slot};
 use redis::cmd;
 use rustc_hash::FxHashMap;
 use std::fmt;
@@ -48,8 +49,7 @@ pub(crate) struct Cluster {
 struct Map {
     /// By host and port.
     nodes: FxHashMap<String, Arc<Node>>,
-    /// The node of each slot.
-    owners: Vec<Option<Arc<Node>>>,
+    owners: SlotOwners<Arc<Node>>,
 }
 
 /// Why a node refused a request that another could execute. It has done nothing.
@@ -128,7 +128,7 @@ impl Cluster {
 
     pub(crate) fn new(seeds: Vec<Target>, client: ClientEnd) -> Arc<Cluster> {
         let shared = slot(&seeds[0].space.clients());
-        let map = Mutex::new(Map { nodes: FxHashMap::default(), owners: vec![None; SLOTS] });
+        let map = Mutex::new(Map { nodes: FxHashMap::default(), owners: SlotOwners::new() });
         Arc::new(Cluster { seeds, client, shared, map, closed: AtomicBool::new(false) })
     }
 
@@ -181,7 +181,7 @@ impl Cluster {
     /// No node has it.
     pub(crate) fn owner(&self, slot: Option<u16>) -> Result<Arc<Node>, Error> {
         let slot = slot.unwrap_or(self.shared);
-        self.map.locked().owners[usize::from(slot)].clone().ok_or_else(|| {
+        self.map.locked().owners.get(slot).cloned().ok_or_else(|| {
             Error::unavailable(format!(
                 "no node of the cluster has slot {slot}: redis-cli --cluster check shows its state"
             ))
@@ -191,7 +191,7 @@ impl Cluster {
     /// The nodes that have slots, in the order of these.
     pub(crate) fn primaries(&self) -> Vec<Arc<Node>> {
         let mut primaries: Vec<Arc<Node>> = Vec::new();
-        for owner in self.map.locked().owners.iter().flatten() {
+        for owner in self.map.locked().owners.iter() {
             if !primaries.iter().any(|known| Arc::ptr_eq(known, owner)) {
                 primaries.push(Arc::clone(owner));
             }
@@ -201,7 +201,7 @@ impl Cluster {
 
     /// How many slots have no node.
     pub(crate) fn missing_slots(&self) -> usize {
-        self.map.locked().owners.iter().filter(|owner| owner.is_none()).count()
+        self.map.locked().owners.missing()
     }
 
     pub(crate) fn close(&self) {
@@ -249,10 +249,8 @@ impl Cluster {
 
     /// Notes that a slot is at another node. The other slots are read again in the background.
     fn moved(&self, slot: u16, place: &str) {
-        if let (Some(node), Some(owner)) =
-            (self.node(place), self.map.locked().owners.get_mut(usize::from(slot)))
-        {
-            *owner = Some(node);
+        if let Some(node) = self.node(place) {
+            self.map.locked().owners.assign((slot, slot), node);
         }
         self.client.outdated.notify_one();
     }
@@ -289,15 +287,13 @@ impl Cluster {
     /// Takes over what a node has told. Returns the nodes that are new.
     fn apply(&self, ranges: Vec<SlotRange>) -> Vec<Arc<Node>> {
         let (mut new, mut map) = (Vec::new(), self.map.locked());
-        let mut owners = vec![None; SLOTS];
-        for SlotRange { slots: (first, last), host, port } in ranges {
+        let mut owners = SlotOwners::new();
+        for SlotRange { slots, host, port } in ranges {
             let (node, is_new) = self.node_at(&mut map, host.unwrap_or_default(), port);
-            owners[usize::from(first)..=usize::from(last)].fill(Some(Arc::clone(&node)));
+            owners.assign(slots, Arc::clone(&node));
             new.extend(is_new.then_some(node));
         }
-        let still = |node: &Arc<Node>| {
-            owners.iter().flatten().any(|owner: &Arc<Node>| Arc::ptr_eq(owner, node))
-        };
+        let still = |node: &Arc<Node>| owners.iter().any(|owner| Arc::ptr_eq(owner, node));
         let gone: Vec<Arc<Node>> =
             map.nodes.extract_if(|_, node| !still(node)).map(|(_, node)| node).collect();
         map.owners = owners;
@@ -340,8 +336,7 @@ impl Cluster {
     /// True if a node cannot be reached, so that a replica may take over.
     fn is_incomplete(&self) -> bool {
         let map = self.map.locked();
-        map.nodes.values().any(|node| node.driver().is_err())
-            || map.owners.iter().any(Option::is_none)
+        map.nodes.values().any(|node| node.driver().is_err()) || map.owners.missing() > 0
     }
 }
 

@@ -11,6 +11,7 @@ pub(super) mod script;
 pub(super) mod sentinel;
 pub(super) mod servers;
 pub(super) mod shards;
+mod slots;
 pub(super) mod socket;
 #[cfg(feature = "tls")]
 pub(super) mod tls;

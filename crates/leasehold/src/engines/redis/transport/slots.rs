@@ -1,0 +1,71 @@
+//! The owner of each slot of a Cluster, stored as ranges.
+
+use leasehold_wire::SLOTS;
+use std::collections::BTreeMap;
+
+/// Maps each slot to its owner, if it has one.
+pub(super) struct SlotOwners<T> {
+    /// By the first slot of each range. The last range begins behind all slots.
+    ranges: BTreeMap<usize, Option<T>>,
+}
+
+impl<T: Clone> SlotOwners<T> {
+    /// No slot has an owner.
+    pub(super) fn new() -> SlotOwners<T> {
+        SlotOwners { ranges: BTreeMap::from([(0, None), (SLOTS, None)]) }
+    }
+
+    pub(super) fn get(&self, slot: u16) -> Option<&T> {
+        self.at(slot.into())
+    }
+
+    /// Replaces the owner of the slots from `first` to `last`. Ignores slots that do not exist.
+    pub(super) fn assign(&mut self, (first, last): (u16, u16), owner: T) {
+        let (first, end) = (usize::from(first), SLOTS.min(usize::from(last) + 1));
+        if first >= end {
+            return;
+        }
+        self.ranges.insert(end, self.at(end).cloned());
+        while let Some((&start, _)) = self.ranges.range(first..end).next() {
+            self.ranges.remove(&start);
+        }
+        self.ranges.insert(first, Some(owner));
+    }
+
+    /// The owner of each range, in the order of the slots.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
+        self.ranges.values().flatten()
+    }
+
+    /// How many slots have no owner.
+    pub(super) fn missing(&self) -> usize {
+        let ranges = self.ranges.iter().zip(self.ranges.keys().skip(1));
+        ranges.filter(|((_, owner), _)| owner.is_none()).map(|((first, _), end)| end - first).sum()
+    }
+
+    fn at(&self, slot: usize) -> Option<&T> {
+        self.ranges.range(..=slot).next_back()?.1.as_ref()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_range_replaces_what_it_overlaps() {
+        let (mut owners, mut expected) = (SlotOwners::new(), vec![None; SLOTS]);
+        let ranges = [(10, 99), (200, 16_383), (50, 50), (0, 10), (40, 300), (16_383, 16_383)];
+        for (owner, (first, last)) in ranges.into_iter().enumerate() {
+            owners.assign((first, last), owner);
+            owners.assign((16_384, 16_384), 9);
+
+            expected[first.into()..=last.into()].fill(Some(owner));
+            assert!(
+                (0..16_384).map(|slot| owners.get(slot)).eq(expected.iter().map(Option::as_ref))
+            );
+            assert_eq!(owners.missing(), expected.iter().filter(|it| it.is_none()).count());
+        }
+        assert_eq!(owners.iter().copied().collect::<Vec<_>>(), [3, 0, 4, 1, 5]);
+    }
+}
