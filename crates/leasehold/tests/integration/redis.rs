@@ -271,12 +271,8 @@ async fn missing_rights_are_named() {
         ("~* &* +@all -evalsha -eval", 1, &["the command EVALSHA"]),
         ("~* &* +@all -incr", 1, &["the command INCR"]),
         // The second request uses a script. Only newer servers say which command it may not use.
-        ("~* &* +@all -incrby", 2, &["INCRBY, LINDEX, LREM", "the command INCRBY"]),
-        (
-            "~* &* +@all -set",
-            1,
-            &["one of the commands GET, INCRBY, PERSIST, SET, TIME", "the command SET"],
-        ),
+        ("~* &* +@all -incrby", 2, &["The user executing the script", "the command INCRBY"]),
+        ("~* &* +@all -set", 1, &["The user executing the script", "the command SET"]),
     ];
     for (at, (rights, no, missing)) in cases.into_iter().enumerate() {
         let user = format!("u{at}");

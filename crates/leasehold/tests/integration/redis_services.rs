@@ -57,6 +57,7 @@ async fn a_sharded_endpoint_names_a_url_that_works() {
         assert_eq!(kind, ErrorKind::Unsupported, "{message}");
         assert!(message.contains(&format!("use the URL '{url}'")), "{message}");
         assert!(message.contains("selects other locks, so stop all clients"), "{message}");
+        assert!(message.contains("grant ~{leasehold}:* &{leasehold}:*"), "{message}");
         for name in ["a", "b", "c"] {
             assert_hand_offs(&url, name).await;
         }

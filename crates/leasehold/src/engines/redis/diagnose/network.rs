@@ -215,7 +215,7 @@ pub(super) async fn push(server: &Server) -> Result<(Finding, [Reply; 2]), Error
     } else if let Some(error) = script_publish_error(server).await? {
         Finding::warning(id, "the server rejects PUBLISH from a script", error)
             .means(format!("{POLLING}; `release --force --now` fails for a mutex, and `release --force` takes until the holder's next renewal"))
-            .remedy("# if the server wants channel and keys in one slot, as ElastiCache Serverless does: stop all clients, then add ?prefix={leasehold}: to the URL")
+            .remedy("# if the server wants channel and keys in one slot, as ElastiCache Serverless does: stop all clients, then add ?prefix={leasehold}: to the URL, and ~{leasehold}:* &{leasehold}:* to an ACL")
     } else if World::within(Duration::from_secs(2), messages.recv()).await.is_some() {
         let span = server.world.now().since(at);
         Finding::ok(

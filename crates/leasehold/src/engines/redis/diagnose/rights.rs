@@ -316,11 +316,12 @@ fn grant(server: &Server, rights: impl IntoIterator<Item = String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engines::redis::transport::errors::commands_of;
 
     #[test]
     fn every_command_of_a_script_is_tried() {
-        for command in leasehold_wire::ALL.into_iter().flat_map(commands_of) {
+        let calls =
+            leasehold_wire::ALL.into_iter().flat_map(|it| it.source.split("call('").skip(1));
+        for command in calls.filter_map(|rest| rest.split('\'').next()) {
             assert!(commands().any(|tried| tried == command), "{command}");
         }
     }

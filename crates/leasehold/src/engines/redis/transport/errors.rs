@@ -5,9 +5,8 @@ use super::connection::NoReply;
 use super::shards;
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
-use leasehold_wire::{ALL, Malformed, Reply, Script, Space};
+use leasehold_wire::{ALL, Malformed, Reply, Space};
 use redis::Value;
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
@@ -170,7 +169,7 @@ fn refusal(code: &str, detail: &str, (what, space): (&'static str, &Space)) -> E
         ),
         "NOAUTH" => Error::permission("the server asks for a password, and the URL has none"),
         "WRONGPASS" => Error::permission("the server refuses this user or password"),
-        "NOPERM" => forbidden(detail, what, space),
+        "NOPERM" => forbidden(code, detail, (what, space)),
         "LOADING" => unavailable("the server is loading its data"),
         "BUSY" => unavailable("the server is busy with a long script"),
         "MASTERDOWN" => unavailable("the server is a replica that has lost its primary"),
@@ -195,7 +194,7 @@ fn refusal(code: &str, detail: &str, (what, space): (&'static str, &Space)) -> E
             if detail.starts_with("The user executing the script")
                 || detail.starts_with("ACL failure in script") =>
         {
-            forbidden(detail, what, space)
+            forbidden(code, detail, (what, space))
         }
         "ERR" if detail.to_ascii_lowercase().starts_with("unknown command") => Error::unsupported(
             format!("the server, or a proxy before it, does not know {}", command(what)),
@@ -255,45 +254,27 @@ fn shown_for(what: &str, code: &str, detail: &str) -> String {
     shown(code, HARMLESS.into_iter().find(|phrase| detail.starts_with(phrase)).unwrap_or_default())
 }
 
-/// Names the right that is missing.
-fn forbidden(detail: &str, what: &'static str, space: &Space) -> Error {
-    let prefix = space.prefix();
-    let detail = detail.to_ascii_lowercase();
-    if detail.contains("channel") {
-        return Error::permission(format!(
-            "the user has no permission for the channels &{prefix}*"
-        ));
-    }
-    if detail.contains("access") && detail.contains("key") {
-        return Error::permission(format!("the user has no permission for the keys ~{prefix}*"));
-    }
-    if let Some(script) = script(what)
-        && detail.contains("executing the script")
-    {
-        // The server does not name the missing command.
-        let used = commands_of(script).join(", ");
-        return Error::permission(format!(
-            "the user has no permission for one of the commands {used}"
-        ));
-    }
-    let refused =
-        detail.split('\'').nth(1).map_or_else(|| command(what).to_owned(), str::to_ascii_uppercase);
-    Error::permission(format!("the user has no permission for the command {refused}"))
-}
-
-fn script(what: &str) -> Option<&'static Script> {
-    ALL.into_iter().find(|script| script.name == what)
+/// Names the missing permission, and quotes the server.
+fn forbidden(code: &str, detail: &str, (what, space): (&'static str, &Space)) -> Error {
+    let text = shown_for(what, code, detail);
+    let (prefix, lower) = (space.prefix(), text.to_ascii_lowercase());
+    let missing = if lower.contains("channel") {
+        format!("the channels &{prefix}*")
+    } else if lower.contains("access") && lower.contains("key") {
+        format!("the keys ~{prefix}*")
+    } else if lower.contains("executing the script") {
+        // Before Redis 7.2, the server does not name the command.
+        "a command in a script, which `leasehold doctor` or the server's ACL LOG names".to_owned()
+    } else {
+        let name = text.split('\'').nth(1).unwrap_or(command(what));
+        format!("the command {}", name.to_ascii_uppercase())
+    };
+    Error::permission(format!("the user has no permission for {missing} ({text:?})"))
 }
 
 /// The command that a client sends for it.
 fn command(what: &'static str) -> &'static str {
-    if script(what).is_some() { "EVALSHA" } else { what }
-}
-
-/// The commands that a script may call, in alphabetical order.
-pub(crate) fn commands_of(script: &Script) -> Vec<&'static str> {
-    let calls = script.source.split("call('").skip(1).filter_map(|rest| rest.split('\'').next());
-    calls.collect::<BTreeSet<_>>().into_iter().collect()
+    if ALL.iter().any(|script| script.name == what) { "EVALSHA" } else { what }
 }
 
 /// The answer without the driver crate's types.
@@ -353,11 +334,12 @@ mod tests {
     #[test]
     fn an_error_of_a_login_never_shows_the_password() {
         let space = Space::new("p:").unwrap();
-        for (detail, expected) in [
-            ("no user with password hunter", "\"ERR\""),
-            ("invalid password 'hunter'", "\"ERR invalid password\""),
+        for (code, detail, expected) in [
+            ("ERR", "no user with password hunter", "\"ERR\""),
+            ("ERR", "invalid password 'hunter'", "\"ERR invalid password\""),
+            ("NOPERM", "not allowed: AUTH 'hunter'", "the command AUTH (\"NOPERM\")"),
         ] {
-            let error = CommandError::refused(Reply::error("ERR", detail), "AUTH");
+            let error = CommandError::refused(Reply::error(code, detail), "AUTH");
 
             let message = error.into_error(&space).to_string();
 
@@ -391,25 +373,21 @@ mod tests {
             assert_eq!(told(code, "").0, ErrorKind::Unavailable, "{code}");
         }
         assert_eq!(told("WRONGTYPE", "").0, ErrorKind::Config);
-        let missing = told("NOPERM", "this user has no permissions to run the 'set' command");
-        assert_eq!(
-            missing,
-            (ErrorKind::Permission, "the user has no permission for the command SET".to_owned())
-        );
-        let missing = told(
-            "NOPERM",
-            "this user has no permissions to access one of the keys used as arguments",
-        );
-        assert_eq!(missing.1, "the user has no permission for the keys ~p:*");
-        let detail =
-            "The user executing the script can't run this command or subcommand script: 1f"
-                .to_owned();
-        let inside = CommandError::Refused { code: "ERR".to_owned(), detail, what: "raise" }
-            .into_error(&space);
-        assert_eq!(
-            inside.to_string(),
-            "the user has no permission for one of the commands GET, INCRBY, PERSIST, SET, TIME"
-        );
+        for (code, detail, missing) in [
+            ("NOPERM", "this user has no permissions to run the 'set' command", "the command SET"),
+            ("NOPERM", "No permissions to access a key", "the keys ~p:*"),
+            ("NOPERM", "No permissions to access a channel", "the channels &p:*"),
+            (
+                "ERR",
+                "The user executing the script can't run this command",
+                "a command in a script",
+            ),
+        ] {
+            let (kind, message) = told(code, detail);
+            assert_eq!(kind, ErrorKind::Permission);
+            assert!(message.contains(&format!("no permission for {missing}")), "{message}");
+            assert!(message.ends_with(&format!("(\"{code} {detail}\")")), "{message}");
+        }
         let unknown = told("ERR", "unknown command 'EVALSHA', with args beginning with: ");
         assert_eq!(
             unknown,

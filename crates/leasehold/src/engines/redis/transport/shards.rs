@@ -46,31 +46,31 @@ pub(super) fn error(rejection: Option<&str>, space: &Space, url: Option<&str>) -
             "runs a script on the shard of its first key, so fencing tokens would decrease".into()
         }
     };
-    let remedy = match (tagged(space.prefix()), url) {
-        (None, _) => {
-            return Error::unsupported(format!(
-                "the server spreads keys over shards and {symptom}; it ignores the hash tag in the prefix: turn hash tags on (Envoy: enable_hashtagging), or connect to one Redis server directly"
-            ));
-        }
-        (Some(option), None) => format!("set the option {option} in the URL"),
-        (Some(option), Some(url)) => format!("use the URL '{}'", with_prefix(url, &option)),
+    let Some(prefix) = tagged(space.prefix()) else {
+        return Error::unsupported(format!(
+            "the server spreads keys over shards and {symptom}; it ignores the hash tag in the prefix: turn hash tags on (Envoy: enable_hashtagging), or connect to one Redis server directly"
+        ));
+    };
+    let option = format!("prefix={}", utf8_percent_encode(&prefix, ESCAPED_IN_PREFIX));
+    let remedy = match url {
+        None => format!("set the option {option} in the URL"),
+        Some(url) => format!("use the URL '{}'", with_prefix(url, &option)),
     };
     let has_login = url.is_some_and(|url| Url::parse(url).login.is_some());
     let login = if has_login { ", with your login in place of the …" } else { "" };
     Error::unsupported(format!(
-        "the server spreads keys over shards and {symptom}: {remedy}{login}; that prefix selects other locks, so stop all clients before you switch"
+        "the server spreads keys over shards and {symptom}: {remedy}{login}; that prefix selects other locks, so stop all clients before you switch; if an ACL limits the user, grant ~{prefix}* &{prefix}*"
     ))
 }
 
-/// Returns the option that adds a hash tag to a prefix; `None` if it has one.
+/// Adds a hash tag to a prefix. `None` if it has one.
 fn tagged(prefix: &str) -> Option<String> {
     let name = prefix.trim_end_matches(':');
-    let tagged = match name {
-        _ if name.contains('{') => return None,
-        _ if name.is_empty() || name.contains('}') => format!("{{leasehold}}:{prefix}"),
-        _ => format!("{{{name}}}{}", &prefix[name.len()..]),
-    };
-    Some(format!("prefix={}", utf8_percent_encode(&tagged, ESCAPED_IN_PREFIX)))
+    match name {
+        _ if name.contains('{') => None,
+        _ if name.is_empty() || name.contains('}') => Some(format!("{{leasehold}}:{prefix}")),
+        _ => Some(format!("{{{name}}}{}", &prefix[name.len()..])),
+    }
 }
 
 fn with_prefix(url: &str, option: &str) -> String {
