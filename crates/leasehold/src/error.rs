@@ -131,6 +131,13 @@ impl Error {
         self
     }
 
+    /// Appends a hint to the message.
+    pub(crate) fn with_hint(mut self, hint: &str) -> Error {
+        let inner = Arc::make_mut(&mut self.inner);
+        inner.message = format!("{}; {hint}", inner.message);
+        self
+    }
+
     /// Marks the outcome as unknown: the store may have executed the request.
     pub fn maybe_done(mut self) -> Error {
         Arc::make_mut(&mut self.inner).outcome_unknown = true;

@@ -28,7 +28,7 @@ pub use crate::url::clean_url;
 
 use crate::engine::{Answer, Context, Engine};
 use crate::error::Error;
-use crate::url::{CredentialSource, Scheme, Url};
+use crate::url::{CredentialSource, Scheme, Url, with_comment_hint};
 use fallback::{Config, Fallback, FallbackEngine, Parts};
 use leasehold_core::Timing;
 use std::sync::Arc;
@@ -72,13 +72,21 @@ pub(crate) async fn open(url: &str, context: Context) -> Result<Arc<dyn Engine>,
 ///
 /// # Errors
 /// Those of [`open`].
-#[allow(unused_variables, reason = "a build may have no store with a password")]
 pub(crate) async fn open_as(
     url: &str,
     credentials: CredentialSource,
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
     let url = &clean_url(url)?;
+    open_scheme(url, credentials, context).await.map_err(|error| with_comment_hint(error, url))
+}
+
+#[allow(unused_variables, reason = "a build may have no store with a password")]
+async fn open_scheme(
+    url: &str,
+    credentials: CredentialSource,
+    context: Context,
+) -> Result<Arc<dyn Engine>, Error> {
     let parsed = Url::parse(url);
     match parsed.scheme() {
         Some(Scheme::Memory) => Ok(memory::open(&url["memory:".len()..], context)),

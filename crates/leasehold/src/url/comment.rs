@@ -2,44 +2,118 @@
 
 use super::parse::Url;
 use super::scheme::Scheme;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
+use percent_encoding::percent_decode_str;
+
+/// The characters that begin a comment if white space precedes or follows them.
+const MARKS: [char; 2] = ['#', ';'];
+
+/// How the name of a lock database usually ends.
+const FILE_EXTENSIONS: [&str; 4] = [".db", ".db3", ".sqlite", ".sqlite3"];
 
 /// Checks the text that the user wrote. `cleaned` is its URL, unless it has another error.
 ///
 /// # Errors
-/// Config, if white space and a `#` would become a part of the store's address.
+/// Config, if a comment would become a part of the store's address.
 pub(super) fn check(written: &str, cleaned: Option<&str>) -> Result<(), Error> {
-    let mut marks = written.match_indices('#').map(|(at, _)| at);
-    let Some(at) = marks.rfind(|at| written[..*at].ends_with(char::is_whitespace)) else {
-        return Ok(());
+    let url = cleaned.map(Url::parse);
+    let is_harmful = |comment: &Comment<'_>| match url {
+        Some(url) if url.is_local() => !comment.is_in_file_name(),
+        Some(url) => comment.changes_address(url),
+        // Connection strings with other marks have messages of their own.
+        None => comment.is_usual(),
     };
-    if cleaned.is_some_and(|url| is_harmless(Url::parse(url), &written[at + 1..])) {
-        return Ok(());
-    }
-    Err(Error::config(
-        "the URL of the store ends with a # comment, which is read as a part of it: remove the comment, or write a # that belongs to the URL as %23; the URL without the comment may select other locks, so first stop all clients that have used it",
-    ))
+    let Some(Comment { mark, .. }) = comments(written).find(is_harmful) else { return Ok(()) };
+    Err(Error::config(format!(
+        "the URL of the store ends with a {mark} comment, which is read as a part of it: remove the comment, or write a {mark} that belongs to the URL as %{:02X}; the URL without the comment may select other locks, so first stop all clients that have used it",
+        u32::from(mark)
+    )))
 }
 
-fn is_harmless(url: Url<'_>, after_mark: &str) -> bool {
-    if url.is_local() {
-        // A folder may have a name such as `Project #2`.
-        return !after_mark.starts_with(char::is_whitespace) && after_mark.contains(['/', '\\']);
+/// Adds a hint to a rejected login if the password in `url` may end with a comment. Such a URL is
+/// valid, since a password can contain any text.
+pub(crate) fn with_comment_hint(error: Error, url: &str) -> Error {
+    let url = Url::parse(url);
+    let in_options = url.options().filter_map(|option| {
+        let (name, value) = option.split_once('=')?;
+        name.to_ascii_lowercase().ends_with("password").then_some(value)
+    });
+    let mut passwords = in_options.chain(url.user_and_password().and_then(|(_, it)| it));
+    let has_comment =
+        |password| comments(&percent_decode_str(password).decode_utf8_lossy()).next().is_some();
+    if error.kind() != ErrorKind::Permission || !passwords.any(has_comment) {
+        return error;
     }
-    // An address such as `ops@example.com` in the comment looks like the end of a login.
-    if url.login.is_some_and(|login| login.contains('#') && login.contains(['/', '?'])) {
-        return false;
+    error.with_hint(
+        "if the URL ends with a comment, remove it: it is read as a part of the password",
+    )
+}
+
+/// A text that is split at what may be the start of a comment.
+struct Comment<'a> {
+    before: &'a str,
+    mark: char,
+    after: &'a str,
+}
+
+/// Returns the last possible comment for each mark, and for each side of its white space.
+fn comments(text: &str) -> impl Iterator<Item = Comment<'_>> {
+    MARKS.into_iter().flat_map(move |mark| {
+        let splits = move || {
+            let places = text.rmatch_indices(mark);
+            places.map(move |(at, _)| Comment { before: &text[..at], mark, after: &text[at + 1..] })
+        };
+        [splits().find(Comment::follows_space), splits().find(Comment::precedes_space)]
+            .into_iter()
+            .flatten()
+    })
+}
+
+impl Comment<'_> {
+    fn follows_space(&self) -> bool {
+        self.before.ends_with(char::is_whitespace)
     }
-    // Redis ignores a fragment that follows its host.
-    if url.scheme() == Some(Scheme::Redis) && url.hosts().contains('#') {
-        return true;
+
+    fn precedes_space(&self) -> bool {
+        self.after.starts_with(char::is_whitespace)
     }
-    // Otherwise the mark is in a password, or was dropped with an option that has no effect.
-    !url.without_secrets().contains('#') && !url.options().any(|option| option.contains("# "))
+
+    /// True for the form that a shell would have removed.
+    fn is_usual(&self) -> bool {
+        self.mark == '#' && self.follows_space()
+    }
+
+    /// True for names such as `Project #2/locks.db` and `C# tools/locks.db`.
+    fn is_in_file_name(&self) -> bool {
+        let has_extension = |text: &str| {
+            let name = text.split('?').next().unwrap_or_default().trim_end().to_ascii_lowercase();
+            FILE_EXTENSIONS.iter().any(|extension| name.ends_with(extension))
+        };
+        let continues = self.after.contains(['/', '\\']) || has_extension(self.after);
+        continues && !has_extension(self.before) && !(self.is_usual() && self.precedes_space())
+    }
+
+    /// False if the mark is in a password, or was dropped with an option that has no effect.
+    fn changes_address(&self, url: Url<'_>) -> bool {
+        // An address such as `ops@example.com` in the comment looks like the end of a login.
+        let separators: &[char] = if self.is_usual() { &['/', '?'] } else { &['?'] };
+        if url.login.is_some_and(|login| login.contains(self.mark) && login.contains(separators)) {
+            return true;
+        }
+        // Redis ignores a fragment, but not the white space between it and a path or an option.
+        let ignores_fragment = match self.is_usual() {
+            true => url.scheme() == Some(Scheme::Redis) && url.hosts().contains('#'),
+            false => url.scheme().is_some_and(Scheme::is_redis),
+        };
+        let address = url.without_secrets();
+        let end = address.find('#').filter(|_| ignores_fragment).unwrap_or(address.len());
+        address[..end].contains(self.mark)
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use crate::url::clean_url;
 
     #[test]
@@ -68,15 +142,61 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_that_selects_no_other_locks_is_accepted() {
+    fn a_comment_in_another_style_is_named() {
+        for (url, mark) in [
+            ("sqlite:a.db# prod", '#'),
+            ("sqlite:locks# prod", '#'),
+            ("sqlite:a.db #see docs/locks.md", '#'),
+            ("sqlite:a.db ; was /tmp/b.db", ';'),
+            ("etcd://h?prefix=q/# prod", '#'),
+            ("s3://bucket/locks# prod", '#'),
+            ("redis://h?prefix=q: ; prod", ';'),
+            ("redis://h?prefix=q: ;prod", ';'),
+            ("redis://h?prefix=q:; prod", ';'),
+            ("redis://h ; prod", ';'),
+            ("postgres://u:pw@h/app ; prod", ';'),
+            ("etcd://h:2379?prefix=app/ ; ask ops@example.com", ';'),
+        ] {
+            let error = clean_url(url).expect_err(url).to_string();
+
+            assert!(error.contains(&format!("{mark} comment")), "{url}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_rejected_login_names_a_comment_in_its_password() {
+        for (url, has_hint) in [
+            ("redis://h?db=1&password=hunter2 # prod", true),
+            ("postgres://h/app?user=u&password=hunter2 # prod", true),
+            ("mysql://h/app?user=u&password=hunter2 ; prod", true),
+            ("redis://h?password=hunter2#x", false),
+        ] {
+            let error = with_comment_hint(Error::permission("no"), &clean_url(url).unwrap());
+
+            let message = error.to_string();
+            assert_eq!(message.contains("comment"), has_hint, "{url}");
+            assert!(!message.contains("hunter2"), "{message}");
+        }
+    }
+
+    #[test]
+    fn a_mark_that_selects_no_other_locks_is_accepted() {
         for url in [
             "redis://h:6379 # prod",
+            "redis://h:6379 # prod; ask first",
             "redis://:pass #word@h/1",
             "etcd://u:pass #word@h",
             "postgres://h/app?password=pass #word",
             "host=h port=1 dbname=app password='pass # word'",
             "sqlite:/home/me/Project #2/locks.db",
             "sqlite:/var/lib/locks%20%23.db",
+            "sqlite:/home/me/C# tools/locks",
+            "sqlite:/home/me/a; b.db?fs=any",
+            "sqlite:a#b;c.db",
+            "redis://h?prefix=q:# prod",
+            "redis://h?prefix=a;b%20%3B%20",
+            "postgres://u:a/b; c@h/app",
+            "etcd://u:pass ; word@h",
         ] {
             assert!(clean_url(url).is_ok(), "{url}");
         }

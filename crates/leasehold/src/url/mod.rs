@@ -13,6 +13,7 @@ mod scheme;
 pub(crate) mod settings;
 
 pub use clean::clean_url;
+pub(crate) use comment::with_comment_hint;
 pub use credentials::Credentials;
 pub(crate) use credentials::{CredentialSource, Provider};
 pub use parse::Url;

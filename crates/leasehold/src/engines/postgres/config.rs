@@ -41,6 +41,8 @@ pub(super) struct Host {
     pub(super) config: Config,
     /// The same without settings.
     pub(super) plain: Config,
+    /// The environment variables that demand TLS or channel binding, as `NAME=VALUE`.
+    pub(super) tls_variables: Vec<String>,
 }
 
 /// The options that a URL may have. Those from `application_name` on do nothing: locks need their own
@@ -105,7 +107,8 @@ impl Target {
         let mut own = StoreUrl::split(url, OPTIONS)?;
         own.refuse_others("lock_schema, sslmode, ca, cert, key and most of those of psql")?;
         let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
-        add_tls_variables(&mut own, variable)?;
+        let tls_variables = add_tls_variables(&mut own, variable)?;
+        let blame = |error| naming_variables(error, &tls_variables);
         check_values(&own)?;
         let encrypted = own.wants_tls(wants_tls(own.get("sslmode"))?)?;
         own.prefers_tls &= !encrypted && cfg!(feature = "tls");
@@ -115,17 +118,21 @@ impl Target {
         let named = own.get("passfile").map(str::to_owned).or_else(|| variable("PGPASSFILE"));
         let password_file = named.or_else(|| places::pgpass(variable)).map(Into::into);
         let mut common = common(&own, variable).ok_or_else(unreadable)?;
-        secure(&mut common, &own, encrypted)?;
-        let hosts = hosts(&own, &common).ok_or_else(unreadable)?;
+        secure(&mut common, &own, encrypted).map_err(blame)?;
+        let mut hosts = hosts(&own, &common).ok_or_else(unreadable)?;
+        hosts.iter_mut().for_each(|host| host.tls_variables.clone_from(&tls_variables));
         // Other programs know the option `schema` too, and mean their own tables.
         let named = ["lock_schema", "schema"].iter().find_map(|name| Some((*name, own.get(name)?)));
         let schema = schema(named.unwrap_or(("schema", "leasehold")))?;
         let sql = Sql::new(schema, common.get_user().unwrap_or(DEFAULT));
         #[cfg(feature = "tls")]
-        let tls = if encrypted || own.prefers_tls { Some(Tls::read(&own)?) } else { None };
+        let tls =
+            (encrypted || own.prefers_tls).then(|| Tls::read(&own).map_err(blame)).transpose()?;
         #[cfg(not(feature = "tls"))]
         if encrypted {
-            return Err(Error::unsupported("TLS needs the feature tls, which this build lacks"));
+            return Err(blame(Error::unsupported(
+                "TLS needs the feature tls, which this build lacks",
+            )));
         }
         Ok(Target {
             hosts,
@@ -169,10 +176,11 @@ impl Target {
 }
 
 /// Applies the variables by which libpq demands encryption. The URL's own options override them.
+/// Returns those that demand something, as `NAME=VALUE`.
 fn add_tls_variables(
     own: &mut StoreUrl,
     variable: impl Fn(&str) -> Option<String>,
-) -> Result<(), Error> {
+) -> Result<Vec<String>, Error> {
     if variable("PGGSSENCMODE").is_some_and(|mode| !["disable", "prefer"].contains(&&*mode))
         && !own.decides_tls()
     {
@@ -180,24 +188,32 @@ fn add_tls_variables(
             "PGGSSENCMODE demands GSSAPI encryption, which is not supported: add sslmode=verify-full or sslmode=disable to the URL",
         ));
     }
+    let mut demands = Vec::new();
     if let Some(binding) = variable("PGCHANNELBINDING") {
+        if own.get("channel_binding").is_none() && !["disable", "prefer"].contains(&&*binding) {
+            demands.push(format!("PGCHANNELBINDING={binding}"));
+        }
         own.set_default("channel_binding", binding);
     }
     let legacy = variable("PGREQUIRESSL").filter(|it| it == "1").map(|_| "require".to_owned());
     let Some(mode) = variable("PGSSLMODE").or(legacy).filter(|_| !own.decides_tls()) else {
-        return Ok(());
+        return Ok(demands);
     };
     if is_preference(&format!("sslmode={mode}")) {
         own.prefers_tls = true;
-        return Ok(());
+        return Ok(demands);
     }
+    let demand =
+        variable("PGSSLMODE").map_or("PGREQUIRESSL=1".to_owned(), |it| format!("PGSSLMODE={it}"));
     if mode == "no-verify" {
         own.verify = Verify::Nothing;
         own.set_default("sslmode", "require".to_owned());
-        return Ok(());
+        demands.push(demand);
+        return Ok(demands);
     }
     let invalid = |_| Error::config(format!("invalid PGSSLMODE {mode:?}: expected {SSL_MODES}"));
     if wants_tls(Some(&mode)).map_err(invalid)? {
+        demands.push(demand);
         for (option, name) in
             [("sslrootcert", "PGSSLROOTCERT"), ("sslcert", "PGSSLCERT"), ("sslkey", "PGSSLKEY")]
         {
@@ -205,7 +221,15 @@ fn add_tls_variables(
         }
     }
     own.set_default("sslmode", mode);
-    Ok(())
+    Ok(demands)
+}
+
+/// Adds to an error about TLS which environment variables have demanded it.
+pub(super) fn naming_variables(error: Error, variables: &[String]) -> Error {
+    match variables {
+        [] => error,
+        _ => error.with_hint(&format!("the environment sets {}", variables.join(" and "))),
+    }
 }
 
 /// Names an option whose value has another form.
@@ -340,7 +364,7 @@ impl Host {
         let mut config = plain.clone();
         config
             .options(format!("{KEEPALIVE} {}{SETTINGS}", plain.get_options().unwrap_or_default()));
-        Host { name: name.into(), place, config, plain }
+        Host { name: name.into(), place, config, plain, tls_variables: Vec::new() }
     }
 
     /// Its addresses. None for a socket, and if the URL has the address.
@@ -486,7 +510,8 @@ mod tests {
             ("sslmode=require", "PGSSLMODE=disable", Ok(SslMode::Require)),
             ("", "PGSSLMODE=verify_all", Err("invalid PGSSLMODE")),
             ("", "PGGSSENCMODE=require", Err("GSSAPI")),
-            ("", "PGCHANNELBINDING=require", Err("needs TLS")),
+            ("", "PGCHANNELBINDING=require", Err("sets PGCHANNELBINDING=require")),
+            ("", "PGCHANNELBINDING=yes", Err("sets PGCHANNELBINDING=yes")),
         ] {
             let (name, value) = variable.split_once('=').unwrap();
             let variable = |asked: &str| (asked == name).then(|| value.to_owned());

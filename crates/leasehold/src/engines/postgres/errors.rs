@@ -1,6 +1,6 @@
 //! What an error of the driver means for the caller.
 
-use super::config::Host;
+use super::config::{Host, naming_variables};
 use super::sql::Sql;
 use crate::error::Error;
 use crate::net::dial;
@@ -86,6 +86,7 @@ pub(super) fn refuses_settings(error: &PgError) -> bool {
 pub(super) fn of_connect(error: PgError, sql: &Sql, host: &Host) -> Error {
     let place = &host.place;
     let cause = dial::root_cause(&error);
+    let blame = |error| naming_variables(error, &host.tls_variables);
     let told = match error.code() {
         Some(state) if *state == SqlState::INVALID_PASSWORD => {
             Error::permission(format!("{place} refuses this user or password"))
@@ -109,13 +110,20 @@ pub(super) fn of_connect(error: PgError, sql: &Sql, host: &Host) -> Error {
         None if is_of_tls(&error, &cause) => {
             let host = "accept any name with ca=FILE&sslmode=verify-ca";
             let roots = "name the file of its roots with ?ca=, or turn verification off with sslmode=no-verify";
-            return tls::refused(&Remedies { roots, host, ..Remedies::IN_URL }, place, &error);
+            return blame(tls::refused(
+                &Remedies { roots, host, ..Remedies::IN_URL },
+                place,
+                &error,
+            ));
         }
         // The driver names its kinds only in their texts.
         None => match error.to_string().as_str() {
             "invalid configuration" => Error::permission(format!(
                 "{place} asks for a password: put it into the URL, or into PGPASSWORD, or into a ~/.pgpass with mode 600"
             )),
+            "authentication error" if cause.to_string().contains("channel binding") => {
+                blame(of_login(place, &cause.to_string()))
+            }
             "authentication error" => of_login(place, &cause.to_string()),
             _ => dial::no_connection(place, cause.kind()),
         },
