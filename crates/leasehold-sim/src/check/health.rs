@@ -76,9 +76,10 @@ impl Checker<'_> {
             || self.history.data_losses.iter().any(|loss| loss.start <= at)
     }
 
-    /// True if a force-release may have reached the store in this time.
-    pub(super) fn may_be_revoked(&self, span: &Range<Duration>) -> bool {
-        let mut sent = self.history.interventions.iter();
+    /// True if a force-release of a job's lock may have reached the store in this time.
+    pub(super) fn may_be_revoked(&self, job: &Job, span: &Range<Duration>) -> bool {
+        let mut sent =
+            self.history.interventions.iter().filter(|it| job.uses(it.intervention.name));
         sent.any(|it| {
             let late = if self.is_undisturbed(it.intervention.host, &it.span) {
                 self.slack()

@@ -21,7 +21,7 @@ impl Checker<'_> {
             let end = granted + job.options.min_hold.mul_f64(0.99);
             // A release that never arrives leaves only the lease.
             let end = if self.release_arrives(old, released) { end } else { end.min(old.deadline) };
-            (is_kept && !self.may_be_revoked(&(span.start..end))).then_some(released..end)
+            (is_kept && !self.may_be_revoked(&job, &(span.start..end))).then_some(released..end)
         })
     }
 
@@ -108,8 +108,10 @@ impl Checker<'_> {
         let (renewal, false) = self.attempt(hold).renewal.clone()? else { return None };
         let span = self.attempt(hold).began?..renewal.end;
         let is_healthy = self.is_undisturbed(self.attempt(hold).job.host, &span);
-        (renewal.end < hold.deadline && is_healthy && !self.may_be_revoked(&span))
-            .then(|| (renewal.end, "lost its detached lock".to_owned()))
+        (renewal.end < hold.deadline
+            && is_healthy
+            && !self.may_be_revoked(&self.attempt(hold).job, &span))
+        .then(|| (renewal.end, "lost its detached lock".to_owned()))
     }
 
     pub(super) fn outlived_revocation(&self, hold: &HoldRecord) -> Breach {

@@ -38,14 +38,23 @@ impl Checker<'_> {
         let is_flooded = appends
             && self.scene.round_trip * arrivals.count() as u32 > attempt.job.options.ttl / 2;
         // A detach renews once more, which may be too late for a lease that ends by its policy.
-        let is_due = !is_unlimited(attempt) && attempt.released.is_some_and(|it| it <= at);
-        (!is_flooded && !is_due && !self.may_be_revoked(&span)).then_some((at, why))
+        let is_due =
+            attempt.released.is_some_and(|it| it <= at) && self.may_have_ended(attempt, at);
+        (!is_flooded && !is_due && !self.may_be_revoked(&attempt.job, &span)).then_some((at, why))
+    }
+
+    /// True if a fixed lease, or one with a `max_hold`, may have run out by this time.
+    fn may_have_ended(&self, attempt: &Attempt, at: Duration) -> bool {
+        let is_old = |began| began + attempt.job.options.ttl.mul_f64(0.98) <= at + self.slack();
+        // With a fallback, the client's access lease limits a fixed lease.
+        !is_unlimited(attempt)
+            && (self.scene.store.has_fallback() || attempt.began.is_some_and(is_old))
     }
 
     pub(super) fn failed(&self, attempt: &Attempt) -> Breach {
         let Some((at, AcquireAnswer::Failed(error))) = &attempt.answer else { return None };
         // A timeout may expire before the store can answer; that of a non-blocking acquire is one
-        // heartbeat, in which it may lose many races. A set fails if its first lock expires.
+        // heartbeat, in which it may lose many races.
         let races = self.scene.round_trip * 8 * self.scene.jobs.len() as u32;
         let is_hurried = attempt.job.timeout.is_some_and(|it| {
             if it.is_zero() { self.heartbeat < races } else { it < self.heartbeat.max(races) }
@@ -57,11 +66,16 @@ impl Checker<'_> {
             let mut ends = self.rivals(attempt).map(|it| self.end_of(it, Some(began)));
             ends.any(|end| last_moments.contains(&end.saturating_sub(self.slack())))
         });
-        let is_set = attempt.job.kind == LockKind::Set;
-        let is_expected = is_hurried || is_set && (is_late || !is_unlimited(attempt));
+        // A set fails if it loses its first lock while it waits for the second, and a non-blocking
+        // acquire if its grant is revoked on the way.
         let span = began..*at;
-        let is_healthy = self.is_healthy(attempt.job.host, &span) && !self.may_be_revoked(&span);
-        (is_healthy && !is_expected).then(|| (*at, format!("failed: {error}")))
+        let is_revoked = self.may_be_revoked(&attempt.job, &span);
+        let is_expected = match attempt.job.kind {
+            LockKind::Set => is_late || is_revoked || self.may_have_ended(attempt, *at),
+            _ => is_revoked && attempt.job.timeout == Some(Duration::ZERO),
+        };
+        let is_healthy = self.is_healthy(attempt.job.host, &span);
+        (is_healthy && !is_hurried && !is_expected).then(|| (*at, format!("failed: {error}")))
     }
 
     pub(super) fn never_finished(&self, attempt: &Attempt) -> Breach {
@@ -132,9 +146,10 @@ impl Checker<'_> {
         };
         let active: Vec<_> = self.history.attempts.iter().filter(is_active).collect();
         let is_alone_on_host = active.iter().filter(|it| it.job.host == host).count() == 1;
-        let is_disturbed = self.recoveries(attempt).any(|fault| overlap(&fault, &wait))
-            || self.may_be_revoked(&wait);
+        let is_disturbed = self.recoveries(attempt).any(|fault| overlap(&fault, &wait));
         let ends = active.iter().filter(|it| it.finished.is_none_or(|at| at <= wait.end)).count();
+        // A force-release can add a change of holder.
+        let ends = ends + usize::from(self.may_be_revoked(&attempt.job, &wait));
         let seconds = (wait.end - wait.start).as_secs_f64();
         let polls = match self.scene.store {
             StoreKind::Bucket | StoreKind::BucketWithoutTimes => seconds / 2.0,

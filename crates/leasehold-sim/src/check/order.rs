@@ -71,8 +71,9 @@ impl Checker<'_> {
             let is_passed_over =
                 waiter.job.name == hold.name && wait.start < at && noticed < wait.end;
             let queues = waiter.job.timeout != Some(Duration::ZERO);
-            (is_passed_over && queues && is_calm && is_alive && !self.may_be_revoked(&span))
-                .then_some((waiter, wait))
+            // A waiter whose grant is force-released before it arrives joins the queue again.
+            let keeps_place = queues && !self.may_be_revoked(&waiter.job, &span);
+            (is_passed_over && keeps_place && is_calm && is_alive).then_some((waiter, wait))
         })
     }
 

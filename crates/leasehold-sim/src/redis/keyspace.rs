@@ -4,9 +4,15 @@ use super::resp::{Resp, bulk, error, ok};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const WRITES: &str = "APPEND DEL DELEX HDEL HSET INCR INCRBY LREM PERSIST PEXPIRE PEXPIREAT RPUSH \
-    SET ZADD ZREM ZREMRANGEBYSCORE";
-const READS: &str = "EXISTS GET HEXISTS HGET HGETALL HLEN HMGET LINDEX LRANGE PTTL ZRANGE ZSCORE";
+#[rustfmt::skip]
+const WRITES: [&str; 16] = [
+    "APPEND", "DEL", "DELEX", "HDEL", "HSET", "INCR", "INCRBY", "LREM", "PERSIST", "PEXPIRE",
+    "PEXPIREAT", "RPUSH", "SET", "ZADD", "ZREM", "ZREMRANGEBYSCORE",
+];
+const READS: [&str; 12] = [
+    "EXISTS", "GET", "HEXISTS", "HGET", "HGETALL", "HLEN", "HMGET", "LINDEX", "LRANGE", "PTTL",
+    "ZRANGE", "ZSCORE",
+];
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keyspace(pub(super) BTreeMap<String, Entry>);
@@ -31,7 +37,7 @@ pub(super) enum Data {
 type Executed = Result<Resp, Resp>;
 
 pub(super) fn is_write(command: &str) -> bool {
-    WRITES.split(' ').any(|write| write == command)
+    WRITES.contains(&command)
 }
 
 /// The keys that a command names. A script names those that it declares.
@@ -39,7 +45,7 @@ pub(super) fn keys(words: &[String]) -> &[String] {
     let keys = match words[0].as_str() {
         "EVAL" | "EVALSHA" => words.get(2).and_then(|it| words[3..].get(..it.parse().ok()?)),
         "DEL" | "EXISTS" => words.get(1..),
-        name if is_write(name) || READS.split(' ').any(|read| read == name) => words.get(1..2),
+        name if is_write(name) || READS.contains(&name) => words.get(1..2),
         _ => None,
     };
     keys.unwrap_or_default()

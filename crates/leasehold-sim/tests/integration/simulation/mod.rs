@@ -8,9 +8,10 @@ use leasehold_sim::{
     Campaign, Control, Host, Job, JobEnd, LockKind, LockOptions, Scene, Size, StoreKind, generate,
     run,
 };
+use std::ops::Range;
 use std::time::Duration;
 
-const SEEDS: std::ops::Range<u64> = 0..1000;
+const SEEDS: Range<u64> = 0..400;
 
 #[test]
 fn at_least_half_of_the_seeds_use_redis() {
@@ -21,7 +22,17 @@ fn at_least_half_of_the_seeds_use_redis() {
 
 #[test]
 fn random_scenes_never_break_a_promise() {
-    let failures = SMALL.search(SEEDS);
+    assert_seeds_pass(SEEDS);
+}
+
+#[test]
+#[ignore = "run by `cargo xtask test --long`"]
+fn more_random_scenes_never_break_a_promise() {
+    assert_seeds_pass(SEEDS.end..2000);
+}
+
+fn assert_seeds_pass(seeds: Range<u64>) {
+    let failures = SMALL.search(seeds);
 
     if let Some((seed, violation)) = failures.first() {
         panic!("{} scenes failed\n{}", failures.len(), SMALL.report(*seed, violation));
