@@ -116,6 +116,11 @@ impl ZookeeperServer {
         String::from_utf8_lossy(&reply[4..4 + length]).into_owned()
     }
 
+    /// The names of a node's children, between their binary lengths.
+    pub fn children(&self, path: &str) -> String {
+        String::from_utf8_lossy(&self.request(8, path, &[0])).into_owned()
+    }
+
     /// Writes a node.
     pub fn write(&self, path: &str, data: &str) {
         let data =

@@ -231,6 +231,14 @@ impl Client {
         self.session.driver().engine().capabilities()
     }
 
+    /// Deletes what the store keeps of a free lock whose name is never used again.
+    #[cfg(feature = "diagnose")]
+    pub(crate) async fn discard(&self, name: &str) -> Result<(), Error> {
+        let (resource, driver) = (ResourceName::new(name)?, self.session.driver());
+        let engine = Arc::clone(driver.engine());
+        driver.call(CALL_LIMIT, |deadline| engine.discard(resource, deadline)).await
+    }
+
     async fn read_all(&self) -> Result<Survey, Error> {
         let driver = self.session.driver();
         let engine = Arc::clone(driver.engine());

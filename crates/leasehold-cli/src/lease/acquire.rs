@@ -322,7 +322,7 @@ fn obstacle(request: &LockRequest, lock: &Inspection) -> String {
     let is_own = |client: &ClientInfo| client.pid == own.pid && client.host == own.host;
     let is_free = lock.holders.iter().all(|holder| holder.about.as_ref().is_some_and(is_own));
     match request.lock.durability() {
-        Durability::Replicas(_) if is_free => "the server's replicas do not have it yet".into(),
+        Durability::Replicas(_) if is_free => "too few replicas have confirmed it".into(),
         Durability::Fsync if is_free => "the server's disk does not have it yet".into(),
         _ => view::holder_text(lock),
     }

@@ -46,6 +46,9 @@ fn still_trying(store: &str, error: &Error) -> String {
     if text.contains("did not answer") {
         return format!("{store} does not answer, still trying");
     }
+    if text.contains("the lock must be on") || text.contains("had the lock in time") {
+        return format!("{store} cannot replicate the lock, still trying: {error:?}");
+    }
     let causes = std::iter::successors(error.source(), |error| (*error).source());
     let cause = causes.filter_map(|cause| cause.downcast_ref::<io::Error>()).last();
     // The words of a server have no kind of their own.

@@ -58,6 +58,8 @@ fn commands_go_on_with_the_database_when_redis_dies() {
     let inspected = out(&leasehold(&["inspect", "c"]).output().unwrap());
     assert!(inspected.contains(&held.pid().to_string()), "{inspected}");
     says(&doctor(), "the first store cannot be reached from here");
+    let names = database.query("SELECT name FROM leasehold.lock").join(" ");
+    assert!(!names.contains("doctor"), "{names}");
     assert_eq!(code(&leasehold(&["release", "--force", "c"]).output().unwrap()), 0);
     assert_eq!(held.end().code(), Some(70), "{}", place.read("held.err"));
 

@@ -107,6 +107,11 @@ fn changes_agents(place: &Place, url: &str) {
     assert!(first.free(&second.hello, json!({"job": grant["claim"]}), 0) && first.is_free("job"));
 }
 
+/// Checks a listing of all that a store keeps, after [`does_the_same`].
+fn has_no_test_lock(listing: &str) {
+    assert!(listing.contains("order") && !listing.contains("doctor"), "{listing}");
+}
+
 /// The user at `url` may not create the tables: the last line of the message mends that.
 fn tells_an_administrator_what_to_run(url: &str, query: impl Fn(&str)) {
     let place = Place::new();
@@ -162,14 +167,29 @@ fn redis() {
 }
 
 #[test]
+fn a_rejected_password_with_a_comment_names_the_comment() {
+    let place = Place::new();
+    let server = Server::start(&place, &[]);
+    let url = format!("{}?user=app&password=hunter2 # prod", server.url());
+
+    for command in ["list", "doctor"] {
+        let output = Shell { place: &place, url: &url }.leasehold(&[command]);
+
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert!(said.contains("ends with a comment") && !said.contains("hunter2"), "{said}");
+    }
+}
+
+#[test]
 fn a_run_that_waits_for_a_replica_says_so() {
     let place = Place::new();
     let server = Server::start(&place, &[]);
     let shell = Shell { place: &place, url: &server.url() };
     let words = ["run", "a", "--replicas", "1", "--wait", "1s", "--", "true"];
     let said = String::from_utf8(shell.leasehold(&words).stderr).unwrap();
-    assert!(said.contains("waiting for a: the server's replicas do not have it yet"), "{said}");
-    assert!(said.contains("must be on 1 replicas, and"), "{said}");
+    assert!(said.contains("waiting for a: too few replicas have confirmed it"), "{said}");
+    assert!(said.contains("cannot replicate the lock, still trying"), "{said}");
+    assert!(said.contains("must be on 1 replica, and"), "{said}");
 }
 
 /// Clients whose URLs name different schemas do not exclude each other.
@@ -204,6 +224,16 @@ fn holds_more_locks_than_the_server_has_connections(url: &str) {
     assert_eq!((code, list.matches("many:").count()), (0, 120), "{list}");
 }
 
+/// The server at `url` has no TLS.
+fn names_the_variable_that_demands_tls(url: &str) {
+    let place = Place::new();
+
+    let output = place.leasehold(&["list", "--url", url]).env("PGSSLMODE", "require").output();
+
+    let said = String::from_utf8(output.unwrap().stderr).unwrap();
+    assert!(said.contains("the environment sets PGSSLMODE=require"), "{said}");
+}
+
 #[test]
 fn postgres() {
     let server = PostgresServer::start();
@@ -211,6 +241,8 @@ fn postgres() {
     let as_app = server.url().replace("postgres@", "app@");
     tells_an_administrator_what_to_run(&as_app, |sql| drop(server.query(sql)));
     does_the_same(&server.url());
+    has_no_test_lock(&server.query("SELECT name FROM leasehold.lock").join(" "));
+    names_the_variable_that_demands_tls(&server.url());
     holds_more_locks_than_the_server_has_connections(&server.url());
     warns_of_several_schemas(&server.url());
     keeps_its_time_limit(&server.url(), |signal| server.signal_all(signal));
@@ -220,6 +252,8 @@ fn postgres() {
 fn etcd() {
     let server = EtcdServer::start();
     does_the_same(&server.url());
+    let keys = server.ctl(&["get", "--prefix", "--keys-only", "leasehold/"]).join(" ");
+    assert!(!keys.contains("doctor"), "{keys}");
     keeps_its_time_limit(&server.url(), |signal| server.signal(signal));
 }
 
@@ -227,6 +261,7 @@ fn etcd() {
 fn zookeeper() {
     let server = ZookeeperServer::start();
     does_the_same(&server.url());
+    has_no_test_lock(&server.children("/leasehold"));
     keeps_its_time_limit(&server.url(), |signal| server.signal(signal));
 }
 
@@ -235,6 +270,7 @@ fn zookeeper() {
 fn objects() {
     let server = MinioServer::start();
     does_the_same(&server.url());
+    has_no_test_lock(&server.get(""));
     keeps_its_time_limit(&server.url(), |signal| server.signal(signal));
 }
 
@@ -243,6 +279,8 @@ fn objects() {
 fn kubernetes() {
     let server = KubeServer::start();
     does_the_same(&server.url());
+    let leases = server.leases("default", ["GET", "", ""]);
+    assert!(!leases.contains("doctor"), "{leases}");
     keeps_its_time_limit(&server.url(), |signal| server.signal(signal));
 }
 
@@ -253,5 +291,6 @@ fn mysql() {
     let as_app = server.url("app").replace("root@", "app@");
     tells_an_administrator_what_to_run(&as_app, |sql| drop(server.query(sql)));
     does_the_same(&server.url("app"));
+    has_no_test_lock(&server.query("SELECT name FROM app.leasehold_lock").join(" "));
     keeps_its_time_limit(&server.url("app"), |signal| server.signal(signal));
 }

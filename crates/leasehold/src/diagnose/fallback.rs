@@ -1,6 +1,6 @@
 //! The checks of a store with a fallback.
 
-use super::{connect, own_name};
+use super::{connect, finish, unique_name};
 use crate::client::Client;
 use crate::error::Error;
 use crate::finding::Finding;
@@ -23,9 +23,15 @@ pub(super) fn first_is_down(error: &Error) -> Finding {
 pub(super) async fn checks(url: &str, database: &str) -> Result<Vec<Finding>, Error> {
     let builder = Client::builder().label("doctor".to_owned()).fallback(database);
     let client = builder.connect(url).await?;
-    let lock = client.mutex(own_name())?;
-    let mut checks = vec![match lock.try_acquire().await {
-        Ok(Some(guard)) => changes(guard.token().epoch()),
+    let name = unique_name();
+    let acquire_and_release = async {
+        let Some(guard) = client.mutex(&name)?.try_acquire().await? else { return Ok(None) };
+        let epoch = guard.token().epoch();
+        guard.release().await?;
+        Ok::<_, Error>(Some(epoch))
+    };
+    let mut checks = vec![match acquire_and_release.await {
+        Ok(Some(epoch)) => changes(epoch),
         Ok(None) => Finding::note(
             "fallback.lock",
             "the fallback was not tried",
@@ -36,7 +42,7 @@ pub(super) async fn checks(url: &str, database: &str) -> Result<Vec<Finding>, Er
         }
     }];
     checks.extend(strangers(&client, url).await);
-    client.shutdown().await;
+    finish(client, &name).await;
     Ok(checks)
 }
 

@@ -1,6 +1,6 @@
 //! Takes a throw-away mutex and semaphore through their whole life, with two clients.
 
-use super::{connect, own_name};
+use super::{connect, finish, unique_name};
 use crate::client::Client;
 use crate::engine::ClaimState;
 use crate::error::{Error, ErrorKind};
@@ -55,11 +55,7 @@ pub(super) async fn checks(url: &str, world: &World) -> Result<Vec<Finding>, Fai
         }
     };
     let capabilities = first.capabilities();
-    // Where a free lock's record stays forever, the name of the latency check adds no other record.
-    let name = match capabilities.keeps_free_locks {
-        true => own_name(),
-        false => format!("leasehold-doctor:{:016x}", World::unique()),
-    };
+    let name = unique_name();
     let checked = async {
         let mut findings = Vec::new();
         for id in [MUTEX].into_iter().chain(capabilities.permits.then_some(SEMAPHORE)) {
@@ -74,7 +70,7 @@ pub(super) async fn checks(url: &str, world: &World) -> Result<Vec<Finding>, Fai
     };
     let checked = checked.await;
     second.shutdown().await;
-    first.shutdown().await;
+    finish(first, &name).await;
     checked
 }
 
@@ -233,7 +229,11 @@ impl FailedStep {
     }
 }
 
-/// Returns the note for a store in which no lock may be taken.
-pub(super) fn skipped(why: &str) -> Finding {
-    Finding::note(MUTEX, "the test lock was skipped", why)
+/// Returns the finding for a store in which no lock may be taken because of `cause`. At least one of
+/// the two is a warning, so that a store never passes without the test lock.
+pub(super) fn skipped(cause: &Finding) -> Finding {
+    let severity =
+        if cause.severity == Severity::Note { Severity::Warning } else { Severity::Note };
+    let seen = format!("{} ({})", cause.title, cause.id);
+    Finding::found(MUTEX, severity, "the test lock was skipped", seen)
 }

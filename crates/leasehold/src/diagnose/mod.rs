@@ -7,14 +7,14 @@ pub use crate::finding::{Finding, Severity, text};
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};
-use crate::url::{Scheme, Url, clean_url};
+use crate::url::{Scheme, Url, clean_url, with_comment_hint};
 use crate::world::{self, World};
 use lifecycle::FailedStep;
 use std::time::Duration;
 
 /// Checks the store that `url` names, and its fallback, if there is one. Takes a throw-away mutex
-/// and semaphore through their whole life. It leaves what any released lock leaves: tables, the
-/// token counter, and in a database an empty record.
+/// and semaphore through their whole life. Only what all locks share stays in the store, such as
+/// tables and token counters.
 ///
 /// # Errors
 /// The errors of [`Client::connect`]. If there is a fallback, the first store may be down.
@@ -120,16 +120,19 @@ async fn store(url: &str, world: &World, read_only: bool) -> Result<Vec<Finding>
             findings.push(FailedStep::at_connect(error).into_skipped());
             return Ok(findings);
         }
-        checked => checked?,
+        checked => checked.map_err(|error| with_comment_hint(error, url))?,
     };
     if read_only || Url::parse(url).scheme().is_none_or(|scheme| scheme == Scheme::Memory) {
         return Ok(findings);
     }
-    if let Some(finding) = findings.iter().find(|finding| forbids_locks(finding)) {
-        let why = format!("{} ({})", finding.title, finding.id);
-        findings.push(lifecycle::skipped(&why));
+    if let Some(cause) = findings.iter().find(|finding| forbids_locks(finding)) {
+        findings.push(lifecycle::skipped(cause));
         return Ok(findings);
     }
+    #[cfg(feature = "sqlite")]
+    let stand_in = crate::engines::sqlite::diagnose::StandIn::if_absent(url)?;
+    #[cfg(feature = "sqlite")]
+    let url = stand_in.as_ref().map_or(url, |stand_in| stand_in.url());
     match lifecycle::checks(url, world).await {
         Ok(passed) => {
             findings.extend(passed);
@@ -167,7 +170,7 @@ async fn explain(failed: FailedStep, url: &str, others: &[Finding]) -> Result<Fi
 /// It cannot even connect.
 async fn can_read(url: &str) -> Result<bool, Error> {
     let client = Client::builder().read_only(true).connect(url).await?;
-    let inspected = client.inspect(own_name()).await;
+    let inspected = client.inspect(unique_name()).await;
     client.shutdown().await;
     Ok(inspected.is_ok())
 }
@@ -230,8 +233,8 @@ async fn own_checks(
     })
 }
 
-/// True if a lock of the checks would do the harm that this finding warns of, or would create a lock
-/// file, write to a damaged one, or change one of another user.
+/// True if a lock of the checks would do the harm that this finding warns of, or would write to a
+/// damaged lock file, or change one of another user.
 fn forbids_locks(finding: &Finding) -> bool {
     match finding.id {
         "mysql.empty" => true,
@@ -239,15 +242,16 @@ fn forbids_locks(finding: &Finding) -> bool {
         "redis.rights.locks" | "redis.rights.looking" | "redis.rights.keys" => {
             finding.severity != Severity::Ok && finding.title.contains("has no permission")
         }
-        "sqlite.file" | "sqlite.owner" => finding.severity != Severity::Ok,
+        "sqlite.file" => !matches!(finding.severity, Severity::Ok | Severity::Note),
+        "sqlite.owner" => finding.severity != Severity::Ok,
         id => id.starts_with("sqlite.") && finding.severity == Severity::Danger,
     }
 }
 
 /// Measures locks and releases of a name of its own.
 async fn measure(url: &str, id: &'static str) -> Result<Finding, Error> {
-    let client = connect(url).await?;
-    let lock = client.mutex(own_name())?;
+    let (client, name) = (connect(url).await?, unique_name());
+    let lock = client.mutex(&name)?;
     let mut times = Vec::new();
     // A store that allows one write per second would take most of a minute for all rounds.
     while times.len() < 20 && times.iter().sum::<Duration>() < Duration::from_secs(5) {
@@ -257,7 +261,7 @@ async fn measure(url: &str, id: &'static str) -> Result<Finding, Error> {
         }
         times.push(world::boottime().since(begun));
     }
-    client.shutdown().await;
+    finish(client, &name).await;
     times.sort();
     let (median, longest) = (times[times.len() / 2], times[times.len() - 1]);
     let seen = format!("a lock and its release took {median:.1?}, and {longest:.1?} at most");
@@ -273,7 +277,14 @@ async fn connect(url: &str) -> Result<Client, Error> {
     Client::builder().label("doctor".to_owned()).connect(url).await
 }
 
-/// Returns the name of a lock that no other process uses.
-fn own_name() -> String {
-    format!("leasehold-doctor:{}", std::process::id())
+/// Deletes the record of a client's test lock, and disconnects.
+async fn finish(client: Client, name: &str) {
+    // Locks on object storage need no permission to delete, so a failure is not a finding.
+    let _ = client.discard(name).await;
+    client.shutdown().await;
+}
+
+/// Returns a new name for a test lock.
+fn unique_name() -> String {
+    format!("leasehold-doctor:{:016x}", World::unique())
 }

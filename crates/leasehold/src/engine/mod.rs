@@ -120,6 +120,13 @@ pub trait Engine: Send + Sync + fmt::Debug {
         cannot(self.capabilities().name, "this store grants a lock to one holder at a time")
     }
 
+    /// Deletes what the store keeps of a free lock. Call it only for a name that no client uses
+    /// again, since a store may need that data to keep the lock's tokens rising.
+    fn discard(&self, resource: ResourceName, deadline: Instant) -> Answer<()> {
+        let _ = (resource, deadline);
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// For a database: the statement that fails in a transaction of the user unless a claim holds,
     /// and that keeps other clients from getting the lock until the transaction ends. Its
     /// parameters are texts: the resource's name and the claim's id.

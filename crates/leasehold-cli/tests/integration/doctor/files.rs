@@ -23,12 +23,13 @@ fn bad(place: &Place) -> Vec<String> {
 #[test]
 fn a_healthy_file_passes_and_no_file_is_created() {
     let place = Place::new();
-    let absent = examine(&place);
-    assert_eq!((absent.severity("sqlite.file"), place.path("locks.db").exists()), ("note", false));
     let listing = || {
         let entries = fs::read_dir(place.path("")).unwrap().map(|entry| entry.unwrap().path());
         entries.collect::<std::collections::BTreeSet<_>>()
     };
+    let (empty, absent) = (listing(), examine(&place));
+    assert_eq!((absent.severity("sqlite.file"), listing()), ("note", empty));
+    assert_eq!((absent.severity("lock.mutex"), absent.severity("lock.semaphore")), ("ok", "ok"));
     assert_eq!(code(&place.output(&["run", "a", "--", "true"])), 0);
     let before = listing();
     let report = examine(&place);

@@ -266,6 +266,12 @@ impl Engine for FallbackEngine {
         })
     }
 
+    fn discard(&self, resource: ResourceName, deadline: Instant) -> Answer<()> {
+        // Redis keeps nothing of a free lock.
+        let database = self.shared.store(WhichStore::Second);
+        database.expect("it is opened before the engine is handed out").discard(resource, deadline)
+    }
+
     fn warnings(&self) -> Vec<String> {
         self.shared.second.get().map(|database| database.warnings()).unwrap_or_default()
     }

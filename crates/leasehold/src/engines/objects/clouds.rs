@@ -45,6 +45,7 @@ impl Opening<'_> {
         let mut builder = builder
             .with_bucket_name(&self.url.hosts)
             .with_conditional_put(S3ConditionalPut::ETagMatch)
+            .with_disable_bulk_delete(true)
             .with_retry(no_retries());
         if let Some(endpoint) = self.endpoint {
             builder = builder.with_config(Key::S3Endpoint, endpoint);

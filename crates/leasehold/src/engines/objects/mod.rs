@@ -36,7 +36,7 @@ use leasehold_core::table::Tokens;
 use leasehold_core::{Instant, ResourceName};
 use object_store::path::Path;
 use object_store::{
-    Error as StoreError, GetOptions, GetResult, ObjectMeta, PutMode, UpdateVersion,
+    Error as StoreError, GetOptions, GetResult, ObjectMeta, ObjectStoreExt, PutMode, UpdateVersion,
 };
 use probe::{EtagForm, Probe, version_of};
 use std::collections::HashMap;
@@ -326,6 +326,11 @@ impl RecordStore for Objects {
                 return Ok(records);
             }
         }
+    }
+
+    /// Not every service has a conditional delete, so this store has no sweeps.
+    async fn remove(&self, name: &str, _: u64) -> Result<(), Error> {
+        self.bucket.store.delete(&self.path(name)).await.map_err(explain)
     }
 
     fn suspect(&self, _: &ResourceName) {

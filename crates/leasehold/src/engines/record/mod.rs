@@ -192,6 +192,10 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         )
     }
 
+    fn discard(&self, resource: ResourceName, deadline: Instant) -> Answer<()> {
+        self.read(deadline, |shared| async move { sweep::discard(&shared.locks, &resource).await })
+    }
+
     fn transaction_check(&self) -> Option<String> {
         self.shared.locks.store.transaction_check()
     }

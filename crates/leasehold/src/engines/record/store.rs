@@ -166,7 +166,7 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     }
 
     /// Removes a free record if it still has this version. Does nothing in a store that has no record
-    /// of a free lock, or [keeps it](RecordStore::KEEPS_FREE_LOCKS).
+    /// of a free lock. A store without [sweeps](RecordStore::SWEEPS) may ignore the version.
     fn remove(&self, _name: &str, _version: u64) -> impl Future<Output = Result<(), Error>> + Send {
         async { Ok(()) }
     }

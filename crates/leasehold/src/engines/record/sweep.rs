@@ -62,6 +62,18 @@ impl Sweep {
     }
 }
 
+/// Removes the record of a free lock at once; see [`Engine::discard`](crate::engine::Engine::discard).
+pub(super) async fn discard<S: RecordStore>(
+    locks: &Locks<S>,
+    name: &ResourceName,
+) -> Result<(), Error> {
+    let stored = locks.store.load(name).await?;
+    if stored.version == 0 || !stored.text.is_empty() {
+        return Ok(());
+    }
+    locks.store.remove(name.as_str(), stored.version).await
+}
+
 /// Where the first sweep of a process begins. Many processes end after one sweep. A program that uses
 /// a new name each time makes names that are like this one up to some place. So sweeps that begin
 /// behind prefixes of all lengths reach its old names, wherever they are in the order.

@@ -161,7 +161,8 @@ impl Node {
             // The wait would block the next one.
             by.close();
             return Err(Error::unavailable(format!(
-                "the lock must be on {need} replicas, and {:?} has {exist}: connect more replicas, or ask for fewer",
+                "the lock must be on {need} replica{}, and {:?} has {exist}: connect more replicas, or ask for fewer",
+                if need == 1 { "" } else { "s" },
                 self.target.address
             )));
         }

@@ -53,7 +53,7 @@ pub(super) fn checks(config: &Config, url: &str) -> Result<Vec<Finding>, Error> 
 }
 
 /// Returns the nearest directory that exists.
-fn existing(path: &Path) -> PathBuf {
+pub(super) fn existing(path: &Path) -> PathBuf {
     let path = real(path);
     let is_last = |at: &&Path| at.is_dir() || at.parent().is_none();
     let at = path.ancestors().skip(1).find(is_last).unwrap_or(&path);

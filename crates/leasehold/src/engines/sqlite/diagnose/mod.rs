@@ -2,6 +2,9 @@
 
 mod content;
 mod files;
+mod stand_in;
+
+pub(crate) use stand_in::StandIn;
 
 use super::config::Config;
 use super::store::unknown_boot;

@@ -1,0 +1,58 @@
+//! A temporary lock database for the test lock, if the real one does not exist yet.
+//!
+//! The real one would belong to the user who runs the checks, and its path may be mistyped.
+
+use super::files::existing;
+use crate::engines::sqlite::config::Config;
+use crate::engines::sqlite::file::io_error;
+use crate::error::Error;
+use crate::url::{Scheme, Url};
+use crate::world::World;
+use crate::world::system::files::create_directory;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use std::fs;
+use std::path::PathBuf;
+
+const ESCAPED_IN_PATH: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');
+
+/// A lock database in a directory of its own, on the real one's file system. Dropping it deletes the
+/// directory.
+pub(crate) struct StandIn {
+    directory: PathBuf,
+    url: String,
+}
+
+impl StandIn {
+    /// Returns `None` unless `url` names a lock database that does not exist.
+    ///
+    /// # Errors
+    /// The directory cannot be created.
+    pub(crate) fn if_absent(url: &str) -> Result<Option<StandIn>, Error> {
+        if Url::parse(url).scheme() != Some(Scheme::Sqlite) {
+            return Ok(None);
+        }
+        let config = Config::parse(url)?;
+        if config.path.exists() {
+            return Ok(None);
+        }
+        let name = format!("leasehold-doctor-{:016x}", World::unique());
+        let directory = existing(&config.path).join(name);
+        create_directory(&directory).map_err(|error| io_error(error, &directory))?;
+        let file = directory.join("locks.db");
+        let path = percent_encode(file.as_os_str().as_encoded_bytes(), ESCAPED_IN_PATH);
+        let options = if config.any_fs { "?fs=any" } else { "" };
+        Ok(Some(StandIn { url: format!("sqlite:{path}{options}"), directory }))
+    }
+
+    pub(crate) fn url(&self) -> &str {
+        &self.url
+    }
+}
+
+impl Drop for StandIn {
+    fn drop(&mut self) {
+        // A destructor cannot report an error.
+        let _ = fs::remove_dir_all(&self.directory);
+    }
+}
