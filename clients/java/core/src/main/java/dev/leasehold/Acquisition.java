@@ -1,7 +1,6 @@
 package dev.leasehold;
 
 import dev.leasehold.LockListener.Failure;
-import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
 import java.util.Optional;
@@ -22,7 +21,7 @@ final class Acquisition {
   private static final long FIRST_CONTACT = 10 * Clock.SECOND;
 
   /** A grant with less time left is checked before user code starts. */
-  private static final long LEAST_LEFT = 50 * Clock.MILLISECOND;
+  static final long LEAST_LEFT = 50 * Clock.MILLISECOND;
 
   /** A shorter timeout may be over before a healthy store has answered. */
   private static final long SHORT_TIMEOUT = Clock.SECOND;
@@ -206,7 +205,7 @@ final class Acquisition {
         return;
       }
       Connection connection = client.connection();
-      AgentHold hold = new AgentHold(connection, name, options);
+      AgentHold hold = new AgentHold(client, connection, connection.nextId(), name, options);
       current = hold;
       long sent = Clock.now();
       String wait =
@@ -354,12 +353,7 @@ final class Acquisition {
       return outcome;
     }
     AgentHold hold = outcome.get();
-    if (!client.listeners.isEmpty()) {
-      long granted = Clock.now();
-      client.emit(listener -> listener.onAcquired(name, Duration.ofNanos(granted - began)));
-      hold.onReleased(() -> client.emit(it -> it.onReleased(name, since(granted))));
-      hold.whenLost(loss -> client.emit(it -> it.onLost(name, loss.reason(), since(granted))));
-    }
+    client.observe(hold, began);
     options.getOnLost().ifPresent(hold::onLost);
     if (thread != null && options.isInterruptOnLoss()) {
       hold.setThread(thread, false);
@@ -390,10 +384,6 @@ final class Acquisition {
   }
 
   private void emitFailure(Failure failure) {
-    client.emit(listener -> listener.onFailed(name, failure, since(began)));
-  }
-
-  private static Duration since(long instant) {
-    return Duration.ofNanos(Clock.now() - instant);
+    client.emit(listener -> listener.onFailed(name, failure, Clock.since(began)));
   }
 }

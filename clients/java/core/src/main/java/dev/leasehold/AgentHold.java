@@ -8,6 +8,7 @@ import java.util.HashMap;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Queue;
+import java.util.StringJoiner;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Consumer;
@@ -26,6 +27,10 @@ final class AgentHold implements Hold {
   /** A deadline this close to the end of the lease is that end. */
   private static final long LEASE_TOLERANCE = 250 * Clock.MILLISECOND;
 
+  private static final Duration MIN_DETACHED_TTL = Duration.ofMillis(400);
+  private static final Duration MAX_DETACHED_TTL = Duration.ofHours(24);
+  private static final long DETACH_TIMEOUT = 15 * Clock.SECOND;
+
   private enum State {
     WAITING,
     HELD,
@@ -35,6 +40,7 @@ final class AgentHold implements Hold {
 
   private record Loss(LossReason reason, String why, Instant time) {}
 
+  private final Client client;
   private final Connection connection;
   private final long id;
   private final String name;
@@ -51,6 +57,8 @@ final class AgentHold implements Hold {
   private volatile @Nullable Thread thread;
   private volatile boolean isThreadBound;
   private volatile @Nullable Runnable onReleased;
+  private volatile @Nullable Runnable beforeDetach;
+  private volatile long minHoldEnd;
 
   // These are used only under the lock.
   private long checkAt;
@@ -62,9 +70,10 @@ final class AgentHold implements Hold {
   private boolean isSupervised;
   private boolean isLossFinal;
 
-  AgentHold(Connection connection, String name, LockOptions options) {
+  AgentHold(Client client, Connection connection, long id, String name, LockOptions options) {
+    this.client = client;
     this.connection = connection;
-    this.id = connection.nextId();
+    this.id = id;
     this.name = name;
     this.options = options;
   }
@@ -83,7 +92,9 @@ final class AgentHold implements Hold {
         () -> {
           if (state == State.WAITING) {
             grant = answer;
-            leaseEnd = Clock.after(Clock.now(), options.leaseNanos());
+            long now = Clock.now();
+            leaseEnd = Clock.after(now, options.leaseNanos());
+            minHoldEnd = now + options.minHoldNanos();
             setDeadline(sent, answer);
             state = State.HELD;
           }
@@ -118,7 +129,8 @@ final class AgentHold implements Hold {
 
   /** Precedes the release of an unused grant, whose cooldown would make every host skip a job. */
   void dropMinHold() {
-    if (options.hasMinHold()) {
+    if (options.minHoldNanos() > 0) {
+      minHoldEnd = 0;
       connection.send("\"do\":\"check\",\"min_hold_ms\":0,\"hold\":" + id, answer -> {});
     }
   }
@@ -158,6 +170,11 @@ final class AgentHold implements Hold {
               earlier.run();
               callback.run();
             };
+  }
+
+  /** Sets the last step before the hold is detached, which may throw to keep it. */
+  void beforeDetach(Runnable step) {
+    beforeDetach = step;
   }
 
   /** Interrupts the acquiring thread, unless it has left the critical section. */
@@ -480,6 +497,8 @@ final class AgentHold implements Hold {
       throw new UnsupportedRequestException("this agent is too old to change a minimum hold");
     }
     long millis = Clock.millis(LockOptions.nonNegative("minHold", minHold));
+    check();
+    minHoldEnd = Clock.now() + millis * Clock.MILLISECOND;
     change("\"do\":\"check\",\"min_hold_ms\":" + millis);
   }
 
@@ -491,6 +510,62 @@ final class AgentHold implements Hold {
     }
     setMinHold(Duration.ofNanos(left));
     release();
+  }
+
+  @Override
+  public String detach(Duration ttl) {
+    if (ttl.compareTo(MIN_DETACHED_TTL) < 0 || ttl.compareTo(MAX_DETACHED_TTL) > 0) {
+      throw new InvalidRequestException("ttl must be between 400 ms and 24 hours, got " + ttl);
+    }
+    check();
+    connection.requireDetach();
+    CompletableFuture<Message> pending = new CompletableFuture<>();
+    try {
+      locked(() -> sendDetach(Clock.millis(ttl.toNanos()), pending));
+    } catch (Error e) {
+      connection.abort(e);
+      throw e;
+    }
+    Message answer =
+        Threads.await(pending, DETACH_TIMEOUT)
+            ? pending.join()
+            : Message.unavailable("the agent did not confirm that \"" + name + "\" is detached");
+    finish(onDetachAnswer(answer));
+    if (answer.isError()) {
+      throw answer.toException();
+    }
+    return answer.text("ticket", "");
+  }
+
+  /** As with a release, the hold is over whatever the answer. */
+  private void sendDetach(long millis, CompletableFuture<Message> pending) {
+    if (state != State.HELD) {
+      throw lossException();
+    }
+    Runnable step = beforeDetach;
+    if (step != null) {
+      step.run();
+    }
+    isReleased = true;
+    state = State.OVER;
+    endGrace();
+    connection.send(
+        "\"do\":\"detach\",\"hold\":" + id + ",\"ttl_ms\":" + millis, pending::complete);
+  }
+
+  private Outcome onDetachAnswer(Message answer) {
+    boolean isLost = "lost".equals(answer.text("error"));
+    locked(
+        () -> {
+          forget();
+          if (isLost) {
+            lose(LossReason.STORE, "the store no longer had it when it was detached");
+            notifyCallbacks();
+          } else {
+            loss = null;
+          }
+        });
+    return isLost ? Outcome.LOST : Outcome.RELEASED;
   }
 
   @Override
@@ -529,8 +604,7 @@ final class AgentHold implements Hold {
       connection.loseIfEnded(this);
       isReleased = true;
       if (state == State.OVER) {
-        giveUp();
-        return CompletableFuture.completedFuture(Outcome.LOST);
+        return releaseLost().thenApply(done -> Outcome.LOST);
       }
       boolean wasHeld = isHeld();
       state = State.OVER;
@@ -541,6 +615,26 @@ final class AgentHold implements Hold {
     } finally {
       lock.unlock();
     }
+  }
+
+  /** If the hold was lost with its agent, a new agent frees the lock, since the work has ended. */
+  private CompletableFuture<Boolean> releaseLost() {
+    String instance = connection.departedInstance();
+    // After a release, the agent may have passed the claim on to another hold of this process.
+    boolean isNeverReleased = connection.holds().containsKey(id);
+    giveUp();
+    if (instance == null || !isNeverReleased || lossException().reason() != LossReason.AGENT) {
+      return CompletableFuture.completedFuture(true);
+    }
+    Map<String, Object> claims =
+        grant.has("claims")
+            ? grant.object("claims").fields()
+            : Map.of(name, grant.text("claim", ""));
+    StringJoiner object = new StringJoiner(",", "{", "}");
+    claims.forEach(
+        (each, claim) -> object.add(Json.quote(each) + ":" + Json.quote(claim.toString())));
+    String cooldown = LockOptions.field("min_hold_ms", Math.max(minHoldEnd - Clock.now(), 0));
+    return client.free("\"instance\":" + Json.quote(instance) + ",\"claims\":" + object + cooldown);
   }
 
   private Outcome onReleaseAnswer(Message answer, boolean wasHeld) {

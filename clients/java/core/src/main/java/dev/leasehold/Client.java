@@ -1,5 +1,6 @@
 package dev.leasehold;
 
+import java.time.Duration;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
@@ -20,6 +21,9 @@ final class Client {
 
   /** How long {@link #close} waits for callbacks that are still running. */
   private static final long JOIN_TIMEOUT = Clock.SECOND;
+
+  /** How long the release of a lost hold waits for a new agent to free its lock. */
+  private static final long FREE_TIMEOUT = 5 * Clock.SECOND;
 
   private static final String CLOSED = "the client was closed";
   private static final String PROBE = "\"do\":\"inspect\",\"name\":\"leasehold-ping\"";
@@ -161,6 +165,33 @@ final class Client {
       hold.giveUp();
     }
     return (int) revoked;
+  }
+
+  /** Reports a grant, and later the end of its hold, to the listeners. */
+  void observe(AgentHold hold, long began) {
+    if (listeners.isEmpty()) {
+      return;
+    }
+    String name = hold.name();
+    long granted = Clock.now();
+    emit(listener -> listener.onAcquired(name, Duration.ofNanos(granted - began)));
+    hold.onReleased(() -> emit(it -> it.onReleased(name, Clock.since(granted))));
+    hold.whenLost(loss -> emit(it -> it.onLost(name, loss.reason(), Clock.since(granted))));
+  }
+
+  /**
+   * Asks the current agent to free the claims of an earlier one. It does so only if that one has
+   * exited. The future never fails, since the locks expire in any case.
+   */
+  CompletableFuture<Boolean> free(String fields) {
+    CompletableFuture<Boolean> done = new CompletableFuture<>();
+    try {
+      connection().send("\"do\":\"free\"," + fields, answer -> done.complete(true));
+      background.schedule(FREE_TIMEOUT, () -> done.complete(true));
+    } catch (IllegalStateException closed) {
+      done.complete(true);
+    }
+    return done;
   }
 
   void emit(Consumer<LockListener> event) {

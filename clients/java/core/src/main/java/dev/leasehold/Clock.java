@@ -49,6 +49,10 @@ final class Clock {
     return span >= LONGEST.toNanos() ? NEVER : instant + span;
   }
 
+  static Duration since(long instant) {
+    return Duration.ofNanos(now() - instant);
+  }
+
   static long nanos(Duration span) {
     return (span.compareTo(LONGEST) > 0 ? LONGEST : span).toNanos();
   }

@@ -43,7 +43,7 @@ final class Connection {
     }
   }
 
-  private record Ending(LossReason reason, Message error) {}
+  private record Ending(LossReason reason, Message error, boolean isByAgent) {}
 
   /** The free bytes of heap without which the end of a connection is not reported yet. */
   private static final int MIN_FREE_HEAP = 1 << 20;
@@ -55,7 +55,8 @@ final class Connection {
   private final Settings settings;
   private final Outbox outbox = new Outbox();
   private final Watchdog watchdog;
-  private final AtomicLong ids = new AtomicLong();
+  private final long idRange;
+  private final AtomicLong ids;
   private final Map<Long, Call> calls = new ConcurrentHashMap<>();
   private final Map<Long, AgentHold> holds = new ConcurrentHashMap<>();
   private final Map<Long, Consumer<Message>> watches = new ConcurrentHashMap<>();
@@ -63,7 +64,7 @@ final class Connection {
   private final CompletableFuture<Boolean> drained = new CompletableFuture<>();
   private volatile @Nullable Transport transport;
   private volatile @Nullable Throwable failure;
-  private volatile long version;
+  private volatile Message greeting = new Message(Map.of());
 
   /** Only the reader thread uses it. */
   private byte[] buffer = new byte[1 << 16];
@@ -71,6 +72,8 @@ final class Connection {
   private Connection(Settings settings, Background background) {
     this.settings = settings;
     this.background = background;
+    this.idRange = settings.newIdRange();
+    this.ids = new AtomicLong(idRange);
     this.watchdog = new Watchdog(this);
   }
 
@@ -144,7 +147,24 @@ final class Connection {
 
   /** Returns the version of the protocol, or 0 until the agent has answered {@code hello}. */
   long version() {
-    return version;
+    return greeting.number("version");
+  }
+
+  /**
+   * Throws if the agent has answered {@code hello}, and offers no {@code detach} and {@code
+   * resume}.
+   */
+  void requireDetach() {
+    if (version() > 0 && !Boolean.TRUE.equals(greeting.fields().get("detach"))) {
+      throw new UnsupportedRequestException(
+          "detaching a lock needs an agent of 0.3.0 or later, and no fallback");
+    }
+  }
+
+  /** Identifies the agent's process, if the connection has ended from the agent's side. */
+  @Nullable String departedInstance() {
+    Ending end = ending.get();
+    return end != null && end.isByAgent ? greeting.text("instance") : null;
   }
 
   boolean hasEnded() {
@@ -163,7 +183,11 @@ final class Connection {
 
   /** Ends the connection. Its holds are lost before the agent can release them. */
   void end(LossReason reason, Message error) {
-    if (failure == null && ending.compareAndSet(null, new Ending(reason, error))) {
+    end(new Ending(reason, error, false));
+  }
+
+  private void end(Ending end) {
+    if (failure == null && ending.compareAndSet(null, end)) {
       reportEnd();
     }
   }
@@ -180,7 +204,7 @@ final class Connection {
     Throwable cause = failure;
     if (cause != null && ending.get() == null) {
       Message error = Message.unavailable("the connection to the agent failed: " + cause);
-      ending.compareAndSet(null, new Ending(LossReason.OTHER, error));
+      ending.compareAndSet(null, new Ending(LossReason.OTHER, error, false));
     }
     return ending.get();
   }
@@ -247,7 +271,7 @@ final class Connection {
       end(LossReason.AGENT, answer);
       return;
     }
-    version = answer.number("version");
+    greeting = answer;
     if (answer.has("default_store")) {
       background.warn(
           "no store is named, so locks exclude only this user's processes on this host;"
@@ -257,7 +281,7 @@ final class Connection {
 
   private void runReader() {
     try {
-      end(LossReason.AGENT, Message.unavailable(serve()));
+      end(new Ending(LossReason.AGENT, Message.unavailable(serve()), true));
     } catch (Throwable e) {
       abort(e);
     }
@@ -273,7 +297,7 @@ final class Connection {
     try {
       // A thread that the JDK starts for the process would inherit the loader, and pin it.
       Thread.currentThread().setContextClassLoader(null);
-      Transport opened = settings.open();
+      Transport opened = settings.open(idRange);
       transport = opened;
       startWriter(opened);
       watchdog.start();

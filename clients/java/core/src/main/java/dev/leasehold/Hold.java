@@ -67,6 +67,23 @@ public interface Hold extends AutoCloseable {
   void letExpire();
 
   /**
+   * Ends this hold, but keeps the lock for at least {@code ttl} (400 ms to 24 hours), even if this
+   * process exits. A later {@link #release} or {@code unlock()} does nothing to the lock.
+   *
+   * @return a ticket for {@link Leasehold#resume}. It contains no credentials, but any process that
+   *     has it acts as the holder
+   * @throws LockLostException if the hold was lost or released
+   * @throws InvalidRequestException if {@code ttl} is out of range, or a thread has entered the
+   *     lock more than once; the hold then stays held. Also if it has over 100 names; it is then
+   *     released
+   * @throws UnsupportedRequestException if the client has a fallback; the hold stays held
+   * @throws UnavailableException if the store did not confirm it; the hold has ended
+   */
+  default String detach(Duration ttl) {
+    throw new UnsupportedRequestException("this hold cannot be detached");
+  }
+
+  /**
    * Releases the lock, whether or not the thread is interrupted. Later calls do nothing.
    *
    * @throws LockLostException if the hold was lost, so that the work may have overlapped with

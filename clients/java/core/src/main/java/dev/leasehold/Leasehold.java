@@ -221,6 +221,24 @@ public final class Leasehold implements AutoCloseable {
     return new Acquisition(client, name, bounded(options)).async(hold -> hold.map(it -> it));
   }
 
+  /**
+   * Takes over a lock from {@link Hold#detach}, in any process and language. The hold is renewed
+   * again, has its original token, and is not re-entrant.
+   *
+   * @throws LockLostException if the lock has expired, or was released or revoked. Its {@code
+   *     name()} is then empty
+   * @throws InvalidRequestException if this is no ticket, or this client holds it already
+   * @throws UnavailableException if the store is down; this does not wait for it, so try again
+   * @throws UnsupportedRequestException if the client has a fallback
+   * @throws InterruptedException if the thread was interrupted; the lock may then be released
+   */
+  public Hold resume(String ticket) throws InterruptedException {
+    if (Thread.interrupted()) {
+      throw new InterruptedException();
+    }
+    return new Resumption(client).await(Objects.requireNonNull(ticket));
+  }
+
   private static LockOptions bounded(LockOptions options) {
     return options.timeoutNanos() == Clock.NEVER ? options.timeoutNanos(0) : options;
   }
@@ -294,6 +312,7 @@ public final class Leasehold implements AutoCloseable {
     private static final Pattern RELATIVE_SQLITE =
         Pattern.compile(
             Windows.IS_CURRENT ? "(?i)sqlite:(?![a-z]:)([^/\\\\?:].*)" : "(?i)sqlite:([^/?:].*)");
+    private static final Pattern MEMORY = Pattern.compile("(?i)([\"']?)memory:(.*)\\1");
 
     private @Nullable String url;
     private @Nullable String fallback;
@@ -357,15 +376,19 @@ public final class Leasehold implements AutoCloseable {
     public Leasehold build() {
       boolean isChosen = agent != null || program != null;
       Path socket = isChosen ? agent : path("LEASEHOLD_AGENT");
+      String store = url != null ? url : variable("LEASEHOLD_URL");
+      Matcher memory = MEMORY.matcher(store == null || socket != null ? "" : store);
+      boolean isMemory = memory.matches();
       String hello =
           "\"do\":\"hello\",\"version\":2,\"pid\":"
               + ProcessHandle.current().pid()
               + field("program", programName())
-              + field("url", url != null ? url : variable("LEASEHOLD_URL"))
-              + field("label", label)
+              + field("url", isMemory ? "memory:" + memory.group(2) : store)
               + fallbackField();
       Path binary = isChosen ? program : path("LEASEHOLD_PROGRAM");
-      return new Leasehold(new Client(new Settings(hello, socket, binary), callbackExecutor));
+      Settings settings =
+          new Settings(hello + field("label", label), isMemory ? hello : null, socket, binary);
+      return new Leasehold(new Client(settings, callbackExecutor));
     }
 
     private String fallbackField() {

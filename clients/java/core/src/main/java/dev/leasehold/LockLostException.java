@@ -18,6 +18,14 @@ public final class LockLostException extends LeaseholdException {
     this.time = time;
   }
 
+  /** For a ticket whose lock is gone. Only the agent can read its name. */
+  LockLostException(String message) {
+    super(message);
+    this.name = "";
+    this.reason = LossReason.STORE;
+    this.time = Instant.now();
+  }
+
   /** Returns the name of the lock. */
   public String name() {
     return name;

@@ -340,8 +340,8 @@ public final class LockOptions {
     return Math.min(Math.max(lease, MIN_IMPLIED_TTL), MAX_IMPLIED_TTL);
   }
 
-  boolean hasMinHold() {
-    return values.minHold > 0;
+  long minHoldNanos() {
+    return values.minHold;
   }
 
   boolean hasLockDelay() {

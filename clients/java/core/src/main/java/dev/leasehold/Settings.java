@@ -8,14 +8,23 @@ import org.jspecify.annotations.Nullable;
  * How to reach an agent, and what to tell it first.
  *
  * @param hello the fields of the {@code hello} request
+ * @param memoryHello those without the label, if the client shares a {@link MemoryAgent}
  */
-record Settings(String hello, @Nullable Path agent, @Nullable Path program) {
-  Transport open() throws IOException {
+record Settings(
+    String hello, @Nullable String memoryHello, @Nullable Path agent, @Nullable Path program) {
+  /** Returns the number after which the ids of a new connection begin. */
+  long newIdRange() {
+    return memoryHello == null ? 0 : MemoryAgent.newIdRange();
+  }
+
+  Transport open(long idRange) throws IOException {
     if (agent != null) {
       return Windows.IS_CURRENT ? new NamedPipeTransport(agent) : new SocketTransport(agent);
     }
     try {
-      return new ProcessTransport(Binary.start(program));
+      return memoryHello == null
+          ? new ProcessTransport(Binary.start(program))
+          : MemoryAgent.connect(program, memoryHello, idRange);
     } catch (IOException e) {
       throw new IOException("the agent cannot be started: " + e.getMessage(), e);
     }

@@ -118,7 +118,16 @@ final class ThreadHolds {
       entry.outer = outer;
     }
     hold.whenLost(loss -> remember(entry));
+    hold.beforeDetach(() -> prepareDetach(entry));
     return entry;
+  }
+
+  private void prepareDetach(ThreadHold entry) {
+    if (entry.exclusive + entry.shared > 1) {
+      throw new InvalidRequestException(
+          "cannot detach \"" + entry.owner.name() + "\": its thread has locked it more than once");
+    }
+    remember(entry); // the thread need not unlock it
   }
 
   void remove(ThreadHold entry) {

@@ -42,6 +42,8 @@ public final class Driver {
       answer = result("unavailable") + ",\"message\":" + Json.quote(e.getMessage());
     } catch (InvalidRequestException e) {
       answer = result("invalid");
+    } catch (UnsupportedRequestException e) {
+      answer = result("unsupported");
     } catch (LockLostException e) {
       answer = result("lost") + ",\"reason\":" + Json.quote(e.getMessage());
     } catch (InterruptedException e) {
@@ -81,6 +83,13 @@ public final class Driver {
           }
         }
         return result("released");
+      case "detach":
+        String ticket = hold.detach(Duration.ofMillis(command.number("ttl_ms")));
+        return result("detached") + ",\"ticket\":" + Json.quote(ticket);
+      case "resume":
+        Hold resumed = locks.resume(command.text("ticket"));
+        resumed.onLost(e -> reportLoss(command));
+        return keep(command, resumed);
       case "cancel":
         threads.get(command.number("hold")).interrupt();
         return result("ok");
@@ -93,7 +102,8 @@ public final class Driver {
   }
 
   private String acquire(Message command) throws InterruptedException {
-    Leasehold client = command.has("forget") ? Leasehold.connect(url) : locks;
+    boolean isNew = command.has("forget") || command.has("new_client");
+    Leasehold client = isNew ? Leasehold.connect(url) : locks;
     String name = command.text("name");
     LockOptions options = options(command);
     Hold hold =
@@ -103,13 +113,23 @@ public final class Driver {
               client.acquire(name, options.permits(1, (int) command.number("capacity")));
           default -> client.acquire(name, options);
         };
+    return keep(command, hold);
+  }
+
+  private void reportLoss(Message command) {
+    out.println("{\"lost\":" + command.number("id") + "}");
+  }
+
+  private String keep(Message command, Hold hold) {
     holds.put(command.number("id"), hold);
     return result("held") + ",\"token\":\"" + hold.token() + "\"" + timeLeft(hold);
   }
 
   private LockOptions options(Message command) {
-    long id = command.number("id");
-    LockOptions options = LockOptions.defaults().onLost(e -> out.println("{\"lost\":" + id + "}"));
+    LockOptions options =
+        LockOptions.defaults()
+            .minHold(Duration.ofMillis(command.number("min_hold_ms")))
+            .onLost(e -> reportLoss(command));
     if (command.has("ttl_ms")) {
       options = options.ttl(Duration.ofMillis(command.number("ttl_ms")));
     }

@@ -28,7 +28,7 @@ public final class Programs {
       case "count" -> count(lock, Path.of(args[3]));
       case "clients" -> {
         for (int i = 0; i < 3; i++) {
-          Leasehold.connect(args[1]).getLock(args[2] + i).lock();
+          Leasehold.connect(args[1] + "store" + i).getLock(args[2]).lock(); // one agent per store
         }
         System.out.println("connected");
         System.in.read();

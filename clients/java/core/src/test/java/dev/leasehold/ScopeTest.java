@@ -18,7 +18,7 @@ import org.junit.jupiter.api.Test;
 
 /** The methods that own the release, and the executor for callbacks. */
 class ScopeTest extends Fixture {
-  private final Leasehold locks = client("memory:");
+  private final Leasehold locks = client("memory:test-" + name);
 
   @Test
   void withLockReleasesHoweverTheWorkEnds() throws Exception {
@@ -120,7 +120,7 @@ class ScopeTest extends Fixture {
   void callbacksRunOnTheExecutorUntilItRejectsThem() throws Exception {
     ExecutorService executor = Executors.newSingleThreadExecutor(it -> new Thread(it, "mine"));
     Leasehold client =
-        closing(Leasehold.builder().url("memory:").callbackExecutor(executor).build());
+        closing(Leasehold.builder().url("memory:test-" + name).callbackExecutor(executor).build());
     CompletableFuture<String> notified = new CompletableFuture<>();
     client.acquire(name).onLost(loss -> notified.complete(Thread.currentThread().getName()));
 

@@ -109,7 +109,7 @@ class StoresTest extends Fixture {
 
   @Test
   void aMultiLockThatIsNotHeldRenewsNoneOfItsLocks() {
-    Leasehold locks = client("memory:");
+    Leasehold locks = client("memory:test-" + name);
     LeaseLock both = locks.getMultiLock(locks.getLock("a"), locks.getLock("b"));
     both.lock();
     Hold other = holdOf(locks.getLock("b"));

@@ -62,6 +62,34 @@ class TroubleTest extends Fixture {
   }
 
   @Test
+  void theReleaseOfAHoldThatWasLostWithItsAgentFreesTheLock() throws Exception {
+    Leasehold locks = tracedClient();
+    Leasehold rival = client();
+    LockOptions options = DEFAULTS.ttl(Duration.ofHours(1));
+    LeaseLock lock = locks.getLock(name, options);
+    lock.lock();
+    Hold both = locks.acquireAll(List.of(name + "a", name + "b"), options);
+    Hold job = locks.acquire(name + "job", options);
+    job.setMinHold(Duration.ofHours(2));
+    long killed = agent();
+
+    Child.signal("KILL", killed);
+    result(lossOf(job));
+    until(() -> ProcessHandle.of(killed).isEmpty());
+
+    assertThat(locks.tryAcquire(name)).as("while the work may go on").isEmpty();
+    assertThatThrownBy(lock::unlock).hasCauseInstanceOf(LockLostException.class);
+    assertThatThrownBy(() -> result(both.releaseAsync()))
+        .hasCauseInstanceOf(LockLostException.class);
+    assertThatThrownBy(job::release).isInstanceOf(LockLostException.class);
+    rival.acquireAll(
+        List.of(name, name + "a", name + "b"), DEFAULTS.timeout(Duration.ofSeconds(LIMIT)));
+    until(() -> rival.inspect(job.name()).holders().get(0).state().equals("cooldown"));
+    assertThat(rival.inspect(job.name()).holders().get(0).leaseLeft())
+        .isGreaterThan(Duration.ofMinutes(110));
+  }
+
+  @Test
   void aFrozenAgentBlocksNoCallerAndIsReplaced() throws Exception {
     Leasehold locks = tracedClient();
     Hold hold = locks.acquire(name, DEFAULTS.ttl(Duration.ofSeconds(5)));

@@ -18,7 +18,7 @@ public final class CurrentLock {
 
   /**
    * Returns the hold of the innermost {@link Locked} method, which has the fencing token. Do not
-   * release it.
+   * release or detach it.
    *
    * @throws IllegalStateException if this thread is not running such a method
    */

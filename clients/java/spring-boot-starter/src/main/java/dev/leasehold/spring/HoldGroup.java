@@ -98,6 +98,11 @@ record HoldGroup(List<String> names, List<Hold> members) implements Hold {
   }
 
   @Override
+  public String detach(Duration ttl) {
+    throw notTheOwner();
+  }
+
+  @Override
   public void release() {
     throw notTheOwner();
   }

@@ -1,0 +1,134 @@
+package dev.leasehold;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.nio.file.Path;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.locks.ReentrantLock;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The agent that all clients of one {@code memory:} store share, since the store is in its memory.
+ * It exits with its last client.
+ *
+ * <p>A JVM cannot pass a listening socket to a child, so the clients share one pair of pipes. Each
+ * uses its own range of ids.
+ */
+final class MemoryAgent {
+  private static final int ID_BITS = 40;
+  private static final AtomicLong RANGES = new AtomicLong();
+
+  /** By program and greeting. Its monitor also guards the joining and leaving of clients. */
+  private static final Map<String, MemoryAgent> RUNNING = new HashMap<>();
+
+  /** The answer to the one {@code hello}, whose id is 1. */
+  final CompletableFuture<String> greeting = new CompletableFuture<>();
+
+  final ProcessTransport process;
+
+  private final String key;
+  private final Map<Long, MemoryTransport> clients = new ConcurrentHashMap<>();
+  private final ReentrantLock writing = new ReentrantLock();
+  private int users;
+
+  private MemoryAgent(String key, ProcessTransport process) {
+    this.key = key;
+    this.process = process;
+  }
+
+  /** Returns the number after which the ids of a new connection begin. */
+  static long newIdRange() {
+    return RANGES.incrementAndGet() << ID_BITS;
+  }
+
+  static long lastIdOf(long range) {
+    return range + (1L << ID_BITS) - 1;
+  }
+
+  /** Joins the agent for this greeting, which has no label, and starts it if there is none. */
+  static Transport connect(@Nullable Path program, String hello, long range) throws IOException {
+    String key = program + hello;
+    synchronized (RUNNING) {
+      MemoryAgent agent = RUNNING.get(key);
+      if (agent == null) {
+        agent = new MemoryAgent(key, new ProcessTransport(Binary.start(program)));
+        agent.start(hello);
+        RUNNING.put(key, agent);
+      }
+      MemoryTransport client = new MemoryTransport(agent, range);
+      agent.clients.put(range >> ID_BITS, client);
+      agent.users++;
+      return client;
+    }
+  }
+
+  private void start(String hello) {
+    write("{\"id\":1," + hello + "}");
+    try {
+      Threads.daemon("memory", this::runReader).start();
+    } catch (Error e) {
+      process.close();
+      throw e;
+    }
+  }
+
+  /** Returns whether this was the last client. Then the agent frees all locks, and exits. */
+  boolean leave() {
+    synchronized (RUNNING) {
+      if (--users > 0) {
+        return false;
+      }
+      RUNNING.remove(key, this);
+    }
+    process.close();
+    return true;
+  }
+
+  void forget(long range) {
+    clients.remove(range >> ID_BITS);
+  }
+
+  void write(String line) {
+    byte[] bytes = (line + "\n").getBytes(UTF_8);
+    writing.lock();
+    try {
+      process.write(bytes, bytes.length);
+    } catch (IOException e) {
+      process.close(); // the reader reports the end
+    } finally {
+      writing.unlock();
+    }
+  }
+
+  private void runReader() {
+    try (BufferedReader lines = process.agent().inputReader(UTF_8)) {
+      for (String line; (line = lines.readLine()) != null; ) {
+        route(line);
+      }
+    } catch (Throwable e) {
+      process.kill();
+    } finally {
+      synchronized (RUNNING) {
+        RUNNING.remove(key, this);
+      }
+      clients.values().forEach(MemoryTransport::onEnd);
+    }
+  }
+
+  private void route(String line) {
+    Message message = Json.parse(line);
+    long id = message.number(message.has("id") ? "id" : message.has("lost") ? "lost" : "watch");
+    MemoryTransport client = clients.get(id >> ID_BITS);
+    if (id == 1) {
+      greeting.complete(line);
+    } else if (client != null) {
+      client.onMessage(line, message);
+    }
+  }
+}

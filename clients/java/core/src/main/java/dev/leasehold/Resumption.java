@@ -1,0 +1,112 @@
+package dev.leasehold;
+
+import java.time.Duration;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
+
+/** One {@code resume} request, which turns the ticket of a detached lock into a hold. */
+final class Resumption {
+  private static final long TIMEOUT_SECONDS = 30;
+
+  private final Client client;
+  private final Connection connection;
+  private final long id;
+  private final long sent = Clock.now();
+  private final CompletableFuture<AgentHold> result = new CompletableFuture<>();
+
+  Resumption(Client client) {
+    this.client = client;
+    this.connection = client.connection();
+    this.id = connection.nextId();
+  }
+
+  AgentHold await(String ticket) throws InterruptedException {
+    String fields = "\"do\":\"resume\",\"ticket\":" + Json.quote(ticket);
+    try {
+      connection.send(id, fields, new Connection.Call(0, this::onAnswer));
+      awaitOrCancel();
+      AgentHold hold = result.join();
+      client.emit(listener -> listener.onAttempt(hold.name()));
+      client.observe(hold, sent);
+      return hold;
+    } catch (CompletionException e) {
+      connection.requireDetach(); // an older agent takes the request for a malformed one
+      throw Threads.unwrap(e);
+    } catch (Error e) {
+      connection.abort(e); // no caller will get the hold
+      throw e;
+    }
+  }
+
+  /** Returns once the result is complete. A hold that wins the race with an interrupt is kept. */
+  private void awaitOrCancel() throws InterruptedException {
+    try {
+      result.get(TIMEOUT_SECONDS, TimeUnit.SECONDS);
+    } catch (InterruptedException e) {
+      if (cancel()) {
+        throw e;
+      }
+      Thread.currentThread().interrupt();
+    } catch (TimeoutException e) {
+      if (cancel()) {
+        throw new UnavailableException("the store did not answer within " + TIMEOUT_SECONDS + " s");
+      }
+    } catch (ExecutionException e) {
+      // The caller reads it from the result.
+    }
+  }
+
+  private boolean cancel() {
+    boolean isCancelled = result.cancel(false);
+    if (isCancelled) {
+      connection.release(id, answer -> {});
+    }
+    return isCancelled;
+  }
+
+  private void onAnswer(Message answer) {
+    if (answer.isError()) {
+      connection.release(id, released -> {}); // a silent agent may still grant it
+      boolean isLost = "lost".equals(answer.text("error"));
+      result.completeExceptionally(
+          isLost ? new LockLostException(answer.text("message", "")) : answer.toException());
+    } else if (answer.has("token")) {
+      onGrant(answer);
+    }
+  }
+
+  private void onGrant(Message answer) {
+    client.onStoreAnswered();
+    answer.list("warnings", String.class).forEach(client.background::warn);
+    LockOptions options =
+        LockOptions.defaults()
+            .minHold(Duration.ofMillis(answer.number("min_hold_ms")))
+            .lockDelay(Duration.ofMillis(answer.number("lock_delay_ms")));
+    AgentHold hold = new AgentHold(client, connection, id, answer.text("name", ""), options);
+    // This thread reads the next message, so the hold is there before its loss.
+    connection.holds().put(id, hold);
+    hold.onGrant(answer, sent);
+    if (hold.left() > Acquisition.LEAST_LEFT) {
+      finish(hold);
+    } else {
+      hold.sendCheck("", checked -> finish(hold));
+    }
+  }
+
+  private void finish(AgentHold hold) {
+    if (hold.isHeld()) {
+      hold.startSupervision();
+      if (!result.complete(hold)) {
+        hold.forget(); // the cancellation releases it
+      }
+    } else {
+      connection.loseIfEnded(hold);
+      hold.lose(LossReason.EXPIRED, "it expired before it could be used");
+      hold.giveUp();
+      result.completeExceptionally(hold.lossException());
+    }
+  }
+}
