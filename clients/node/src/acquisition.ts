@@ -7,7 +7,7 @@ import { Hold, LEAST_LEFT } from "./hold.js";
 import { fieldsOf, type LockOptions } from "./options.js";
 import { errorOf, warnOf, withinLimit, type Message } from "./protocol.js";
 import type { Session } from "./session.js";
-import { clearTimeout, setTimeout } from "./timers.js";
+import { KeepAlive, Timer } from "./timers.js";
 
 /** The locks that an `acquire` asks for. */
 export interface Target {
@@ -46,7 +46,7 @@ export class Acquisition {
   #stale = 0;
   #failures = 0;
   #failedStarts = 0;
-  #timer: NodeJS.Timeout | undefined;
+  #timer: Timer | undefined;
   #wake: ((answer: Message) => void) | undefined;
   #cancelled: { reason: unknown } | undefined;
 
@@ -73,20 +73,20 @@ export class Acquisition {
       for (;;) {
         this.#throwIfCancelled();
         const connection = this.#session.connection();
-        const hold = new Hold(this.#target.name, connection);
+        const hold = new Hold(this.#target.name, connection, this.#session);
         let answer: Message;
         let isUsable = false;
         connection.ref();
         try {
-          answer = await this.#request(hold);
+          answer = await this.#request(hold, connection);
           const isGrant = answer.token !== undefined;
-          if (isGrant && !hold.loss && hold.left < LEAST_LEFT && !this.#cancelled) {
+          if (isGrant && !hold.loss && hold.knownLeft < LEAST_LEFT && !this.#cancelled) {
             await this.#next((wake) => hold.confirm(wake));
           }
           this.#throwIfCancelled();
-          isUsable = isGrant && hold.left > 0;
+          isUsable = isGrant && hold.knownLeft > 0;
         } finally {
-          clearTimeout(this.#timer);
+          this.#timer?.stop();
           connection.unref();
           if (!isUsable) hold.abandon(Boolean(this.#options.minHold));
         }
@@ -118,16 +118,20 @@ export class Acquisition {
     return new Promise((resolve) => begin((this.#wake = resolve)));
   }
 
-  #request(hold: Hold): Promise<Message> {
-    const { link } = this.#session;
-    const { timeout = Infinity, maxHold = Infinity } = this.#options;
+  #request(hold: Hold, connection: Connection): Promise<Message> {
+    const { link, settings } = this.#session;
+    const { timeout = Infinity } = this.#options;
     const left = this.#attempts++ ? Math.max(this.#until - now(), 0) : timeout;
     const wait = left < Infinity ? `,"wait_ms":${this.#isNonBlocking ? 0 : Math.ceil(left)}` : "";
     if (!wait && !link.hasSeenStore) {
-      this.#timer = setTimeout(() => void this.#probeStore(), FIRST_CONTACT).unref();
+      this.#timer = new Timer(() => void this.#probeStore()).start(FIRST_CONTACT);
     }
+    // Clients of `memory:` share a connection even if their labels differ.
+    const isLabelled =
+      connection.label === settings.hello.label || this.#options.label !== undefined;
+    const label = isLabelled ? "" : fieldsOf({ label: settings.hello.label ?? "" });
     return this.#next((wake) => {
-      hold.request(this.#fields + wait, maxHold, (answer) => {
+      hold.request(this.#fields + wait + label, this.#options, (answer) => {
         // The agent answers a cancelled wait with `busy`, even if the store is down.
         link.hasSeenStore ||= !answer.error && !this.#cancelled;
         warnOf(answer);
@@ -179,7 +183,10 @@ export class Acquisition {
     if (!(isAgentGone || isRefused) || !hasTime || this.#failedStarts >= most)
       throw errorOf(answer);
     const pause = Math.max(Math.min(10 * 2 ** this.#failures, 1000, left), 1);
-    await this.#next((wake) => (this.#timer = setTimeout(wake, pause, {})));
-    clearTimeout(this.#timer);
+    const keepAlive = new KeepAlive();
+    keepAlive.ref();
+    await this.#next((wake) => (this.#timer = new Timer(() => wake({})).start(pause)));
+    this.#timer?.stop();
+    keepAlive.close();
   }
 }

@@ -1,10 +1,12 @@
 // One multiplexed connection to an agent.
 
-import { open, type Receiver, type Transport } from "./agent.js";
+import { open } from "./agent.js";
+import { now } from "./clock.js";
 import type { Settings } from "./options.js";
 import { decode, encode, warnOf, type Message } from "./protocol.js";
 import { Table } from "./table.js";
-import { clearInterval, nextTick, setInterval } from "./timers.js";
+import { defer, KeepAlive, Timer } from "./timers.js";
+import type { Receiver, Transport } from "./transport.js";
 
 /** The milliseconds between two heartbeats. */
 export const HEARTBEAT = 1000;
@@ -14,6 +16,12 @@ const PING_AFTER = 2;
 
 /** After so many seconds of silence, the agent counts as frozen. */
 const FROZEN_AFTER = 10;
+
+/** After so many seconds without a hold, a wait, a watch or a request, a private agent is closed. */
+const IDLE_AFTER = 60;
+
+/** The milliseconds between two reads while the thread blocks for an answer. */
+const POLL_INTERVAL = 0.2;
 
 /** So many requests leave at once, so that the agent works while this process makes more. */
 const BATCH = 16;
@@ -28,27 +36,40 @@ export interface Subscriber {
 export class Connection implements Receiver {
   /** The protocol version, or 0 until the agent has answered `hello`. */
   version = 0;
+  /** Identifies the agent's process. An agent before 0.3.0 does not say. */
+  instance: string | undefined;
+  canDetach = false;
   /** Whether new locks must use another connection. This one closes after its last release. */
   isRetired = false;
   readonly subscribers = new Table<Subscriber>();
+  /** The label of `hello`. */
+  readonly label: string | undefined;
 
   readonly #calls = new Table<(answer: Message) => void>();
   readonly #transport: Transport;
-  /** The only handle that can keep the process alive. */
-  readonly #heartbeat = setInterval(() => this.#beat(), HEARTBEAT).unref();
+  readonly #heartbeat = new Timer(() => this.#beat()).start(HEARTBEAT);
+  readonly #keepAlive = new KeepAlive();
+  readonly #closesWhenIdle: boolean;
+  #pid: number | undefined;
   #failure: Message | undefined;
   #lastId = 0;
-  #users = 0;
   #silentFor = 0;
+  #idleFor = 0;
+  #isStalled = false;
   #input = "";
   #output = "";
   #unwritten = 0;
 
   constructor(settings: Settings) {
+    this.label = settings.hello.label;
+    this.#closesWhenIdle = !settings.socket && !settings.memory;
     this.#transport = open(settings, this);
     this.send(encode({ do: "hello", version: 2, ...settings.hello }), (answer) => {
       if (answer.error) this.#end(answer);
       this.version = answer.version ?? 0;
+      this.instance = answer.instance;
+      this.canDetach = answer.detach ?? false;
+      this.#pid = answer.pid;
       warnOf(answer);
     });
   }
@@ -58,13 +79,14 @@ export class Connection implements Receiver {
     const id = ++this.#lastId;
     const failure = this.#failure;
     if (failure) {
-      nextTick(() => onAnswer(failure));
+      defer(() => onAnswer(failure));
       return id;
     }
     this.#calls.set(id, onAnswer);
-    if (!this.#output) nextTick(this.#flush); // one write for all requests of this turn
+    this.#idleFor = 0;
+    if (!this.#output) defer(this.flush); // one write for all requests of this turn
     this.#output += `{"id":${id},${fields}}\n`;
-    if (++this.#unwritten === BATCH) this.#flush();
+    if (++this.#unwritten === BATCH) this.flush();
     return id;
   }
 
@@ -77,13 +99,44 @@ export class Connection implements Receiver {
     });
   }
 
+  readonly flush = (): void => {
+    if (this.#output && !this.#failure) this.#transport.write(this.#output);
+    this.#output = "";
+    this.#unwritten = 0;
+  };
+
+  /** Sends all requests and handles all messages that have arrived, without the event loop. */
+  poll(timeout = 0): void {
+    this.flush();
+    this.#dispatchLines(); // a listener that a message has called may be polling
+    if (!this.#failure) this.#transport.poll(timeout);
+  }
+
+  /**
+   * Blocks the thread until `isDone`, but for at most `timeout` milliseconds.
+   *
+   * After one timeout it does not block until the agent has answered again. Otherwise a frozen agent
+   * would stop the process once for each hold.
+   */
+  blockUntil(isDone: () => boolean, timeout: number): void {
+    const end = now() + timeout;
+    // Counting bounds the wait even if a test has stopped the clock.
+    for (let polls = timeout / POLL_INTERVAL; !isDone(); polls--) {
+      const isLast = this.#isStalled || polls <= 0 || now() >= end;
+      this.poll(isLast ? 0 : POLL_INTERVAL);
+      if (!isLast) continue;
+      this.#isStalled = !isDone();
+      return;
+    }
+  }
+
   /** Keeps the process alive until the matching `unref`. */
   ref(): void {
-    if (this.#users++ === 0) this.#heartbeat.ref();
+    this.#keepAlive.ref();
   }
 
   unref(): void {
-    if (--this.#users === 0) this.#heartbeat.unref();
+    this.#keepAlive.unref();
   }
 
   retire(): void {
@@ -93,13 +146,9 @@ export class Connection implements Receiver {
 
   onText(text: string): void {
     this.#silentFor = 0;
-    let start = 0;
-    for (let end; (end = text.indexOf("\n", start)) >= 0 && !this.#failure; start = end + 1) {
-      const line = this.#input + text.slice(start, end);
-      this.#input = "";
-      this.#dispatch(line);
-    }
-    this.#input += text.slice(start);
+    this.#isStalled = false;
+    this.#input += text;
+    if (text.includes("\n")) this.#dispatchLines();
     this.#closeIfUnused();
   }
 
@@ -107,11 +156,13 @@ export class Connection implements Receiver {
     this.#end({ error: "exited", message: why });
   }
 
-  readonly #flush = (): void => {
-    if (this.#output && !this.#failure) this.#transport.write(this.#output);
-    this.#output = "";
-    this.#unwritten = 0;
-  };
+  #dispatchLines(): void {
+    for (let end; !this.#failure && (end = this.#input.indexOf("\n")) >= 0;) {
+      const line = this.#input.slice(0, end);
+      this.#input = this.#input.slice(end + 1);
+      this.#dispatch(line);
+    }
+  }
 
   #dispatch(line: string): void {
     let message: Message, id: number | undefined;
@@ -119,7 +170,7 @@ export class Connection implements Receiver {
       message = decode(line);
       id = message.id;
     } catch {
-      this.onEnd(`the agent sent ${JSON.stringify(line.slice(0, 80))}, which is not a message`);
+      this.#close(`the agent sent ${JSON.stringify(line.slice(0, 80))}, which is not a message`);
       return;
     }
     if (id === undefined) {
@@ -132,13 +183,15 @@ export class Connection implements Receiver {
   }
 
   #beat(): void {
-    this.#watchAgent();
+    this.#heartbeat.start(HEARTBEAT);
+    if (this.#calls.size > 0 || this.#keepAlive.isActive) this.#watchAgent();
+    if (this.#closesWhenIdle && this.#isUnused() && ++this.#idleFor > IDLE_AFTER) this.retire();
     for (const subscriber of this.subscribers.values()) subscriber.onHeartbeat?.();
   }
 
   /** Counts ticks instead of time, so that a blocked event loop is not blamed on the agent. */
   #watchAgent(): void {
-    if (this.#calls.size === 0 && this.#users === 0) return;
+    this.poll(); // a stream does not report its end while `process.nextTick` is faked
     if (++this.#silentFor === PING_AFTER) this.send('"do":"check","hold":1', () => undefined);
     if (this.#silentFor < FROZEN_AFTER) return;
     // The connection stays open for its holds, which are safe until their deadlines.
@@ -148,9 +201,15 @@ export class Connection implements Receiver {
   }
 
   #closeIfUnused(): void {
-    if (this.isRetired && this.#calls.size === 0 && this.subscribers.size === 0) {
-      this.onEnd("the client was closed");
-    }
+    if (this.isRetired && this.#isUnused()) this.#close("the client was closed");
+  }
+
+  #isUnused(): boolean {
+    return this.#calls.size === 0 && this.subscribers.size === 0;
+  }
+
+  #close(why: string): void {
+    this.#end({ error: "exited", message: why, isLocal: true });
   }
 
   #end(failure: Message): void {
@@ -159,8 +218,10 @@ export class Connection implements Receiver {
     this.isRetired = true;
     this.#fail(failure); // first, because closing lets other clients have the locks
     this.subscribers.clear();
-    clearInterval(this.#heartbeat);
-    this.#transport.close(this.#silentFor >= FROZEN_AFTER);
+    this.#heartbeat.stop();
+    this.#keepAlive.close();
+    if (this.#silentFor >= FROZEN_AFTER) this.#transport.kill(this.#pid);
+    this.#transport.close();
   }
 
   #fail(failure: Message): void {

@@ -33,12 +33,12 @@ export class LostError extends LockError {
   override name = "LostError";
 
   constructor(
-    /** The name of the lock. */
+    /** The name of the lock. It is empty if `resume` found no lock. */
     readonly lock: string,
     readonly reason: LossReason,
     why: string,
   ) {
-    super(`the lock ${JSON.stringify(lock)} is not held for sure: ${why}`);
+    super(`the lock${lock && ` ${JSON.stringify(lock)}`} is not held for sure: ${why}`);
   }
 }
 

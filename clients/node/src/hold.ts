@@ -4,9 +4,10 @@ import { onAbort } from "./abort.js";
 import { now } from "./clock.js";
 import { HEARTBEAT, type Connection, type Subscriber } from "./connection.js";
 import { LostError, type LossReason } from "./errors.js";
-import { duration } from "./options.js";
-import { errorOf, tooOld, warnOf, type Message } from "./protocol.js";
-import { clearTimeout, setImmediate, setTimeout } from "./timers.js";
+import { detachedTtl, duration, type LockOptions } from "./options.js";
+import { cannotDetach, errorOf, nameOfSet, tooOld, warnOf, type Message } from "./protocol.js";
+import type { Session } from "./session.js";
+import { Timer } from "./timers.js";
 
 /** A lock that was granted. It is renewed until it is released or lost, or the process exits. */
 export interface Held extends AsyncDisposable {
@@ -20,21 +21,41 @@ export interface Held extends AsyncDisposable {
   readonly tokens: Readonly<Record<string, bigint>>;
   /** The id of this grant, as `inspect` shows it. */
   readonly claim: string;
-  /** Is aborted with a {@link LostError} if the lock is lost. That needs a running event loop. */
-  readonly signal: AbortSignal;
-  /** For how many milliseconds the lock is held for sure; 0 after a release or a loss. */
-  readonly left: number;
   /**
-   * Throws a {@link LostError} unless the lock is held for `minLeft` more milliseconds. It reads
-   * the clock, so it is also right in code that blocks the event loop.
+   * Is aborted with a {@link LostError} if the lock is lost. While the event loop is blocked, only
+   * {@link check}, {@link left} and {@link aborted} notice that.
+   */
+  readonly signal: AbortSignal;
+  /**
+   * For how many milliseconds the lock is held for sure; 0 after a release or a loss. It learns of
+   * renewals as {@link check} does.
+   */
+  readonly left: number;
+  /** Whether {@link left} is 0. For callbacks that were written for the signal of redlock. */
+  readonly aborted: boolean;
+  /** What {@link check} would throw, if {@link aborted}. */
+  readonly error: LostError | undefined;
+  /**
+   * Throws a {@link LostError} unless the lock is held for `minLeft` more milliseconds.
+   *
+   * It is also right in code that blocks the event loop. Most calls only read the clock. If the known
+   * deadline is out of date, it asks the agent, and blocks for at most 200 ms.
    */
   check(minLeft?: number): void;
-  /** Asks the agent for the current deadline, and then does what {@link check} does. */
+  /** Asks the agent for the current deadline without blocking, and then calls {@link check}. */
   refresh(minLeft?: number): Promise<void>;
   /** Turns a writer into a reader, or leaves a semaphore's holder with one permit. */
   downgrade(): Promise<void>;
   /** Replaces `minHold`, counted from now. */
   setMinHold(minHold: number): Promise<void>;
+  /**
+   * Stops renewing the lock, keeps it for at least `ttl` milliseconds, and resolves with a ticket
+   * for `Locks.resume`. Anyone who has the ticket can act as the holder.
+   *
+   * This hold is over afterwards, and releasing it does nothing. It stays held only if `ttl` is not
+   * within 400 to 86,400,000, or with an `UnsupportedError`.
+   */
+  detach(ttl: number): Promise<string>;
   /** Releases the lock, and rejects with a {@link LostError} if it was lost. Repeats do nothing. */
   release(): Promise<void>;
 }
@@ -42,8 +63,11 @@ export interface Held extends AsyncDisposable {
 /** @internal A deadline that is nearer than this, in milliseconds, is about to expire. */
 export const LEAST_LEFT = 50;
 
-/** How long the agent may take to confirm a lock whose deadline passed during a pause. */
+/** How long the agent may take to confirm a lock after a pause, or while the thread blocks for it. */
 const GRACE = 200;
+
+/** The milliseconds after which `left` reads the agent's messages again, to notice a loss. */
+const READ_INTERVAL = 10;
 
 /** @internal */
 export class Hold implements Held, Subscriber {
@@ -52,34 +76,48 @@ export class Hold implements Held, Subscriber {
   claim = "";
 
   readonly #connection: Connection;
+  readonly #session: Session;
+  #claims: Record<string, string> | undefined;
+  #minHoldAt = 0;
   #id = 0;
   #deadline = 0;
   #promised = 0;
   #refreshAt = 0;
+  #readAt = 0;
+  #askedAt = 0;
   #graceUntil = 0;
   #maxHoldAt = Infinity;
   #isAsking = false;
   #isSupervised = false;
-  #timer: NodeJS.Timeout | undefined;
+  #timer: Timer | undefined;
+  #isTimerSet = false;
   #controller: AbortController | undefined;
   #loss: LostError | undefined;
   #isLossThrown = false;
+  /** Whether the agent went away while the hold was live, so that the store may still have it. */
+  #isOrphaned = false;
   #released: Promise<void> | undefined;
 
   constructor(
-    readonly name: string,
+    public name: string,
     connection: Connection,
+    session: Session,
   ) {
+    this.#session = session;
     this.#connection = connection;
   }
 
-  /** Sends the `acquire`. */
-  request(fields: string, maxHold: number, onAnswer: (answer: Message) => void): void {
+  /** Sends the `acquire` or `resume`. */
+  request(fields: string, options: LockOptions, onAnswer: (answer: Message) => void): void {
     const sent = now();
     this.#id = this.#connection.send(fields, (answer) => {
       if (answer.token) {
         this.token = BigInt(answer.token);
         this.claim = answer.claim ?? "";
+        const { maxHold = Infinity, minHold = answer.min_hold_ms } = options;
+        this.name ||= nameOfSet(answer.names ?? [answer.name ?? ""]);
+        this.#claims = answer.claims;
+        if (minHold) this.#minHoldAt = now() + minHold;
         if (answer.tokens) this.tokens = parseTokens(answer.tokens);
         // The agent allows for clock drift.
         if (maxHold < Infinity) this.#maxHoldAt = now() + maxHold * 0.98 - LEAST_LEFT;
@@ -106,7 +144,7 @@ export class Hold implements Held, Subscriber {
 
   /** Timers stop during suspend, so a hold reads the clock with each heartbeat. */
   onHeartbeat(): void {
-    if (this.#isSupervised && !this.#timer) this.#tick(false);
+    if (this.#isSupervised && !this.#isTimerSet) this.#tick();
   }
 
   /** Cancels the wait, or releases a grant that user code has not seen. */
@@ -128,20 +166,31 @@ export class Hold implements Held, Subscriber {
     return this.#controller.signal;
   }
 
-  get left(): number {
+  /** The time left until the last deadline that the agent has sent. */
+  get knownLeft(): number {
     return this.#isOver() ? 0 : Math.max(this.#deadline - now(), 0);
+  }
+
+  get left(): number {
+    return this.#currentLeft(0);
+  }
+
+  get aborted(): boolean {
+    return this.left === 0;
+  }
+
+  get error(): LostError | undefined {
+    return this.aborted ? this.#notHeld() : undefined;
   }
 
   check(minLeft = 0): void {
     const needed = duration("minLeft", minLeft);
-    const left = this.left;
+    const left = this.#currentLeft(needed);
     if (left > needed) return;
     if (left > 0) {
       throw new LostError(this.name, "min_left", `only ${Math.floor(left)} ms are left`);
     }
-    if (!this.#released) this.#expire();
-    this.#isLossThrown = true;
-    throw this.#loss ?? new LostError(this.name, "released", "it was released");
+    throw this.#notHeld();
   }
 
   async refresh(minLeft = 0): Promise<void> {
@@ -155,7 +204,33 @@ export class Hold implements Held, Subscriber {
 
   async setMinHold(minHold: number): Promise<void> {
     if (this.#connection.version < 2) throw tooOld("it cannot change minHold");
-    await this.#change(`"do":"check","min_hold_ms":${duration("minHold", minHold)}`);
+    const span = duration("minHold", minHold);
+    await this.#change(`"do":"check","min_hold_ms":${span}`);
+    this.#minHoldAt = now() + span;
+  }
+
+  async detach(ttl: number): Promise<string> {
+    const fields = `"do":"detach","hold":${this.#id},"ttl_ms":${detachedTtl(ttl)}`;
+    const connection = this.#connection;
+    this.check();
+    if (!connection.canDetach) throw cannotDetach();
+    // From here on, a loss is only the reason for this call's error.
+    let reason = "store";
+    connection.subscribers.set(this.#id, { notify: (loss) => (reason = loss.reason ?? reason) });
+    this.#timer?.stop();
+    connection.ref();
+    const answered = new Promise<Message>((resolve) => {
+      connection.send(fields, (answer) => {
+        connection.subscribers.delete(this.#id);
+        connection.unref();
+        resolve(answer);
+      });
+    });
+    this.#released = answered.then(warnOf);
+    const { ticket, ...failure } = await answered;
+    if (ticket) return ticket;
+    if (failure.error !== "lost") throw errorOf(failure);
+    throw new LostError(this.name, reason, failure.message ?? "it was lost");
   }
 
   async release(): Promise<void> {
@@ -171,10 +246,13 @@ export class Hold implements Held, Subscriber {
 
   /** Releases the lock, and never rejects. Afterwards, `loss` is final. */
   finish(): Promise<void> {
+    // Once a release is written, the next agent cannot free the lock if this one has exited.
+    if (!this.#isOver() && now() >= this.#readAt) this.#connection.poll();
+    if (this.#isOrphaned) return (this.#released ??= this.#free());
     return (this.#released ??= new Promise((resolve) => {
-      const wasCertain = this.left > 0;
+      const wasCertain = this.knownLeft > 0;
       const connection = this.#connection;
-      clearTimeout(this.#timer);
+      this.#timer?.stop();
       // The agent or the store is silent then, and the answer could not change the outcome.
       const waits = this.#loss?.reason !== "expired";
       if (waits) connection.ref();
@@ -193,12 +271,54 @@ export class Hold implements Held, Subscriber {
   notify(message: Message): void {
     if (message.lost) this.#lose(message.reason ?? "other", message.why ?? "it was lost");
     else if (message.error !== "frozen" && !this.#released) {
+      if (!this.#loss && !message.isLocal) this.#isOrphaned = true;
       this.#lose("agent", message.message ?? "the agent exited");
     }
   }
 
+  /** The next agent frees the lock only if it finds that this hold's agent has certainly exited. */
+  async #free(): Promise<void> {
+    const { instance } = this.#connection;
+    if (!instance) return;
+    const claims = this.#claims ?? { [this.name]: this.claim };
+    const cooldown = Math.max(Math.ceil(this.#minHoldAt - now()), 0);
+    await this.#session.free({ instance, claims, min_hold_ms: cooldown });
+  }
+
   #isOver(): boolean {
     return this.#loss !== undefined || this.#released !== undefined;
+  }
+
+  #notHeld(): LostError {
+    this.#isLossThrown = true;
+    return this.#loss ?? new LostError(this.name, "released", "it was released");
+  }
+
+  /** Returns the time left, without relying on the event loop. A result of 0 is final. */
+  #currentLeft(needed: number): number {
+    if (this.#isOver()) return 0;
+    const at = now();
+    if (at < this.#readAt && this.#deadline - at > needed) return this.#deadline - at;
+    this.#connection.poll();
+    if (this.#isOver()) return 0;
+    const isTooShort = needed > 0 && this.#deadline - at <= needed && !this.#isAsking;
+    const asks = isTooShort || this.#isRefreshDue(at);
+    if (asks) this.#ask('"do":"check"');
+    const until = Math.min(this.#askedAt + GRACE, Math.max(this.#deadline, this.#graceUntil));
+    const isAnswered = (): boolean => !this.#isAsking || this.#isOver();
+    if (until > at) this.#connection.blockUntil(isAnswered, until - now());
+    this.#readAt = now() + READ_INTERVAL;
+    const left = this.knownLeft;
+    if (left > 0 || this.#isOver()) return left;
+    if (!asks && this.#isRefreshDue(now())) return this.#currentLeft(needed); // paused just now
+    this.#expire();
+    return 0;
+  }
+
+  #isRefreshDue(at: number): boolean {
+    if (at < this.#deadline) return at >= this.#refreshAt;
+    // Past the deadline, the agent is asked only if a pause has prevented the regular check.
+    return !this.#isAsking && this.#promised > LEAST_LEFT;
   }
 
   async #change(fields: string): Promise<void> {
@@ -216,6 +336,7 @@ export class Hold implements Held, Subscriber {
     const answer = await new Promise<Message>((resolve) => {
       stopListening = onAbort(this.signal, () => resolve({}));
       this.#ask(fields, resolve);
+      this.#connection.flush(); // the caller may block before the next microtask
     });
     this.#connection.unref();
     stopListening?.();
@@ -224,8 +345,10 @@ export class Hold implements Held, Subscriber {
 
   #ask(fields: string, onAnswer?: (answer: Message) => void): void {
     const sent = now();
-    if (sent >= this.#deadline && !this.#isAsking) this.#graceUntil = sent + GRACE;
+    const wasPaused = sent >= Math.min(this.#deadline, this.#refreshAt + GRACE);
+    if (wasPaused && !this.#isAsking) this.#graceUntil = sent + GRACE;
     this.#isAsking = true;
+    this.#askedAt = sent;
     this.#refreshAt = sent + (this.#deadline - sent) / 3;
     this.#connection.send(`${fields},"hold":${this.#id}`, (answer) => {
       if (!answer.error) this.#learn(sent, answer);
@@ -247,6 +370,7 @@ export class Hold implements Held, Subscriber {
     // A request that was delayed does not shorten the deadline: the earlier promise still holds.
     this.#deadline = Math.max(sent + for_ms, this.#deadline);
     this.#refreshAt = at + (this.#deadline - at) / 3;
+    this.#readAt = Math.min(at + READ_INTERVAL, this.#refreshAt);
     if (for_ms === 0) this.#expire();
     else if (this.#isSupervised) this.#schedule();
   }
@@ -255,22 +379,20 @@ export class Hold implements Held, Subscriber {
     const at = now();
     const next = at < this.#deadline ? this.#refreshAt : this.#graceUntil;
     const delay = Math.max(Math.floor(next - at), 1);
-    clearTimeout(this.#timer);
     // Most holds are released long before their first refresh, and never need a timer.
-    this.#timer =
-      delay > HEARTBEAT ? undefined : setTimeout(() => this.#tick(false), delay).unref();
+    this.#isTimerSet = delay <= HEARTBEAT;
+    if (this.#isTimerSet) (this.#timer ??= new Timer(() => this.#tick())).start(delay);
+    else this.#timer?.stop();
   }
 
-  #tick(hasPolled: boolean): void {
-    if (this.#isOver()) return;
+  #tick(): void {
     const at = now();
-    // Past the deadline, the agent is asked only if a pause has prevented the regular check.
-    const wasPaused = !this.#isAsking && this.#promised > LEAST_LEFT;
-    if (at < this.#deadline ? at >= this.#refreshAt : wasPaused) this.#ask('"do":"check"');
-    if (at < Math.max(this.#deadline, this.#graceUntil)) this.#schedule();
-    else if (hasPolled) this.#expire();
     // Timers run before I/O, so an answer that arrived during a pause has not been read yet.
-    else setImmediate(() => this.#tick(true));
+    if (at >= this.#deadline && !this.#isOver()) this.#connection.poll();
+    if (this.#isOver()) return;
+    if (this.#isRefreshDue(at)) this.#ask('"do":"check"');
+    if (at < Math.max(this.#deadline, this.#graceUntil)) this.#schedule();
+    else this.#expire();
   }
 
   #expire(): void {
@@ -281,7 +403,7 @@ export class Hold implements Held, Subscriber {
   #lose(reason: LossReason, why: string): void {
     if (this.#loss) return;
     this.#loss = new LostError(this.name, reason, why);
-    clearTimeout(this.#timer);
+    this.#timer?.stop();
     // The work may still be running, so the lock is not released. The agent gives it up at the last
     // deadline that it has promised, in case `release` is never called.
     if (!this.#released) this.#tell('"do":"check","max_hold_ms":0');

@@ -71,7 +71,8 @@ export class Lock {
   };
 }
 
-async function perform<T>(work: Work<T>, hold: Hold, connection: Connection): Promise<T> {
+/** @internal Runs `work`, and releases the lock. */
+export async function perform<T>(work: Work<T>, hold: Hold, connection: Connection): Promise<T> {
   let result: T;
   connection.ref(); // `work` may wait for nothing but the loss
   try {

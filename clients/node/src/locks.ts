@@ -4,9 +4,11 @@ import type { Target } from "./acquisition.js";
 import { readLock, type LockInfo, type WireLock } from "./claims.js";
 import { InvalidRequestError } from "./errors.js";
 import type { Held } from "./hold.js";
-import { Election, Lock, type Work } from "./lock.js";
-import { count, flag, invalid, object, settingsOf, text } from "./options.js";
+import { Election, Lock, perform, type Work } from "./lock.js";
+import { abortSignal, count, flag, invalid, object, settingsOf, text } from "./options.js";
 import type { ConnectOptions, LockOptions } from "./options.js";
+import { encode, nameOfSet } from "./protocol.js";
+import { resume } from "./resume.js";
 import { Session } from "./session.js";
 
 /**
@@ -43,6 +45,36 @@ export class Locks implements AsyncDisposable {
   /** Acquires a mutex if it is free. See {@link Lock.tryAcquire}. */
   async tryAcquire(names: string | readonly string[], options?: LockOptions): Promise<Held | null> {
     return await this.#mutex(names).tryAcquire(options);
+  }
+
+  /**
+   * Takes over the lock that {@link Held.detach} has returned `ticket` for, and renews it.
+   *
+   * With `work`, it runs that and releases the lock, as {@link using} does. Rejects with a
+   * `LostError` if the lock has expired, or was released or revoked.
+   */
+  resume(ticket: string, options?: Pick<LockOptions, "signal">): Promise<Held>;
+  resume<T>(ticket: string, work: Work<T>): Promise<T>;
+  resume<T>(ticket: string, options: Pick<LockOptions, "signal">, work: Work<T>): Promise<T>;
+  async resume<T>(
+    ticket: string,
+    first: LockOptions | Work<T> = {},
+    second?: Work<T>,
+  ): Promise<T | Held> {
+    const isLast = typeof first === "function";
+    if (second !== undefined && (isLast || typeof second !== "function")) {
+      throw invalid("the last argument", "the callback", second);
+    }
+    const work = isLast ? first : second;
+    const { signal, ...rest } = isLast ? {} : object(first);
+    for (const key of Object.keys(rest)) {
+      throw new InvalidRequestError(`resume() has no option '${key}'`);
+    }
+    if (signal !== undefined) abortSignal(signal);
+    const fields = encode({ do: "resume", ticket: text("the ticket", ticket) });
+    return await resume<T | Held>(this.#session, { fields, signal }, (hold, connection) =>
+      work ? perform(work, hold, connection) : hold,
+    );
   }
 
   /** Returns a mutex: a lock with one holder at a time. */
@@ -86,8 +118,7 @@ export class Locks implements AsyncDisposable {
     if (first === undefined) throw new InvalidRequestError("at least one name is required");
     const kind = shared === undefined ? "" : `,"shared":${String(flag("shared", shared))}`;
     const fields = `"names":${JSON.stringify(unique)}${kind}`;
-    const name = unique.slice(0, 10).join(", ") + (unique.length > 10 ? ", …" : "");
-    return new Lock(this.#session, { name, first, fields }, rest);
+    return new Lock(this.#session, { name: nameOfSet(unique), first, fields }, rest);
   }
 
   /** Returns a lock whose holder is the leader. */

@@ -29,7 +29,7 @@ export interface LockOptions {
   minHold?: number | undefined;
   /** After a loss, or the exit of this process, others wait this much longer. Default: 0. */
   lockDelay?: number | undefined;
-  /** The lock is lost if the event loop is blocked this long and `left` is 0. Default: no limit. */
+  /** The lock is lost if code blocks this long without `check()`, past the deadline. Default: never. */
   silence?: number | undefined;
   /** How many replicas of a Redis server must have the lock. Default: 0. */
   replicas?: number | undefined;
@@ -68,7 +68,9 @@ function field(name: string, value: unknown): string {
 export interface Settings {
   socket: string | undefined;
   program: string | undefined;
-  hello: object;
+  /** The URL in its normal form, if the store is the memory of a private agent. */
+  memory: string | undefined;
+  hello: { label: string | undefined; [field: string]: unknown };
 }
 
 /** @internal */
@@ -84,6 +86,7 @@ export function settingsOf(url: unknown, options: ConnectOptions): Settings {
   return {
     socket: socket && resolve(socket),
     program: binary && basename(binary) !== binary ? resolve(binary) : binary,
+    memory: socket ? undefined : memoryOf(store ?? ""),
     hello: {
       pid: process.pid,
       program: basename(process.argv[1] ?? "") || "node",
@@ -96,6 +99,12 @@ export function settingsOf(url: unknown, options: ConnectOptions): Settings {
 
 function setting(what: string, value: unknown, variable: string): string | undefined {
   return text(what, value ?? "") || process.env[variable] || undefined;
+}
+
+/** The agent accepts spaces around a URL, and its scheme in any letter case. */
+function memoryOf(url: string): string | undefined {
+  const [, name] = /^memory:(.*)/is.exec(url.trim()) ?? [];
+  return name === undefined ? undefined : `memory:${name}`;
 }
 
 /** Resolves the path of a SQLite URL, since the agent may run in another directory. */
@@ -135,6 +144,13 @@ function limit(what: string, value: unknown): number | undefined {
 }
 
 /** @internal */
+export function detachedTtl(value: unknown): number {
+  const ttl = duration("ttl", value);
+  if (ttl >= 400 && ttl <= 86_400_000) return ttl;
+  throw invalid("ttl", "400 to 86,400,000 milliseconds", value);
+}
+
+/** @internal */
 export function count(what: string, value: unknown): number {
   if (typeof value === "number" && Number.isSafeInteger(value) && value >= 0) return value;
   throw invalid(what, "a whole number", value);
@@ -146,7 +162,8 @@ export function flag(what: string, value: unknown): boolean {
   throw invalid(what, "true or false", value);
 }
 
-function abortSignal(value: unknown): void {
+/** @internal */
+export function abortSignal(value: unknown): void {
   if (typeof value === "object" && value && "throwIfAborted" in value) return;
   throw invalid("signal", "an AbortSignal", value);
 }

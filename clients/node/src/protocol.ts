@@ -9,11 +9,21 @@ export interface Message {
   /** Besides the agent's own errors, `exited` and `frozen` stand for an answer that never came. */
   error?: string;
   message?: string;
+  /** With `exited`: this process closed the connection, and not the agent. */
+  isLocal?: boolean;
   version?: number;
+  pid?: number;
+  instance?: string;
+  detach?: boolean;
   default_store?: boolean;
   token?: string;
   tokens?: Record<string, string>;
   claim?: string;
+  claims?: Record<string, string>;
+  ticket?: string;
+  name?: string;
+  names?: string[];
+  min_hold_ms?: number;
   for_ms?: number;
   warnings?: string[];
   capacities?: { name: string; in_use: number; wanted: number }[];
@@ -69,17 +79,35 @@ export function tooOld(why: string): errors.UnsupportedError {
   return new errors.UnsupportedError(`the agent is older than this package: upgrade it (${why})`);
 }
 
+export function cannotDetach(): errors.UnsupportedError {
+  const why = "detaching a lock needs an agent of 0.3.0 or later, and no fallback";
+  return new errors.UnsupportedError(why);
+}
+
+/** Returns the name of a set of locks, for messages. */
+export function nameOfSet(names: string[]): string {
+  return names.slice(0, 10).join(", ") + (names.length > 10 ? ", …" : "");
+}
+
 /** Emits the warnings that come with an answer. */
 export function warnOf(answer: Message): void {
-  answer.warnings?.forEach(warn);
+  answer.warnings?.forEach(answer.token ? warnOnce : warn);
   answer.capacities?.forEach(({ name, in_use, wanted }) => {
     const isReadWrite = in_use === 65536 || wanted === 65536;
     const use = isReadWrite ? "as another kind of lock" : `with ${in_use} permits, not ${wanted}`;
     warn(`the lock ${JSON.stringify(name)} is in use ${use}; this process follows the others`);
   });
   if (answer.default_store) {
-    warn("no store URL is set, so locks exclude only this user's processes on this host");
+    warnOnce("no store URL is set, so locks exclude only this user's processes on this host");
   }
+}
+
+const warned = new Set<string>();
+
+/** Each new agent repeats its warnings about the store. */
+function warnOnce(text: string): void {
+  if (!warned.has(text)) warn(text);
+  warned.add(text);
 }
 
 function warn(text: string): void {

@@ -1,14 +1,29 @@
 // What the locks of one client share: the current connection, and the waits that `close` cancels.
 
+import childProcess from "node:child_process";
 import { onAbort } from "./abort.js";
 import { Connection } from "./connection.js";
 import { LockError } from "./errors.js";
 import type { Settings } from "./options.js";
 import { encode, errorOf, type Message } from "./protocol.js";
 import { Table } from "./table.js";
+import { Timer } from "./timers.js";
 
-/** Clients with equal settings share a link, so that `connect()` in a loop starts one agent. */
-const links = new Map<string, Link>();
+/** How long a release waits for a new agent to free the lock of a dead one. */
+const FREE_TIMEOUT = 5000;
+
+/** Only copies of one version share links, since they call each other's internals. */
+const LINKS = Symbol.for("leasehold-lock@0.3.0");
+
+/**
+ * Clients with equal settings share a link, so that `connect()` in a loop starts one agent.
+ *
+ * So do the copies of this module that hot reloads and test runners make. The links are kept on a
+ * built-in module, because Jest gives each test file its own `globalThis` and `process`.
+ */
+function allLinks(): Map<string, Link> {
+  return ((childProcess as { [LINKS]?: Map<string, Link> })[LINKS] ??= new Map<string, Link>());
+}
 
 interface Link {
   sessions: number;
@@ -25,7 +40,8 @@ export class Session {
   #isClosed = false;
 
   constructor(readonly settings: Settings) {
-    this.#key = encode(settings);
+    const links = allLinks();
+    this.#key = settings.memory ?? encode(settings);
     this.link = links.get(this.#key) ?? { sessions: 0, hasSeenStore: false };
     this.link.sessions++;
     links.set(this.#key, this.link);
@@ -70,12 +86,29 @@ export class Session {
     return answer;
   }
 
+  /** Asks the current agent to free the locks of one that has exited. Never rejects. */
+  async free(request: object): Promise<void> {
+    if (this.#isClosed) return;
+    const connection = this.connection();
+    connection.ref();
+    await new Promise<void>((resolve) => {
+      const timer = new Timer(resolve).start(FREE_TIMEOUT);
+      // For a huge set this exceeds the agent's limit, which is an error like any other here.
+      connection.send(JSON.stringify({ do: "free", ...request }).slice(1, -1), () => {
+        timer.stop();
+        resolve();
+      });
+    });
+    connection.unref();
+  }
+
   close(): void {
     if (this.#isClosed) return;
     this.#isClosed = true;
     for (const cancel of this.#waits.values()) cancel(closed());
-    if (--this.link.sessions > 0) return;
-    links.delete(this.#key);
+    // A second agent would have a second memory, while locks in the first may still be held.
+    if (--this.link.sessions > 0 || this.settings.memory) return;
+    allLinks().delete(this.#key);
     this.link.connection?.retire();
   }
 }

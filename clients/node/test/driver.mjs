@@ -12,6 +12,7 @@ const RESULTS = [
   [leasehold.LostError, "lost"],
   [leasehold.UnavailableError, "unavailable"],
   [leasehold.InvalidRequestError, "invalid"],
+  [leasehold.UnsupportedError, "unsupported"],
   [Thrown, "thrown"],
 ];
 
@@ -23,8 +24,9 @@ const waits = new Map();
 const print = (message) => process.stdout.write(`${JSON.stringify(message)}\n`);
 const timeLeft = (held) => ({ at: Date.now() / 1000, left_ms: held.left });
 
-function lockOf(client, { kind, name, capacity, ttl_ms, wait_ms, max_hold_ms, silence_ms }) {
-  const options = { ttl: ttl_ms, timeout: wait_ms, maxHold: max_hold_ms, silence: silence_ms };
+function lockOf(client, { kind, name, capacity, ttl_ms: ttl, wait_ms: timeout, ...rest }) {
+  const { max_hold_ms: maxHold, min_hold_ms: minHold, silence_ms: silence } = rest;
+  const options = { ttl, timeout, maxHold, minHold, silence };
   const key = JSON.stringify([kind, name, capacity, options]);
   const known = client === locks ? lockObjects : new Map();
   if (known.has(key)) return known.get(key);
@@ -38,9 +40,27 @@ async function acquireAndForget(command) {
   const granted = (held) => ({ result: "held", token: String(held.token), ...timeLeft(held) });
   const answer = await lockOf(leasehold.connect(url), command).acquire().then(granted);
   await new Promise(setImmediate);
+  collectGarbage();
+  return answer;
+}
+
+function collectGarbage() {
+  if (globalThis.Bun) return globalThis.Bun.gc(true);
+  if (globalThis.gc) return globalThis.gc();
   setFlagsFromString("--expose-gc");
   runInNewContext("gc")();
-  return answer;
+}
+
+/** Answers once `using` runs its callback, which lasts until the command `release`. */
+function enter({ id, signal }, using) {
+  return new Promise((answer, fail) => {
+    const done = using((held) => {
+      answer({ result: "held", token: String(held.token), ...timeLeft(held) });
+      if (signal) held.signal.addEventListener("abort", () => print({ lost: id }));
+      return new Promise((leave, raise) => holds.set(id, { held, leave, raise, done }));
+    });
+    done.catch(fail);
+  });
 }
 
 const commands = {
@@ -53,15 +73,16 @@ const commands = {
     if (command.forget) return acquireAndForget(command);
     const { id } = command;
     if (command.cancellable) waits.set(id, new AbortController());
-    return new Promise((answer, fail) => {
-      const done = lockOf(locks, command).using({ signal: waits.get(id)?.signal }, (held) => {
-        answer({ result: "held", token: String(held.token), ...timeLeft(held) });
-        if (command.signal) held.signal.addEventListener("abort", () => print({ lost: id }));
-        return new Promise((leave, raise) => holds.set(id, { held, leave, raise, done }));
-      });
-      done.catch(fail);
-    });
+    const client = command.new_client ? leasehold.connect(url, { label: `client ${id}` }) : locks;
+    const options = { signal: waits.get(id)?.signal };
+    return enter(command, (work) => lockOf(client, command).using(options, work));
   },
+
+  async detach({ hold, ttl_ms }) {
+    return { result: "detached", ticket: await holds.get(hold).held.detach(ttl_ms) };
+  },
+
+  resume: (command) => enter(command, (work) => locks.resume(command.ticket, work)),
 
   status({ hold, block_ms }) {
     if (block_ms) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, block_ms);

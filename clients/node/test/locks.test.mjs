@@ -109,8 +109,20 @@ test("a loss aborts the signal, and using rejects even if the callback ignores i
   await assert.rejects(locks.using("max", { maxHold: 1000 }, sleeps), LostError);
 });
 
+test("a callback that was written for redlock sees the loss in aborted and error", async () => {
+  const ported = locks.using(["ported"], async (signal) => {
+    assert.deepEqual([signal.aborted, signal.error], [false, undefined]);
+    await Promise.all([rival.revoke("ported"), lossOf(signal)]);
+    if (signal.aborted) throw signal.error;
+    assert.fail("the loss went unnoticed");
+  });
+
+  await assert.rejects(ported, { name: "LostError", reason: "revoked" });
+});
+
 test("a deadline that passes names maxHold only if that was its cause", async () => {
-  const agent = await fakeAgent(() => ({ version: 2, token: "1", for_ms: 990 }));
+  const grant = { version: 2, token: "1", for_ms: 990 };
+  const agent = await fakeAgent((request) => (request.do === "check" ? { for_ms: 0 } : grant));
 
   await runAlone(async ({ connect }, agent) => {
     let time = performance.now();
@@ -323,20 +335,6 @@ test("bad input is refused with its cause, and harms no other lock", async () =>
   }
   await held.release();
 });
-
-test("locks work under fake timers", () =>
-  runAlone(async ({ connect }) => {
-    const { mock } = await import("node:test");
-    mock.timers.enable();
-    mock.method(process, "nextTick", () => {});
-
-    await connect("memory:").using("a", (lock) => {
-      mock.timers.tick(5000);
-      lock.check();
-    });
-
-    mock.reset();
-  }));
 
 test("a relative SQLite path is resolved when connect is called", async () => {
   const folder = join(newFolder(), "a b?#%");

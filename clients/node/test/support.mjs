@@ -52,13 +52,18 @@ export async function lossOf({ signal }) {
   return signal.reason;
 }
 
+export async function freePort() {
+  const probe = createServer().listen(0, "127.0.0.1");
+  await once(probe, "listening");
+  const { port } = probe.address();
+  await once(probe.close(), "close");
+  return port;
+}
+
 /** Returns a Redis server on a free port. It stays reserved only while the server runs. */
 export async function startRedis() {
   for (let attempt = 0; attempt < 5; attempt++) {
-    const probe = createServer().listen(0, "127.0.0.1");
-    await once(probe, "listening");
-    const { port } = probe.address();
-    await once(probe.close(), "close");
+    const port = await freePort();
     // Redis opens its Unix socket after its port, so the socket shows that the port is its own.
     const folder = newFolder();
     const ready = join(folder, "ready");
@@ -78,13 +83,34 @@ export function script(text) {
   return path;
 }
 
-/** Returns a `program` for `connect`, and the process ids of the agents that it has started. */
+/**
+ * Returns a `program` for `connect`, and the process ids of the agents that it has started. The id
+ * is `undefined` for an agent that `pids` has never seen running.
+ */
 export function trackedAgents() {
-  const program = script(`echo $$ >> "$0.pids"; exec '${PROGRAM}' "$@"`);
+  const program = script(`echo $$ >> "$0.pids"; TRACKED="$0 $$" exec '${PROGRAM}' "$@"`);
   fs.writeFileSync(`${program}.pids`, "");
-  const pids = () =>
-    fs.readFileSync(`${program}.pids`, "utf8").split("\n").slice(0, -1).map(Number);
+  const found = [];
+  const pids = () => {
+    const starts = fs.readFileSync(`${program}.pids`, "utf8").split("\n").slice(0, -1);
+    return starts.map((start, n) => (found[n] ??= findAgent(`TRACKED=${program} ${start}`)));
+  };
   return { program, pids };
+}
+
+/** A detached agent is no child of the process that started it, but has its environment. */
+function findAgent(variable) {
+  const words = (pid, file) => fs.readFileSync(`/proc/${pid}/${file}`, "utf8").split("\0");
+  const isAgent = (pid) => {
+    try {
+      const command = words(pid, "cmdline");
+      const serves = command[1] === "agent" && !command.includes("--detach");
+      return serves && words(pid, "environ").includes(variable);
+    } catch {
+      return false;
+    }
+  };
+  return fs.readdirSync("/proc").map(Number).filter(Boolean).find(isAgent);
 }
 
 export function isRunning(pid) {
@@ -143,8 +169,8 @@ export const runAlone = (main, ...args) =>
   );
 
 /** Runs the client conformance suite, and returns its summary. */
-export async function runConformance(...options) {
-  const driver = [process.execPath, "test/driver.mjs"];
+export async function runConformance(options = [], runtime = [process.execPath]) {
+  const driver = [...runtime, "test/driver.mjs"];
   const report = await run("python3", ["../check.py", ...options, "--driver", "--", ...driver]);
   const skipped = new Set(report.match(/(?<=skipped: ).*/g));
   assert.deepEqual([...skipped].sort(), [
@@ -154,15 +180,23 @@ export async function runConformance(...options) {
   return report.split("\n").at(-1);
 }
 
-/** Packs the package with `binary`, and installs it in a new project outside the checkout. */
-export async function installPacked(binary) {
-  const [packed, project] = [newFolder(), newFolder()];
+/** Packs the package with `binary`, and returns the paths of the tarballs. */
+export async function pack(binary) {
+  const packed = newFolder();
   const os = process.platform === "darwin" ? "macos" : "linux";
   const cpu = process.arch === "arm64" ? "aarch64" : "x86_64";
   await run(process.execPath, ["scripts/pack.mjs", packed, `${os}-${cpu}=${binary}`]);
+  return fs.readdirSync(packed).map((name) => join(packed, name));
+}
+
+/** Installs packages in a new project outside the checkout, and returns its folder. */
+export async function install(...args) {
+  const project = newFolder();
   fs.writeFileSync(join(project, "package.json"), "{}");
-  const tarballs = fs.readdirSync(packed).map((name) => join(packed, name));
-  const options = ["--offline", "--ignore-scripts", "--no-audit", "--cache", newFolder()];
-  await run("npm", ["install", "--prefix", project, ...options, ...tarballs], { cwd: project });
+  const options = ["--prefix", project, "--ignore-scripts", "--no-audit", "--no-fund"];
+  await run("npm", ["install", ...options, ...args], { cwd: project });
   return project;
 }
+
+export const installPacked = async (binary) =>
+  install("--offline", "--cache", newFolder(), ...(await pack(binary)));

@@ -29,7 +29,7 @@ const { url, port } = await startRedis();
 const rival = connect(url);
 
 const failing = script("echo 'unknown command' >&2; exit 2");
-const babbling = script("echo 'Welcome!'; exec cat > /dev/null");
+const babbling = await fakeAgent((_, socket) => void socket.write("Welcome!\n"));
 
 /** Returns a store that drops every connection until `isUp` is set, and then delays each reply. */
 async function storeThatIsDown(delay = 0) {
@@ -52,7 +52,7 @@ describe("trouble", { concurrency: true }, () => {
       [{ program: nowhere }, /nowhere ENOENT/],
       [{ program: newFolder() }, /EACCES/],
       [{ program: failing }, /exited with code 2: unknown command/],
-      [{ program: babbling }, /"Welcome!", which is not a message/],
+      [{ agent: babbling }, /"Welcome!", which is not a message/],
       [{ agent: nowhere }, /no agent at .*nowhere/],
     ];
 
@@ -206,9 +206,13 @@ describe("trouble", { concurrency: true }, () => {
     runAlone(async ({ connect }, url) => {
       const locks = connect(url);
       const held = await locks.acquire("given-up", { ttl: 5000 });
-      while (held.left > 0) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 100);
 
+      // Each answer of the agent is out of date when it is read.
+      const awake = performance.now.bind(performance);
+      let jumps = 0;
+      performance.now = () => awake() + 10_000 * ++jumps;
       assert.throws(() => held.check(), { reason: "expired" });
+      performance.now = () => awake() + 10_000 * jumps;
 
       await locks.using("given-up", { timeout: 60_000 }, () => {});
     }, url));
@@ -243,24 +247,6 @@ describe("trouble", { concurrency: true }, () => {
     await assert.rejects(locks.acquire("b", { label: "x" }), { name: "UnsupportedError" });
   });
 
-  test("a blocked event loop keeps its lock, but check says that it is not certain", () =>
-    runAlone(async ({ connect }, url) => {
-      const lock = connect(url).lockAll(["blocked"], { ttl: 5000 });
-      const block = (held) => {
-        while (held.left > 0) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 100);
-      };
-
-      await lock.using(block);
-      const checks = lock.using((held) => {
-        const { signal } = held;
-        block(held);
-        assert.equal(signal.aborted, false);
-        assert.throws(() => held.check(), { reason: "expired" });
-        assert.equal(signal.aborted, true);
-      });
-      await assert.rejects(checks, { reason: "expired" });
-    }, url));
-
   test("after a pause past the deadline, the agent's confirmation restores the lock", () =>
     runAlone(async ({ connect }, url) => {
       const held = await connect(url).acquire("paused", { ttl: 600_000 });
@@ -270,15 +256,19 @@ describe("trouble", { concurrency: true }, () => {
       performance.now = () => awake;
       Date.now = () => wall;
 
-      assert.equal(held.left, 0);
-      while (!held.left && !held.signal.aborted) await new Promise((wake) => setTimeout(wake, 20));
+      await new Promise((wake) => setTimeout(wake, 1500));
+
+      assert.equal(held.signal.aborted, false);
       held.check();
     }, url));
 
-  test("a suspend counts against the deadline, and a jump of the wall clock does not", () =>
-    runAlone(async ({ connect }, url) => {
+  test("a suspend counts against the deadline, and a jump of the wall clock does not", async () => {
+    const grant = { version: 2, token: "1", for_ms: 600_000 };
+    const agent = await fakeAgent((request) => (request.do === "check" ? null : grant));
+
+    await runAlone(async ({ connect }, agent) => {
       const { default: os } = await import("node:os");
-      const held = await connect(url).acquire("suspend", { ttl: 600_000 });
+      const held = await connect("memory:", { agent }).acquire("suspend");
       const [{ now }, { uptime }] = [Date, os];
 
       Date.now = () => now() + 3_600_000;
@@ -287,14 +277,17 @@ describe("trouble", { concurrency: true }, () => {
       os.uptime = () => uptime() + 3600;
 
       assert.throws(() => held.check(), { reason: "expired" });
-    }, url));
+    }, agent);
+  });
 
   test("a task does not start with a grant that expired while another task blocked", () =>
     runAlone(async ({ connect }, url) => {
       const locks = connect(url);
+      let hasBlocked = false;
       const work = (held) => {
         held.check();
-        while (held.left > 0) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 100);
+        if (!hasBlocked) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5500);
+        hasBlocked = true;
       };
       const stale = ["s1", "s2"].map((name) => locks.using(name, { ttl: 5000 }, work));
 

@@ -15,7 +15,7 @@ import {
 } from "../support.mjs";
 
 test("the client passes every variant of the conformance suite", async () => {
-  assert.match(await runConformance("--full"), /^\d{3,} passed, 0 failed/);
+  assert.match(await runConformance(["--full"]), /^\d{3,} passed, 0 failed/);
 });
 
 test("the real binary runs from its installed package", async () => {

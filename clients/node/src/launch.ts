@@ -1,0 +1,128 @@
+// Starts a private agent on a listening Unix socket, outside this process's tree.
+
+import { spawn, type ChildProcess } from "node:child_process";
+import { mkdtempSync, readFileSync, readlinkSync, rmSync } from "node:fs";
+import { createServer, type Socket } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { descriptorOf, SocketTransport } from "./socket.js";
+import { Timer } from "./timers.js";
+import { describeExit, ignore, MAX_STDERR, type Receiver, type Transport } from "./transport.js";
+
+/** How long a program that has closed its socket unasked may take to exit and say why. */
+const EXIT_TIMEOUT = 2000;
+
+/**
+ * Returns `undefined` if there is no socket to be had. `explain` describes an error of `spawn`.
+ *
+ * All of this happens in one turn of the event loop, so this process never accepts a connection.
+ */
+export function launch(
+  program: string,
+  receiver: Receiver,
+  explain: (error: string) => string,
+): Transport | undefined {
+  const folder = process.platform === "linux" ? undefined : privateFolder();
+  if (folder === null) return undefined;
+  // An abstract socket needs no writable file system. The agent rejects other users.
+  const path = folder ? join(folder, "agent") : `\0leasehold-${Math.random().toString(36)}`;
+  const server = createServer().on("error", ignore);
+  try {
+    const listener = descriptorOf(server.listen({ path, exclusive: true }));
+    if (listener === undefined) return undefined;
+    const args = ["agent", "--quiet", ...(shouldDetach() ? ["--detach"] : [])];
+    // `detached` keeps Ctrl-C away from the agent.
+    const child = spawn(program, args, { detached: true, stdio: [listener, "ignore", "pipe"] });
+    return new PrivateAgent(child, path, { receiver, explain });
+  } finally {
+    server.close();
+    if (folder) rmSync(folder, { recursive: true, force: true });
+  }
+}
+
+function privateFolder(): string | null {
+  try {
+    return mkdtempSync(join(tmpdir(), "leasehold-"));
+  } catch {
+    return null;
+  }
+}
+
+/**
+ * A process manager kills a whole tree, so the agent must leave it to free the locks. But where
+ * Node.js is process 1, as in many containers, each detached agent would end as a zombie.
+ */
+function shouldDetach(): boolean {
+  try {
+    return process.env.pm_id !== undefined || readlinkSync("/proc/1/exe") !== process.execPath;
+  } catch {
+    return true;
+  }
+}
+
+class PrivateAgent implements Transport, Receiver {
+  readonly #child: ChildProcess;
+  readonly #socket: SocketTransport;
+  readonly #receiver: Receiver;
+  readonly #giveUp = new Timer(() => this.#receiver.onEnd("the agent exited"));
+  #hasAnswered = false;
+  #hasEnded = false;
+
+  constructor(
+    child: ChildProcess,
+    path: string,
+    { receiver, explain }: { receiver: Receiver; explain: (error: string) => string },
+  ) {
+    this.#child = child;
+    this.#receiver = receiver;
+    this.#socket = new SocketTransport(path, this);
+    let stderr = "";
+    const errors = child.stderr as Socket | undefined;
+    errors?.unref().on("error", ignore);
+    errors?.setEncoding("utf8").on("data", (text: string) => {
+      stderr = (stderr + text).slice(-MAX_STDERR);
+    });
+    child.on("error", (error) => receiver.onEnd(explain(error.message)));
+    child.on("close", (code, signal) => {
+      if (code !== 0 && !this.#hasAnswered) receiver.onEnd(describeExit(code, signal, stderr));
+    });
+    child.unref();
+  }
+
+  onText(text: string): void {
+    this.#hasAnswered = true;
+    this.#receiver.onText(text);
+  }
+
+  onEnd(): void {
+    if (this.#hasEnded) return;
+    this.#hasEnded = true;
+    if (this.#hasAnswered) this.#receiver.onEnd("the agent exited");
+    else this.#giveUp.start(EXIT_TIMEOUT);
+  }
+
+  write(text: string): void {
+    this.#socket.write(text);
+  }
+
+  poll(timeout: number): void {
+    this.#socket.poll(timeout);
+  }
+
+  close(): void {
+    this.#giveUp.stop();
+    this.#socket.close();
+  }
+
+  kill(pid: number | undefined): void {
+    this.#child.kill("SIGKILL");
+    if (!pid || this.#hasEnded) return;
+    try {
+      // A wrapper may have put the agent into a namespace, where its id means another process.
+      const command = process.platform === "linux" && readFileSync(`/proc/${pid}/cmdline`, "utf8");
+      if (command === false || command.endsWith("\0agent\0--quiet\0")) process.kill(pid, "SIGKILL");
+    } catch {
+      // It has exited.
+    }
+  }
+}

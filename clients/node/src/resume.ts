@@ -1,0 +1,54 @@
+// Takes over a lock that was detached, possibly by another process.
+
+import type { Connection } from "./connection.js";
+import { LostError } from "./errors.js";
+import { Hold, LEAST_LEFT } from "./hold.js";
+import { cannotDetach, errorOf, warnOf, type Message } from "./protocol.js";
+import type { Session } from "./session.js";
+
+/** Resolves with the result of `onGrant`, which is called in the turn of the last look at the deadline. */
+export async function resume<T>(
+  session: Session,
+  { fields, signal }: { fields: string; signal: AbortSignal | undefined },
+  onGrant: (hold: Hold, connection: Connection) => T | Promise<T>,
+): Promise<T> {
+  signal?.throwIfAborted();
+  const connection = session.connection();
+  const hold = new Hold("", connection, session);
+  let cancelled: { reason: unknown } | undefined;
+  let wake: ((answer: Message) => void) | undefined;
+  const stopListening = session.onCancel(signal, (reason) => {
+    cancelled = { reason };
+    wake?.({});
+  });
+  connection.ref();
+  try {
+    const answer = await new Promise<Message>((resolve) =>
+      hold.request(fields, {}, (wake = resolve)),
+    );
+    warnOf(answer);
+    if (answer.token && !hold.loss && hold.knownLeft < LEAST_LEFT && !cancelled) {
+      await new Promise((resolve) => hold.confirm((wake = resolve)));
+    }
+    if (cancelled) throw cancelled.reason;
+    if (answer.error) throw failureOf(answer, connection);
+    session.link.hasSeenStore = true;
+    if (hold.knownLeft === 0) {
+      throw hold.loss ?? new LostError(hold.name, "expired", "it expired before it could be used");
+    }
+  } catch (error) {
+    hold.abandon(false); // a cooldown stays: the process that detached the lock may have done work
+    throw error;
+  } finally {
+    stopListening();
+    connection.unref();
+  }
+  hold.supervise();
+  return onGrant(hold, connection);
+}
+
+function failureOf(answer: Message, connection: Connection): Error {
+  if (connection.version > 0 && !connection.canDetach) return cannotDetach();
+  if (answer.error === "lost") return new LostError("", "store", answer.message ?? "it was lost");
+  return errorOf(answer);
+}

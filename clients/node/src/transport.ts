@@ -1,0 +1,31 @@
+// The byte stream between a connection and its agent.
+
+/** A stream to an agent. It never keeps the process alive. */
+export interface Transport {
+  /** Sends text, also if the event loop is blocked afterwards, provided that `poll` is called. */
+  write(text: string): void;
+  /**
+   * Passes what has arrived to the receiver, without the event loop. If nothing has, it blocks for
+   * at most `timeout` milliseconds.
+   */
+  poll(timeout: number): void;
+  close(): void;
+  /** Kills the agent if this process started it. `pid` is from its `hello`. */
+  kill(pid: number | undefined): void;
+}
+
+export interface Receiver {
+  onText(text: string): void;
+  /** Is called from the event loop or from `poll`, and possibly more than once. */
+  onEnd(why: string): void;
+}
+
+/** How much of an agent's error output is kept. */
+export const MAX_STDERR = 500;
+
+export function describeExit(code: number | null, signal: string | null, stderr: string): string {
+  const how = signal ? `was killed by ${signal}` : `exited with code ${String(code)}`;
+  return `the agent ${how}${stderr && `: ${stderr.trim()}`}`;
+}
+
+export function ignore(): void {}
