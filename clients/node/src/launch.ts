@@ -64,7 +64,8 @@ class PrivateAgent implements Transport, Receiver {
   readonly #child: ChildProcess;
   readonly #socket: SocketTransport;
   readonly #receiver: Receiver;
-  readonly #giveUp = new Timer(() => this.#receiver.onEnd("the agent exited"));
+  /** The events of a child do not come while `process.nextTick` is faked. */
+  readonly #giveUp: Timer;
   #hasAnswered = false;
   #hasEnded = false;
 
@@ -76,6 +77,8 @@ class PrivateAgent implements Transport, Receiver {
     this.#child = child;
     this.#receiver = receiver;
     this.#socket = new SocketTransport(path, this);
+    const why = child.pid ? "the agent exited" : explain(`spawn ${child.spawnfile} failed`);
+    this.#giveUp = new Timer(() => receiver.onEnd(why));
     let stderr = "";
     const errors = child.stderr as Socket | undefined;
     errors?.unref().on("error", ignore);
@@ -98,7 +101,7 @@ class PrivateAgent implements Transport, Receiver {
     if (this.#hasEnded) return;
     this.#hasEnded = true;
     if (this.#hasAnswered) this.#receiver.onEnd("the agent exited");
-    else this.#giveUp.start(EXIT_TIMEOUT);
+    else this.#giveUp.start(this.#child.pid ? EXIT_TIMEOUT : 0);
   }
 
   write(text: string): void {
