@@ -1,20 +1,20 @@
-//! The packages of the Java and Node.js clients, with the program inside.
+//! The packages of the Java, Node.js and Go clients, with the program inside.
 
 use crate::processes::succeed;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-/// Writes a Maven repository to `maven` and the npm tarballs to `npm`, both in `folder`. `programs` has
-/// the program of each platform, and `documents` the licences.
+/// Writes a Maven repository to `maven`, the npm tarballs to `npm` and a Go module proxy to `go`, all
+/// in `folder`. `programs` has the program of each platform, and `documents` the licences.
 pub fn pack(
     root: &Path,
     programs: &[(String, PathBuf)],
     documents: &Path,
     folder: &Path,
 ) -> io::Result<()> {
-    let (maven, npm) = (folder.join("maven"), folder.join("npm"));
-    for earlier in [&maven, &npm].into_iter().filter(|folder| folder.exists()) {
+    let [maven, npm, go] = ["maven", "npm", "go"].map(|name| folder.join(name));
+    for earlier in [&maven, &npm, &go].into_iter().filter(|folder| folder.exists()) {
         fs::remove_dir_all(earlier)?;
     }
     let binaries = tempfile::tempdir()?;
@@ -23,12 +23,16 @@ pub fn pack(
     }
     let mut tarballs = Command::new("npm");
     tarballs.args(["run", "dist", "--"]).arg(npm);
+    let mut modules = Command::new("go");
+    modules.args(["run", "./pack", "-version", env!("CARGO_PKG_VERSION")]).arg(go);
     for (platform, program) in programs {
         let folder = binaries.path().join(platform);
         fs::create_dir(&folder)?;
         fs::copy(program, folder.join(program.file_name().unwrap_or_default()))?;
         tarballs.arg(format!("{platform}={}", program.display()));
+        modules.arg(format!("{platform}={}", program.display()));
     }
+    succeed(modules.current_dir(root.join("clients/go/dev")))?;
 
     let mut jars = Command::new("mvn");
     jars.args(["--batch-mode", "--no-transfer-progress", "deploy", "-Dquick"]);

@@ -4,6 +4,7 @@ use super::packages;
 use super::report::Tally;
 use super::runner::GroupRun;
 use crate::{dist, processes, python, tree};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, io};
@@ -62,10 +63,11 @@ impl GroupRun<'_> {
             return Ok(());
         }
         let (root, long) = (self.setup.root, self.setup.long);
+        let extra = if long { long_environment(root, client)? } else { None };
         for step in client.steps.iter().chain(client.long_steps.iter().filter(|_| long)) {
             let mut command = processes::heedful("sh".as_ref());
             command.args(["-c", step]).current_dir(root.join("clients").join(client.name));
-            command.envs(environment(root));
+            command.envs(environment(root)).envs(extra.clone());
             command.env("MAVEN_OPTS", env::var("MAVEN_OPTS").unwrap_or(MAVEN_OPTIONS.into()));
             let outcome = self.execute(&mut command)?;
             let tally = Tally::of_client(&outcome.lines);
@@ -113,6 +115,21 @@ impl GroupRun<'_> {
         }
         Ok(())
     }
+}
+
+/// The variable that the long tests of a client need, if any.
+fn long_environment(root: &Path, client: &Client) -> io::Result<Option<(&'static str, OsString)>> {
+    Ok(match client.name {
+        "go" => Some(("LEASEHOLD_SHIPPED_PROGRAM", dist::build(root, env::consts::ARCH)?.into())),
+        // Debian's Gradle is too old, so this one comes first.
+        "java" => {
+            let gradle = packages::from_conda_forge(&tree::target(root), "gradle", "gradle");
+            let path = env::var_os("PATH").unwrap_or_default();
+            let folders = gradle.into_iter().chain(env::split_paths(&path));
+            Some(("PATH", env::join_paths(folders).map_err(io::Error::other)?))
+        }
+        _ => None,
+    })
 }
 
 /// The program under test, and a place outside of the sources where hundreds of Python processes

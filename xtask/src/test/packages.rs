@@ -192,21 +192,29 @@ impl Clouds {
             if find(program).is_some() {
                 continue;
             }
-            let folder = target.join(package);
-            if !folder.join("bin").join(program).is_file() {
-                println!("downloading {package}");
-                let mut create = Command::new("micromamba");
-                create.args(["create", "--yes", "--quiet", "--no-deps", "--prefix"]).arg(&folder);
-                if let Err(error) = succeed(create.args(["--channel", "conda-forge", package])) {
-                    println!("{package} cannot be installed: {error}");
-                    clouds.missing.push((program, tests));
-                    continue;
-                }
+            match from_conda_forge(target, program, package) {
+                Some(folder) => clouds.folders.push(folder),
+                None => clouds.missing.push((program, tests)),
             }
-            clouds.folders.push(folder.join("bin"));
         }
         clouds
     }
+}
+
+/// Downloads a package once for each `target` folder. Returns the folder of its program; `None` if it
+/// cannot be installed.
+pub fn from_conda_forge(target: &Path, program: &str, package: &str) -> Option<PathBuf> {
+    let folder = target.join(package);
+    if !folder.join("bin").join(program).is_file() {
+        println!("downloading {package}");
+        let mut create = Command::new("micromamba");
+        create.args(["create", "--yes", "--quiet", "--no-deps", "--prefix"]).arg(&folder);
+        if let Err(error) = succeed(create.args(["--channel", "conda-forge", package])) {
+            println!("{package} cannot be installed: {error}");
+            return None;
+        }
+    }
+    Some(folder.join("bin"))
 }
 
 /// Finds a program in `PATH`, and in the folders where Debian keeps servers.
