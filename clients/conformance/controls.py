@@ -74,4 +74,12 @@ CONTROLS = [
     Control("loss_has_a_reason", "loss_without_reason", "gave no reason"),
     Control("release_reports_an_unnoticed_loss", "release_hides_loss", "'released', not 'lost'"),
     Control("loss_does_not_mask_an_exception", "loss_masks_exception", "exception became 'lost'"),
+    Control("release_frees_after_agent_death", "never_frees", "did not free the lock"),
+    Control("freed_lock_keeps_min_hold", "frees_without_cooldown", "has no cooldown"),
+    Control("unanswered_release_frees_nothing", "frees_after_release", "that it had released"),
+    Control("broken_connection_frees_nothing", "names_a_dead_agent", "live agent was freed"),
+    Control("detached_lock_is_resumed", "detach_keeps_deadline", "detached hold has time left"),
+    Control("stale_ticket_harms_nobody", "stale_ticket_is_invalid", "'invalid'"),
+    Control("refused_detach_keeps_the_hold", "sends_any_ttl", "a refused detach"),
+    Control("memory_clients_exclude_each_other", "agent_per_client", "acquire gave 'held'"),
 ]

@@ -60,12 +60,12 @@ class Driver:
 
 
 class Hold:
-    """One `acquire` of a driver, from the request until after its release."""
+    """One `acquire` or `resume` of a driver, from the request until after its release."""
 
     def __init__(self, driver: Driver, fields: Message) -> None:
-        self.name: str = fields["name"]
+        self.name: str = fields.get("name", "")
         self.pid = driver.pid
-        self.answer = driver.channel.ask("acquire", **fields)
+        self.answer = driver.channel.ask("resume" if "ticket" in fields else "acquire", **fields)
         self.id = driver.channel.last_id
         self.deadline = 0.0
         """The latest time until which the client has claimed to hold the lock."""
@@ -98,6 +98,10 @@ class Hold:
         """Release the lock. With `throw`, the user's code ends with an exception."""
         fields = {"throw": True} if throw else {}
         return await self._driver.ask("release", hold=self.id, **fields)
+
+    async def detach(self, ttl: float) -> Message:
+        """Leave the lock in the store for `ttl` seconds."""
+        return await self._driver.ask("detach", hold=self.id, ttl_ms=int(ttl * 1000))
 
     async def keep(self, seconds: float) -> None:
         """Require that the client holds the lock for so long.

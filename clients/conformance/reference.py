@@ -22,6 +22,8 @@ Message = dict[str, Any]
 
 bug = frozenset(sys.argv[1:]).__contains__
 
+ENDED = "the connection to the agent has ended"
+
 
 def now() -> float:
     """Return the seconds of a clock that includes suspend."""
@@ -51,6 +53,7 @@ class Connection:
 
     def __init__(self) -> None:
         self.pid, self.is_open = os.getpid(), True
+        self.instance = ""
         self.holds: dict[int, Hold] = {}
         self._asked: dict[int, Request] = {}
         self._last, self._writing = 0, threading.Lock()
@@ -96,7 +99,7 @@ class Connection:
         """Mark the holds as lost, and then close the connection."""
         self.is_open = False
         for hold in [] if keep_holds else list(self.holds.values()):
-            hold.lose("the connection to the agent has ended")
+            hold.lose(ENDED)
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
         with self._writing:
@@ -110,6 +113,8 @@ class Hold:
     def __init__(self, client: Client, connection: Connection, grant: Request, ttl: float) -> None:
         self.id, self.token = grant.id, grant.answer.get("token", "0")
         self.reason: str | None = None
+        self.claims: Message = {}
+        self.cools_until = 0.0
         self.mutex = threading.RLock()
         self._client, self._own_connection, self._ttl = client, connection, ttl
         self._on_lost: Callable[[str], None] = lambda _: None
@@ -118,7 +123,7 @@ class Hold:
         self._deadline = (now() if bug("grant_counts_from_answer") else grant.sent) + self._span
         connection.holds[self.id] = self
         if not connection.is_open:
-            self.lose("the connection to the agent has ended")
+            self.lose(ENDED)
 
     def left(self) -> float:
         """Return the seconds for which the lock is certainly held."""
@@ -148,7 +153,8 @@ class Hold:
         """Make the hold final, and return whether it was not final before."""
         with self.mutex:
             is_first, self.reason = not self.reason, self.reason or reason
-            if not (reason == "released" and bug("release_keeps_deadline")):
+            kept = {"released": "release_keeps_deadline", "detached": "detach_keeps_deadline"}
+            if not bug(kept.get(reason)):
                 self._deadline = 0.0
             self._own_connection.holds.pop(self.id, None)
             self._over.set()
@@ -196,12 +202,45 @@ class Hold:
             if bug("child_releases"):
                 self._own_connection.ask("release", {"hold": self.id})
             return
+        if self.reason == "detached":
+            return
         left, was_held = self.left(), self._end("released")
         request = self._ask("release")
         if was_held and request.done.wait(10):
             was_held = request.answer.get("for_ms", left) > 0
+        is_unanswered = "error" in request.answer and bug("frees_after_release")
+        if (self.reason == ENDED or is_unanswered) and not bug("never_frees"):
+            with suppress(Refusal):
+                self._free()
         if not was_held and not bug("release_hides_loss"):
             raise Refusal("lost", self.reason if self.reason != "released" else "it had expired")
+
+    def _free(self) -> None:
+        """Release the lock through another agent, which checks that ours has exited."""
+        instance = self._own_connection.instance
+        if bug("names_a_dead_agent"):
+            instance = f"{2**30}:{instance.partition(':')[2]}"
+        cooldown = 0 if bug("frees_without_cooldown") else max(self.cools_until - now(), 0)
+        fields = {"instance": instance, "claims": self.claims, "min_hold_ms": int(cooldown * 1000)}
+        self._client.connect().ask("free", fields).done.wait(5)
+
+    def detach(self, ttl_ms: int) -> str:
+        """Leave the lock in the store, and return its ticket."""
+        if ttl_ms < 400 and not bug("sends_any_ttl"):
+            raise Refusal("invalid", "the TTL is too short")
+        if not self._end("detached"):
+            raise Refusal("lost", self.reason)
+        request = self._own_connection.ask("detach", {"hold": self.id, "ttl_ms": ttl_ms})
+        return str(result(request)["ticket"])
+
+
+def result(request: Request) -> Message:
+    """Wait for the answer to a request, and raise its error."""
+    request.done.wait()
+    if error := request.answer.get("error"):
+        is_invalid = error == "config" or (error == "lost" and bug("stale_ticket_is_invalid"))
+        raise Refusal("invalid" if is_invalid else error, request.answer["message"])
+    return request.answer
 
 
 class Client:
@@ -211,9 +250,10 @@ class Client:
         self.connection: Connection | None = None
         self._url, self._connecting = url, threading.Lock()
         if bug("connects_eagerly"):
-            self._connect()
+            self.connect()
 
-    def _connect(self) -> Connection:
+    def connect(self) -> Connection:
+        """Return an open connection."""
         with self._connecting:
             known = self.connection
             if known and known.pid == os.getpid() and (known.is_open or bug("never_reconnects")):
@@ -222,12 +262,14 @@ class Client:
                 connection = Connection()
             except OSError as error:
                 raise Refusal("unavailable", str(error)) from error
-            hello = connection.ask("hello", {"version": 1, "url": self._url})
+            # In version 1, `hello` fails while the store is down.
+            version = 1 if bug("needs_the_store") else 2
+            hello = connection.ask("hello", {"version": version, "url": self._url})
             hello.done.wait()
             if "error" in hello.answer:
                 connection.close()
                 raise Refusal("unavailable", hello.answer["message"])
-            self.connection = connection
+            self.connection, connection.instance = connection, hello.answer.get("instance", "")
             return connection
 
     def acquire(self, fields: Message, cancelled: threading.Event) -> Hold:
@@ -256,7 +298,7 @@ class Client:
                 hold.release()
 
     def _attempt(self, fields: Message, cancelled: threading.Event) -> Hold:
-        connection = self._connect()
+        connection = self.connect()
         if bug("never_waits"):
             fields = fields | {"wait_ms": 0}
         if bug("lock_delay_by_default"):
@@ -275,7 +317,19 @@ class Client:
             raise Refusal("invalid" if error == "config" else error, request.answer["message"])
         if "busy" in request.answer and not bug("never_waits"):
             raise Refusal("unavailable" if bug("busy_is_unavailable") else "busy", "")
-        return Hold(self, connection, request, fields.get("ttl_ms", 30_000) / 1000)
+        return self._hold(connection, request, fields)
+
+    def resume(self, ticket: str) -> Hold:
+        """Take over a detached lock."""
+        connection = self.connect()
+        request = connection.ask("resume", {"ticket": ticket})
+        return self._hold(connection, request, result(request))
+
+    def _hold(self, connection: Connection, grant: Request, options: Message) -> Hold:
+        hold = Hold(self, connection, grant, options.get("ttl_ms", 30_000) / 1000)
+        hold.claims = {options["name"]: grant.answer.get("claim")}
+        hold.cools_until = now() + options.get("min_hold_ms", 0) / 1000
+        return hold
 
 
 class Driver:
@@ -290,9 +344,9 @@ class Driver:
         try:
             answer = getattr(self, f"_{command['do']}")(command) or {"result": "ok"}
         except Refusal as refusal:
-            result, reason = refusal.args
-            is_hidden = result == "unavailable" and bug("unavailable_is_busy")
-            answer = {"result": "busy" if is_hidden else result, "reason": reason}
+            kind, reason = refusal.args
+            is_hidden = kind == "unavailable" and bug("unavailable_is_busy")
+            answer = {"result": "busy" if is_hidden else kind, "reason": reason}
         say(id=command["id"], **answer)
 
     def _connect(self, command: Message) -> None:
@@ -304,7 +358,8 @@ class Driver:
         fields = {key: command[key] for key in command if key == "name" or key.endswith("_ms")}
         if command["kind"] == "semaphore":
             fields["permits"] = [1, command["capacity"]]
-        client = Client(self._url) if command.get("forget") else self._client
+        is_apart = command.get("forget") or (command.get("new_client") and bug("agent_per_client"))
+        client = Client(self._url) if is_apart else self._client
         hold = client.acquire(fields, self._cancelled.setdefault(number, threading.Event()))
         answer = {"result": "held", "token": hold.token, **status(hold)}
         if command.get("forget"):
@@ -316,6 +371,17 @@ class Driver:
         if command.get("signal") or bug("refreshes_despite_silence"):
             spawn(hold.refresh, lambda reason: say(lost=number))
         return answer
+
+    def _detach(self, command: Message) -> Message:
+        ticket = self._holds[command["hold"]].detach(command["ttl_ms"])
+        return {"result": "detached", "ticket": ticket}
+
+    def _resume(self, command: Message) -> Message:
+        number = command["id"]
+        hold = self._holds[number] = self._client.resume(command["ticket"])
+        if command.get("signal"):
+            spawn(hold.refresh, lambda reason: say(lost=number))
+        return {"result": "held", "token": hold.token, **status(hold)}
 
     def _status(self, command: Message) -> Message:
         hold = self._holds[command["hold"]]

@@ -100,6 +100,7 @@ class Tap(Relay):
         self._exchanges: list[Exchange] = []
         self._verbs: tuple[str, ...] = ()
         self._withheld: list[tuple[StreamWriter, bytes]] = []
+        self._clients: list[StreamWriter] = []
 
     async def listen(self, address: str) -> None:
         """Start listening at `address`."""
@@ -114,6 +115,13 @@ class Tap(Relay):
         for writer, line in self._withheld:
             writer.write(line)
         self._verbs, self._withheld = (), []
+
+    def cut(self) -> None:
+        """Close the client's connections, without the agent noticing. New ones are served."""
+        clients, self._clients = self._clients, []
+        self._verbs, self._withheld = (), []
+        for client in clients:
+            client.close()
 
     def withheld(self) -> int:
         """Return how many messages are kept back."""
@@ -131,8 +139,14 @@ class Tap(Relay):
     async def _serve(self, reader: StreamReader, writer: StreamWriter) -> None:
         answers, agent = await system.connect(self._agent)
         asked: dict[int, Exchange] = {}
-        requests = self._requests(reader, agent, asked)
-        await _both_ways(agent, requests, self._answers(answers, writer, asked))
+        self._clients.append(writer)
+
+        async def requests() -> None:
+            await self._requests(reader, agent, asked)
+            if writer not in self._clients:
+                await asyncio.Event().wait()
+
+        await _both_ways(agent, requests(), self._answers(answers, writer, asked))
 
     async def _requests(
         self, reader: StreamReader, writer: StreamWriter, asked: dict[int, Exchange]
@@ -157,5 +171,5 @@ class Tap(Relay):
                     line = json.dumps(answer).encode() + b"\n"
             if verb in self._verbs:
                 self._withheld.append((writer, line))
-            else:
+            elif not writer.is_closing():
                 writer.write(line)

@@ -45,6 +45,12 @@ class Rival:
         """Return the length of a lock's queue."""
         return len((await self._ask("inspect", name=name))["lock"]["waiters"])
 
+    async def states(self, name: str) -> list[str]:
+        """Return the state of each holder of a lock."""
+        return [
+            each["state"] for each in (await self._ask("inspect", name=name))["lock"]["holders"]
+        ]
+
     async def _ask(self, verb: str, **fields: object) -> Message:
         return _checked(await within(self._agent.ask(verb, **fields), f"no answer to {verb}"))
 

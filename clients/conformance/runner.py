@@ -49,15 +49,17 @@ class Outcome:
 
 def variants(scene: Scene, *, full: bool = False) -> list[Variant]:
     """Return all variants of a scene, or three in which each kind, agent and TTL occurs."""
-    agents = ["socket"] if "tap" in scene.needs else AGENTS
+    kinds = [kind for kind in KINDS if kind in scene.needs] or KINDS
+    agents = ["socket"] if "tap" in scene.needs else ["own"] if "own" in scene.needs else AGENTS
     ttls = ["default"] if "default_ttl" in scene.needs else list(TTLS)
     if full:
-        return list(itertools.starmap(Variant, itertools.product(KINDS, agents, ttls)))
+        return list(itertools.starmap(Variant, itertools.product(kinds, agents, ttls)))
     shift = list(SCENES).index(scene.name)  # so that neighbouring scenes cover other combinations
-    return [
-        Variant(KINDS[(shift + n) % 3], agents[(shift + n) % len(agents)], ttl)
+    chosen = (
+        Variant(kinds[(shift + n) % len(kinds)], agents[(shift + n) % len(agents)], ttl)
         for n, ttl in enumerate([ttls[0], ttls[-1], ttls[-1]])
-    ]
+    )
+    return list(dict.fromkeys(chosen))
 
 
 def run_all(

@@ -21,6 +21,9 @@ from .verdicts import CLOCK_ERROR, LIMIT, Message, expect, until, within
 
 Play = Callable[[Stage], Awaitable[None]]
 
+DETACHED = 600.0
+"""The seconds for which a scene detaches a lock. It never expires while the scene runs."""
+
 SHORTENED = 3.0
 """The seconds to which the tap cuts a deadline, where a scene must wait for it to pass."""
 
@@ -33,7 +36,8 @@ class Scene:
     rule: int
     play: Play
     needs: tuple[str, ...]
-    """Features of the driver, `tap` (which implies a socket), `gate` and `default_ttl`."""
+    """Features of the driver; `tap` (which implies a socket), `gate` and the store `memory`; and
+    what restricts its variants: kinds of locks, the agent `own`, and `default_ttl`."""
 
 
 SCENES: dict[str, Scene] = {}
@@ -510,3 +514,112 @@ async def loss_does_not_mask_an_exception(stage: Stage) -> None:
     """The user's own exception leaves the block, although the lock was lost."""
     answer = await (await _revoked(stage)).release(throw=True)
     expect(answer["result"] == "thrown", f"the user's exception became {describe(answer)}")
+
+
+@scene(13, "default_ttl")
+async def release_frees_after_agent_death(stage: Stage) -> None:
+    """The lock of a dead agent stays until the user has finished, and no longer."""
+    hold = await _orphaned(stage)
+    expect(not await stage.rival.gets(stage.name), "the lock was free before the user's release")
+    require(await hold.release(), "lost", "the release of a dead agent's hold")
+    await within(
+        stage.rival.request(stage.name), "the release did not free the lock", stage.ttl / 3
+    )
+
+
+@scene(13, "default_ttl")
+async def freed_lock_keeps_min_hold(stage: Stage) -> None:
+    """The release of a dead agent's hold starts its cooldown."""
+
+    async def is_in_cooldown() -> bool:
+        return await stage.rival.states(stage.name) == ["cooldown"]
+
+    hold = await _orphaned(stage, min_hold_ms=600_000)
+    await hold.release()
+    await until(is_in_cooldown, "the freed lock has no cooldown", stage.ttl / 3)
+
+
+async def _orphaned(stage: Stage, **options: int) -> Hold:
+    """Return a hold whose client knows that its agent is dead. Another agent is available."""
+    hold = stage.request(None, **options)
+    await hold.granted()
+    await stage.kill_agent()
+    await stage.start_agent()
+    await until(lambda: _is_lost(hold), "the hold of a dead agent was not lost")
+    return hold
+
+
+@scene(13, "tap")
+async def unanswered_release_frees_nothing(stage: Stage) -> None:
+    """The connection ends during a release, which may have passed the claim id to another hold."""
+    hold = await stage.acquire()
+    stage.tap.withhold("release")
+    release = asyncio.ensure_future(hold.release())
+    await until(stage.tap.withheld, "the client sent no release")
+    stage.tap.cut()
+    await release
+    await stage.acquire(stage.other_name)
+    expect(not stage.tap.exchanges("free"), "the client freed a claim that it had released")
+
+
+@scene(13, "tap")
+async def broken_connection_frees_nothing(stage: Stage) -> None:
+    """The connection to a shared agent breaks, but that agent lives and still has the lock."""
+    hold = await stage.acquire()
+    stage.tap.cut()
+    await until(lambda: _is_lost(hold), "the hold of a broken connection was not lost")
+    require(await hold.release(), "lost", "the release of a lost hold")
+    expect(not await stage.rival.gets(stage.name), "the lock of a live agent was freed")
+
+
+@scene(14, "mutex", "semaphore")
+async def detached_lock_is_resumed(stage: Stage) -> None:
+    """A detached lock outlasts its hold, and its ticket gives an ordinary hold with its token."""
+    signal = {} if "signal" in stage.driver.cannot else {"signal": True}
+    hold = stage.request(None, **signal)
+    token = (await hold.granted())["token"]
+    ticket = require(await hold.detach(DETACHED), "detached", "detach")["ticket"]
+    await _is_over(hold, "a detached hold")
+    require(await hold.release(), "released", "the release of a detached hold")
+    expect(not hold.is_signalled, "a detached hold was signalled as lost")
+    expect(not await stage.rival.gets(stage.name), "a detached lock was free")
+
+    resumed = stage.resume(ticket, **signal)
+    expect((await resumed.granted())["token"] == token, "the resumed hold has another token")
+    await resumed.keep(min(stage.ttl, 4) + 1)
+    require(await resumed.release(), "released", "the release of a resumed hold")
+    await stage.rival.acquire(stage.name, "the release of a resumed hold did not free the lock")
+
+
+@scene(14, "mutex", "semaphore")
+async def stale_ticket_harms_nobody(stage: Stage) -> None:
+    """A ticket works as it was pasted, and not after its lock was released."""
+    hold = await stage.acquire()
+    ticket = require(await hold.detach(DETACHED), "detached", "detach")["ticket"]
+    resumed = stage.resume(f' "{ticket}"\r\n')
+    await resumed.granted()
+    await resumed.release()
+    later = await stage.acquire()
+    stale = require(await stage.resume(ticket).result(), "lost", "resuming a stale ticket")
+    expect(stale.get("reason"), "resuming a stale ticket gave no reason")
+    for text in ("job 7", ticket[:-1]):
+        require(await stage.resume(text).result(), "invalid", "resuming an invalid ticket")
+    await stage.unharmed(later, "a stale ticket")
+
+
+@scene(14, "mutex", "semaphore")
+async def refused_detach_keeps_the_hold(stage: Stage) -> None:
+    """A TTL beyond its limits is the caller's mistake, and changes nothing."""
+    hold = await stage.acquire()
+    require(await hold.detach(0.001), "invalid", "a detach for 1 ms")
+    await stage.unharmed(hold, "a refused detach")
+
+
+@scene(15, "memory", "own", "mutex")
+async def memory_clients_exclude_each_other(stage: Stage) -> None:
+    """Two clients of one process share the store `memory:`, as in a user's unit test."""
+    hold = await stage.acquire()
+    other = stage.request(new_client=True, wait_ms=0)
+    require(await other.result(), "busy", "while another client held the lock, acquire")
+    await hold.release()
+    await stage.acquire(new_client=True)

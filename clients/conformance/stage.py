@@ -87,6 +87,8 @@ class Stage:
         if "gate" in needs:
             self._stack.push_async_callback(self.store.close)
             self._url = f"redis://127.0.0.1:{await self.store.listen()}"
+        if "memory" in needs:
+            self._url = "memory:"
         if self._variant.agent == "socket":
             await self.start_agent()
             self._environment["LEASEHOLD_AGENT"] = self._socket
@@ -159,6 +161,10 @@ class Stage:
         hold = self.request(name, **options)
         await hold.granted()
         return hold
+
+    def resume(self, ticket: str, **options: object) -> Hold:
+        """Let the driver begin to resume a detached lock."""
+        return Hold(self.driver, {"ticket": ticket, **options})
 
     async def contender(
         self, name: str | None = None, *, signal: bool = False, **options: object

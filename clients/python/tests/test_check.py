@@ -116,7 +116,7 @@ def test_each_scene_has_a_control() -> None:
     assert {control.scene for control in CONTROLS} == set(SCENES)
 
 
-@pytest.mark.parametrize("rule", range(1, 12))
+@pytest.mark.parametrize("rule", [*range(1, 12), 13])
 def test_each_rule_is_checked_for_each_kind_agent_and_ttl(rule: int) -> None:
     used = [each for scene in SCENES.values() if scene.rule == rule for each in variants(scene)]
     assert {variant.kind for variant in used} == set(KINDS)

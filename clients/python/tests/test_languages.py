@@ -1,5 +1,7 @@
 """Two processes each of Python, Java, Node, Go, Rust and `leasehold run` share one counter.
 
+The clients also pass detached locks to each other.
+
 The clients are their conformance drivers. While one reports the lock as held, the test adds to the
 counter for it. The Rust example adds by itself and reports its count at its exit, so it is the only
 one that is not killed.
@@ -8,6 +10,7 @@ one that is not killed.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import random
 import shutil
 import subprocess
@@ -25,6 +28,7 @@ import pytest
 from conformance import processes
 from conformance.driver import Driver, Hold, require
 from conformance.verdicts import LIMIT
+from leasehold_lock import Locks
 from leasehold_lock._program import find_program
 
 pytestmark = pytest.mark.long
@@ -45,6 +49,13 @@ class Contender(Protocol):
         """Release the lock, which must not have been lost."""
 
 
+async def start_driver(command: Sequence[str], url: str, stack: AsyncExitStack) -> Driver:
+    driver = Driver(await processes.system.start(command, processes.environment(), stack))
+    stack.push_async_callback(driver.channel.close)
+    await driver.connect(url)
+    return driver
+
+
 class ByDriver:
     """A client of the agent."""
 
@@ -57,10 +68,7 @@ class ByDriver:
     async def start(
         cls, command: Sequence[str], url: str, name: str, stack: AsyncExitStack
     ) -> Contender:
-        driver = Driver(await processes.system.start(command, processes.environment(), stack))
-        stack.push_async_callback(driver.channel.close)
-        await driver.connect(url)
-        return cls(driver, name)
+        return cls(await start_driver(command, url, stack), name)
 
     async def request(self) -> Awaitable[int]:
         self._hold = Hold(self._driver, {"name": self._name, "kind": "mutex"})
@@ -151,8 +159,10 @@ class Ledger:
             self.turns[who] += int(output)
 
 
-def build_drivers(place: Path) -> dict[str, list[str]]:
+@pytest.fixture(scope="module")
+def drivers(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[str]]:
     """Build in copies, since the tests of each client may be running in the checkout."""
+    place = tmp_path_factory.mktemp("drivers")
     built = shutil.ignore_patterns("target", "node_modules", "dist")
     java, node = (
         shutil.copytree(CLIENTS / name, place / name, ignore=built) for name in ("java", "node")
@@ -172,10 +182,12 @@ def build_drivers(place: Path) -> dict[str, list[str]]:
     }
 
 
-def test_six_kinds_of_process_count_exactly_while_some_are_killed(url: str, tmp_path: Path) -> None:
+def test_six_kinds_of_process_count_exactly_while_some_are_killed(
+    url: str, drivers: dict[str, list[str]], tmp_path: Path
+) -> None:
     starts: dict[str, Start] = {
         language: partial(ByDriver.start, command, url, "counter")
-        for language, command in build_drivers(tmp_path).items()
+        for language, command in drivers.items()
     }
     starts["run"] = partial(ByCommand.start, url, "counter")
     ledger = Ledger(tmp_path / "counter", 30)
@@ -207,3 +219,32 @@ def test_processes_with_different_locks_miscount(url: str, tmp_path: Path) -> No
     asyncio.run(work())
 
     assert int(ledger.file.read_text()) < ledger.turns.total()
+
+
+def test_a_lock_detached_in_each_language_is_resumed_and_released_in_every_other(
+    url: str, drivers: dict[str, list[str]], locks: Locks
+) -> None:
+    async def detach(language: str, name: str) -> tuple[str, str]:
+        """Return the token and the ticket, once the process has been killed."""
+        async with AsyncExitStack() as stack:
+            driver = await start_driver(drivers[language], url, stack)
+            hold = Hold(driver, {"name": name, "kind": "mutex"})
+            token = (await hold.granted())["token"]
+            return token, require(await hold.detach(600), "detached", language)["ticket"]
+
+    async def work() -> None:
+        async with AsyncExitStack() as stack:
+            workers = {each: await start_driver(drivers[each], url, stack) for each in drivers}
+            for source, target in itertools.permutations(drivers, 2):
+                name = f"{source} → {target}"
+                token, ticket = await detach(source, name)
+                assert [each.state for each in locks.inspect(name).holders] == ["detached"], name
+
+                resumed = Hold(workers[target], {"ticket": ticket})
+                assert (await resumed.granted())["token"] == token, name
+                require(await resumed.release(), "released", name)
+
+                assert not locks.inspect(name).holders, name
+                require(await Hold(workers[source], {"ticket": ticket}).result(), "lost", name)
+
+    asyncio.run(work())
