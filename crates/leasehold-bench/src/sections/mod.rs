@@ -2,6 +2,8 @@
 
 pub mod control;
 #[cfg(feature = "rivals")]
+pub mod databases;
+#[cfg(feature = "rivals")]
 mod etcd_lock;
 pub mod held;
 pub mod idle;
@@ -38,6 +40,8 @@ pub const ALL: &[(&str, Measure)] = &[
     ("redlock-crowd/cross", redlock::crowd),
     #[cfg(feature = "rivals")]
     ("stores/cross", stores::measure),
+    #[cfg(feature = "rivals")]
+    (databases::NAME, databases::measure),
 ];
 
 /// A client process that does one step at a time.

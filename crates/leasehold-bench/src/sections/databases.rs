@@ -1,0 +1,250 @@
+//! Throughput on SQL databases with durable commits, against the locks that their users have today.
+
+use super::{Section, row};
+use crate::server::Server;
+use crate::stats::spread;
+use crate::thresholds::Check;
+use crate::{Fault, Options, table};
+use leasehold::{Client, Lock};
+use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::postgres::PostgresServer;
+use mysql_async::prelude::Queryable;
+use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
+
+/// The name of this section.
+pub const NAME: &str = "databases/cross";
+
+const DURABLE: [&str; 3] = ["fsync=on", "synchronous_commit=on", "full_page_writes=on"];
+const SLOW_COMMITS: [&str; 2] = ["commit_delay=2000", "commit_siblings=0"];
+
+/// Measures each database on a server of its own.
+///
+/// # Errors
+/// The reason why the measurement failed.
+pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Fault> {
+    let about = "Tasks of one client acquire and release locks of their own, or four clients contend for one lock. Every commit is \
+                 flushed to the local disk; `commit_delay` adds the 2 ms. Advisory locks and `GET_LOCK` are not durable and have no \
+                 token. The lock table takes one upsert and one update per cycle, as ShedLock does.";
+    let head = row(["database", "work", "cycles/s", "peer", "peer's cycles/s", "× peer"]);
+    let mut section =
+        Section { name: NAME.into(), about: about.into(), rows: vec![head], ..Section::default() };
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    runtime.worker_threads(options.workers).enable_all().build()?.block_on(async {
+        let server = PostgresServer::start_with(&DURABLE);
+        let database = Database { name: "PostgreSQL", url: server.url() };
+        for comparison in Comparison::all(Peer::Advisory, Some(1.0)) {
+            comparison.run(&database, options, &mut section).await?;
+        }
+        drop(server);
+
+        let server = PostgresServer::start_with(&[&DURABLE[..], &SLOW_COMMITS].concat());
+        server.query("CREATE TABLE locks (name text PRIMARY KEY, lock_until timestamptz)");
+        let database = Database { name: "PostgreSQL, 2 ms per commit", url: server.url() };
+        let (work, peer) = (Work::OwnLocks(64), Peer::LockTable);
+        let comparison = Comparison { work, peer, peer_work: work, min_ratio: Some(0.8) };
+        comparison.run(&database, options, &mut section).await?;
+        drop(server);
+
+        let server = MysqlServer::start_with(&["--innodb-flush-log-at-trx-commit=1"]);
+        server.query("CREATE DATABASE app");
+        let database = Database { name: "MariaDB", url: server.url("app") };
+        for comparison in Comparison::all(Peer::GetLock, None) {
+            comparison.run(&database, options, &mut section).await?;
+        }
+        Ok(section)
+    })
+}
+
+struct Database {
+    name: &'static str,
+    url: String,
+}
+
+#[derive(Clone, Copy)]
+enum Work {
+    /// This many tasks, each with its own lock.
+    OwnLocks(usize),
+    /// This many clients contend for one lock.
+    OneLock(usize),
+}
+
+impl Work {
+    /// The lock of each task.
+    fn keys(self) -> Vec<usize> {
+        match self {
+            Work::OwnLocks(tasks) => (0..tasks).collect(),
+            Work::OneLock(clients) => vec![0; clients],
+        }
+    }
+
+    fn label(self) -> String {
+        match self {
+            Work::OwnLocks(1) => "1 task".into(),
+            Work::OwnLocks(tasks) => format!("{tasks} tasks"),
+            Work::OneLock(_) => "1 contended lock".into(),
+        }
+    }
+}
+
+/// Another way to lock. Each of its tasks has a connection.
+#[derive(Clone, Copy)]
+enum Peer {
+    Advisory,
+    LockTable,
+    GetLock,
+}
+
+impl Peer {
+    fn label(self) -> &'static str {
+        match self {
+            Peer::Advisory => "advisory locks",
+            Peer::LockTable => "lock table",
+            Peer::GetLock => "GET_LOCK",
+        }
+    }
+
+    /// The statements that acquire and release a lock.
+    fn statements(self, key: usize) -> [String; 2] {
+        match self {
+            Peer::Advisory => {
+                ["lock", "unlock"].map(|action| format!("SELECT pg_advisory_{action}({key})"))
+            }
+            Peer::LockTable => [
+                format!(
+                    "INSERT INTO locks VALUES ('{key}', now() + '30 s') ON CONFLICT (name) \
+                     DO UPDATE SET lock_until = now() + '30 s' WHERE locks.lock_until <= now()"
+                ),
+                format!("UPDATE locks SET lock_until = now() WHERE name = '{key}'"),
+            ],
+            Peer::GetLock => {
+                [format!("DO GET_LOCK('{key}', 10)"), format!("DO RELEASE_LOCK('{key}')")]
+            }
+        }
+    }
+
+    async fn connect(self, url: &str, key: usize) -> Result<Task, Fault> {
+        let [acquire, release] = self.statements(key);
+        if let Peer::GetLock = self {
+            return Ok(Task::Mysql(mysql_async::Conn::from_url(url).await?, [acquire, release]));
+        }
+        let (client, connection) = tokio_postgres::connect(url, tokio_postgres::NoTls).await?;
+        tokio::spawn(connection);
+        let statements = [client.prepare(&acquire).await?, client.prepare(&release).await?];
+        Ok(Task::Postgres(client, statements))
+    }
+}
+
+struct Comparison {
+    work: Work,
+    peer: Peer,
+    peer_work: Work,
+    min_ratio: Option<f64>,
+}
+
+impl Comparison {
+    /// The comparisons with a database's own lock. `min_ratio` applies to many tasks.
+    fn all(peer: Peer, min_ratio: Option<f64>) -> [Comparison; 3] {
+        let alike = |work| Comparison { work, peer, peer_work: work, min_ratio: None };
+        let many = Comparison { work: Work::OwnLocks(64), min_ratio, ..alike(Work::OwnLocks(16)) };
+        [many, alike(Work::OwnLocks(1)), alike(Work::OneLock(4))]
+    }
+
+    async fn run(
+        &self,
+        database: &Database,
+        options: &Options,
+        section: &mut Section,
+    ) -> Result<(), Fault> {
+        let mut ours = our_tasks(&database.url, self.work).await?;
+        let mut peers = Vec::new();
+        for key in self.peer_work.keys() {
+            peers.push(self.peer.connect(&database.url, key).await?);
+        }
+        let peer = format!("{}, {} connections", self.peer.label(), peers.len());
+        let duration = Duration::from_millis(if options.quick { 300 } else { 1_500 });
+        rate(&mut ours, duration / 3).await?;
+        let (mut our_rates, mut peer_rates) = (Vec::new(), Vec::new());
+        for _ in 0..options.repeats() {
+            our_rates.push(rate(&mut ours, duration).await?);
+            peer_rates.push(rate(&mut peers, duration).await?);
+        }
+
+        let ratios: Vec<f64> = our_rates.iter().zip(&peer_rates).map(|(a, b)| a / b).collect();
+        let median = |values: &[f64]| spread(values).map_or(0.0, |spread| spread.median);
+        let [ours, theirs] = [&our_rates, &peer_rates].map(|rates| table::short(median(rates)));
+        let (work, ratio) = (self.work.label(), median(&ratios));
+        section.rows.push(row([
+            database.name,
+            &work,
+            &ours,
+            &peer,
+            &theirs,
+            &table::ratio(&ratios),
+        ]));
+        section.checks.extend(self.min_ratio.map(|min| {
+            let what =
+                format!("databases: {}, {work} against {}", database.name, self.peer.label());
+            Check::new(what, format!("≥ {min} ×"), table::short(ratio), ratio >= min)
+        }));
+        Ok(())
+    }
+}
+
+async fn our_tasks(url: &str, work: Work) -> Result<Vec<Task>, Fault> {
+    let shared = Client::connect(url).await?;
+    let mut tasks = Vec::new();
+    for key in work.keys() {
+        let client = match work {
+            Work::OwnLocks(_) => shared.clone(),
+            Work::OneLock(_) => Client::connect(url).await?,
+        };
+        tasks.push(Task::Ours(client.mutex(format!("order:{key}"))?));
+    }
+    Ok(tasks)
+}
+
+/// Runs all tasks for `duration`, and returns their cycles per second.
+async fn rate(tasks: &mut Vec<Task>, duration: Duration) -> Result<f64, Fault> {
+    let (start, mut running) = (Instant::now(), JoinSet::new());
+    for mut task in tasks.drain(..) {
+        running.spawn(async move {
+            let mut cycles = 0_u32;
+            while start.elapsed() < duration {
+                task.cycle().await?;
+                cycles += 1;
+            }
+            Ok::<_, Fault>((task, cycles))
+        });
+    }
+    let mut total = 0;
+    for result in running.join_all().await {
+        let (task, cycles) = result?;
+        tasks.push(task);
+        total += cycles;
+    }
+    Ok(f64::from(total) / start.elapsed().as_secs_f64())
+}
+
+enum Task {
+    Ours(Lock),
+    Postgres(tokio_postgres::Client, [tokio_postgres::Statement; 2]),
+    Mysql(mysql_async::Conn, [String; 2]),
+}
+
+impl Task {
+    async fn cycle(&mut self) -> Result<(), Fault> {
+        match self {
+            Task::Ours(lock) => drop(lock.acquire().await?.release().await?),
+            Task::Postgres(client, [acquire, release]) => {
+                client.execute(&*acquire, &[]).await?;
+                client.execute(&*release, &[]).await?;
+            }
+            Task::Mysql(conn, [acquire, release]) => {
+                conn.query_drop(&*acquire).await?;
+                conn.query_drop(&*release).await?;
+            }
+        }
+        Ok(())
+    }
+}
