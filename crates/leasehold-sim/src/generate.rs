@@ -28,6 +28,7 @@ pub fn generate(seed: u64, size: Size) -> Scene {
     let round_trip = random.pick(&[200, 1_000, 5_000, 20_000, 60_000, 120_000, 250_000, 600_000]);
     let mut scene = Scene::new(store, Duration::from_micros(round_trip));
     (scene.seed, scene.handshake) = (seed, random.between(0, 3) as u32);
+    scene.commit_latency = scene.round_trip / 10 * (seed % 3) as u32;
     scene.permits = random.between(2, 4) as u32;
     let workload = Workload::new(random, &scene);
     let most = if size == Size::Small { 6 } else { random.pick(&[20, 50, 200]) };

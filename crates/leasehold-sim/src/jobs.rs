@@ -5,7 +5,7 @@ use crate::controls::{self, Control};
 use crate::executor::{self, now, sleep, sleep_until};
 use crate::history::{self, AcquireAnswer, Attempt, InterventionRecord, log};
 use crate::scene::{
-    Fault, FaultKind, Intervention, Job, JobEnd, LockKind, NAMES, OperatorAction, Scene,
+    Fault, FaultKind, Intervention, Job, JobEnd, LockKind, NAMES, OperatorAction, Scene, lock_name,
 };
 use crate::{redis, stores};
 use futures_util::future::{Either, join_all, select};
@@ -212,7 +212,7 @@ impl JobTask {
         let before = requests();
         self.note(|attempt| attempt.began = Some(now()));
         let limit = timeout.map(|it| format!(" within {it:.1?}")).unwrap_or_default();
-        self.log(format_args!("wants {kind:?} {}{limit}", NAMES[name]));
+        self.log(format_args!("wants {kind:?} {}{limit}", lock_name(name)));
         let (guards, answer) = match self.acquire_or_cancel(client).await {
             Some(Ok(guards)) if guards.is_empty() => (guards, AcquireAnswer::Busy),
             Some(Ok(guards)) => (guards, AcquireAnswer::Granted),
@@ -256,7 +256,7 @@ impl JobTask {
         client: &Client,
         timeout: Option<Duration>,
     ) -> Result<Vec<Guard>, Error> {
-        let name = NAMES[self.job.name];
+        let name = &*lock_name(self.job.name);
         let lock = match self.job.kind {
             LockKind::Leader if timeout.is_none() => {
                 let election = client.election(name)?.with(|lock| self.configure(lock));

@@ -34,7 +34,7 @@ thread_local! {
 }
 
 pub(crate) fn start(scene: Rc<Scene>) {
-    let store = stores::new(scene.store);
+    let store = stores::new(&scene);
     NETWORK.set(Some(Network { scene, store, arrivals: BTreeMap::new() }));
 }
 
@@ -108,7 +108,8 @@ pub(crate) fn send(
             let Some(mut response) = with(|network| network.execute(route, &request)) else {
                 return;
             };
-            let arrival = now() + with(|network| network.latency(route, FaultKind::DelayReplies));
+            let committed = now() + with(|network| network.store.response_delay());
+            let arrival = committed + latency(route, FaultKind::DelayReplies);
             response.stream = response.stream.map(|stream| forward(route, stream, arrival));
             sleep_until(arrival).await;
             let _ = reply.send(response);

@@ -13,6 +13,8 @@ pub struct Scene {
     pub store: StoreKind,
     /// The mean time from a request to its response.
     pub round_trip: Duration,
+    /// How long a database takes to commit, in addition. Batches skip the rows of such a commit.
+    pub commit_latency: Duration,
     /// How many round trips a new connection costs.
     pub handshake: u32,
     /// How many permits the semaphores have.
@@ -221,8 +223,18 @@ pub enum FaultKind {
     MigrateSlot,
 }
 
-/// The names of the locks.
+/// The names of the first locks, which a lock set acquires.
 pub(crate) const NAMES: [&str; 2] = ["a", "b"];
+
+/// The name of the lock with this index.
+pub(crate) fn lock_name(index: usize) -> String {
+    NAMES.get(index).map_or_else(|| index.to_string(), |name| (*name).to_owned())
+}
+
+/// The inverse of [`lock_name`].
+pub(crate) fn lock_index(name: &str) -> usize {
+    NAMES.iter().position(|known| *known == name).or(name.parse().ok()).expect("a job chose it")
+}
 
 impl Scene {
     /// A scene without clients.
@@ -234,6 +246,7 @@ impl Scene {
             seed,
             store,
             round_trip,
+            commit_latency: Duration::ZERO,
             handshake,
             permits,
             hosts,
@@ -268,6 +281,18 @@ impl Scene {
             let job = Job::new(LockKind::Mutex, at, work);
             scene.add(Host { is_one_shot: true, ..Host::default() }, [job]);
         }
+        scene
+    }
+
+    /// One client of a database acquires this many mutexes at once, and holds them for 100 s. Meanwhile it
+    /// and one-shot clients take turns at the first lock.
+    pub fn many_locks(locks: usize, round_trip: Duration, commit_latency: Duration) -> Scene {
+        let mut scene = Scene { commit_latency, ..Scene::new(StoreKind::Database, round_trip) };
+        let hold = Job::new(LockKind::Mutex, Duration::ZERO, Duration::from_secs(100));
+        let holds = (NAMES.len()..).take(locks).map(|name| Job { name, ..hold });
+        let turn = |at| Job::new(LockKind::Mutex, Duration::from_secs(at), Duration::from_secs(1));
+        scene.add(Host::default(), holds.chain((5..90).step_by(3).map(turn)));
+        scene.add(Host { is_one_shot: true, ..Host::default() }, (5..90).step_by(3).map(turn));
         scene
     }
 }

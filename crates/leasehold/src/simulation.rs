@@ -4,7 +4,7 @@ use crate::engine::{Context, Engine};
 use crate::error::Error;
 use std::sync::Arc;
 
-pub use crate::engines::simulated::{Row, Statement};
+pub use crate::engines::simulated::{Row, RowOutcome, Statement};
 pub use crate::world::simulation::{Boxed, NetworkRequest, NetworkResponse, Simulator, install};
 
 /// Opens the engine that `url` names, so that a negative control can wrap it.

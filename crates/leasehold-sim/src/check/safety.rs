@@ -3,7 +3,7 @@
 use super::{Promise, Violation};
 use crate::executor::{self, now};
 use crate::history::{self, HoldRecord};
-use crate::scene::{LockKind, NAMES, Scene, StoreKind};
+use crate::scene::{LockKind, NAMES, Scene, StoreKind, lock_index};
 use crate::{network, redis};
 use leasehold::{Guard, Instant, Token};
 use std::cell::RefCell;
@@ -47,7 +47,7 @@ pub(crate) fn grant(job: usize, scene: &Scene, guard: &Guard) {
     if guard.remaining().is_zero() {
         return;
     }
-    let name = usize::from(guard.resource().as_str() == NAMES[1]);
+    let name = lock_index(guard.resource().as_str());
     let (claim, deadline) = (guard.claim(), executor::true_time(host, guard.deadline()));
     let record = HoldRecord { job, name, claim, granted: now(), deadline, detached: None };
     history::with(|history| history.holds.push(record));

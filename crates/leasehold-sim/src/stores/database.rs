@@ -3,56 +3,78 @@
 use super::{DATABASE, Store, Subscriber, Writes, lease_in_record, ok, subscription};
 use crate::executor::{EPOCH, now};
 use leasehold::ClaimId;
-use leasehold::simulation::{NetworkRequest, NetworkResponse, Row, Statement};
+use leasehold::simulation::{NetworkRequest, NetworkResponse, Row, RowOutcome, Statement};
 use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 /// One write has this many tokens.
 const TOKENS: u64 = 16;
 
-/// The databases by their URLs.
-#[derive(Default)]
-pub(super) struct Databases(BTreeMap<String, Database>);
+/// The number of rows that one statement lists.
+const PAGE_SIZE: usize = 256;
+
+pub(super) struct Databases {
+    by_url: BTreeMap<String, Database>,
+    commit_latency: Duration,
+    /// True if the last request has written.
+    has_committed: bool,
+}
 
 #[derive(Default)]
 struct Database {
     rows: BTreeMap<String, Row>,
+    /// When the last write of each row began. The row is locked until that has committed.
+    written_at: BTreeMap<String, Duration>,
     version: u64,
     listeners: BTreeMap<u64, Subscriber>,
     writes: Writes,
 }
 
+impl Databases {
+    pub(super) fn new(commit_latency: Duration) -> Databases {
+        Databases { by_url: BTreeMap::new(), commit_latency, has_committed: false }
+    }
+}
+
 impl Store for Databases {
     fn execute(&mut self, request: &NetworkRequest) -> NetworkResponse {
-        let database = self.0.entry(request.target.clone()).or_default();
+        let database = self.by_url.entry(request.target.clone()).or_default();
+        let version = database.version;
+        self.has_committed = false;
         let statement = serde_json::from_slice(&request.body).expect("the client sends statements");
         let mut rows = match statement {
+            Statement::Connect => Vec::new(),
             Statement::Listen { client } => {
                 let (listener, response) = subscription();
                 database.listeners.insert(client, listener);
                 return response;
             }
-            Statement::Create { name, text, place } => {
-                Vec::from_iter(database.create(name, text, &place))
+            Statement::Batch(statements) => {
+                let execute = |it| database.execute_unless_locked(it, self.commit_latency);
+                statements.into_iter().map(execute).collect()
             }
-            Statement::Swap { name, row, valid_for, notifications } => {
-                Vec::from_iter(database.swap(Row { name, ..row }, valid_for, notifications))
-            }
-            Statement::Load { name } => Vec::from_iter(database.rows.get(&name).cloned()),
             Statement::List { after } => {
-                database.rows.values().filter(|row| row.name > after).cloned().collect()
+                let rows = database.rows.range((Excluded(after), Unbounded));
+                rows.take(PAGE_SIZE).map(|(_, row)| row.clone()).collect()
             }
-            Statement::Remove { name, version } => {
-                database.rows.retain(|_, row| row.name != name || row.version != version);
+            Statement::Remove { records } => {
+                database.rows.retain(|name, row| !records.contains(&(name.clone(), row.version)));
                 Vec::new()
             }
+            single => vec![database.execute(single)],
         };
+        self.has_committed = database.version != version;
         rows.iter_mut().for_each(|row| row.now = micros());
         ok(serde_json::to_vec(&rows).expect("rows have a JSON form"))
     }
 
+    fn response_delay(&self) -> Duration {
+        if self.has_committed { self.commit_latency } else { Duration::ZERO }
+    }
+
     fn writes(&self) -> Writes {
-        let sum = |part: fn(Writes) -> u64| self.0.values().map(|it| part(it.writes)).sum();
+        let sum = |part: fn(Writes) -> u64| self.by_url.values().map(|it| part(it.writes)).sum();
         Writes { total: sum(|writes| writes.total), conflicts: sum(|writes| writes.conflicts) }
     }
 
@@ -61,48 +83,83 @@ impl Store for Databases {
     }
 
     fn lease_end(&self, name: &str, claim: ClaimId) -> Option<Duration> {
-        let row = self.0.get(DATABASE)?.rows.get(name)?;
+        let row = self.by_url.get(DATABASE)?.rows.get(name)?;
         lease_in_record(&row.text, row.time_base?, claim)
     }
 }
 
 impl Database {
-    fn create(&mut self, name: String, text: String, place: &str) -> Option<Row> {
-        let Some(row) = self.rows.get_mut(&name).filter(|row| !row.text.is_empty()) else {
+    fn execute_unless_locked(&mut self, statement: Statement, commit_latency: Duration) -> Row {
+        if let Statement::Create { name, .. } | Statement::Swap { name, .. } = &statement
+            && self.written_at.get(name).is_some_and(|began| now() < *began + commit_latency)
+        {
+            return Row { outcome: RowOutcome::Skipped, ..Row::default() };
+        }
+        self.execute(statement)
+    }
+
+    fn execute(&mut self, statement: Statement) -> Row {
+        let (name, outcome) = match statement {
+            Statement::Create { name, text, place } => {
+                let outcome = self.create(&name, text, &place);
+                (name, outcome)
+            }
+            Statement::Swap { name, row, valid_for, notifications } => {
+                let outcome =
+                    self.swap(Row { name: name.clone(), ..row }, valid_for, notifications);
+                (name, outcome)
+            }
+            Statement::Load { name } => (name, RowOutcome::Unchanged),
+            other => panic!("{other:?} is not about one record"),
+        };
+        let row = self.rows.get(&name).cloned().unwrap_or_default();
+        if outcome != RowOutcome::Unchanged {
+            self.written_at.insert(name, now());
+        }
+        Row { outcome, ..row }
+    }
+
+    fn create(&mut self, name: &str, text: String, place: &str) -> RowOutcome {
+        let Some(row) = self.rows.get_mut(name).filter(|row| !row.text.is_empty()) else {
             self.writes.count(true);
-            return Some(self.replace(Row { name, text, ..Row::default() }));
+            self.replace(Row { name: name.into(), text, ..Row::default() });
+            return RowOutcome::Replaced;
         };
         if place.is_empty() {
-            return None;
+            return RowOutcome::Unchanged;
         }
         self.writes.count(true);
         self.version += TOKENS;
         row.version = self.version;
-        row.text += &format!("+{} {place}", micros() - row.time_base?);
-        Some(row.clone())
+        row.text += &format!("+{} {place}", age(row));
+        RowOutcome::Appended
     }
 
-    fn swap(&mut self, new: Row, valid_for: u64, messages: Vec<(u64, String, u64)>) -> Option<Row> {
-        let old = self.rows.get(&new.name)?;
-        if !self.writes.count(old.version == new.version && micros() - old.time_base? < valid_for) {
-            return Some(old.clone());
+    fn swap(&mut self, new: Row, valid_for: u64, messages: Vec<(u64, String, u64)>) -> RowOutcome {
+        let Some(old) = self.rows.get(&new.name) else { return RowOutcome::Unchanged };
+        if !self.writes.count(old.version == new.version && age(old) < valid_for) {
+            return RowOutcome::Unchanged;
         }
-        let row = self.replace(new);
+        self.replace(new);
         for (client, message, token) in messages {
             if let Some(listener) = self.listeners.get(&client) {
-                let _ = listener.send(format!("{message}{}", row.version + token).into());
+                let _ = listener.send(format!("{message}{}", self.version + token).into());
             }
         }
-        Some(row)
+        RowOutcome::Replaced
     }
 
-    fn replace(&mut self, row: Row) -> Row {
+    fn replace(&mut self, row: Row) {
         self.version += TOKENS;
         let time_base = row.time_base.or(Some(micros()));
         let row = Row { version: self.version, token_base: self.version, time_base, ..row };
-        self.rows.insert(row.name.clone(), row.clone());
-        Row { is_written: true, ..row }
+        self.rows.insert(row.name.clone(), row);
     }
+}
+
+/// The microseconds since the time base of a stored row.
+fn age(row: &Row) -> u64 {
+    micros() - row.time_base.expect("a stored row has a time base")
 }
 
 fn micros() -> u64 {

@@ -6,7 +6,7 @@ mod etcd;
 mod kubernetes;
 
 use crate::executor::{EPOCH, now};
-use crate::scene::StoreKind;
+use crate::scene::{Scene, StoreKind};
 use crate::writes::Writes;
 use chrono::{DateTime, Utc};
 use leasehold::simulation::{NetworkRequest, NetworkResponse};
@@ -27,6 +27,11 @@ pub(crate) trait Store {
 
     fn writes(&self) -> Writes;
 
+    /// How long the response to the last request waits for its commit.
+    fn response_delay(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// True if the requests of one connection cannot overtake each other.
     fn keeps_order(&self) -> bool {
         false
@@ -45,7 +50,8 @@ pub(crate) fn lease_in_record(text: &str, base_us: u64, claim: ClaimId) -> Optio
     Some(Duration::from_nanos(hold.lease_end.as_nanos()).saturating_sub(EPOCH))
 }
 
-pub(crate) fn new(kind: StoreKind) -> Box<dyn Store> {
+pub(crate) fn new(scene: &Scene) -> Box<dyn Store> {
+    let kind = scene.store;
     match kind {
         StoreKind::Etcd => Box::<etcd::Etcd>::default(),
         StoreKind::Bucket | StoreKind::BucketWithoutTimes => {
@@ -54,7 +60,7 @@ pub(crate) fn new(kind: StoreKind) -> Box<dyn Store> {
         StoreKind::Kubernetes => Box::new(kubernetes::ApiServer::new(31)),
         StoreKind::OldKubernetes => Box::new(kubernetes::ApiServer::new(24)),
         // Redis has a module of its own, and may fall back to a database.
-        _ => Box::<database::Databases>::default(),
+        _ => Box::new(database::Databases::new(scene.commit_latency)),
     }
 }
 

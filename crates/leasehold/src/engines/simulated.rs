@@ -2,12 +2,16 @@
 
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
+use crate::engines::record::batch::{
+    self, BatchDatabase, BatchError, Batcher, Scheduler, StatementKind,
+};
 use crate::engines::record::link::{Link, Opener, Work};
 use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
 use crate::error::Error;
 use crate::world::simulation::{NetworkResponse, SimulatedPool};
 use leasehold_core::{Instant, ResourceName};
 use serde::{Deserialize, Serialize};
+use std::future::pending;
 use std::io;
 use std::sync::Arc;
 
@@ -15,12 +19,44 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the headers of the SQL files describe them")]
 pub enum Statement {
-    Listen { client: u64 },
-    Create { name: String, text: String, place: String },
-    Swap { name: String, row: Row, valid_for: u64, notifications: Vec<(u64, String, u64)> },
-    Load { name: String },
-    List { after: String },
-    Remove { name: String, version: u64 },
+    /// Opens a connection without notifications.
+    Connect,
+    Listen {
+        client: u64,
+    },
+    Create {
+        name: String,
+        text: String,
+        place: String,
+    },
+    Swap {
+        name: String,
+        row: Row,
+        valid_for: u64,
+        notifications: Vec<(u64, String, u64)>,
+    },
+    Load {
+        name: String,
+    },
+    /// Returns one row for each of its statements.
+    Batch(Vec<Statement>),
+    List {
+        after: String,
+    },
+    Remove {
+        records: Vec<(String, u64)>,
+    },
+}
+
+/// What a statement did to its row.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "these are the outcomes of `batch.sql`")]
+pub enum RowOutcome {
+    #[default]
+    Unchanged,
+    Replaced,
+    Appended,
+    Skipped,
 }
 
 /// A row of the table of locks.
@@ -30,12 +66,11 @@ pub struct Row {
     pub name: String,
     pub version: u64,
     pub token_base: u64,
-    /// In a swap, `None` stands for the time of the write.
+    /// In a swap, `None` stands for the time of the write. In a result, for a missing row.
     pub time_base: Option<u64>,
     pub now: u64,
     pub text: String,
-    /// True if the statement has replaced the record.
-    pub is_written: bool,
+    pub outcome: RowOutcome,
 }
 
 /// Connects to `simulated://NAME`.
@@ -45,15 +80,16 @@ pub struct Row {
 pub(crate) async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     let claims = Claims::new(context.events.clone());
     let opener =
-        SimulatedOpener { url: url.into(), client: context.client, claims: claims.clone() };
-    let link = Link::new(Arc::new(opener), &context.world, claims.clone());
-    link.session().await?;
-    Ok(RecordEngine::start(SimulatedDatabase { url: url.into(), link }, &context, claims))
+        |listener| Arc::new(SimulatedOpener { url: url.into(), listener, claims: claims.clone() });
+    let batcher = Batcher::new(opener(Some(context.client)), opener(None), &context.world, &claims);
+    batcher.link().session().await?;
+    Ok(RecordEngine::start(SimulatedDatabase { batcher }, &context, claims))
 }
 
 struct SimulatedOpener {
     url: String,
-    client: u64,
+    /// The client whose notifications arrive on this connection.
+    listener: Option<u64>,
     claims: Claims,
 }
 
@@ -62,9 +98,10 @@ impl Opener for SimulatedOpener {
 
     async fn open(self: &Arc<Self>) -> Result<(SimulatedPool, Work), Error> {
         let pool = SimulatedPool::new().ok_or_else(|| Error::config("no simulator is running"))?;
-        let listening = send(pool, &self.url, &Statement::Listen { client: self.client }).await;
-        let stream = listening.ok().and_then(|response| response.stream);
-        let mut stream = stream.ok_or_else(|| Error::unavailable("the connection was refused"))?;
+        let first = self.listener.map_or(Statement::Connect, |client| Statement::Listen { client });
+        let response = self.send(pool, &first).await.ok().filter(|it| it.status == 200);
+        let response = response.ok_or_else(|| Error::unavailable("the connection was refused"))?;
+        let Some(mut stream) = response.stream else { return Ok((pool, Box::pin(pending()))) };
         let claims = self.claims.clone();
         let work = Box::pin(async move {
             while let Some(message) = stream.recv().await {
@@ -79,32 +116,88 @@ impl Opener for SimulatedOpener {
     }
 }
 
-async fn send(
-    pool: SimulatedPool,
-    url: &str,
-    statement: &Statement,
-) -> io::Result<NetworkResponse> {
-    pool.call(url, serde_json::to_vec(statement)?).await
-}
+impl SimulatedOpener {
+    async fn send(
+        &self,
+        pool: SimulatedPool,
+        statement: &Statement,
+    ) -> io::Result<NetworkResponse> {
+        pool.call(&self.url, serde_json::to_vec(statement)?).await
+    }
 
-struct SimulatedDatabase {
-    url: String,
-    link: Link<SimulatedPool>,
-}
-
-impl SimulatedDatabase {
-    async fn query(&self, statement: Statement) -> Result<Vec<Row>, Error> {
-        let response = send(*self.link.session().await?, &self.url, &statement).await;
+    async fn query(
+        &self,
+        link: &Link<SimulatedPool>,
+        statement: Statement,
+    ) -> Result<Vec<Row>, Error> {
+        let response = self.send(*link.session().await?, &statement).await;
         let rows = response.ok().and_then(|response| serde_json::from_slice(&response.body).ok());
         rows.ok_or_else(|| Error::unavailable("the connection was lost").maybe_done())
     }
 }
 
+impl BatchDatabase for SimulatedOpener {
+    async fn execute(
+        &self,
+        link: &Link<SimulatedPool>,
+        statement: &batch::Statement,
+    ) -> Result<Write, Error> {
+        let row = self.query(link, serializable(statement)).await?.pop();
+        Ok(row.and_then(write).expect("only a batch skips rows"))
+    }
+
+    async fn execute_batch(
+        &self,
+        link: &Link<SimulatedPool>,
+        statements: &[&batch::Statement],
+    ) -> Result<Vec<Option<Write>>, BatchError> {
+        let batch = Statement::Batch(statements.iter().copied().map(serializable).collect());
+        Ok(self.query(link, batch).await?.into_iter().map(write).collect())
+    }
+}
+
+fn serializable(statement: &batch::Statement) -> Statement {
+    let (name, text) = (statement.name.as_str().into(), statement.text.clone());
+    let (version, time_base) = (statement.version, statement.time_base_micros());
+    let notifications = statement.notifications.iter();
+    match statement.kind {
+        StatementKind::Load => Statement::Load { name },
+        StatementKind::Create => Statement::Create { name, text, place: statement.place.clone() },
+        StatementKind::Swap => Statement::Swap {
+            name,
+            row: Row { version, time_base, text, ..Row::default() },
+            valid_for: statement.valid_for_micros(),
+            notifications: notifications
+                .map(|it| (it.client, it.message.clone(), it.token))
+                .collect(),
+        },
+    }
+}
+
+fn write(row: Row) -> Option<Write> {
+    match row.outcome {
+        RowOutcome::Unchanged => Some(Write::Conflict(stored(row))),
+        RowOutcome::Replaced => Some(Write::Done(row.version)),
+        RowOutcome::Appended => Some(Write::Appended(stored(row))),
+        RowOutcome::Skipped => None,
+    }
+}
+
 fn stored(row: Row) -> Stored {
     let instant = |micros: u64| Instant::from_nanos(micros * 1000);
-    let Row { version, token_base, text, .. } = row;
-    let (time_base, now) = (instant(row.time_base.unwrap_or(row.now)), instant(row.now));
-    Stored { version, token_base, time_base, now, text, blocker: None }
+    let Row { version, token_base, text, time_base, now, .. } = row;
+    let Some(time_base) = time_base.map(instant) else { return Stored::absent() };
+    Stored { version, token_base, time_base, now: instant(now), text, blocker: None }
+}
+
+struct SimulatedDatabase {
+    batcher: Arc<Batcher<SimulatedOpener>>,
+}
+
+impl SimulatedDatabase {
+    async fn query(&self, statement: Statement) -> Result<Vec<Row>, Error> {
+        self.batcher.database.query(self.batcher.link(), statement).await
+    }
 }
 
 impl RecordStore for SimulatedDatabase {
@@ -115,41 +208,20 @@ impl RecordStore for SimulatedDatabase {
         true
     }
 
+    fn scheduler(&self) -> Option<&Scheduler> {
+        Some(&self.batcher.scheduler)
+    }
+
     async fn create(&self, name: &ResourceName, text: &str, place: &str) -> Result<Write, Error> {
-        let statement = Statement::Create {
-            name: name.as_str().into(),
-            text: text.into(),
-            place: place.into(),
-        };
-        Ok(match self.query(statement).await?.pop() {
-            Some(row) if row.is_written => Write::Done(row.version),
-            Some(row) => Write::Appended(stored(row)),
-            None => Write::Conflict(self.load(name).await?),
-        })
+        self.batcher.execute(batch::Statement::create(name, text, place)).await
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
-        let time_base = change.time_base.map(|base| base.as_nanos() / 1000);
-        let row =
-            Row { version: change.version, time_base, text: change.text.into(), ..Row::default() };
-        let notifications = change.notifications.iter();
-        let statement = Statement::Swap {
-            name: name.as_str().into(),
-            row,
-            valid_for: u64::try_from(change.valid_for.as_micros()).unwrap_or(u64::MAX),
-            notifications: notifications
-                .map(|it| (it.client, it.message.clone(), it.token))
-                .collect(),
-        };
-        Ok(match self.query(statement).await?.pop() {
-            Some(row) if row.is_written => Write::Done(row.version),
-            row => Write::Conflict(row.map_or_else(Stored::absent, stored)),
-        })
+        self.batcher.execute(batch::Statement::swap(name, change)).await
     }
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
-        let row = self.query(Statement::Load { name: name.as_str().into() }).await?.pop();
-        Ok(row.map_or_else(Stored::absent, stored))
+        self.batcher.load(name).await
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
@@ -157,15 +229,16 @@ impl RecordStore for SimulatedDatabase {
         Ok(rows.into_iter().map(|row| (row.name.clone(), stored(row))).collect())
     }
 
-    async fn remove(&self, name: &str, version: u64) -> Result<(), Error> {
-        self.query(Statement::Remove { name: name.into(), version }).await.map(drop)
+    async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {
+        let records = records.iter().map(|&(name, version)| (name.into(), version)).collect();
+        self.query(Statement::Remove { records }).await.map(drop)
     }
 
     fn suspect(&self, _: &ResourceName) {
-        self.link.suspect();
+        self.batcher.scheduler.check_connections();
     }
 
     fn close(&self) {
-        self.link.close();
+        self.batcher.close();
     }
 }

@@ -37,6 +37,13 @@ pub(super) fn refuses_batch(error: &MyError) -> bool {
     matches!(error, MyError::Server(server) if [1064, 8130].contains(&server.code))
 }
 
+/// True if the server has certainly rolled back the statement that failed with this error.
+pub(super) fn is_rolled_back(error: &Error) -> bool {
+    // Errors during a commit or a rollback, and those of proxies.
+    let is_uncertain = |code| matches!(code, 1180 | 1181 | 9000..) || LOST.contains(&code);
+    server_code(error).is_some_and(|code| !is_uncertain(code))
+}
+
 /// The error of a statement. `set_up` is what gives the user its permissions.
 pub(super) fn of_statement(error: MyError, set_up: &str) -> Error {
     let MyError::Server(server) = &error else {
@@ -71,8 +78,16 @@ pub(super) fn of_statement(error: MyError, set_up: &str) -> Error {
 
 /// True if a statement failed because the table does not exist.
 pub(super) fn lacks_table(error: &Error) -> bool {
-    let answer = error.source().and_then(|cause| cause.downcast_ref::<ServerError>());
-    answer.is_some_and(|answer| answer.code == NO_TABLE)
+    server_code(error) == Some(NO_TABLE)
+}
+
+/// True if `guard.sql` has found a row locked or missing. MariaDB reports `NOWAIT` as a timeout.
+pub(super) fn is_from_guard(error: &Error) -> bool {
+    matches!(server_code(error), Some(1205 | 3572 | 1242))
+}
+
+fn server_code(error: &Error) -> Option<u16> {
+    Some(error.source()?.downcast_ref::<ServerError>()?.code)
 }
 
 /// The error for a server that takes no writes.

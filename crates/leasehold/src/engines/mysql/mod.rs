@@ -1,5 +1,6 @@
 //! The store in MySQL 8 or newer, and MariaDB 10.6 or newer.
 
+mod batch;
 mod config;
 mod database;
 #[cfg(feature = "diagnose")]
@@ -11,7 +12,8 @@ mod socket;
 
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
-use crate::engines::record::link::{Link, Links, Opener, Work};
+use crate::engines::record::batch::{BatchDatabase, BatchError, Batcher, Scheduler, Statement};
+use crate::engines::record::link::{Link, Opener, Work};
 use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
 use crate::error::Error;
 use crate::net::dial;
@@ -23,7 +25,8 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error as MyError, OptsBuilder, Params, Row, Value};
 use session::{Executed, IDLE_TIMEOUT, Session};
 use std::io::ErrorKind as IoErrorKind;
-use std::sync::{Arc, OnceLock};
+use std::slice::from_ref;
+use std::sync::{Arc, LazyLock, OnceLock};
 
 /// Connects to the database at `url`: `mysql://[user[:password]@]host[:port]/database`, or
 /// `mysql+tls://…` (also `?ca=FILE`, `?cert=FILE&key=FILE`).
@@ -51,9 +54,8 @@ pub(crate) async fn connect_as(
     let target = Target { credentials, ..target };
     let door = Arc::new(Door::new(target, &context.world, context.events.is_read_only()));
     let claims = Claims::new(context.events.clone());
-    let links = Links::new([&door; 3].map(Arc::clone), &context.world, &claims);
-    let store = Mysql { links, door };
-    store.links.at(0).session().await.map_err(|error| error.on(Mysql::NAME))?;
+    let store = Mysql { batcher: Batcher::new(Arc::clone(&door), door, &context.world, &claims) };
+    store.batcher.link().session().await.map_err(|error| error.on(Mysql::NAME))?;
     Ok(RecordEngine::start(store, &context, claims))
 }
 
@@ -76,77 +78,79 @@ const SCHEMA: &str = include_str!("sql/schema.sql");
 /// One write has this many tokens.
 const TOKENS: u64 = leasehold_core::table::Tokens::PER_WRITE as u64;
 
-/// One database. The protocol takes one request at a time, so there are two connections for
-/// requests and one for waiters.
+/// One database.
 struct Mysql {
-    links: Links<Door, 3>,
-    door: Arc<Door>,
+    batcher: Arc<Batcher<Door>>,
 }
 
-impl Mysql {
-    /// Creates a record if `version` is 0, or replaces the one that has it.
-    async fn put(
-        &self,
-        name: &ResourceName,
-        change: Change<'_>,
-        place: &str,
-    ) -> Result<Write, Error> {
-        let session = live_session(self.links.of(name)).await?;
-        let Executed { affected, number, .. } =
-            session.run(put(), put_values(name.as_str(), change, place)).await?;
-        if let (1.., Some(number @ 1..)) = (affected, number) {
-            return Ok(Write::Done(number * TOKENS));
-        }
-        let stored = self.load(name).await?;
-        Ok(if place.is_empty() { Write::Conflict(stored) } else { Write::Appended(stored) })
+impl BatchDatabase for Door {
+    /// An insert waits for a gap lock, which no statement can skip.
+    const CREATES_CAN_BLOCK: bool = true;
+
+    /// If the server may have closed the session while this process was suspended, it is replaced
+    /// first, so that the next request does not fail.
+    async fn session(link: &Link<Session>) -> Result<Arc<Session>, Error> {
+        let session = link.session().await?;
+        if session.has_expired() { link.replace(&session).await } else { Ok(session) }
     }
 
-    async fn query(
+    async fn execute(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
+        if statement.is_write() {
+            let session = Door::session(link).await?;
+            let Executed { affected, number, .. } =
+                session.run(&PUT, put_values(statement)).await?;
+            if let (1.., Some(number @ 1..)) = (affected, number) {
+                return Ok(Write::Done(number * TOKENS));
+            }
+        }
+        let name = vec![Value::from(statement.name.as_str())];
+        let rows = self.query(link, &select("name = ?"), name).await?;
+        Ok(not_replaced(statement, rows.first().map_or(Ok(Stored::absent()), stored)?))
+    }
+
+    async fn execute_batch(
         &self,
         link: &Link<Session>,
-        sql: &str,
-        values: Vec<Value>,
-    ) -> Result<Vec<Row>, Error> {
-        match live_session(link).await?.run(sql.to_owned(), values).await {
-            Err(error) if self.door.read_only && errors::lacks_table(&error) => Ok(Vec::new()),
-            executed => Ok(executed?.rows),
+        statements: &[&Statement],
+    ) -> Result<Vec<Option<Write>>, BatchError> {
+        match batch::execute(&*Door::session(link).await?, statements).await {
+            Err(BatchError::RolledBack(error)) if self.read_only && errors::lacks_table(&error) => {
+                Ok(vec![Some(Write::Conflict(Stored::absent())); statements.len()])
+            }
+            results => results,
         }
     }
 }
 
-/// Returns the link's session. If the server may have closed it while this process was suspended, it
-/// is replaced first, so that the next request does not fail.
-async fn live_session(link: &Link<Session>) -> Result<Arc<Session>, Error> {
-    let session = link.session().await?;
-    if session.has_expired() { link.replace(&session).await } else { Ok(session) }
+/// The result of a statement that has not replaced its record. The engine checks in `stored` whether
+/// a place was really appended.
+fn not_replaced(statement: &Statement, stored: Stored) -> Write {
+    if statement.place.is_empty() { Write::Conflict(stored) } else { Write::Appended(stored) }
 }
 
 fn select(condition: &str) -> String {
     format!("{} {condition}", include_str!("sql/select.sql").replace("{now}", NOW))
 }
 
-/// The one statement that writes.
-fn put() -> String {
+/// True if a record has the format of the one that a statement would write.
+const SAME_FORMAT: &str = "SUBSTRING_INDEX(body, ' ', 1) = SUBSTRING_INDEX(VALUES(body), ' ', 1)";
+
+/// Writes one record.
+static PUT: LazyLock<String> = LazyLock::new(|| {
     let may = "VALUES(version) > version AND (version = ? AND {now} - time_base < ? OR (? = 0 AND (body = '' OR (? <> '' AND {same_format}))))";
     let text = include_str!("sql/put.sql")
         .replace("{may}", may)
         .replace("{appends}", "? = 0 AND body <> ''");
-    let same_format = "SUBSTRING_INDEX(body, ' ', 1) = SUBSTRING_INDEX(VALUES(body), ' ', 1)";
-    text.replace("{same_format}", same_format).replace("{now}", NOW).replace("{writable}", WRITABLE)
-}
+    text.replace("{same_format}", SAME_FORMAT).replace("{now}", NOW).replace("{writable}", WRITABLE)
+});
 
-fn put_values(name: &str, change: Change<'_>, place: &str) -> Vec<Value> {
-    let version = Value::from(change.version / TOKENS);
-    let time_base = change.time_base.map(|instant| instant.as_nanos() / 1000);
-    let valid_for = Value::from(change.valid_for.as_micros() as u64);
-    let may = [version.clone(), valid_for, version.clone(), Value::from(place)];
-    let values = [Value::from(name), Value::from(time_base), Value::from(change.text)].into_iter();
-    let values = values
-        .chain(may.clone())
-        .chain([version.clone()])
-        .chain(may)
-        .chain([version.clone(), version]);
-    values.chain([Value::from(place)]).collect()
+fn put_values(statement: &Statement) -> Vec<Value> {
+    let (version, place) = (Value::from(statement.version / TOKENS), Value::from(&statement.place));
+    let valid_for = Value::from(statement.valid_for_micros());
+    let may = [version.clone(), valid_for, version.clone(), place.clone()];
+    let (name, time_base) = (statement.name.as_str(), statement.time_base_micros());
+    let row = [Value::from(name), Value::from(time_base), Value::from(&statement.text)];
+    [&row[..], &may, from_ref(&version), &may, &[version.clone(), version.clone(), place]].concat()
 }
 
 impl RecordStore for Mysql {
@@ -158,31 +162,33 @@ impl RecordStore for Mysql {
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.door.warning.get().cloned().into_iter().collect()
+        self.batcher.database.warning.get().cloned().into_iter().collect()
     }
 
     fn notifies(&self) -> bool {
         false
     }
 
+    fn scheduler(&self) -> Option<&Scheduler> {
+        Some(&self.batcher.scheduler)
+    }
+
     async fn create(&self, name: &ResourceName, text: &str, place: &str) -> Result<Write, Error> {
-        self.put(name, Change::new(0, text), place).await
+        self.batcher.execute(Statement::create(name, text, place)).await
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
-        self.put(name, change, "").await
+        self.batcher.execute(Statement::swap(name, change)).await
     }
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
-        let rows = self
-            .query(self.links.of(name), &select("name = ?"), vec![Value::from(name.as_str())])
-            .await?;
-        rows.first().map_or(Ok(Stored::absent()), stored)
+        self.batcher.load(name).await
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
         let sql = select("name > ? ORDER BY name LIMIT 256");
-        let rows = self.query(self.links.at(0), &sql, vec![after.into()]).await?;
+        let rows =
+            self.batcher.database.query(self.batcher.link(), &sql, vec![after.into()]).await?;
         rows.iter().map(|row| Ok((column(row, 5)?, stored(row)?))).collect()
     }
 
@@ -194,25 +200,22 @@ impl RecordStore for Mysql {
         let values = seen.iter().flat_map(|(name, version)| {
             [Value::from(name.as_str()), Value::from(version / TOKENS)]
         });
-        // Beside other locks, the looks of a waiter must not delay their requests.
-        let link = self.links.at(if self.links.claims.lanes().has_many() { 2 } else { 0 });
-        let rows = self.query(link, &select(&condition), values.collect()).await?;
+        let (sql, link) = (select(&condition), self.batcher.link());
+        let rows = self.batcher.database.query(link, &sql, values.collect()).await?;
         let name = |row| ResourceName::stored(&column::<String>(row, 5)?).map_err(Error::from);
         rows.iter().map(|row| Ok((name(row)?, stored(row)?))).collect()
     }
 
-    async fn remove(&self, name: &str, version: u64) -> Result<(), Error> {
-        let sql = include_str!("sql/remove.sql").replace("{writable}", WRITABLE);
-        let values = vec![Value::from(name), Value::from(version / TOKENS)];
-        self.query(self.links.at(0), &sql, values).await.map(drop)
+    async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {
+        batch::remove(&*Door::session(self.batcher.link()).await?, records).await
     }
 
-    fn suspect(&self, name: &ResourceName) {
-        self.links.of(name).suspect();
+    fn suspect(&self, _: &ResourceName) {
+        self.batcher.scheduler.check_connections();
     }
 
     fn close(&self) {
-        self.links.close();
+        self.batcher.close();
     }
 }
 
@@ -260,6 +263,19 @@ impl Opener for Door {
 impl Door {
     fn new(target: Target, world: &World, read_only: bool) -> Door {
         Door { target, world: world.clone(), read_only, warning: OnceLock::new() }
+    }
+
+    /// Runs a read. For a read-only client, a missing table is an empty one.
+    async fn query(
+        &self,
+        link: &Link<Session>,
+        sql: &str,
+        values: Vec<Value>,
+    ) -> Result<Vec<Row>, Error> {
+        match Door::session(link).await?.run(sql, values).await {
+            Err(error) if self.read_only && errors::lacks_table(&error) => Ok(Vec::new()),
+            executed => Ok(executed?.rows),
+        }
     }
 
     /// Connects to the first address of the host that answers and takes writes. Also returns what
@@ -326,23 +342,24 @@ impl Door {
     }
 
     /// Makes tokens rise even if the table was lost. A row moves the counter, and no lock has its
-    /// name. Returns whether the server numbers writes as [`put`] needs it.
+    /// name. Returns whether the server numbers writes as [`PUT`] needs it.
     async fn raise_counter(&self, conn: &mut Conn) -> Result<bool, MyError> {
         // Connections of one client may do this at the same time.
-        let name = format!("\u{1}{:016x}", World::unique());
-        conn.exec_drop(include_str!("sql/floor.sql").replace("{now}", NOW), (&name,)).await?;
+        let reserved = ResourceName::reserved(&format!("{:016x}", World::unique()));
+        let name = reserved.as_str();
+        conn.exec_drop(include_str!("sql/floor.sql").replace("{now}", NOW), (name,)).await?;
         let (mut fits, mut version) = (true, 0);
         for text in ["1", "2"] {
-            let change = Change::new(version, text);
-            conn.exec_drop(put(), Params::Positional(put_values(&name, change, ""))).await?;
+            let statement = Statement::swap(&reserved, Change::new(version, text));
+            conn.exec_drop(&**PUT, Params::Positional(put_values(&statement))).await?;
             let drawn = conn.last_insert_id().unwrap_or(0) * TOKENS;
-            let row: Option<Row> = conn.exec_first(select("name = ?"), (&name,)).await?;
+            let row: Option<Row> = conn.exec_first(select("name = ?"), (name,)).await?;
             let row = row.and_then(|row| stored(&row).ok());
             fits &=
                 drawn > version && row.is_some_and(|row| row.version == drawn && row.text == text);
             version = drawn;
         }
-        conn.exec_drop(include_str!("sql/clear.sql"), (&name,)).await?;
+        conn.exec_drop(include_str!("sql/clear.sql"), (name,)).await?;
         Ok(fits)
     }
 }

@@ -1,27 +1,15 @@
-//! One connection, which sends all statements that wait for it in one round trip.
-//!
-//! The protocol takes one request at a time. With a request per statement, a client could renew only
-//! as many locks as round trips fit into a third of the TTL.
+//! One connection, which executes one prepared statement or one script at a time.
 
 use super::errors;
 use crate::engines::record::link::Work;
-use crate::engines::record::statements::pasteable;
 use crate::error::Error;
 use crate::world::{Unpoisoned, World};
 use leasehold_core::Instant;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error as MyError, Params, Row, Value};
-use std::collections::VecDeque;
-use std::fmt::Write as _;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
-
-/// The most statements in a batch. Each commits by itself, and the first waits for the last.
-const MOST_STATEMENTS: usize = 64;
-
-/// The most bytes of values in a batch, far below any `max_allowed_packet`.
-const MOST_BYTES: usize = 128 * 1024;
 
 /// The server closes a session that is idle for this long, such as one that a partition left behind.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
@@ -31,13 +19,14 @@ const PING_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The handle of a connection.
 pub(super) struct Session {
-    statements: mpsc::UnboundedSender<Statement>,
+    requests: mpsc::UnboundedSender<(Query, oneshot::Sender<Results>)>,
     /// When the server last responded, by a clock that counts suspend.
     last_used: Arc<Mutex<Instant>>,
     world: World,
 }
 
-/// The result of a statement.
+/// The result of a statement. Those of a script have only rows.
+#[derive(Default)]
 pub(super) struct Executed {
     pub(super) rows: Vec<Row>,
     pub(super) affected: u64,
@@ -45,10 +34,17 @@ pub(super) struct Executed {
     pub(super) number: Option<u64>,
 }
 
-struct Statement {
-    sql: String,
-    values: Vec<Value>,
-    reply: oneshot::Sender<Result<Executed, Error>>,
+/// The statement of a script that failed. The server has executed none after it.
+pub(super) struct ScriptError {
+    pub(super) index: usize,
+    pub(super) error: Error,
+}
+
+type Results = Result<Vec<Executed>, ScriptError>;
+
+enum Query {
+    Prepared(String, Vec<Value>),
+    Script(Vec<String>),
 }
 
 impl Session {
@@ -56,10 +52,10 @@ impl Session {
     /// `set_up` grants the user its privileges.
     pub(super) fn new(conn: Conn, set_up: String, world: &World) -> (Session, Work) {
         let last_used = Arc::new(Mutex::new(world.now()));
-        let (statements, inbox) = mpsc::unbounded_channel();
-        let connection = Connection { conn, set_up, queue: VecDeque::new(), takes_batches: true };
+        let (requests, inbox) = mpsc::unbounded_channel();
+        let connection = Connection { conn, set_up, takes_scripts: true };
         let work = connection.serve(inbox, Arc::clone(&last_used), world.clone());
-        (Session { statements, last_used, world: world.clone() }, Box::pin(work))
+        (Session { requests, last_used, world: world.clone() }, Box::pin(work))
     }
 
     /// True if so many pings were missed that the server closes the connection at any moment.
@@ -67,146 +63,121 @@ impl Session {
         self.world.now().since(*self.last_used.locked()) > IDLE_TIMEOUT - PING_INTERVAL / 3
     }
 
-    /// Runs a statement after those before it. Once it was sent, it runs to its end though the
-    /// caller may give up: other locks use the connection too.
-    pub(super) async fn run(&self, sql: String, values: Vec<Value>) -> Result<Executed, Error> {
-        let (reply, answer) = oneshot::channel();
-        self.statements.send(Statement { sql, values, reply }).map_err(|_| lost())?;
-        answer.await.unwrap_or_else(|_| Err(lost().maybe_done()))
+    /// Runs a prepared statement.
+    pub(super) async fn run(&self, sql: &str, values: Vec<Value>) -> Result<Executed, Error> {
+        let results = self.send(Query::Prepared(sql.to_owned(), values)).await;
+        Ok(results.map_err(|failed| failed.error)?.pop().unwrap_or_default())
     }
-}
 
-fn lost() -> Error {
-    Error::unavailable("the connection was lost")
+    /// Runs statements in one round trip, and returns a result for each. Each commits by itself.
+    pub(super) async fn run_script(&self, statements: Vec<String>) -> Results {
+        self.send(Query::Script(statements)).await
+    }
+
+    /// Once a query was sent, it runs to its end though the caller may give up: other locks use the
+    /// connection too.
+    async fn send(&self, query: Query) -> Results {
+        let lost = || Error::unavailable("the connection was lost");
+        let failed = |error| ScriptError { index: 0, error };
+        let (reply, response) = oneshot::channel();
+        self.requests.send((query, reply)).map_err(|_| failed(lost()))?;
+        response.await.unwrap_or_else(|_| Err(failed(lost().maybe_done())))
+    }
 }
 
 struct Connection {
     conn: Conn,
     set_up: String,
-    /// The statements that were not executed yet, in their order.
-    queue: VecDeque<Statement>,
-    /// False once the server or a proxy has refused several statements in one request.
-    takes_batches: bool,
+    /// False once the server or a proxy has rejected several statements in one request.
+    takes_scripts: bool,
 }
 
 impl Connection {
     async fn serve(
         mut self,
-        mut inbox: mpsc::UnboundedReceiver<Statement>,
+        mut inbox: mpsc::UnboundedReceiver<(Query, oneshot::Sender<Results>)>,
         last_used: Arc<Mutex<Instant>>,
         world: World,
     ) {
         loop {
-            *last_used.locked() = world.now();
-            if self.queue.is_empty() {
-                match World::within(PING_INTERVAL, inbox.recv()).await {
-                    Some(Some(first)) => self.queue.push_back(first),
-                    None if self.ping().await => continue,
-                    _ => return,
+            let is_usable = match World::within(PING_INTERVAL, inbox.recv()).await {
+                Some(Some((_, reply))) if reply.is_closed() => continue,
+                Some(Some((query, reply))) => self.respond(query, reply).await,
+                Some(None) => false,
+                None => {
+                    matches!(World::within(PING_INTERVAL, self.conn.ping()).await, Some(Ok(())))
                 }
-            }
-            self.queue.extend(std::iter::from_fn(|| inbox.try_recv().ok()));
-            self.queue.retain(|statement| !statement.reply.is_closed());
-            if !self.execute().await {
+            };
+            if !is_usable {
                 return;
             }
+            *last_used.locked() = world.now();
         }
     }
 
-    async fn ping(&mut self) -> bool {
-        matches!(World::within(PING_INTERVAL, self.conn.ping()).await, Some(Ok(())))
-    }
-
-    /// Executes the next statements, and answers them. False if the connection must be closed.
-    async fn execute(&mut self) -> bool {
-        let (count, mut results) = (self.batch_length(), Vec::new());
-        let outcome = match count {
-            0 => return true,
-            1 => self.execute_one().await.map(|executed| results.push(executed)),
-            _ => self.execute_batch(count, &mut results).await,
+    /// Returns false if the connection must be closed.
+    async fn respond(&mut self, query: Query, reply: oneshot::Sender<Results>) -> bool {
+        let mut results = Vec::new();
+        let outcome = match query {
+            Query::Prepared(sql, values) => {
+                self.execute(&sql, values).await.map(|it| results.push(it))
+            }
+            Query::Script(statements) => self.execute_script(&statements, &mut results).await,
         };
-        if count > 1 && results.is_empty() && outcome.as_ref().is_err_and(errors::refuses_batch) {
-            self.takes_batches = false;
-            return true;
-        }
-        results.into_iter().for_each(|executed| self.answer(Ok(executed)));
-        let Err(error) = outcome else { return true };
-        // The server skips the statements after the one that failed, so they stay in the queue. If
-        // the connection ends, their outcome counts as unknown.
-        let is_usable = !errors::ends_connection(&error);
-        self.answer(Err(errors::of_statement(error, &self.set_up)));
+        let is_usable = !outcome.as_ref().is_err_and(errors::ends_connection);
+        let index = results.len();
+        let failed =
+            |error| ScriptError { index, error: errors::of_statement(error, &self.set_up) };
+        // The caller may have given up.
+        let _ = reply.send(outcome.map(|()| results).map_err(failed));
         is_usable
     }
 
-    fn answer(&mut self, result: Result<Executed, Error>) {
-        if let Some(statement) = self.queue.pop_front() {
-            // The caller may have given up.
-            let _ = statement.reply.send(result);
-        }
+    async fn execute(&mut self, sql: &str, values: Vec<Value>) -> Result<Executed, MyError> {
+        let rows = self.conn.exec(sql, Params::Positional(values)).await?;
+        let (affected, number) = (self.conn.affected_rows(), self.conn.last_insert_id());
+        Ok(Executed { rows, affected, number })
     }
 
-    fn batch_length(&self) -> usize {
-        let (most, mut bytes) = (if self.takes_batches { MOST_STATEMENTS } else { 1 }, 0);
-        let fitting = self.queue.iter().take(most).take_while(|statement| {
-            bytes += statement.values.iter().map(|value| value.bin_len() as usize).sum::<usize>();
-            bytes <= MOST_BYTES
-        });
-        fitting.count().max(1).min(self.queue.len())
-    }
-
-    async fn execute_one(&mut self) -> Result<Executed, MyError> {
-        let Statement { sql, values, .. } = &mut self.queue[0];
-        let rows = self.conn.exec(&**sql, Params::Positional(std::mem::take(values))).await?;
-        Ok(Executed {
-            rows,
-            affected: self.conn.affected_rows(),
-            number: self.conn.last_insert_id(),
-        })
-    }
-
-    /// Sends `count` statements as one text. After an error, `results` has those before it.
-    async fn execute_batch(
+    /// After an error, `results` has those of the statements before it.
+    async fn execute_script(
         &mut self,
-        count: usize,
+        statements: &[String],
         results: &mut Vec<Executed>,
     ) -> Result<(), MyError> {
-        let text: String = self.queue.iter().take(count).map(Statement::text).collect();
-        let mut sets = self.conn.query_iter(text + "SELECT 1").await?;
-        for _ in 0..count {
-            let (affected, number, mut rows) =
-                (sets.affected_rows(), sets.last_insert_id(), Vec::new());
+        if self.takes_scripts {
+            match self.execute_as_one_text(statements, results).await {
+                Err(error) if results.is_empty() && errors::refuses_batch(&error) => {
+                    self.takes_scripts = false;
+                }
+                outcome => return outcome,
+            }
+        }
+        for statement in statements {
+            let rows = self.conn.query(statement).await?;
+            results.push(Executed { rows, ..Executed::default() });
+        }
+        Ok(())
+    }
+
+    async fn execute_as_one_text(
+        &mut self,
+        statements: &[String],
+        results: &mut Vec<Executed>,
+    ) -> Result<(), MyError> {
+        let mut sets = self.conn.query_iter(statements.join(";") + ";SELECT 1").await?;
+        for _ in statements {
+            let mut rows = Vec::new();
             while let Some(row) = sets.next().await? {
                 rows.push(row);
             }
-            results.push(Executed { rows, affected, number });
+            results.push(Executed { rows, ..Executed::default() });
         }
-        // Past the last result, the driver repeats its counters, which would look like a write. The
-        // final row proves that each statement had a result of its own.
+        // Past the last result, the driver returns no rows, which would look like missing records.
+        // The final row proves that each statement had a result of its own.
         if sets.next().await.is_ok_and(|row| row.is_some()) && sets.drop_result().await.is_ok() {
             return Ok(());
         }
-        results.clear();
-        Err(std::io::Error::other("a batch of statements was answered only in part").into())
-    }
-}
-
-impl Statement {
-    /// The statement with its values in it, since prepared statements cannot share a request. Bytes
-    /// are written in hexadecimal, so nothing needs escaping.
-    fn text(&self) -> String {
-        let (mut text, mut values) = (String::new(), self.values.iter());
-        for part in pasteable(&self.sql).split('?') {
-            text += part;
-            match values.next() {
-                Some(Value::Bytes(bytes)) => {
-                    text += "X'";
-                    bytes.iter().for_each(|byte| _ = write!(text, "{byte:02x}"));
-                    text += "'";
-                }
-                Some(number) => text += &number.as_sql(true),
-                None => text += ";",
-            }
-        }
-        text
+        Err(std::io::Error::other("a script got only some of its results").into())
     }
 }

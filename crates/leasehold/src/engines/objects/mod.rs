@@ -329,8 +329,11 @@ impl RecordStore for Objects {
     }
 
     /// Not every service has a conditional delete, so this store has no sweeps.
-    async fn remove(&self, name: &str, _: u64) -> Result<(), Error> {
-        self.bucket.store.delete(&self.path(name)).await.map_err(explain)
+    async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {
+        for (name, _) in records {
+            self.bucket.store.delete(&self.path(name)).await.map_err(explain)?;
+        }
+        Ok(())
     }
 
     fn suspect(&self, _: &ResourceName) {

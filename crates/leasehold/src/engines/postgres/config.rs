@@ -82,8 +82,9 @@ const OPTIONS: &[&str] = &[
 ];
 
 /// Settings that the promises depend on; a role or a database may have others. The first one shows
-/// whether they arrive: a pooler drops or refuses them.
-const SETTINGS: &str = " -c leasehold.direct=on -c default_transaction_isolation=read\\ committed -c synchronous_commit=on -c statement_timeout=10s -c lock_timeout=1s";
+/// whether they arrive: a pooler drops or refuses them. The last three keep a plan that was made for a
+/// small table fast while the table grows.
+const SETTINGS: &str = " -c leasehold.direct=on -c default_transaction_isolation=read\\ committed -c synchronous_commit=on -c statement_timeout=10s -c lock_timeout=1s -c plan_cache_mode=force_generic_plan -c enable_seqscan=off -c jit=off";
 
 /// Makes the server drop a session 25 s after it last heard from the client's host. Otherwise each
 /// partition would leave a backend behind for two hours. The URL's `options` override these.

@@ -6,10 +6,11 @@ use crate::error::Error;
 use crate::net::dial;
 #[cfg(feature = "tls")]
 use crate::net::tls::{self, Remedies};
+use std::error::Error as _;
 #[cfg(feature = "tls")]
 use std::io;
 use tokio_postgres::Error as PgError;
-use tokio_postgres::error::SqlState;
+use tokio_postgres::error::{DbError, Severity, SqlState};
 
 /// The error of a statement on an open connection.
 pub(super) fn of_statement(error: PgError, sql: &Sql) -> Error {
@@ -40,6 +41,17 @@ fn of_answer(server: &str, error: PgError, sql: &Sql) -> Error {
         code => Error::unknown_answer(format!("{server} answered with error {code}")),
     };
     told.caused_by(answer)
+}
+
+/// True if the server has certainly rolled back the statement that failed with this error.
+pub(super) fn is_rolled_back(error: &Error) -> bool {
+    // The connection, shutdowns, system and internal errors, and "statement completion unknown".
+    let uncertain = ["08", "57P", "58", "XX", "40003"];
+    let response = error.source().and_then(|cause| cause.downcast_ref::<DbError>());
+    response.is_some_and(|response| {
+        response.parsed_severity() == Some(Severity::Error)
+            && !uncertain.iter().any(|class| response.code().code().starts_with(class))
+    })
 }
 
 /// True if a statement failed because the tables or their schema do not exist.
@@ -135,7 +147,7 @@ pub(super) fn of_connect(error: PgError, sql: &Sql, host: &Host) -> Error {
 /// `sslmode=prefer`, libpq then tries plain text.
 #[cfg(feature = "tls")]
 pub(super) fn rejects_tls(error: &PgError) -> bool {
-    let is_unlisted = |answer: &tokio_postgres::error::DbError| {
+    let is_unlisted = |answer: &DbError| {
         *answer.code() == SqlState::INVALID_AUTHORIZATION_SPECIFICATION
             && answer.message().contains("SSL")
     };

@@ -6,14 +6,16 @@ pub(crate) mod diagnose;
 mod errors;
 mod pgpass;
 mod sql;
+mod statements;
 #[cfg(feature = "tls")]
 mod tls;
 
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
-use crate::engines::record::link::{Link, Links, Opener, Work, driven};
+use crate::engines::record::batch::{Batcher, Scheduler, Statement};
+use crate::engines::record::link::{Opener, Work, driven};
 use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::net::dial;
 use crate::url::CredentialSource;
 use crate::world::World;
@@ -21,7 +23,8 @@ use config::{Host, Target};
 use futures_util::StreamExt;
 use futures_util::future::{poll_fn, try_join_all};
 use futures_util::stream::FuturesUnordered;
-use leasehold_core::{Instant, ResourceName};
+use leasehold_core::ResourceName;
+use statements::{channel, foreign, stored};
 use std::cmp::Reverse;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,9 +33,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 #[cfg(feature = "tls")]
 use tokio_postgres::config::SslMode;
-use tokio_postgres::error::SqlState;
-use tokio_postgres::types::ToSql;
-use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls, Row, Statement};
+use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls};
 
 /// Connects to the database at `url`:
 /// `postgres://[user[:password]@]host[:port][,host…]/database[?schema=…]`, or `postgres+tls://…`
@@ -71,10 +72,9 @@ pub(crate) async fn connect_as(
         let (schemas, has_created) = Default::default();
         Arc::new(Door { target, claims, client, listens, notifies, schemas, has_created, world })
     };
-    let (door, second) = (door(true), door(false));
-    let links = Links::new([Arc::clone(&door), second], &context.world, &claims);
-    let store = Postgres { links, door };
-    store.links.at(0).session().await.map_err(|error| error.on(Postgres::NAME))?;
+    let store =
+        Postgres { batcher: Batcher::new(door(true), door(false), &context.world, &claims) };
+    store.batcher.link().session().await.map_err(|error| error.on(Postgres::NAME))?;
     Ok(RecordEngine::start(store, &context, claims))
 }
 
@@ -88,49 +88,10 @@ pub(crate) fn destination(url: &str) -> Result<String, Error> {
     Ok(hosts.collect::<Vec<_>>().join(", "))
 }
 
-/// One database.
+/// One database. Notifications arrive on the first connection.
 struct Postgres {
-    /// Commits on one connection wait for each other, so there are two: see
-    /// [`Lanes`](crate::engines::record::lanes::Lanes). The first also brings the notifications, the second is opened
-    /// when it is first needed.
-    links: Links<Door, 2>,
-    /// That of the first connection.
-    door: Arc<Door>,
+    batcher: Arc<Batcher<Door>>,
 }
-
-impl Postgres {
-    async fn query(
-        &self,
-        link: &Link<Session>,
-        which: usize,
-        values: Values<'_>,
-    ) -> Result<Vec<Row>, Error> {
-        let session = link.session().await?;
-        let rows = match session.statements.get(which) {
-            Some(statement) => session.client.query(statement, values).await,
-            None => {
-                let (sql, types) = &self.door.target.sql.statements[which];
-                let typed: Vec<_> = values.iter().copied().zip(types.iter().cloned()).collect();
-                session.client.query_typed(sql, &typed).await
-            }
-        };
-        if self.links.claims.events.is_read_only() {
-            return match rows {
-                Err(error) if errors::lacks_tables(&error) => Ok(Vec::new()),
-                rows => rows.map_err(|error| errors::of_read(error, &self.door.target.sql)),
-            };
-        }
-        rows.map_err(|error| {
-            if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
-                // Another server takes the writes now.
-                link.suspect();
-            }
-            errors::of_statement(error, &self.door.target.sql)
-        })
-    }
-}
-
-type Values<'a> = &'a [&'a (dyn ToSql + Sync)];
 
 impl RecordStore for Postgres {
     const NAME: &'static str = "postgres";
@@ -138,11 +99,11 @@ impl RecordStore for Postgres {
     const HISTORY: &'static str = sql::TIMELINE;
 
     fn transaction_check(&self) -> Option<String> {
-        Some(self.door.target.sql.holds.clone())
+        Some(self.batcher.database.target.sql.holds.clone())
     }
 
     fn warnings(&self) -> Vec<String> {
-        let Door { target, schemas, has_created, .. } = &*self.door;
+        let Door { target, schemas, has_created, .. } = &*self.batcher.database;
         let all = schemas.get().filter(|all| all.contains(',') && !target.chooses_schema);
         let own = &target.sql.schema_name;
         let told = |all: &String| {
@@ -157,117 +118,51 @@ impl RecordStore for Postgres {
     }
 
     fn notifies(&self) -> bool {
-        self.door.notifies.load(Ordering::Acquire)
+        self.batcher.database.notifies.load(Ordering::Acquire)
+    }
+
+    fn scheduler(&self) -> Option<&Scheduler> {
+        Some(&self.batcher.scheduler)
     }
 
     async fn create(&self, name: &ResourceName, text: &str, place: &str) -> Result<Write, Error> {
-        let link = self.links.of(name);
-        let rows = if place.contains(sql::TIMELINE) {
-            match self
-                .query(link, sql::CREATE_WITH_TIMELINE, &[&name.as_str(), &text, &place])
-                .await
-            {
-                // Some hosted servers refuse to tell their timeline. Nothing was written.
-                Err(error) if error.kind() != ErrorKind::Unavailable => {
-                    let [text, place] = [text, place].map(|text| text.replace(sql::TIMELINE, ""));
-                    self.query(link, sql::CREATE, &[&name.as_str(), &text, &place]).await?
-                }
-                rows => rows?,
-            }
-        } else {
-            self.query(link, sql::CREATE, &[&name.as_str(), &text, &place]).await?
-        };
-        match rows.first() {
-            Some(row) => match write(row)? {
-                Write::Conflict(stored) => Ok(Write::Appended(stored)),
-                write => Ok(write),
-            },
-            None => self.load(name).await.map(Write::Conflict),
-        }
+        self.batcher.execute(Statement::create(name, text, place)).await
     }
 
     async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
-        let version = change.version as i64;
-        let time_base = change.time_base.map(|instant| (instant.as_nanos() / 1000) as i64);
-        let valid_for = change.valid_for.as_micros() as i64;
-        let channels: Vec<String> =
-            change.notifications.iter().map(|notification| channel(notification.client)).collect();
-        let messages: Vec<&str> =
-            change.notifications.iter().map(|notification| &*notification.message).collect();
-        let tokens: Vec<i64> =
-            change.notifications.iter().map(|notification| notification.token as i64).collect();
-        let values: Values<'_> = &[
-            &name.as_str(),
-            &version,
-            &time_base,
-            &change.text,
-            &valid_for,
-            &channels,
-            &messages,
-            &tokens,
-        ];
-        let rows = self.query(self.links.of(name), sql::SWAP, values).await?;
-        rows.first().map_or(Ok(Write::Conflict(Stored::absent())), write)
+        self.batcher.execute(Statement::swap(name, change)).await
     }
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
-        let rows = self.query(self.links.of(name), sql::LOAD, &[&name.as_str()]).await?;
-        rows.first().map_or(Ok(Stored::absent()), stored)
+        self.batcher.load(name).await
     }
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
-        let rows = self.query(self.links.at(0), sql::LIST, &[&after]).await?;
+        let rows = self.batcher.database.query(self.batcher.link(), sql::LIST, &[&after]).await?;
         rows.iter().map(|row| Ok((row.try_get(6).map_err(foreign)?, stored(row)?))).collect()
     }
 
-    async fn remove(&self, name: &str, version: u64) -> Result<(), Error> {
-        self.query(self.links.at(0), sql::REMOVE, &[&name, &(version as i64)]).await.map(drop)
+    async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {
+        let (names, versions): (Vec<&str>, Vec<i64>) =
+            records.iter().map(|(name, version)| (*name, *version as i64)).unzip();
+        let link = self.batcher.link();
+        self.batcher.database.query(link, sql::REMOVE, &[&names, &versions]).await.map(drop)
     }
 
-    fn suspect(&self, name: &ResourceName) {
-        self.links.of(name).suspect();
+    fn suspect(&self, _: &ResourceName) {
+        self.batcher.scheduler.check_connections();
     }
 
     fn close(&self) {
-        self.links.close();
+        self.batcher.close();
     }
-}
-
-/// Reads a row of `create` and `swap`.
-fn write(row: &Row) -> Result<Write, Error> {
-    let done: bool = row.try_get(0).map_err(foreign)?;
-    let stored = stored(row)?;
-    Ok(if done { Write::Done(stored.version) } else { Write::Conflict(stored) })
-}
-
-fn stored(row: &Row) -> Result<Stored, Error> {
-    let number = |at| row.try_get::<_, i64>(at).map(i64::cast_unsigned).map_err(foreign);
-    let instant = |at| number(at).map(|micros| Instant::from_nanos(micros.saturating_mul(1000)));
-    let text = row.try_get(4).map_err(foreign)?;
-    Ok(Stored {
-        version: number(1)?,
-        time_base: instant(2)?,
-        now: instant(3)?,
-        text,
-        token_base: number(5)?,
-        blocker: None,
-    })
-}
-
-fn foreign(error: tokio_postgres::Error) -> Error {
-    Error::config("the table of the locks has columns of other types").caused_by(error)
-}
-
-/// The channel on which a client hears of its claims.
-fn channel(client: u64) -> String {
-    format!("leasehold_{client:016x}")
 }
 
 /// One connection to the database.
 struct Session {
     client: Client,
     /// Those of [`Sql::statements`]. Empty behind a pooler that loses them, and for a read-only client.
-    statements: Vec<Statement>,
+    statements: Vec<tokio_postgres::Statement>,
 }
 
 /// Opens connections.

@@ -16,6 +16,10 @@ impl<S: RecordStore> Locks<S> {
         }
         let request = &request;
         let name = ResourceName::reserved("access");
+        if let Some(scheduler) = self.store.scheduler() {
+            // Every lock of this client depends on this lease.
+            scheduler.set_renewing(&name, true);
+        }
         let look = AccessRequest { wish: AccessWish::Look, history: "".into(), ..request.clone() };
         let stored = if request.wish == AccessWish::Look {
             self.store.load(&name).await?

@@ -103,7 +103,7 @@ impl<S: RecordStore> Locks<S> {
             };
             return Ok(Known::told(stored, (sent, self.world.now())));
         }
-        let recalled = self.claims.lanes().recall(name, sent);
+        let recalled = self.claims.locks().recall(name, sent);
         match recalled {
             Some(known) => Ok(known),
             None => self.load(name).await,
@@ -121,7 +121,7 @@ impl<S: RecordStore> Locks<S> {
     /// known to its holder: see [`Alone`](super::alone::Alone).
     fn note(&self, name: &ResourceName, record: &Record, known: Known) {
         if record.capacity > 1 && !record.is_idle() {
-            self.claims.lanes().note(name, known);
+            self.claims.locks().note(name, known);
         }
     }
 

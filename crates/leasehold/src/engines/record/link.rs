@@ -5,10 +5,8 @@ use crate::error::Error;
 use crate::net::dial;
 use crate::world::World;
 use futures_util::future::{Either, select};
-use leasehold_core::ResourceName;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -59,7 +57,6 @@ pub(crate) struct Link<S> {
 struct Signals {
     suspected: Notify,
     closed: Notify,
-    has_opened: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -96,6 +93,11 @@ impl<S: Send + Sync + 'static> Link<S> {
     /// That of the last attempt, at once, while the store cannot be reached. Nothing was sent then.
     pub(crate) async fn session(&self) -> Result<Arc<S>, Error> {
         self.session_unless(|_| false).await
+    }
+
+    /// True if [`Link::session`] succeeds at once.
+    pub(super) fn is_open(&self) -> bool {
+        matches!(*self.state.borrow(), State::Up(_))
     }
 
     /// Closes the connection of `old`, and returns the next session.
@@ -137,39 +139,37 @@ impl<S> Drop for Link<S> {
     }
 }
 
+/// The most connections that a client has to one database.
+pub(super) const MAX_CONNECTIONS: usize = 3;
+
 /// Several connections to one database, each opened when it is first needed.
-pub(crate) struct Links<O: Opener, const N: usize> {
-    openers: [Arc<O>; N],
-    links: [OnceLock<Link<O::Session>>; N],
+pub(super) struct Links<O: Opener> {
+    openers: [Arc<O>; MAX_CONNECTIONS],
+    links: [OnceLock<Link<O::Session>>; MAX_CONNECTIONS],
     world: World,
-    pub(crate) claims: Claims,
+    claims: Claims,
 }
 
-impl<O: Opener, const N: usize> Links<O, N> {
-    pub(crate) fn new(openers: [Arc<O>; N], world: &World, claims: &Claims) -> Links<O, N> {
-        let links = [const { OnceLock::new() }; N];
-        Links { openers, links, world: world.clone(), claims: claims.clone() }
+impl<O: Opener> Links<O> {
+    pub(super) fn new(
+        openers: [Arc<O>; MAX_CONNECTIONS],
+        world: &World,
+        claims: &Claims,
+    ) -> Links<O> {
+        Links { openers, links: Default::default(), world: world.clone(), claims: claims.clone() }
     }
 
-    /// Returns a connection. The first one stands in until another has opened, which on a distant
-    /// server takes longer than a request may.
-    pub(crate) fn at(&self, which: usize) -> &Link<O::Session> {
-        let (opener, link) = (&self.openers[which], &self.links[which]);
-        let link =
-            link.get_or_init(|| Link::new(Arc::clone(opener), &self.world, self.claims.clone()));
-        if which == 0 || link.signals.has_opened.load(Ordering::Relaxed) {
-            link
-        } else {
-            self.at(0)
-        }
+    /// Returns a connection. The first call begins to open it.
+    pub(super) fn at(&self, index: usize) -> &Link<O::Session> {
+        let open = || Link::new(Arc::clone(&self.openers[index]), &self.world, self.claims.clone());
+        self.links[index].get_or_init(open)
     }
 
-    /// The one for the requests of a lock.
-    pub(crate) fn of(&self, name: &ResourceName) -> &Link<O::Session> {
-        self.at(self.claims.lanes().of(name))
+    pub(super) fn is_open(&self, index: usize) -> bool {
+        self.links[index].get().is_some_and(Link::is_open)
     }
 
-    pub(crate) fn close(&self) {
+    pub(super) fn close(&self) {
         self.links.iter().filter_map(OnceLock::get).for_each(Link::close);
     }
 }
@@ -201,7 +201,6 @@ impl<O: Opener> Keeper<O> {
             match opened.unwrap_or_else(|| Err(silent())) {
                 Ok((session, work)) => {
                     self.state.send_replace(State::Up(Arc::new(session)));
-                    self.signals.has_opened.store(true, Ordering::Relaxed);
                     // The open requests of the old connection were answered when it ended, long
                     // before this one was open.
                     if !first {

@@ -52,7 +52,7 @@ impl<S: RecordStore> Locks<S> {
             others => &requests[..others.unwrap_or(requests.len())],
         };
         let name = &requests[0].resource;
-        let knows = self.claims.lanes().knows(name, self.world.now());
+        let knows = self.claims.locks().knows(name, self.world.now());
         if knows || requests.len() > 1 {
             match self.apply(requests, None, MOST_CONFLICTS).await {
                 Ok(replies) if replies.is_empty() => {}

@@ -8,13 +8,14 @@ mod access;
 pub(super) mod admission;
 mod alone;
 mod apply;
+pub(super) mod batch;
 pub(crate) mod durable;
 mod follow;
 mod known;
-mod lanes;
 pub(super) mod leases;
 pub(super) mod link;
 mod locks;
+mod open_locks;
 pub(super) mod servers;
 pub(super) mod spelling;
 pub(super) mod stamps;
@@ -59,8 +60,8 @@ struct Shared<S> {
     idle: Notify,
     sweep: Sweep,
     watch: Watch,
-    /// True while it is tested whether this connection answers.
-    testing: [AtomicBool; 2],
+    /// True while it is tested whether the connection answers.
+    testing: AtomicBool,
 }
 
 /// How long a connection may take to answer after a request was not answered in its time.
@@ -134,6 +135,11 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
             self.shared.locks.claims.begin(request.claim, &request.resource);
         }
         if let Some(queue) = queues.open.get_mut(&request.resource) {
+            if let Some(scheduler) = self.shared.locks.store.scheduler()
+                && is_renewal(&request)
+            {
+                scheduler.promote(&request.resource);
+            }
             queue.push(request);
             return None;
         }
@@ -272,6 +278,9 @@ impl<S: RecordStore> Shared<S> {
         if requests.is_empty() {
             queues.open.remove(name);
         }
+        if let Some(scheduler) = self.locks.store.scheduler() {
+            scheduler.set_renewing(name, requests.iter().any(is_renewal));
+        }
         !requests.is_empty()
     }
 
@@ -339,10 +348,12 @@ impl<S: RecordStore> Shared<S> {
     /// Closes the connection unless it answers soon. Other locks use it too, and the request may
     /// only have had too little time.
     fn test_connection(self: &Arc<Self>, name: ResourceName) {
+        if let Some(scheduler) = self.locks.store.scheduler() {
+            return scheduler.check_connections();
+        }
         let shared = Arc::clone(self);
         self.locks.world.spawn(async move {
-            let locks = &shared.locks;
-            let testing = &shared.testing[locks.claims.lanes().of(&name)];
+            let Shared { locks, testing, .. } = &*shared;
             if testing.swap(true, Ordering::AcqRel) {
                 return;
             }
@@ -369,6 +380,10 @@ impl<S: RecordStore> fmt::Debug for RecordEngine<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RecordEngine").field("store", &S::NAME).finish_non_exhaustive()
     }
+}
+
+fn is_renewal(request: &Request) -> bool {
+    matches!(request.operation, Operation::Renew { .. })
 }
 
 fn is_grant(reply: &Reply) -> bool {

@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use super::admission::QueueLimit;
 use super::alone::Alone;
-use super::lanes::Lanes;
+use super::batch::Scheduler;
+use super::open_locks::OpenLocks;
 
 /// A store of records. A record is the state of one lock name, as text; an empty text is a free
 /// lock.
@@ -83,6 +84,11 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
 
     /// See [`Engine::lock_warning`](crate::engine::Engine::lock_warning).
     fn lock_warning(&self, _: &ResourceName) -> Option<String> {
+        None
+    }
+
+    /// The scheduler of a store that commits the writes of many records at once.
+    fn scheduler(&self) -> Option<&Scheduler> {
         None
     }
 
@@ -165,9 +171,10 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         }
     }
 
-    /// Removes a free record if it still has this version. Does nothing in a store that has no record
-    /// of a free lock. A store without [sweeps](RecordStore::SWEEPS) may ignore the version.
-    fn remove(&self, _name: &str, _version: u64) -> impl Future<Output = Result<(), Error>> + Send {
+    /// Removes the free records that still have the version beside their name. Does nothing in a
+    /// store that has no record of a free lock. One without [sweeps](RecordStore::SWEEPS) may ignore
+    /// the versions.
+    fn remove(&self, _records: &[(&str, u64)]) -> impl Future<Output = Result<(), Error>> + Send {
         async { Ok(()) }
     }
 
@@ -322,7 +329,7 @@ impl Notification {
 pub(crate) struct Claims {
     pub(crate) events: EventSender,
     open: Arc<Mutex<FxHashMap<ClaimId, OpenClaim>>>,
-    lanes: Arc<Mutex<Lanes>>,
+    locks: Arc<Mutex<OpenLocks>>,
 }
 
 /// What this client knows of a claim that has not ended.
@@ -347,13 +354,13 @@ pub(crate) struct OpenClaim {
 
 impl Claims {
     pub(crate) fn new(events: EventSender) -> Claims {
-        Claims { events, open: Arc::default(), lanes: Arc::default() }
+        Claims { events, open: Arc::default(), locks: Arc::default() }
     }
 
     /// A claim is requested, perhaps not for the first time.
     pub(crate) fn begin(&self, claim: ClaimId, name: &ResourceName) {
         self.open().entry(claim).or_insert_with(|| {
-            self.lanes().begin(name);
+            self.locks().begin(name);
             OpenClaim {
                 name: name.clone(),
                 alone: None,
@@ -370,7 +377,7 @@ impl Claims {
     /// A claim has ended.
     pub(crate) fn end(&self, claim: ClaimId) {
         if let Some(ended) = self.open().remove(&claim) {
-            self.lanes().end(&ended.name);
+            self.locks().end(&ended.name);
         }
     }
 
@@ -384,9 +391,8 @@ impl Claims {
         self.open().values().any(|open| open.holds)
     }
 
-    /// Which connection the requests for a lock use.
-    pub(crate) fn lanes(&self) -> MutexGuard<'_, Lanes> {
-        self.lanes.locked()
+    pub(super) fn locks(&self) -> MutexGuard<'_, OpenLocks> {
+        self.locks.locked()
     }
 
     pub(crate) fn open(&self) -> MutexGuard<'_, FxHashMap<ClaimId, OpenClaim>> {

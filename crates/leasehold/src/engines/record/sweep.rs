@@ -5,7 +5,6 @@ use super::store::{RecordStore, Stored};
 use super::text;
 use crate::error::Error;
 use crate::world::Unpoisoned;
-use futures_util::future::try_join_all;
 use leasehold_core::table::Tokens;
 use leasehold_core::{Instant, ResourceName};
 use std::sync::Mutex;
@@ -71,7 +70,7 @@ pub(super) async fn discard<S: RecordStore>(
     if stored.version == 0 || !stored.text.is_empty() {
         return Ok(());
     }
-    locks.store.remove(name.as_str(), stored.version).await
+    locks.store.remove(&[(name.as_str(), stored.version)]).await
 }
 
 /// Where the first sweep of a process begins. Many processes end after one sweep. A program that uses
@@ -89,8 +88,11 @@ async fn sweep<S: RecordStore>(locks: &Locks<S>, after: &str) -> Result<(String,
     let records = locks.store.list(after).await?;
     let is_old =
         |stored: &Stored| stored.text.is_empty() && stored.now.since(stored.time_base) >= KEPT;
-    let old: Vec<_> = records.iter().filter(|(_, stored)| is_old(stored)).collect();
-    try_join_all(old.iter().map(|(name, stored)| locks.store.remove(name, stored.version))).await?;
+    let old = records.iter().filter(|(_, stored)| is_old(stored));
+    let old: Vec<_> = old.map(|(name, stored)| (name.as_str(), stored.version)).collect();
+    if !old.is_empty() {
+        locks.store.remove(&old).await?;
+    }
     for (name, stored) in records.iter().filter(|(_, stored)| !stored.text.is_empty()) {
         // A record that cannot be read is the trouble of those who use its lock.
         let Ok(resource) = ResourceName::stored(name) else { continue };

@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::url::CredentialSource;
 use crate::url::settings::StoreUrl;
 use crate::world::{Unpoisoned, World};
-use futures_util::future::{join, join_all};
+use futures_util::future::{join, join_all, try_join_all};
 use leasehold_core::table::Tokens;
 use leasehold_core::{Instant, ResourceName};
 use messages::{Message, Reader, Stat, code, operation};
@@ -359,14 +359,17 @@ impl RecordStore for Zookeeper {
         Ok(records)
     }
 
-    async fn remove(&self, name: &str, version: u64) -> Result<(), Error> {
-        let known = ResourceName::stored(name).ok().and_then(|name| self.known(&name));
-        let Some(known) = known.filter(|known| known.write == version) else { return Ok(()) };
-        let request = Message::default().bytes(self.path(name)).int(known.count);
-        match self.link.session().await?.session.send(operation::DELETE, request).await {
-            Ok(_) | Err(ZooKeeperError::Refused(code::NO_NODE | code::BAD_VERSION)) => Ok(()),
-            Err(error) => Err(explain(error)),
-        }
+    async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {
+        let removals = records.iter().map(|&(name, version)| async move {
+            let known = ResourceName::stored(name).ok().and_then(|name| self.known(&name));
+            let Some(known) = known.filter(|known| known.write == version) else { return Ok(()) };
+            let request = Message::default().bytes(self.path(name)).int(known.count);
+            match self.link.session().await?.session.send(operation::DELETE, request).await {
+                Ok(_) | Err(ZooKeeperError::Refused(code::NO_NODE | code::BAD_VERSION)) => Ok(()),
+                Err(error) => Err(explain(error)),
+            }
+        });
+        try_join_all(removals).await.map(drop)
     }
 
     fn suspect(&self, _: &ResourceName) {

@@ -21,6 +21,8 @@ pub(super) const LOAD: usize = 2;
 pub(super) const LIST: usize = 3;
 pub(super) const REMOVE: usize = 4;
 pub(super) const CREATE_WITH_TIMELINE: usize = 5;
+pub(super) const BATCH: usize = 6;
+pub(super) const LOAD_MANY: usize = 7;
 
 /// [`CREATE_WITH_TIMELINE`] writes the server's timeline in its place. No text of ours has this
 /// character otherwise.
@@ -44,6 +46,20 @@ const SWAPPED: [Type; 8] = [
     Type::INT8_ARRAY,
 ];
 
+/// The types of the values of [`BATCH`].
+const BATCH_TYPES: [Type; 10] = [
+    Type::TEXT_ARRAY,
+    Type::INT8_ARRAY,
+    Type::INT8_ARRAY,
+    Type::TEXT_ARRAY,
+    Type::INT8_ARRAY,
+    Type::TEXT_ARRAY,
+    Type::TEXT_ARRAY,
+    Type::TEXT_ARRAY,
+    Type::TEXT_ARRAY,
+    Type::INT8_ARRAY,
+];
+
 #[cfg(feature = "diagnose")]
 pub(super) const SETTINGS: &str = include_str!("settings.sql");
 
@@ -51,7 +67,7 @@ pub(super) const SETTINGS: &str = include_str!("settings.sql");
 #[derive(Clone, Debug)]
 pub(super) struct Sql {
     /// Each with the types of its values, by [`CREATE`] and so on.
-    pub(super) statements: [(String, Vec<Type>); 6],
+    pub(super) statements: [(String, Vec<Type>); 8],
     /// Raises the tokens to the server's clock.
     pub(super) floor: String,
     /// Fails unless a claim holds.
@@ -82,8 +98,10 @@ impl Sql {
                 (fill(include_str!("swap.sql")), SWAPPED.to_vec()),
                 (fill(include_str!("load.sql")), vec![Type::TEXT]),
                 (fill(include_str!("list.sql")), vec![Type::TEXT]),
-                (fill(include_str!("remove.sql")), vec![Type::TEXT, Type::INT8]),
+                (fill(include_str!("remove.sql")), vec![Type::TEXT_ARRAY, Type::INT8_ARRAY]),
                 (with_timeline(&fill(include_str!("create.sql"))), vec![Type::TEXT; 3]),
+                (fill(include_str!("batch.sql")), BATCH_TYPES.to_vec()),
+                (fill(include_str!("load_many.sql")), vec![Type::TEXT_ARRAY]),
             ],
             floor: fill(concat!(include_str!("alone.sql"), include_str!("floor.sql"))),
             holds: fill(include_str!("holds.sql")),

@@ -1,0 +1,215 @@
+//! Writes many records in one commit, without waiting for locked rows.
+//!
+//! The write is a single statement, so no row lock outlives it, even after an error. An `INSERT`
+//! cannot skip rows, so a guard runs first in the same round trip. If that finds a locked row, the
+//! batch is sent again without such rows.
+
+use super::session::{Executed, ScriptError, Session};
+use super::{NOW, SAME_FORMAT, TOKENS, WRITABLE, column, errors, not_replaced, select, stored};
+use crate::engines::record::batch::{BatchError, Statement, StatementKind};
+use crate::engines::record::store::{Stored, Write};
+use crate::error::Error;
+use rustc_hash::{FxHashMap, FxHashSet};
+
+/// See [`BatchDatabase::execute_batch`](crate::engines::record::batch::BatchDatabase::execute_batch).
+pub(super) async fn execute(
+    session: &Session,
+    statements: &[&Statement],
+) -> Result<Vec<Option<Write>>, BatchError> {
+    let mut writes: Vec<&Statement> =
+        statements.iter().copied().filter(|it| it.is_write()).collect();
+    let read = select(&format!("name IN ({})", names(statements)));
+    let mut guard = Some(guard(&writes));
+    let outcome = loop {
+        // The second attempt has no guard. Rows that were unlocked a moment ago are worth a wait,
+        // since a busy table always has some that another client is committing.
+        if let Some(outcome) = write(session, guard.take(), &writes, &read).await? {
+            break outcome;
+        }
+        let unlocked = fill(include_str!("sql/unlocked.sql"), &[("{names}", &names(&writes))]);
+        let results = session.run_script(vec![unlocked, read.clone()]).await.map_err(failed)?;
+        let (unlocked, records) = (names_in(&results[0])?, records_in(&results[1])?);
+        writes.retain(|it| {
+            let name = it.name.as_str();
+            unlocked.contains(name)
+                || it.kind == StatementKind::Create && !records.contains_key(name)
+        });
+    };
+    Ok(statements.iter().map(|statement| outcome.result(statement, &writes)).collect())
+}
+
+/// What a script has written and read.
+struct Outcome {
+    /// By the index of each write whose row existed: its version, or 0 if it replaced nothing.
+    log: FxHashMap<usize, u64>,
+    /// The records after the commit.
+    records: FxHashMap<String, Stored>,
+}
+
+impl Outcome {
+    /// `writes` are the statements that were sent, sorted by name.
+    fn result(&self, statement: &Statement, writes: &[&Statement]) -> Option<Write> {
+        let record = self.records.get(statement.name.as_str());
+        let stored = || record.cloned().unwrap_or_else(Stored::absent);
+        let Ok(index) = writes.binary_search_by(|it| it.name.cmp(&statement.name)) else {
+            let version = record.map_or(0, |record| record.version);
+            let is_outdated = statement.kind == StatementKind::Swap && version != statement.version;
+            return (!statement.is_write() || is_outdated).then(|| Write::Conflict(stored()));
+        };
+        Some(match (self.log.get(&index), record) {
+            (Some(0), _) => not_replaced(statement, stored()),
+            (Some(version), _) => Write::Done(version * TOKENS),
+            // The row is new, and others have at most appended places since.
+            (None, Some(record)) if record.text.starts_with(&statement.text) => {
+                Write::Done(record.token_base)
+            }
+            // Another client has rewritten the new row already, so its number is unknown. Claims are
+            // idempotent, and the engine applies this one to the record again.
+            (None, _) => Write::Conflict(stored()),
+        })
+    }
+}
+
+/// Runs the guard, the writes and `read` in one round trip. `None` if the guard has stopped them.
+async fn write(
+    session: &Session,
+    guard: Option<String>,
+    writes: &[&Statement],
+    read: &str,
+) -> Result<Option<Outcome>, BatchError> {
+    if writes.is_empty() {
+        let results = session.run_script(vec![read.to_owned()]).await.map_err(failed)?;
+        return Ok(Some(Outcome { log: FxHashMap::default(), records: records_in(&results[0])? }));
+    }
+    let (is_guarded, mut script) = (guard.is_some(), Vec::from_iter(guard));
+    let begin =
+        fill(include_str!("sql/begin_batch.sql"), &[("{writable}", WRITABLE), ("{now}", NOW)]);
+    script.extend([begin, put(writes)]);
+    let committed = script.len();
+    script.extend([read.to_owned(), "SELECT @leasehold_log".to_owned()]);
+    let results = match session.run_script(script).await {
+        Ok(results) => results,
+        Err(ScriptError { index: 0, error }) if is_guarded && errors::is_from_guard(&error) => {
+            return Ok(None);
+        }
+        Err(ScriptError { index, error }) if index >= committed => Err(error.maybe_done())?,
+        Err(error) => Err(failed(error))?,
+    };
+    let unreadable = || Error::unknown_answer("the server did not report the writes of a batch");
+    let log = results[committed + 1].rows.first().and_then(|row| column::<String>(row, 0).ok());
+    let log = log.as_deref().and_then(read_log).ok_or_else(unreadable)?;
+    let records = records_in(&results[committed]).map_err(Error::maybe_done)?;
+    Ok(Some(Outcome { log, records }))
+}
+
+fn failed(ScriptError { error, .. }: ScriptError) -> BatchError {
+    if errors::is_rolled_back(&error) { BatchError::RolledBack(error) } else { error.into() }
+}
+
+fn guard(writes: &[&Statement]) -> String {
+    // A swap of a missing row would insert it, and could block on a gap.
+    let swaps = writes.iter().filter(|it| it.kind == StatementKind::Swap).count().to_string();
+    fill(include_str!("sql/guard.sql"), &[("{swaps}", &swaps), ("{names}", &names(writes))])
+}
+
+fn put(writes: &[&Statement]) -> String {
+    let (swaps, creates): (Vec<&Statement>, Vec<&Statement>) =
+        writes.iter().partition(|it| it.kind == StatementKind::Swap);
+    let (waiting, others): (Vec<&Statement>, Vec<&Statement>) =
+        creates.iter().partition(|it| !it.place.is_empty());
+    let may_create = format!("(body = '' OR {} AND {SAME_FORMAT})", is_one_of(&waiting, &others));
+    let may = case(&swaps, &may_create, |it| {
+        let (version, valid_for) = (it.version / TOKENS, it.valid_for_micros());
+        format!("version = {version} AND @leasehold_now - time_base < {valid_for}")
+    });
+    let rows = writes.iter().map(|it| {
+        let time_base =
+            it.time_base_micros().map_or(String::new(), |base| format!("{base} + 0 * "));
+        format!("({},{time_base}@leasehold_now,{})", literal(it.name.as_str()), literal(&it.text))
+    });
+    let values = [
+        ("{appends}", &*format!("body <> '' AND {}", is_one_of(&creates, &swaps))),
+        ("{may}", &may),
+        ("{names}", &names(writes)),
+        ("{place}", &case(&waiting, "''", |it| literal(&it.place))),
+        ("{rows}", &rows.collect::<Vec<_>>().join(",")),
+    ];
+    fill(include_str!("sql/put_batch.sql"), &values)
+}
+
+/// A condition that is true for the rows of `these`, and false for those of `others`.
+fn is_one_of(these: &[&Statement], others: &[&Statement]) -> String {
+    match (these, others) {
+        ([], _) => "FALSE".to_owned(),
+        (_, []) => "TRUE".to_owned(),
+        _ => format!("name IN ({})", names(these)),
+    }
+}
+
+/// An expression that has a value for the row of each statement, and `default` for other rows.
+fn case(statements: &[&Statement], default: &str, value: impl Fn(&Statement) -> String) -> String {
+    if statements.is_empty() {
+        return default.to_owned();
+    }
+    let when = |it: &&Statement| format!("WHEN {} THEN {} ", literal(it.name.as_str()), value(it));
+    format!("CASE name {}ELSE {default} END", statements.iter().map(when).collect::<String>())
+}
+
+fn read_log(log: &str) -> Option<FxHashMap<usize, u64>> {
+    let entry = |entry: &str| {
+        let (position, version) = entry.split_once(':')?;
+        Some((position.parse::<usize>().ok()?.checked_sub(1)?, version.parse().ok()?))
+    };
+    log.split_whitespace().map(entry).collect()
+}
+
+/// See [`RecordStore::remove`](crate::engines::record::store::RecordStore::remove). Skips locked rows.
+pub(super) async fn remove(session: &Session, records: &[(&str, u64)]) -> Result<(), Error> {
+    let run = async |sql| session.run_script(vec![sql]).await.map_err(|failed| failed.error);
+    let all = literals(records.iter().map(|(name, _)| *name));
+    let unlocked = run(fill(include_str!("sql/unlocked.sql"), &[("{names}", &all)])).await?;
+    let unlocked = names_in(&unlocked[0])?;
+    if unlocked.is_empty() {
+        return Ok(());
+    }
+    let when = |&(name, version)| format!("WHEN {} THEN {} ", literal(name), version / TOKENS);
+    let values = [
+        ("{writable}", WRITABLE),
+        ("{names}", &literals(unlocked.iter().map(String::as_str))),
+        ("{versions}", &records.iter().map(when).collect::<String>()),
+    ];
+    run(fill(include_str!("sql/remove.sql"), &values)).await.map(drop)
+}
+
+fn names_in(result: &Executed) -> Result<FxHashSet<String>, Error> {
+    result.rows.iter().map(|row| column(row, 0)).collect()
+}
+
+fn records_in(result: &Executed) -> Result<FxHashMap<String, Stored>, Error> {
+    result.rows.iter().map(|row| Ok((column(row, 5)?, stored(row)?))).collect()
+}
+
+/// Returns a statement without its comments, and with these values for its placeholders.
+fn fill(template: &str, values: &[(&str, &str)]) -> String {
+    let sql: String = template.split_inclusive('\n').filter(|it| !it.starts_with("--")).collect();
+    values.iter().fold(sql, |sql, (placeholder, value)| sql.replace(placeholder, value))
+}
+
+fn names(statements: &[&Statement]) -> String {
+    literals(statements.iter().map(|statement| statement.name.as_str()))
+}
+
+fn literals<'a>(texts: impl Iterator<Item = &'a str>) -> String {
+    texts.map(literal).collect::<Vec<_>>().join(",")
+}
+
+/// A script cannot have parameters. In hexadecimal, a user's text needs no escaping.
+fn literal(text: &str) -> String {
+    let digit = |nibble: u8| char::from(b"0123456789abcdef"[usize::from(nibble)]);
+    let mut literal = String::with_capacity(2 * text.len() + 3);
+    literal.push_str("X'");
+    for byte in text.bytes() {
+        literal.extend([digit(byte >> 4), digit(byte & 15)]);
+    }
+    literal + "'"
+}

@@ -1,0 +1,3 @@
+-- Ends a script at once if one of these rows is locked, or fewer exist than it has swaps. A subquery with two rows is an error.
+SELECT IF(COUNT(*) >= {swaps}, 1, (SELECT 1 UNION ALL SELECT 2))
+FROM leasehold_lock FORCE INDEX (PRIMARY) WHERE name IN ({names}) FOR UPDATE NOWAIT

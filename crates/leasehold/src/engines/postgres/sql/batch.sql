@@ -1,0 +1,47 @@
+-- Does the work of create.sql, swap.sql and load.sql for many records in one commit, and skips locked rows.
+-- $1 names, $2 versions (0 to create, NULL to load), $3 time bases, $4 records, $5 µs of validity, $6 places;
+-- for the notifications: $7 names, $8 channels, $9 messages, $10 places of their tokens in the write.
+-- Each existing row comes back with its outcome: d(one), a(ppended), c(onflict), or s(een without its lock).
+--
+-- Only the insert can wait, for another client's commit. It runs first and in the order of the names, so batches
+-- cannot deadlock. The update draws each version under the row's lock, so that an older token never comes later.
+-- It misses a row that has changed since the statement began, which is then only seen.
+WITH request AS (
+  SELECT * FROM unnest($1, $2, $3, $4, $5, $6) AS r(name, version, time_base, body, valid_for, place)
+  WHERE version IS NOT NULL
+), inserted AS (
+  INSERT INTO {schema}.lock (name, version, time_base, body)
+  SELECT name, nextval('{schema}.version'), {now}, body FROM request AS r
+  WHERE version = 0 AND NOT EXISTS (SELECT FROM {schema}.lock WHERE name = r.name OFFSET 0)
+  ORDER BY name COLLATE "C"
+  ON CONFLICT (name) DO NOTHING
+  RETURNING name, version
+), locked AS (
+  SELECT l.*, r.time_base AS new_time_base, r.body AS new_body, r.place, {now} AS now, CASE
+    WHEN r.version <> 0 THEN CASE WHEN l.version = r.version AND {now} - l.time_base < r.valid_for THEN 'd' ELSE 'c' END
+    WHEN l.body = '' THEN 'd'
+    WHEN r.place <> '' AND split_part(l.body, ' ', 1) = split_part(r.body, ' ', 1) THEN 'a'
+    ELSE 'c' END::"char" AS outcome
+  FROM request AS r, LATERAL (SELECT ctid AS address, * FROM {schema}.lock WHERE name = r.name FOR UPDATE SKIP LOCKED) AS l
+), updated AS (
+  UPDATE {schema}.lock AS l SET
+    version = nextval('{schema}.version'),
+    time_base = CASE WHEN outcome = 'd' THEN coalesce(new_time_base, now) ELSE l.time_base END,
+    token_base = CASE WHEN outcome = 'a' THEN coalesce(l.token_base, l.version) END,
+    body = CASE WHEN outcome = 'd' THEN new_body ELSE l.body || '+' || (now - l.time_base) || ' ' || place END
+  FROM locked WHERE l.ctid = address AND outcome <> 'c'
+  RETURNING outcome, l.version, l.time_base, now, CASE WHEN outcome = 'd' THEN '' ELSE l.body END AS body,
+    coalesce(l.token_base, l.version) AS token_base, l.name
+), executed AS (
+  SELECT 'd'::"char", version, 0::int8, 0::int8, ''::text, version, name FROM inserted
+  UNION ALL
+  SELECT outcome, version, time_base, now, body, token_base + CASE WHEN name = ANY ($7) THEN 0 * (
+      SELECT count(pg_notify(n.channel, n.message || (version + n.token)))
+      FROM unnest($7, $8, $9, $10) AS n(name, channel, message, token) WHERE n.name = updated.name) ELSE 0 END, name
+    FROM updated
+  UNION ALL
+  SELECT outcome, version, time_base, now, body, coalesce(token_base, version), name FROM locked WHERE outcome = 'c'
+)
+SELECT * FROM executed
+UNION ALL
+SELECT 's', {row}, name FROM {schema}.lock WHERE name = ANY (ARRAY(SELECT unnest($1) COLLATE "C" EXCEPT SELECT name FROM executed))

@@ -1,0 +1,221 @@
+//! Executes the reads and writes of records, one at a time or in batches.
+
+use super::{Door, Session, errors, sql};
+use crate::engines::record::batch::{BatchDatabase, BatchError, Statement, StatementKind};
+use crate::engines::record::link::Link;
+use crate::engines::record::store::{Stored, Write};
+use crate::error::{Error, ErrorKind};
+use leasehold_core::Instant;
+use rustc_hash::FxHashMap;
+use tokio_postgres::Row;
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::ToSql;
+
+type Values<'a> = &'a [&'a (dyn ToSql + Sync)];
+
+impl BatchDatabase for Door {
+    fn can_batch(statement: &Statement) -> bool {
+        !statement.place.contains(sql::TIMELINE)
+    }
+
+    async fn execute(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
+        match statement.kind {
+            StatementKind::Load => self.load(link, statement).await,
+            StatementKind::Create => self.create(link, statement).await,
+            StatementKind::Swap => self.swap(link, statement).await,
+        }
+    }
+
+    async fn execute_batch(
+        &self,
+        link: &Link<Session>,
+        statements: &[&Statement],
+    ) -> Result<Vec<Option<Write>>, BatchError> {
+        let rows = match self.query_batch(link, statements).await {
+            Err(error) if errors::is_rolled_back(&error) => Err(BatchError::RolledBack(error))?,
+            rows => rows?,
+        };
+        let by_name = rows.iter().map(|row| Ok((row.try_get(6).map_err(foreign)?, row)));
+        let by_name: FxHashMap<&str, &Row> = by_name.collect::<Result<_, Error>>()?;
+        let result = |statement: &&Statement| {
+            batch_result(statement, by_name.get(statement.name.as_str()).copied())
+        };
+        Ok(statements.iter().map(result).collect::<Result<_, Error>>()?)
+    }
+}
+
+impl Door {
+    async fn load(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
+        let rows = self.query(link, sql::LOAD, &[&statement.name.as_str()]).await?;
+        rows.first().map_or(Ok(Stored::absent()), stored).map(Write::Conflict)
+    }
+
+    async fn create(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
+        let (name, text, place) = (statement.name.as_str(), &statement.text, &statement.place);
+        let rows = if place.contains(sql::TIMELINE) {
+            match self.query(link, sql::CREATE_WITH_TIMELINE, &[&name, text, place]).await {
+                // Some hosted servers do not disclose their timeline. Nothing was written.
+                Err(error) if error.kind() != ErrorKind::Unavailable => {
+                    let [text, place] = [text, place].map(|text| text.replace(sql::TIMELINE, ""));
+                    self.query(link, sql::CREATE, &[&name, &text, &place]).await?
+                }
+                rows => rows?,
+            }
+        } else {
+            self.query(link, sql::CREATE, &[&name, text, place]).await?
+        };
+        match rows.first().map(write).transpose()? {
+            Some(Write::Conflict(stored)) => Ok(Write::Appended(stored)),
+            Some(write) => Ok(write),
+            None => self.load(link, statement).await,
+        }
+    }
+
+    async fn swap(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
+        let notifications = Notifications::of(&[statement]);
+        let values: Values<'_> = &[
+            &statement.name.as_str(),
+            &(statement.version as i64),
+            &statement.time_base_micros().map(u64::cast_signed),
+            &statement.text,
+            &(statement.valid_for_micros() as i64),
+            &notifications.channels,
+            &notifications.messages,
+            &notifications.tokens,
+        ];
+        let rows = self.query(link, sql::SWAP, values).await?;
+        rows.first().map_or(Ok(Write::Conflict(Stored::absent())), write)
+    }
+
+    async fn query_batch(
+        &self,
+        link: &Link<Session>,
+        statements: &[&Statement],
+    ) -> Result<Vec<Row>, Error> {
+        let names = column(statements, |it| it.name.as_str());
+        if !statements.iter().any(|statement| statement.is_write()) {
+            // This needs no privilege to write.
+            return self.query(link, sql::LOAD_MANY, &[&names]).await;
+        }
+        let notifications = Notifications::of(statements);
+        let values: Values<'_> = &[
+            &names,
+            &column(statements, |it| it.is_write().then_some(it.version as i64)),
+            &column(statements, |it| it.time_base_micros().map(u64::cast_signed)),
+            &column(statements, |it| it.text.as_str()),
+            &column(statements, |it| it.valid_for_micros() as i64),
+            &column(statements, |it| it.place.as_str()),
+            &notifications.names,
+            &notifications.channels,
+            &notifications.messages,
+            &notifications.tokens,
+        ];
+        self.query(link, sql::BATCH, values).await
+    }
+
+    /// Runs the statement with this index in [`Sql::statements`](sql::Sql::statements).
+    pub(super) async fn query(
+        &self,
+        link: &Link<Session>,
+        index: usize,
+        values: Values<'_>,
+    ) -> Result<Vec<Row>, Error> {
+        let session = link.session().await?;
+        let rows = match session.statements.get(index) {
+            Some(statement) => session.client.query(statement, values).await,
+            None => {
+                let (sql, types) = &self.target.sql.statements[index];
+                let typed: Vec<_> = values.iter().copied().zip(types.iter().cloned()).collect();
+                session.client.query_typed(sql, &typed).await
+            }
+        };
+        if self.claims.events.is_read_only() {
+            return match rows {
+                Err(error) if errors::lacks_tables(&error) => Ok(Vec::new()),
+                rows => rows.map_err(|error| errors::of_read(error, &self.target.sql)),
+            };
+        }
+        rows.map_err(|error| {
+            if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
+                // Another server takes the writes now.
+                link.suspect();
+            }
+            errors::of_statement(error, &self.target.sql)
+        })
+    }
+}
+
+fn column<'a, T>(statements: &[&'a Statement], value: impl Fn(&'a Statement) -> T) -> Vec<T> {
+    statements.iter().copied().map(value).collect()
+}
+
+/// The notifications of some statements, as array parameters.
+#[derive(Default)]
+struct Notifications<'a> {
+    names: Vec<&'a str>,
+    channels: Vec<String>,
+    messages: Vec<&'a str>,
+    tokens: Vec<i64>,
+}
+
+impl<'a> Notifications<'a> {
+    fn of(statements: &[&'a Statement]) -> Notifications<'a> {
+        let mut all = Notifications::default();
+        for statement in statements {
+            for notification in &statement.notifications {
+                all.names.push(statement.name.as_str());
+                all.channels.push(channel(notification.client));
+                all.messages.push(&notification.message);
+                all.tokens.push(notification.token as i64);
+            }
+        }
+        all
+    }
+}
+
+/// The channel on which a client is notified about its claims.
+pub(super) fn channel(client: u64) -> String {
+    format!("leasehold_{client:016x}")
+}
+
+/// Reads the row that `batch.sql` has returned for a statement. `None` if it was skipped.
+fn batch_result(statement: &Statement, row: Option<&Row>) -> Result<Option<Write>, Error> {
+    let (outcome, stored) = match row {
+        Some(row) => (row.try_get::<_, i8>(0).map_err(foreign)?.cast_unsigned(), stored(row)?),
+        None => (b's', Stored::absent()),
+    };
+    Ok(match (outcome, statement.kind) {
+        (b'd', _) => Some(Write::Done(stored.version)),
+        (b'a', _) => Some(Write::Appended(stored)),
+        (b'c', _) | (_, StatementKind::Load) => Some(Write::Conflict(stored)),
+        (_, StatementKind::Swap) if stored.version != statement.version => {
+            Some(Write::Conflict(stored))
+        }
+        _ => None,
+    })
+}
+
+/// Reads a row of `create.sql` or `swap.sql`.
+fn write(row: &Row) -> Result<Write, Error> {
+    let done: bool = row.try_get(0).map_err(foreign)?;
+    let stored = stored(row)?;
+    Ok(if done { Write::Done(stored.version) } else { Write::Conflict(stored) })
+}
+
+pub(super) fn stored(row: &Row) -> Result<Stored, Error> {
+    let number = |at| row.try_get::<_, i64>(at).map(i64::cast_unsigned).map_err(foreign);
+    let instant = |at| number(at).map(|micros| Instant::from_nanos(micros.saturating_mul(1000)));
+    let text = row.try_get(4).map_err(foreign)?;
+    Ok(Stored {
+        version: number(1)?,
+        time_base: instant(2)?,
+        now: instant(3)?,
+        text,
+        token_base: number(5)?,
+        blocker: None,
+    })
+}
+
+pub(super) fn foreign(error: tokio_postgres::Error) -> Error {
+    Error::config("the table of the locks has columns of other types").caused_by(error)
+}

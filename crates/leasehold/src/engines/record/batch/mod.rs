@@ -1,0 +1,304 @@
+//! Group commit: the statements that arrive while a connection is busy share its next commit.
+//!
+//! There is no timer, so an idle connection sends a statement at once. A batch skips rows that other
+//! transactions have locked. A skipped statement is retried alone, on a connection that carries no
+//! renewals, and waits for its row there.
+
+mod queue;
+mod statement;
+
+pub(crate) use statement::{Statement, StatementKind};
+
+use super::link::{Link, Links, MAX_CONNECTIONS, Opener};
+use super::store::{Claims, Stored, Write};
+use crate::error::Error;
+use crate::world::{Unpoisoned, World};
+use futures_util::future::{Either, select};
+use leasehold_core::{RequestError, ResourceName};
+use queue::{Class, MAX_BATCH_SIZE, Pending, Queue, Response, Role};
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::{Notify, oneshot};
+
+/// How long a skipped statement is retried. The servers' own lock timeouts are as long.
+const ROW_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The first and the longest pause before a skipped statement joins another batch.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(2);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(128);
+
+/// How long a batch in flight may still take after a request has timed out. Then its connection is
+/// replaced.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A database that can commit the writes of many records at once.
+pub(crate) trait BatchDatabase: Opener {
+    /// True if a create can block even in a batch, as on a gap lock. Creates then get a connection
+    /// of their own.
+    const CREATES_CAN_BLOCK: bool = false;
+
+    /// False for a statement that only [`execute`](BatchDatabase::execute) supports.
+    fn can_batch(_: &Statement) -> bool {
+        true
+    }
+
+    /// Waits until a statement can be sent at once.
+    fn session(
+        link: &Link<Self::Session>,
+    ) -> impl Future<Output = Result<Arc<Self::Session>, Error>> + Send {
+        link.session()
+    }
+
+    /// Executes one statement, which waits for its row. A load returns [`Write::Conflict`].
+    fn execute(
+        &self,
+        link: &Link<Self::Session>,
+        statement: &Statement,
+    ) -> impl Future<Output = Result<Write, Error>> + Send;
+
+    /// Executes statements in one commit, and returns a result for each: `None` if its row was
+    /// locked. They are sorted by name, and a name that is written occurs once.
+    fn execute_batch(
+        &self,
+        link: &Link<Self::Session>,
+        statements: &[&Statement],
+    ) -> impl Future<Output = Result<Vec<Option<Write>>, BatchError>> + Send;
+}
+
+/// Why a batch has no results.
+#[derive(Debug)]
+pub(crate) enum BatchError {
+    /// The server has rolled it back, perhaps because of one of its statements.
+    RolledBack(Error),
+    /// It must not be repeated.
+    Failed(Error),
+}
+
+impl From<Error> for BatchError {
+    fn from(error: Error) -> BatchError {
+        BatchError::Failed(error)
+    }
+}
+
+/// The part of a [`Batcher`] that the engine controls.
+#[derive(Debug)]
+pub(crate) struct Scheduler {
+    queue: Mutex<Queue>,
+    request_timed_out: Notify,
+}
+
+impl Scheduler {
+    /// Sets whether the next statements for a lock go before all others.
+    pub(super) fn set_renewing(&self, name: &ResourceName, is_renewing: bool) {
+        self.queue.locked().set_renewing(name, is_renewing);
+    }
+
+    /// A renewal waits for the statements of its lock, so they go first too.
+    pub(super) fn promote(&self, name: &ResourceName) {
+        self.queue.locked().promote(name);
+    }
+
+    /// Replaces each connection that does not respond soon.
+    pub(crate) fn check_connections(&self) {
+        self.request_timed_out.notify_waiters();
+    }
+}
+
+/// Sends one client's statements to a database.
+pub(crate) struct Batcher<D: BatchDatabase> {
+    pub(crate) database: Arc<D>,
+    pub(crate) scheduler: Scheduler,
+    links: Links<D>,
+    claims: Claims,
+    world: World,
+}
+
+impl<D: BatchDatabase> Batcher<D> {
+    /// `first` opens the first connection, and `others` those that are added when needed.
+    pub(crate) fn new(first: Arc<D>, others: Arc<D>, world: &World, claims: &Claims) -> Arc<Self> {
+        let links = Links::new([Arc::clone(&first), Arc::clone(&others), others], world, claims);
+        let queue = Mutex::new(Queue::new(D::CREATES_CAN_BLOCK));
+        let scheduler = Scheduler { queue, request_timed_out: Notify::new() };
+        let (claims, world) = (claims.clone(), world.clone());
+        Arc::new(Batcher { database: first, scheduler, links, claims, world })
+    }
+
+    /// The connection for statements that are not batched. They must not wait for a row.
+    pub(crate) fn link(&self) -> &Link<D::Session> {
+        self.links.at(self.main_connection())
+    }
+
+    pub(crate) fn close(&self) {
+        self.links.close();
+    }
+
+    pub(crate) async fn load(self: &Arc<Self>, name: &ResourceName) -> Result<Stored, Error> {
+        match self.execute(Statement::load(name)).await? {
+            Write::Conflict(stored) | Write::Appended(stored) => Ok(stored),
+            Write::Done(_) => unreachable!("a load writes nothing"),
+        }
+    }
+
+    /// Executes a statement with the next batch.
+    ///
+    /// # Cancel safety
+    /// A statement that has not been sent yet is never sent.
+    pub(crate) async fn execute(
+        self: &Arc<Self>,
+        mut statement: Statement,
+    ) -> Result<Write, Error> {
+        let (mut first_skipped, mut delay) = (None, MIN_RETRY_DELAY);
+        loop {
+            let (reply, response) = oneshot::channel();
+            let max_batch_size = if D::can_batch(&statement) { MAX_BATCH_SIZE } else { 1 };
+            let mut pending = Some(Pending { statement, reply, max_batch_size });
+            if first_skipped.is_some() && self.can_wait() {
+                pending = pending.and_then(|it| self.scheduler.queue.locked().push_separate(it));
+            }
+            if let Some(pending) = pending {
+                if first_skipped.is_some() {
+                    self.world.sleep(delay).await;
+                    delay = MAX_RETRY_DELAY.min(delay * 2);
+                }
+                self.scheduler.queue.locked().push(pending);
+            }
+            self.dispatch();
+            statement = match response.await.map_err(|_| Error::unanswered())? {
+                Response::Executed(result) => return result,
+                Response::Skipped(statement) => statement,
+            };
+            let now = self.world.now();
+            if now.since(*first_skipped.get_or_insert(now)) > ROW_LOCK_TIMEOUT {
+                return Err(Error::unavailable("another transaction has locked this lock's row"));
+            }
+        }
+    }
+
+    /// The connection that carries the renewals.
+    fn main_connection(&self) -> usize {
+        usize::from(!self.links.is_open(0) && self.links.is_open(1))
+    }
+
+    /// The connection on which the statements of a client with several locks wait for their rows.
+    const WAITING_CONNECTION: usize = if D::CREATES_CAN_BLOCK { 2 } else { 1 };
+
+    /// True if a connection is there on which a statement may wait. Opens it if necessary.
+    fn can_wait(&self) -> bool {
+        if self.claims.locks().has_many() {
+            self.links.at(Self::WAITING_CONNECTION);
+        }
+        self.roles().iter().any(|role| role.may_wait)
+    }
+
+    /// What each connection executes now. Opens the second one once the client has several locks.
+    fn roles(&self) -> [Role; MAX_CONNECTIONS] {
+        use Class::{Blocking, Ordinary, Renewal};
+
+        let mut roles = [Role::default(); MAX_CONNECTIONS];
+        let (main, has_many) = (self.main_connection(), self.claims.locks().has_many());
+        roles[main] = Role { classes: &[Renewal, Ordinary, Blocking], may_wait: !has_many };
+        if !has_many {
+            return roles;
+        }
+        if main == 0 && self.links.at(1).is_open() {
+            roles[0].classes = &[Renewal, Ordinary];
+            roles[1].classes = if D::CREATES_CAN_BLOCK { &[Blocking] } else { &[Ordinary] };
+        }
+        if main != Self::WAITING_CONNECTION {
+            roles[Self::WAITING_CONNECTION].may_wait = self.links.is_open(Self::WAITING_CONNECTION);
+        }
+        roles
+    }
+
+    /// Starts a batch on each idle connection that has work.
+    fn dispatch(self: &Arc<Self>) {
+        let roles = self.roles();
+        let mut queue = self.scheduler.queue.locked();
+        if !roles.iter().any(|role| role.may_wait)
+            && let Some(pending) = queue.take_separate()
+        {
+            queue.push(pending);
+        }
+        // The main connection is last, so that it stays free for renewals.
+        for (connection, role) in roles.into_iter().enumerate().rev() {
+            if queue.reserve(connection, role) {
+                self.world.spawn(Arc::clone(self).run_batch(connection, role));
+            }
+        }
+    }
+
+    /// Runs as a task of its own, so that the tasks that are ready first add their statements.
+    async fn run_batch(self: Arc<Self>, connection: usize, reserved_role: Role) {
+        let link = self.links.at(connection);
+        // The batch is formed afterwards, since callers may give up while a connection opens.
+        let session = D::session(link).await;
+        let role = self.roles()[connection];
+        let batch = self.scheduler.queue.locked().take_batch(connection, role);
+        if !batch.is_empty() {
+            let results = match session {
+                Ok(_) => self.send(link, &batch, role).await,
+                Err(error) => Err(BatchError::Failed(error)),
+            };
+            self.finish(connection, batch, results);
+        } else if role == reserved_role {
+            // What is left waits for a write in flight, whose end dispatches it.
+            return;
+        }
+        self.dispatch();
+    }
+
+    async fn send(
+        &self,
+        link: &Link<D::Session>,
+        batch: &[Pending],
+        role: Role,
+    ) -> Result<Vec<Option<Write>>, BatchError> {
+        let statements: Vec<&Statement> = batch.iter().map(|it| &it.statement).collect();
+        let execution = async {
+            match statements[..] {
+                [only] if role.may_wait || !only.is_write() || !D::can_batch(only) => {
+                    Ok(vec![Some(self.database.execute(link, only).await?)])
+                }
+                _ => self.database.execute_batch(link, &statements).await,
+            }
+        };
+        // A timeout alone proves nothing: that request may have had too little time.
+        let watchdog = async {
+            self.scheduler.request_timed_out.notified().await;
+            self.world.sleep(RESPONSE_TIMEOUT).await;
+        };
+        match select(pin!(execution), pin!(watchdog)).await {
+            Either::Left((results, _)) => results,
+            Either::Right(_) => {
+                link.suspect();
+                Err(BatchError::Failed(Error::unanswered()))
+            }
+        }
+    }
+
+    fn finish(
+        &self,
+        connection: usize,
+        batch: Vec<Pending>,
+        results: Result<Vec<Option<Write>>, BatchError>,
+    ) {
+        let mut queue = self.scheduler.queue.locked();
+        queue.finish(connection);
+        // A reply fails only if its caller has given up.
+        match results {
+            Ok(writes) => {
+                for (Pending { statement, reply, .. }, write) in batch.into_iter().zip(writes) {
+                    let executed = |write| Response::Executed(Ok(write));
+                    let _ = reply.send(write.map_or(Response::Skipped(statement), executed));
+                }
+            }
+            Err(BatchError::RolledBack(_)) if batch.len() > 1 => queue.split(batch),
+            Err(BatchError::RolledBack(error) | BatchError::Failed(error)) => {
+                for pending in batch {
+                    let _ = pending.reply.send(Response::Executed(Err(error.clone())));
+                }
+            }
+        }
+    }
+}

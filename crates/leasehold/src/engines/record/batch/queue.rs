@@ -1,0 +1,348 @@
+//! The statements that wait for a connection, and the rules that form batches of them.
+
+use super::statement::{Statement, StatementKind};
+use crate::engines::record::link::MAX_CONNECTIONS;
+use crate::engines::record::store::Write;
+use crate::error::Error;
+use leasehold_core::ResourceName;
+use rustc_hash::{FxHashMap, FxHashSet};
+use std::collections::VecDeque;
+use tokio::sync::oneshot;
+
+/// The maximum number of statements in a batch. A renewal waits for one batch at most.
+pub(super) const MAX_BATCH_SIZE: usize = 256;
+
+/// The maximum size of a batch of several statements, far below MySQL's `max_allowed_packet`.
+const MAX_BATCH_BYTES: usize = 256 * 1024;
+
+/// A statement and its caller.
+#[derive(Debug)]
+pub(super) struct Pending {
+    pub(super) statement: Statement,
+    pub(super) reply: oneshot::Sender<Response>,
+    /// The size of the largest batch that it may join.
+    pub(super) max_batch_size: usize,
+}
+
+#[derive(Debug)]
+pub(super) enum Response {
+    Executed(Result<Write, Error>),
+    /// Another transaction has locked the row. Nothing was written.
+    Skipped(Statement),
+}
+
+/// The statements of one class share a queue. A batch is filled in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Class {
+    /// Any statement for a lock that is being renewed.
+    Renewal,
+    Ordinary,
+    /// A create in a database where it can block even in a batch.
+    Blocking,
+}
+
+/// What a connection executes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Role {
+    pub(super) classes: &'static [Class],
+    /// True if a statement that runs alone may wait for its row.
+    pub(super) may_wait: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Activity {
+    #[default]
+    Idle,
+    Busy,
+    /// Runs a statement that may be waiting for its row.
+    Waiting,
+}
+
+/// The pending statements of one client.
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    creates_can_block: bool,
+    by_class: [VecDeque<Pending>; 3],
+    /// A skipped statement that runs alone next, and waits for its row.
+    separate: Option<Pending>,
+    renewing: FxHashSet<ResourceName>,
+    /// The connection of each write in flight. The next write for that name waits, so that the
+    /// writes of one lock keep their order across connections.
+    writing: FxHashMap<ResourceName, usize>,
+    connections: [Activity; MAX_CONNECTIONS],
+}
+
+impl Queue {
+    pub(super) fn new(creates_can_block: bool) -> Queue {
+        Queue { creates_can_block, ..Queue::default() }
+    }
+
+    pub(super) fn push(&mut self, pending: Pending) {
+        self.queue_of(&pending.statement).push_back(pending);
+    }
+
+    /// Reserves the turn to wait for a row. Returns the statement if another one has that turn.
+    pub(super) fn push_separate(&mut self, pending: Pending) -> Option<Pending> {
+        if self.separate.is_some() || self.connections.contains(&Activity::Waiting) {
+            return Some(pending);
+        }
+        self.separate.replace(pending)
+    }
+
+    /// Withdraws the turn to wait for a row, if no connection can serve it.
+    pub(super) fn take_separate(&mut self) -> Option<Pending> {
+        self.separate.take()
+    }
+
+    /// Puts a batch that failed as a whole back, to be retried in halves.
+    pub(super) fn split(&mut self, batch: Vec<Pending>) {
+        let max_batch_size = batch.len().div_ceil(2);
+        for pending in batch.into_iter().rev() {
+            self.queue_of(&pending.statement).push_front(Pending { max_batch_size, ..pending });
+        }
+    }
+
+    fn queue_of(&mut self, statement: &Statement) -> &mut VecDeque<Pending> {
+        let class = if self.renewing.contains(&statement.name) {
+            Class::Renewal
+        } else if self.creates_can_block && statement.kind == StatementKind::Create {
+            Class::Blocking
+        } else {
+            Class::Ordinary
+        };
+        &mut self.by_class[class as usize]
+    }
+
+    /// Sets whether the later statements for a lock go first.
+    pub(super) fn set_renewing(&mut self, name: &ResourceName, is_renewing: bool) {
+        if is_renewing {
+            self.renewing.insert(name.clone());
+        } else {
+            self.renewing.remove(name);
+        }
+    }
+
+    /// Lets the statements for a lock go first, including those that are queued already.
+    pub(super) fn promote(&mut self, name: &ResourceName) {
+        if !self.renewing.insert(name.clone()) {
+            return;
+        }
+        let [renewals, others @ ..] = &mut self.by_class;
+        for queue in others {
+            while let Some(index) = queue.iter().position(|it| it.statement.name == *name) {
+                renewals.extend(queue.remove(index));
+            }
+        }
+    }
+
+    /// Marks an idle connection as busy if there are statements for it. Returns true if it did.
+    pub(super) fn reserve(&mut self, connection: usize, role: Role) -> bool {
+        let has_work = role.may_wait && self.separate.is_some()
+            || role.classes.iter().any(|class| !self.by_class[*class as usize].is_empty());
+        let is_reserved = has_work && self.connections[connection] == Activity::Idle;
+        if is_reserved {
+            self.connections[connection] = Activity::Busy;
+        }
+        is_reserved
+    }
+
+    /// Takes the next batch of a reserved connection. If it is empty, the connection is idle again.
+    ///
+    /// The batch is sorted by name. All clients lock rows in that order, so they cannot deadlock.
+    pub(super) fn take_batch(&mut self, connection: usize, role: Role) -> Vec<Pending> {
+        let mut batch = Batch::new(connection);
+        let has_renewals = role.classes.contains(&Class::Renewal)
+            && !self.by_class[Class::Renewal as usize].is_empty();
+        if role.may_wait && !has_renewals {
+            let mut separate = VecDeque::from_iter(self.separate.take());
+            batch.fill(&mut separate, &mut self.writing);
+            self.separate = separate.pop_front();
+        }
+        if batch.members.is_empty() {
+            for class in role.classes {
+                batch.fill(&mut self.by_class[*class as usize], &mut self.writing);
+            }
+        }
+        self.connections[connection] = match &batch.members[..] {
+            [] => Activity::Idle,
+            [only] if role.may_wait && only.statement.is_write() => Activity::Waiting,
+            _ => Activity::Busy,
+        };
+        batch.members.sort_by(|a, b| a.statement.name.cmp(&b.statement.name));
+        batch.members
+    }
+
+    /// Marks a connection as idle once its batch has ended.
+    pub(super) fn finish(&mut self, connection: usize) {
+        self.writing.retain(|_, used| *used != connection);
+        self.connections[connection] = Activity::Idle;
+    }
+}
+
+/// A batch that is being formed. For each name it has either one write, or any number of loads.
+struct Batch {
+    connection: usize,
+    members: Vec<Pending>,
+    loaded: FxHashSet<ResourceName>,
+    max_size: usize,
+    bytes: usize,
+}
+
+impl Batch {
+    fn new(connection: usize) -> Batch {
+        let (members, loaded) = Default::default();
+        Batch { connection, members, loaded, max_size: MAX_BATCH_SIZE, bytes: 0 }
+    }
+
+    /// Moves statements from the front of `queue` while they fit. Drops those whose caller has
+    /// given up, since they must not take effect later.
+    fn fill(
+        &mut self,
+        queue: &mut VecDeque<Pending>,
+        writing: &mut FxHashMap<ResourceName, usize>,
+    ) {
+        let mut deferred = Vec::new();
+        while let Some(next) = queue.pop_front() {
+            if next.reply.is_closed() {
+                continue;
+            }
+            if !self.has_room_for(&next) {
+                queue.push_front(next);
+                break;
+            }
+            if self.claim_name(&next.statement, writing) {
+                self.max_size = self.max_size.min(next.max_batch_size);
+                self.bytes += next.statement.size();
+                self.members.push(next);
+            } else {
+                deferred.push(next);
+            }
+        }
+        deferred.into_iter().rev().for_each(|pending| queue.push_front(pending));
+    }
+
+    fn has_room_for(&self, next: &Pending) -> bool {
+        self.members.is_empty()
+            || self.members.len() < self.max_size.min(next.max_batch_size)
+                && self.bytes + next.statement.size() <= MAX_BATCH_BYTES
+    }
+
+    /// Returns false if the statement must wait for another one with its name.
+    fn claim_name(
+        &mut self,
+        statement: &Statement,
+        writing: &mut FxHashMap<ResourceName, usize>,
+    ) -> bool {
+        let name = &statement.name;
+        match (statement.is_write(), writing.get(name)) {
+            (true, None) if !self.loaded.contains(name) => {
+                writing.insert(name.clone(), self.connection);
+            }
+            (false, writer) if writer != Some(&self.connection) => {
+                self.loaded.insert(name.clone());
+            }
+            _ => return false,
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ALL: Role =
+        Role { classes: &[Class::Renewal, Class::Ordinary, Class::Blocking], may_wait: false };
+
+    #[derive(Default)]
+    struct Fixture {
+        queue: Queue,
+        callers: Vec<oneshot::Receiver<Response>>,
+    }
+
+    impl Fixture {
+        fn pending(&mut self, lock: &str, text: &str) -> Pending {
+            let (reply, caller) = oneshot::channel();
+            self.callers.push(caller);
+            let statement = Statement::create(&name(lock), text, "");
+            Pending { statement, reply, max_batch_size: MAX_BATCH_SIZE }
+        }
+
+        fn write(&mut self, lock: &str, text: &str) {
+            let pending = self.pending(lock, text);
+            self.queue.push(pending);
+        }
+
+        fn texts(&mut self, connection: usize) -> Vec<String> {
+            let batch = self.queue.take_batch(connection, ALL);
+            batch.into_iter().map(|pending| pending.statement.text).collect()
+        }
+    }
+
+    fn name(text: &str) -> ResourceName {
+        ResourceName::new(text).unwrap()
+    }
+
+    #[test]
+    fn renewals_overtake_a_flood_of_claims() {
+        let mut fixture = Fixture::default();
+        (0..1000).for_each(|number| fixture.write(&format!("claim:{number}"), "claim"));
+        fixture.write("queued", "promoted");
+        fixture.queue.promote(&name("queued"));
+        fixture.queue.set_renewing(&name("renewed"), true);
+        fixture.write("renewed", "renewal");
+
+        let batch = fixture.texts(0);
+
+        assert_eq!(batch.len(), MAX_BATCH_SIZE);
+        assert_eq!(batch[MAX_BATCH_SIZE - 2..], ["promoted", "renewal"]);
+    }
+
+    #[test]
+    fn writes_of_one_lock_keep_their_order_across_connections() {
+        let mut fixture = Fixture::default();
+        for (lock, text) in [("b", "b1"), ("b", "b2"), ("a", "a1"), ("b", "b3")] {
+            fixture.write(lock, text);
+        }
+
+        assert_eq!(fixture.texts(0), ["a1", "b1"]);
+        assert!(fixture.texts(1).is_empty());
+        fixture.queue.finish(0);
+        assert_eq!(fixture.texts(1), ["b2"]);
+    }
+
+    #[test]
+    fn an_abandoned_statement_is_not_sent() {
+        let mut fixture = Fixture::default();
+        fixture.write("a", "abandoned");
+        fixture.write("b", "awaited");
+
+        fixture.callers.remove(0);
+
+        assert_eq!(fixture.texts(0), ["awaited"]);
+    }
+
+    #[test]
+    fn a_large_record_is_sent_alone() {
+        let mut fixture = Fixture::default();
+        fixture.write("a", &"x".repeat(MAX_BATCH_BYTES + 1));
+        fixture.write("b", "small");
+
+        assert_eq!(fixture.texts(0).len(), 1);
+        assert_eq!(fixture.texts(1), ["small"]);
+    }
+
+    #[test]
+    fn only_one_statement_at_a_time_waits_for_its_row() {
+        let mut fixture = Fixture::default();
+        let (first, second) = (fixture.pending("a", ""), fixture.pending("b", ""));
+        fixture.write("c", "");
+
+        assert!(fixture.queue.push_separate(first).is_none());
+        let second = fixture.queue.push_separate(second).unwrap();
+        assert_eq!(fixture.queue.take_batch(1, Role { may_wait: true, ..ALL }).len(), 1);
+        let second = fixture.queue.push_separate(second).unwrap();
+        fixture.queue.finish(1);
+        assert!(fixture.queue.push_separate(second).is_none());
+    }
+}

@@ -1,0 +1,71 @@
+//! One read or write of one record.
+
+use crate::engines::record::store::{Change, Notification};
+use leasehold_core::{Instant, ResourceName};
+use std::time::Duration;
+
+/// A call of [`RecordStore`](crate::engines::record::store::RecordStore) that owns its arguments.
+#[derive(Debug)]
+pub(crate) struct Statement {
+    pub(crate) name: ResourceName,
+    pub(crate) kind: StatementKind,
+    /// The version that a swap replaces, otherwise 0.
+    pub(crate) version: u64,
+    /// See [`Change::time_base`].
+    pub(crate) time_base: Option<Instant>,
+    /// See [`Change::valid_for`].
+    pub(crate) valid_for: Duration,
+    pub(crate) text: String,
+    /// What a create appends if the lock is not free.
+    pub(crate) place: String,
+    pub(crate) notifications: Vec<Notification>,
+}
+
+/// The method of `RecordStore` that a statement stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StatementKind {
+    Load,
+    Create,
+    Swap,
+}
+
+impl Statement {
+    pub(crate) fn load(name: &ResourceName) -> Statement {
+        Statement { kind: StatementKind::Load, ..Statement::swap(name, Change::new(0, "")) }
+    }
+
+    pub(crate) fn create(name: &ResourceName, text: &str, place: &str) -> Statement {
+        let (kind, place) = (StatementKind::Create, place.to_owned());
+        Statement { kind, place, ..Statement::swap(name, Change::new(0, text)) }
+    }
+
+    pub(crate) fn swap(name: &ResourceName, change: Change<'_>) -> Statement {
+        Statement {
+            name: name.clone(),
+            kind: StatementKind::Swap,
+            version: change.version,
+            time_base: change.time_base,
+            valid_for: change.valid_for,
+            text: change.text.to_owned(),
+            place: String::new(),
+            notifications: change.notifications.to_vec(),
+        }
+    }
+
+    pub(crate) fn is_write(&self) -> bool {
+        self.kind != StatementKind::Load
+    }
+
+    pub(crate) fn time_base_micros(&self) -> Option<u64> {
+        self.time_base.map(|instant| instant.as_nanos() / 1000)
+    }
+
+    pub(crate) fn valid_for_micros(&self) -> u64 {
+        u64::try_from(self.valid_for.as_micros()).unwrap_or(u64::MAX)
+    }
+
+    /// The number of bytes that count against the size limit of a batch.
+    pub(super) fn size(&self) -> usize {
+        self.name.as_str().len() + self.text.len() + self.place.len()
+    }
+}
