@@ -1,32 +1,39 @@
-//! A private MariaDB server.
+//! A private MariaDB server, or the MySQL server that `LEASEHOLD_MYSQL_SERVER` names.
 
 use crate::process::{Folder, Process, free_port, text_of, wait_until};
 use rustix::process::Signal;
 use std::process::Command;
 use std::sync::LazyLock;
 
-/// `mariadb-install-db` takes far longer than a copy of its result.
+/// The path of Oracle's `mysqld`, if that replaces MariaDB.
+static MYSQLD: LazyLock<Option<String>> =
+    LazyLock::new(|| std::env::var("LEASEHOLD_MYSQL_SERVER").ok());
+
+/// Creating a database takes far longer than a copy of the result.
 static EMPTY_DATABASE: LazyLock<Folder> = LazyLock::new(|| {
     let folder = Folder::new();
     let data = format!("--datadir={}", folder.join("data").display());
-    let mut install = Command::new("mariadb-install-db");
+    let mut install = Command::new(MYSQLD.as_deref().unwrap_or("mariadb-install-db"));
     // Two that run at the same time would remove each other's temporary tables.
     install.env("TMPDIR", &*folder);
-    install.args([
-        "--no-defaults",
-        user(),
-        &data,
-        "--auth-root-authentication-method=normal",
-        "--skip-test-db",
-        SMALL_LOG,
-    ]);
+    install.args(["--no-defaults", user(), &data]).args(small_server());
+    match *MYSQLD {
+        Some(_) => install.arg("--initialize-insecure"),
+        None => install.args(["--auth-root-authentication-method=normal", "--skip-test-db"]),
+    };
     let made = install.output().unwrap();
-    assert!(made.status.success(), "mariadb-install-db: {}", String::from_utf8_lossy(&made.stderr));
+    assert!(made.status.success(), "{install:?}: {}", String::from_utf8_lossy(&made.stderr));
     folder
 });
 
-/// The default redo log has 96 MB, which each server would copy.
-const SMALL_LOG: &str = "--innodb-log-file-size=16M";
+/// The default redo log has about 100 MB, which each server would copy. MySQL also gets MariaDB's
+/// defaults: no binary log, and no second port.
+fn small_server() -> &'static [&'static str] {
+    match *MYSQLD {
+        Some(_) => &["--innodb-redo-log-capacity=16M", "--skip-log-bin", "--mysqlx=OFF"],
+        None => &["--innodb-log-file-size=16M"],
+    }
+}
 
 /// A server that ends when this is dropped.
 pub struct MysqlServer {
@@ -55,11 +62,12 @@ impl MysqlServer {
             "--innodb-flush-log-at-trx-commit=0",
             "--innodb-buffer-pool-size=64M",
             "--bind-address=127.0.0.1",
-            SMALL_LOG,
         ];
+        let program = MYSQLD.as_deref().unwrap_or("mariadbd");
         let command = [
-            &["mariadbd", "--no-defaults", user, &data, &socket, &pid, &port_option][..],
+            &[program, "--no-defaults", user, &data, &socket, &pid, &port_option][..],
             &fast,
+            small_server(),
             options,
         ]
         .concat();
@@ -78,8 +86,8 @@ impl MysqlServer {
         let (log, command) =
             (self.folder.join("log"), self.command.iter().map(String::as_str).collect::<Vec<_>>());
         let process = self.process.insert(Process::start(&log, &command));
-        wait_until("server did not start: mariadbd", || {
-            assert!(process.is_running(), "mariadbd ended: {}", text_of(&log));
+        wait_until("server did not start: mysqld", || {
+            assert!(process.is_running(), "mysqld ended: {}", text_of(&log));
             client(self.port, "SELECT 1").output().unwrap().status.success()
         });
     }

@@ -67,8 +67,16 @@ const BACKGROUND: [&str; 3] = ["builds", CROWDS, "simulation"];
 
 /// These compare speeds, renew hundreds of leases a second, or start so many processes that other
 /// groups would lose their leases.
-const ALONE: [&str; 7] =
-    ["chaos", "faults", "figures", "redis_list", "redlock_speed", "rivals", "windows"];
+const ALONE: [&str; 8] = [
+    "chaos",
+    "faults",
+    "figures",
+    "many_locks",
+    "redis_list",
+    "redlock_speed",
+    "rivals",
+    "windows",
+];
 
 /// These run many copies of each test side by side, and far more with `--long`.
 const REPEATED: [&str; 2] = ["faults", "rivals"];
@@ -162,7 +170,10 @@ pub const MIXED_FLEET: &str = "mixed_fleet";
 const CROWDS: &str = "crowds";
 
 /// The modules whose tests only `--long` runs.
-const LONG: [&str; 3] = [CROWDS, MIXED_FLEET, "migrations"];
+const LONG: [&str; 4] = [CROWDS, MIXED_FLEET, "many_locks", "migrations"];
+
+/// The groups that repeat MariaDB's tests on Oracle's MySQL, which is a large download.
+pub const MYSQL: &str = "mysql-9";
 
 /// Parts of the names of the tests whose subject differs between versions of Redis: native releases,
 /// ACLs, full memory, replica roles and `WAITAOF`. Only `--long` runs the others on every version.
@@ -212,6 +223,10 @@ pub fn all(root: &Path, long: bool, builds: bool) -> io::Result<Vec<Group>> {
         groups.push(Group { name: "windows".into(), how: How::Windows });
         groups.push(Group { name: "chaos".into(), how: How::Chaos });
         groups.extend(LONG.map(|name| modules(name, Selection::of(&[name]))));
+        let shared = ["conformance", "fence", "group_commit", "records", "transactions"];
+        let shared = Selection { only: &["mysql"], ..Selection::of(&shared) };
+        groups.push(modules(&format!("{MYSQL}/faults"), Selection::of(&["mysql"])));
+        groups.push(modules(&format!("{MYSQL}/suites"), shared));
     }
     Ok(groups)
 }
@@ -266,9 +281,11 @@ mod tests {
         let short = names(false);
         assert_eq!(short[..3], ["units", "big", "faults"]);
         assert!(short.contains(&"valkey-9".to_owned()) && !short.contains(&"support".to_owned()));
-        let long = ["builds", "macos", "windows", "chaos", CROWDS, MIXED_FLEET, "migrations"]
-            .map(String::from);
-        assert_eq!(names(true), [&short[..], &long].concat());
+        let long = names(true);
+        let (first, added) = long.split_at(short.len());
+        assert_eq!(first, short);
+        let mysql = ["mysql-9/faults", "mysql-9/suites"];
+        assert_eq!(added, [&["builds", "macos", "windows", "chaos"][..], &LONG, &mysql].concat());
     }
 
     #[test]

@@ -84,6 +84,7 @@ fn prepare(root: &Path, groups: &[Group]) -> io::Result<()> {
                 python::environment(root)?;
             }
             How::Rust(_) if group.name == MIXED_FLEET => drop(last_release::programs(root)?),
+            How::Rust(_) if group.is(groups::MYSQL) => drop(packages::mysqld(&tree::target(root))?),
             How::Rust(selection) => {
                 selection.server.map(|server| server.program(&tree::target(root))).transpose()?;
             }

@@ -163,6 +163,25 @@ impl OtherServer {
     }
 }
 
+/// The environment variable that names Oracle's `mysqld`, which then replaces MariaDB in the tests.
+pub const MYSQL_SERVER: &str = "LEASEHOLD_MYSQL_SERVER";
+
+/// Returns the path of Oracle's `mysqld`. Downloads it once for each `target` folder.
+///
+/// # Errors
+/// Errors of `micromamba`.
+pub fn mysqld(target: &Path) -> io::Result<PathBuf> {
+    let folder = target.join("mysql-server");
+    let program = folder.join("bin/mysqld");
+    if !program.is_file() {
+        println!("downloading mysql-server");
+        let mut create = Command::new("micromamba");
+        create.args(["create", "--yes", "--quiet", "--prefix"]).arg(&folder);
+        succeed(create.args(["--channel", "conda-forge", "mysql-server=9"]))?;
+    }
+    Ok(program)
+}
+
 /// The servers of clouds, which no package of Debian has: program, package of conda-forge, and the
 /// part of the tests that needs it.
 const CLOUDS: [(&str, &str, &str); 2] =

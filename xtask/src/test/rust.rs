@@ -1,7 +1,7 @@
 //! Runs the groups of Rust tests.
 
 use super::binaries::Binary;
-use super::groups::{MIXED_FLEET, Selection};
+use super::groups::{MIXED_FLEET, MYSQL, Selection};
 use super::report::{self, Tally};
 use super::runner::GroupRun;
 use super::{last_release, packages};
@@ -113,6 +113,9 @@ impl GroupRun<'_> {
         }
         if let Some(server) = selection.server {
             command.env(packages::REDIS_SERVER, server.program(&tree::target(root))?);
+        }
+        if self.group.is(MYSQL) {
+            command.env(packages::MYSQL_SERVER, packages::mysqld(&tree::target(root))?);
         }
         if self.group.name == MIXED_FLEET {
             command.envs(last_release::programs(root)?);

@@ -51,7 +51,8 @@ pub(crate) fn grant(job: usize, scene: &Scene, guard: &Guard) {
     let (claim, deadline) = (guard.claim(), executor::true_time(host, guard.deadline()));
     let record = HoldRecord { job, name, claim, granted: now(), deadline, detached: None };
     history::with(|history| history.holds.push(record));
-    if scene.jobs[job].options.is_durable && !redis::is_replicated(NAMES[name], claim) {
+    if scene.jobs[job].options.is_durable && !redis::is_replicated(guard.resource().as_str(), claim)
+    {
         report(Promise::Durability, format!("#{job} holds a lock that no replica has"));
     }
     let token = guard.token();

@@ -34,6 +34,21 @@ fn kubernetes_at_20_ms_copes_with_1000_waiters() {
 
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
+fn one_client_keeps_thousands_of_locks_with_slow_commits() {
+    for (round_trip, commit) in [(1, 25), (100, 2)] {
+        let [round_trip, commit] = [round_trip, commit].map(Duration::from_millis);
+        let scene = Scene::many_locks(3000, round_trip, commit);
+
+        let history = run(&scene);
+
+        let figures = CrowdFigures::of(&history);
+        assert_eq!(history.violations, []);
+        assert_eq!((figures.granted, figures.lost), (scene.jobs.len(), 0));
+    }
+}
+
+#[test]
+#[ignore = "run by `cargo xtask test --long`"]
 fn random_crowds_never_break_a_promise() {
     let campaign = Campaign { size: Size::Crowd, control: None };
 

@@ -27,12 +27,16 @@ mod faults;
 mod fence;
 #[cfg(feature = "_servers")]
 mod figures;
+#[cfg(feature = "_servers")]
+mod group_commit;
 mod kinds;
 #[cfg(feature = "_servers")]
 mod kubernetes;
 #[cfg(feature = "_servers")]
 mod kubernetes_config;
 mod library;
+#[cfg(feature = "_servers")]
+mod many_locks;
 #[cfg(feature = "_servers")]
 mod mysql;
 #[cfg(feature = "_servers")]

@@ -246,8 +246,11 @@ async fn names_that_were_used_once_do_not_stay() {
     let add = |count| {
         let rows = |prefix: &str, age: &str| {
             server.query(&format!(
-                "INSERT INTO app.leasehold_lock (name, time_base, body)
-                   SELECT CONCAT('{prefix}', LPAD(seq, 4, '0')), UNIX_TIMESTAMP() * 1000000 - {age}, '' FROM app.seq_1_to_{count}"
+                "INSERT INTO app.leasehold_lock (name, time_base, body) VALUES {}",
+                (1..=count)
+                    .map(|n| format!("('{prefix}{n:04}', UNIX_TIMESTAMP() * 1000000 - {age}, '')"))
+                    .collect::<Vec<_>>()
+                    .join(",")
             ))
         };
         rows("upload:", "3600000000");
@@ -285,41 +288,4 @@ async fn a_client_renews_more_locks_than_round_trips_fit_into_the_ttl() {
     guards.check(Duration::ZERO).unwrap();
     proxy.delay(Duration::ZERO);
     assert_eq!(client.list().await.unwrap().len(), 200);
-}
-
-#[tokio::test]
-async fn each_statement_of_a_batch_gets_its_own_result_also_around_one_that_fails() {
-    let server = start();
-    let client = Client::connect(&server.url("app")).await.unwrap();
-    let rival = Client::connect(&server.url("app")).await.unwrap();
-    let lock = |client: &Client, number: u32| {
-        let lock =
-            client.mutex(format!("{}:{number}", ["free", "held", "bad"][number as usize % 3]));
-        lock.unwrap().ttl(Duration::from_secs(600))
-    };
-    let mut held = Vec::new();
-    for number in (1..30).step_by(3) {
-        held.push(lock(&rival, number).acquire().await.unwrap());
-    }
-    server.query(
-        "ALTER TABLE app.leasehold_lock ADD CONSTRAINT refuses CHECK (name NOT LIKE 'bad:%' OR body = '')",
-    );
-
-    let locks: Vec<_> = (0..30).map(|number| lock(&client, number)).collect();
-    let results = futures_util::future::join_all(locks.iter().map(|lock| lock.try_acquire())).await;
-
-    for (number, result) in results.iter().enumerate() {
-        match (number % 3, result) {
-            (0, Ok(Some(guard))) => {
-                let holders = rival.inspect(guard.resource()).await.unwrap().holders;
-                assert_eq!(
-                    (holders[0].claim, holders[0].token),
-                    (Some(guard.claim()), Some(guard.token()))
-                );
-            }
-            (1, Ok(None)) => {}
-            (2, Err(error)) => assert!(format!("{error:?}").contains("refuses"), "{error:?}"),
-            _ => panic!("{number}: {result:?}"),
-        }
-    }
 }

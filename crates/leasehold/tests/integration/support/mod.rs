@@ -4,6 +4,8 @@
 pub mod broken;
 #[cfg(feature = "redis")]
 pub mod cluster;
+#[cfg(feature = "_servers")]
+pub mod databases;
 #[cfg(feature = "etcd")]
 pub mod etcd;
 pub mod fallback;

@@ -1,0 +1,197 @@
+//! Many locks of one client share a commit on PostgreSQL and MySQL, and none harms another.
+
+use crate::support::databases::Database;
+use crate::support::scenes::{nothing_is_left, until};
+use futures_util::future::join_all;
+use leasehold::{Client, Guard, GuardState, Lock, Token};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+const LONG_TTL: Duration = Duration::from_secs(600);
+
+macro_rules! on_each_database {
+    ($($test:ident),* $(,)?) => {
+        on_each_database!(@on postgres: $($test)*);
+        on_each_database!(@on pooled: $($test)*);
+        on_each_database!(@on mysql: $($test)*);
+    };
+    (@on $database:ident: $($test:ident)*) => {
+        mod $database {
+            $(#[tokio::test]
+            async fn $test() {
+                super::$test(&super::Database::$database()).await;
+            })*
+        }
+    };
+}
+
+on_each_database!(
+    concurrent_requests_share_commits,
+    each_lock_of_a_batch_gets_its_own_result,
+    overlapping_batches_exclude_each_other,
+    blocked_rows_delay_no_other_renewal,
+    a_lost_batch_leaves_no_lock_behind,
+);
+
+fn mutexes(client: &Client, prefix: &str, count: usize) -> Vec<Lock> {
+    let mutex = |number| client.mutex(format!("{prefix}:{number}")).unwrap().ttl(LONG_TTL);
+    (0..count).map(mutex).collect()
+}
+
+async fn acquire_all(locks: &[Lock]) -> Vec<Guard> {
+    join_all(locks.iter().map(async |lock| lock.acquire().await.unwrap())).await
+}
+
+async fn release_all(guards: Vec<Guard>) {
+    join_all(guards.into_iter().map(async |guard| guard.release().await.unwrap())).await;
+}
+
+async fn concurrent_requests_share_commits(database: &Database) {
+    let (proxy, url) = database.proxy();
+    let client = Client::connect(&url).await.unwrap();
+    let locks = mutexes(&client, "o'?;\\ é {names}", 300);
+    proxy.delay(Duration::from_millis(50));
+    let before = database.commits();
+
+    // The first round inserts the rows, and the second updates them.
+    let mut tokens = BTreeSet::new();
+    for _ in 0..2 {
+        let guards = acquire_all(&locks).await;
+        assert!(guards.iter().all(|guard| tokens.last() < Some(&guard.token())));
+        tokens.extend(guards.iter().map(Guard::token));
+        release_all(guards).await;
+    }
+
+    let commits = database.commits() - before;
+    assert!(commits <= 120, "{commits} commits for 1,200 requests");
+    assert_eq!(tokens.len(), 600, "no two grants have the same token");
+    assert_eq!(client.list().await.unwrap(), []);
+}
+
+async fn each_lock_of_a_batch_gets_its_own_result(database: &Database) {
+    let client = Client::connect(&database.url()).await.unwrap();
+    let rival = Client::connect(&database.url()).await.unwrap();
+    let _held = acquire_all(&mutexes(&rival, "held", 10)).await;
+    release_all(acquire_all(&mutexes(&rival, "used", 10)).await).await;
+    database.query("ALTER TABLE {table} ADD CONSTRAINT rejects CHECK (name NOT LIKE 'bad:%')");
+    let locks = ["new", "used", "held", "bad"].map(|prefix| mutexes(&client, prefix, 10)).concat();
+
+    let results = join_all(locks.iter().map(Lock::try_acquire)).await;
+
+    for (number, result) in results.iter().enumerate() {
+        match (number / 10, result) {
+            (0 | 1, Ok(Some(guard))) => {
+                let holders = rival.inspect(guard.resource()).await.unwrap().holders;
+                assert_eq!(holders[0].claim, Some(guard.claim()));
+                assert_eq!(holders[0].token, Some(guard.token()));
+            }
+            (2, Ok(None)) => {}
+            (3, Err(error)) => assert!(format!("{error:?}").contains("rejects"), "{error:?}"),
+            _ => panic!("{number}: {result:?}"),
+        }
+    }
+}
+
+/// Clients ask for the same new and old names at once, in opposite orders.
+async fn overlapping_batches_exclude_each_other(database: &Database) {
+    // By name: whether it is held, and its last token.
+    let grants: Arc<Mutex<BTreeMap<String, (bool, Token)>>> = Arc::default();
+    let mut tasks = JoinSet::new();
+    for is_reversed in [false, true, false] {
+        let client = Client::connect(&database.url()).await.unwrap();
+        for task in 0..16 {
+            let (client, grants) = (client.clone(), Arc::clone(&grants));
+            let number = if is_reversed { 15 - task } else { task };
+            tasks.spawn(async move {
+                for round in 0..12 {
+                    let name = format!("{}:{number}", round / 3);
+                    let guard = client.mutex(&name).unwrap().acquire().await.unwrap();
+                    let last = grants.lock().unwrap().insert(name.clone(), (true, guard.token()));
+                    assert!(last.is_none_or(|(is_held, token)| !is_held && token < guard.token()));
+                    tokio::task::yield_now().await;
+                    grants.lock().unwrap().insert(name, (false, guard.token()));
+                    guard.release().await.unwrap();
+                }
+            });
+        }
+    }
+
+    tasks.join_all().await;
+
+    nothing_is_left(&database.url()).await;
+}
+
+/// One after the other, the waits for these rows would outlast the TTL of the healthy locks.
+async fn blocked_rows_delay_no_other_renewal(database: &Database) {
+    let client = Client::connect(&database.url()).await.unwrap();
+    let with_ttl = |prefix, seconds| -> Vec<Lock> {
+        let locks = mutexes(&client, prefix, 30).into_iter();
+        locks.map(|lock| lock.ttl(Duration::from_secs(seconds))).collect()
+    };
+    let healthy = acquire_all(&with_ttl("healthy", 8)).await;
+    let blocked = acquire_all(&with_ttl("blocked", 6)).await;
+    let first_deadline = healthy.iter().map(Guard::deadline).max().unwrap();
+
+    let transaction = database.block(&blocked).await;
+    let in_gap = client.mutex("gap:").unwrap();
+    let in_gap = tokio::spawn(async move { in_gap.acquire().await });
+
+    let is_lost = |guard: &Guard| guard.state() == GuardState::Lost;
+    let is_renewed = |guard: &Guard| guard.deadline() > first_deadline + Duration::from_secs(4);
+    until("two renewals of each lock", async || {
+        assert!(!healthy.iter().any(is_lost));
+        healthy.iter().all(is_renewed) && blocked.iter().all(is_lost)
+    })
+    .await;
+    release_all(healthy).await;
+    drop(transaction);
+    in_gap.await.unwrap().unwrap().release().await.unwrap();
+    acquire_all(&with_ttl("blocked", 6)).await;
+}
+
+async fn a_lost_batch_leaves_no_lock_behind(database: &Database) {
+    let (proxy, url) = database.proxy();
+    let client = Client::connect(&url).await.unwrap();
+    let written = || database.query("SELECT name FROM {table} WHERE body <> ''").len();
+    proxy.lose_replies(true);
+    let mut waiting = JoinSet::new();
+    for lock in mutexes(&client, "a", 50) {
+        waiting.spawn(async move { lock.acquire().await });
+    }
+    until("a batch is committed", async || written() > 0).await;
+
+    waiting.shutdown().await;
+    proxy.lose_replies(false);
+    proxy.cut();
+
+    until("the claims are withdrawn", async || client.list().await.is_ok_and(|it| it.is_empty()))
+        .await;
+}
+
+#[tokio::test]
+async fn a_batch_on_postgres_notifies_each_waiter() {
+    let database = Database::postgres();
+    let holder = Client::connect(&database.url()).await.unwrap();
+    let waiter = Client::connect(&database.url()).await.unwrap();
+    let guards = acquire_all(&mutexes(&holder, "a", 20)).await;
+    let locks = mutexes(&waiter, "a", 20);
+    let waiting = tokio::spawn(async move { acquire_all(&locks).await });
+    let waiters = async || holder.list().await.unwrap().into_iter().flat_map(|lock| lock.waiters);
+    until("all wait", async || waiters().await.count() == 20).await;
+    let client = waiters().await.next().unwrap().claim.unwrap().client();
+    let mut listener = sqlx::postgres::PgListener::connect(&database.url()).await.unwrap();
+    listener.listen(&format!("leasehold_{client:016x}")).await.unwrap();
+
+    release_all(guards).await;
+
+    let granted = waiting.await.unwrap();
+    let mut notified = BTreeSet::new();
+    while notified.len() < granted.len() {
+        let next = tokio::time::timeout(Duration::from_secs(20), listener.recv()).await;
+        let message = next.unwrap().unwrap();
+        notified.insert(message.payload().split(' ').nth(1).unwrap().to_owned());
+    }
+    assert_eq!(notified, granted.iter().map(|guard| guard.claim().to_string()).collect());
+}

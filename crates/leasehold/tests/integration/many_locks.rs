@@ -1,0 +1,91 @@
+//! One client keeps thousands of locks on a slow database, with the default options.
+
+use crate::support::databases::Database;
+use leasehold::{Client, Guard, GuardState};
+use leasehold_testkit::postgres::PostgresServer;
+use std::slice::from_ref;
+use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
+
+const DURATION: Duration = Duration::from_secs(120);
+
+/// Holds `count` locks while other tasks acquire and release. For a minute, a transaction blocks the
+/// row of one more lock.
+async fn keeps_its_locks(database: &Database, url: &str, count: usize) {
+    let client = Client::connect(url).await.unwrap();
+    let mut acquiring = JoinSet::new();
+    for number in 0..count {
+        let lock = client.mutex(format!("shard:{number}")).unwrap();
+        acquiring.spawn(async move { lock.acquire().await.unwrap() });
+    }
+    let guards = acquiring.join_all().await;
+    // Keeps the new names of the tasks out of the gap that the transaction locks on MySQL.
+    let _after_gap = client.mutex("gap:end").unwrap().acquire().await.unwrap();
+    let (start, mut tasks) = (Instant::now(), JoinSet::new());
+    for task in 0..16 {
+        tasks.spawn(cycle_until(client.clone(), task, start + DURATION));
+    }
+
+    tokio::time::sleep(DURATION / 4).await;
+    let blocked = client.mutex("blocked").unwrap().acquire().await.unwrap();
+    let transaction = database.block(from_ref(&blocked)).await;
+    tokio::time::sleep(DURATION / 2).await;
+    assert_eq!(blocked.state(), GuardState::Lost);
+    drop(transaction);
+    let figures = tasks.join_all().await;
+
+    let cycles: u32 = figures.iter().map(|(cycles, _)| cycles).sum();
+    let slowest = figures.iter().map(|(_, slowest)| slowest).max().unwrap();
+    println!("{count} locks held beside {cycles} cycles, the slowest of {slowest:.2?}");
+    let is_lost = |guard: &&Guard| guard.state() == GuardState::Lost;
+    assert_eq!(guards.iter().filter(is_lost).count(), 0);
+    assert!(*slowest < DURATION / 8, "a cycle waited {slowest:?} for the transaction");
+    client.mutex("blocked").unwrap().acquire().await.unwrap().release().await.unwrap();
+}
+
+/// Acquires and releases a new lock each time. Returns the number of cycles, and the longest one.
+async fn cycle_until(client: Client, task: u32, end: Instant) -> (u32, Duration) {
+    let (mut cycles, mut slowest) = (0, Duration::ZERO);
+    while Instant::now() < end {
+        let (start, lock) =
+            (Instant::now(), client.mutex(format!("order:{task}:{cycles}")).unwrap());
+        lock.acquire().await.unwrap().release().await.unwrap();
+        (cycles, slowest) = (cycles + 1, slowest.max(start.elapsed()));
+    }
+    (cycles, slowest)
+}
+
+async fn keeps_its_locks_far_away(database: &Database) {
+    let (proxy, url) = database.proxy();
+    proxy.delay(Duration::from_millis(50));
+    keeps_its_locks(database, &url, 1000).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by `cargo xtask test --long`"]
+async fn postgres_keeps_10000_locks_with_25_ms_commits() {
+    let settings = ["fsync=on", "commit_delay=25000", "commit_siblings=0"];
+    let database = Database::Postgres(PostgresServer::start_with(&settings));
+    keeps_its_locks(&database, &database.url(), 10_000).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by `cargo xtask test --long`"]
+async fn mariadb_keeps_10000_locks_with_25_ms_commits() {
+    let options =
+        ["--log-bin", "--binlog-commit-wait-count=1000", "--binlog-commit-wait-usec=25000"];
+    let database = Database::mysql_with(&options);
+    keeps_its_locks(&database, &database.url(), 10_000).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by `cargo xtask test --long`"]
+async fn postgres_keeps_1000_locks_at_a_100_ms_round_trip() {
+    keeps_its_locks_far_away(&Database::postgres()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by `cargo xtask test --long`"]
+async fn mariadb_keeps_1000_locks_at_a_100_ms_round_trip() {
+    keeps_its_locks_far_away(&Database::mysql()).await;
+}

@@ -1,0 +1,101 @@
+//! PostgreSQL and MySQL behind one type, for the tests that both must pass.
+
+use leasehold::{Guard, TransactionCheck};
+use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::postgres::{Pooler, PostgresServer};
+use leasehold_testkit::proxy::Proxy;
+use sqlx::{AssertSqlSafe, Connection, Executor, MySqlConnection, PgConnection};
+use std::any::Any;
+
+pub enum Database {
+    Postgres(PostgresServer),
+    /// Clients connect through PgBouncer in transaction mode.
+    Pooled(Pooler, PostgresServer),
+    Mysql(MysqlServer),
+}
+
+impl Database {
+    pub fn postgres() -> Database {
+        Database::Postgres(PostgresServer::start())
+    }
+
+    pub fn pooled() -> Database {
+        let server = PostgresServer::start();
+        Database::Pooled(Pooler::start(&server), server)
+    }
+
+    pub fn mysql() -> Database {
+        Database::mysql_with(&[])
+    }
+
+    pub fn mysql_with(options: &[&str]) -> Database {
+        let server = MysqlServer::start_with(options);
+        server.query("CREATE DATABASE app");
+        Database::Mysql(server)
+    }
+
+    pub fn url(&self) -> String {
+        match self {
+            Database::Postgres(server) => server.url(),
+            Database::Pooled(pooler, _) => pooler.url(),
+            Database::Mysql(server) => server.url("app"),
+        }
+    }
+
+    /// Returns a proxy, and the URL that leads through it.
+    pub fn proxy(&self) -> (Proxy, String) {
+        let url = self.url();
+        let port = url.rsplit([':', '/']).nth(1).unwrap();
+        let proxy = Proxy::to(port.parse().unwrap());
+        let url = url.replace(&format!(":{port}/"), &format!(":{}/", proxy.port()));
+        (proxy, url)
+    }
+
+    /// Runs a statement in which `{table}` stands for the table of the locks.
+    pub fn query(&self, sql: &str) -> Vec<String> {
+        match self {
+            Database::Postgres(server) | Database::Pooled(_, server) => {
+                server.query(&sql.replace("{table}", "leasehold.lock"))
+            }
+            Database::Mysql(server) => server.query(&sql.replace("{table}", "app.leasehold_lock")),
+        }
+    }
+
+    /// A counter that rises with each commit that writes.
+    pub fn commits(&self) -> u64 {
+        let rows = self.query(match self {
+            Database::Mysql(_) => "SHOW GLOBAL STATUS LIKE 'Com_insert'",
+            _ => "SELECT txid_current()",
+        });
+        rows[0].rsplit('\t').next().unwrap().parse().unwrap()
+    }
+
+    /// Runs the transaction check of each guard in a transaction, which stays open until the result
+    /// is dropped. On MySQL it also locks the gap in which the name `gap:` would lie.
+    pub async fn block(&self, guards: &[Guard]) -> Box<dyn Any> {
+        macro_rules! check_all {
+            ($connection:expr) => {{
+                let mut connection = $connection.await.unwrap();
+                connection.execute("BEGIN").await.unwrap();
+                for guard in guards {
+                    let TransactionCheck { sql, resource, claim, .. } =
+                        guard.transaction_check().unwrap();
+                    let check = sqlx::query(AssertSqlSafe(sql)).bind(resource).bind(claim);
+                    check.execute(&mut connection).await.unwrap();
+                }
+                connection
+            }};
+        }
+        match self {
+            Database::Postgres(server) | Database::Pooled(_, server) => {
+                Box::new(check_all!(PgConnection::connect(&server.url())))
+            }
+            Database::Mysql(_) => {
+                let mut connection = check_all!(MySqlConnection::connect(&self.url()));
+                let gap = "SELECT name FROM leasehold_lock WHERE name = 'gap:' FOR UPDATE";
+                connection.execute(gap).await.unwrap();
+                Box::new(connection)
+            }
+        }
+    }
+}
