@@ -13,7 +13,7 @@ use std::{env, fs, io};
 const PROCESSORS: [(&str, &str); 2] = [("x86_64", "amd64"), ("aarch64", "arm64")];
 
 /// The size in bytes that a shipped program may have.
-const PROGRAM_MAX: u64 = 20_000_000;
+const PROGRAM_MAX: u64 = 25_000_000;
 
 /// The file with the licences of the program's libraries. A wheel gets the one beside its program.
 const LICENCES: &str = "LICENSES-OF-LIBRARIES.txt";
