@@ -154,13 +154,12 @@ fn a_directory_that_is_missing_and_a_link_that_leads_nowhere_are_told() {
         Report::of(&doctor_at(&place, &url, &["--json"]))
     };
     let report = examine("mistyped dir/locks.db");
-    assert_eq!((report.code, report.severity("sqlite.file")), (0, "note"), "{}", report.all);
-    assert!(
-        report.check("sqlite.file")["title"] == "no directory and no lock database yet",
-        "{}",
-        report.all
-    );
+    assert_eq!((report.code, report.severity("sqlite.file")), (2, "danger"), "{}", report.all);
     assert!(!place.path("mistyped dir").exists(), "a look makes nothing");
+    paste(report.remedy("sqlite.file"));
+    assert_eq!(examine("mistyped dir/locks.db").severity("lock.mutex"), "ok");
+    fs::create_dir(place.path("blocked.db-wal")).unwrap();
+    assert_eq!(examine("blocked.db").severity("sqlite.file"), "danger");
     std::os::unix::fs::symlink("/nowhere/locks.db", place.path("link.db")).unwrap();
     let report = examine("link.db");
     assert_eq!((report.code, report.severity("sqlite.file")), (2, "danger"), "{}", report.all);

@@ -83,11 +83,22 @@ fn absent(config: &Config, directory: &Path) -> Finding {
         return broken("the lock database is a link that leads nowhere", seen)
             .remedy(shown(&["rm"], &config.path));
     }
+    if let Some(leftover) = unusable_leftover(&config.path) {
+        return broken(
+            "a file beside the lock database is in its way",
+            leftover.display().to_string(),
+        )
+        .remedy(shown(&["ls", "-ld"], &leftover));
+    }
+    let missing = config.path.parent().filter(|parent| !parent.exists());
+    if let Some(parent) = missing.filter(|_| !config.makes_directory) {
+        return broken("the directory of the lock database does not exist", seen)
+            .remedy(shown(&["mkdir", "-p"], parent) + "    # or correct the URL");
+    }
     if files::check_access(directory).is_ok() {
-        let title = if config.path.parent().is_some_and(Path::exists) {
-            "no lock database yet"
-        } else {
-            "no directory and no lock database yet"
+        let title = match missing {
+            None => "no lock database yet",
+            Some(_) => "no directory and no lock database yet",
         };
         return Finding::note(id, title, seen).means(
             "nothing, if the path is right: what is missing is made when it is first used. A mistyped path is another lock",
@@ -100,6 +111,15 @@ fn absent(config: &Config, directory: &Path) -> Finding {
     )
     .means("locks do not work for this user")
     .remedy(shown(&["ls", "-ld"], directory))
+}
+
+/// Finds a log, an index or a socket directory that a new lock database could not use.
+fn unusable_leftover(path: &Path) -> Option<PathBuf> {
+    [("-wal", false), ("-shm", false), ("-wake", true)].into_iter().find_map(|(suffix, is_dir)| {
+        let at = file::beside(path, suffix);
+        let is_usable = at.is_dir() == is_dir && files::check_access(&at).is_ok();
+        (at.exists() && !is_usable).then_some(at)
+    })
 }
 
 fn file_system(config: &Config, directory: &Path) -> Finding {
