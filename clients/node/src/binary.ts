@@ -1,49 +1,58 @@
 // Finds the `leasehold` binary in the package for this platform.
 
-import { existsSync } from "node:fs";
+import { existsSync, readdirSync } from "node:fs";
 import Module from "node:module";
-import { resolve } from "node:path";
+import { extname, join, resolve } from "node:path";
 
-const PLATFORM = `${process.platform}-${process.arch}`;
-const PACKAGE = `leasehold-lock-${PLATFORM}`;
-// With a conditional expression here, the file tracer for webpack gives up on `tracedPaths`.
-const EXTENSION = ".exe".repeat(Number(process.platform === "win32"));
-const BINARY = `leasehold${EXTENSION}`;
+const PACKAGE = `leasehold-lock-${process.platform}-${process.arch}`;
+const BINARY = process.platform === "win32" ? "leasehold.exe" : "leasehold";
 
 export function packagedBinary(): string | undefined {
   // Indirect, because bundlers rewrite `require.resolve` and direct calls of `createRequire`.
   const createRequire = Module.createRequire.bind(Module);
   // A bundle in ESM format has no `__filename`, and Turbopack makes one up.
   for (const origin of [typeof __filename === "string" ? __filename : "", process.argv[1]]) {
-    // With pnpm, a bundle is outside the directory that has this package's dependencies.
-    for (const folder of [PACKAGE, `.pnpm/node_modules/${PACKAGE}`]) {
-      try {
-        if (origin) return createRequire(resolve(origin)).resolve(`${folder}/${BINARY}`);
-      } catch {
-        // It may be in the next place.
-      }
+    if (!origin) continue;
+    const resolver = createRequire(resolve(origin));
+    try {
+      return resolver.resolve(`${PACKAGE}/${BINARY}`);
+    } catch {
+      const stored = resolver.resolve.paths(PACKAGE)?.flatMap(inPnpmStore)[0];
+      if (stored) return stored;
     }
   }
   return undefined;
 }
 
+/** With pnpm, only this package's own directory has a link to the binary, and a bundle is elsewhere. */
+function inPnpmStore(modules: string): string[] {
+  try {
+    return readdirSync(join(modules, ".pnpm"))
+      .filter((name) => name.startsWith(`${PACKAGE}@`))
+      .map((name) => join(modules, ".pnpm", name, "node_modules", PACKAGE, BINARY))
+      .filter((path) => existsSync(path));
+  } catch {
+    return [];
+  }
+}
+
 /**
  * Returns where npm and pnpm put the binary, for a project and for a package in a monorepo.
  *
- * The file tracers of Next.js evaluate these expressions, and copy the files that they name. The one
- * for webpack needs the variable `cwd` in each, and the one of Turbopack needs the call of `resolve`.
+ * The file tracers of Next.js evaluate these expressions, and copy the files that they name. Each
+ * tracer understands only its own form, and neither follows a loop.
  */
 function tracedPaths(): string[] {
   const cwd = process.cwd();
   return [
-    resolve(`${cwd}/node_modules/leasehold-lock-${PLATFORM}/leasehold${EXTENSION}`),
-    resolve(
-      `${cwd}/node_modules/.pnpm/node_modules/leasehold-lock-${PLATFORM}/leasehold${EXTENSION}`,
-    ),
-    resolve(`${cwd}/../../node_modules/leasehold-lock-${PLATFORM}/leasehold${EXTENSION}`),
-    resolve(
-      `${cwd}/../../node_modules/.pnpm/node_modules/leasehold-lock-${PLATFORM}/leasehold${EXTENSION}`,
-    ),
+    // For Turbopack: beside this package.
+    typeof __dirname === "string" ? join(__dirname, `../../${PACKAGE}/${BINARY}`) : "",
+    // For webpack: from the project, since the tracer sees only the bundle. It confuses minified
+    // variables and gives up at a condition, so the parts that vary come from `process`.
+    `${cwd}/node_modules/leasehold-lock-${process.platform}-${process.arch}/leasehold${extname(process.execPath)}`,
+    `${cwd}/node_modules/.pnpm/node_modules/leasehold-lock-${process.platform}-${process.arch}/leasehold${extname(process.execPath)}`,
+    `${cwd}/../../node_modules/leasehold-lock-${process.platform}-${process.arch}/leasehold${extname(process.execPath)}`,
+    `${cwd}/../../node_modules/.pnpm/node_modules/leasehold-lock-${process.platform}-${process.arch}/leasehold${extname(process.execPath)}`,
   ];
 }
 
