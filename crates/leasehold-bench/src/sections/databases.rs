@@ -25,7 +25,7 @@ const SLOW_COMMITS: [&str; 2] = ["commit_delay=2000", "commit_siblings=0"];
 pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Fault> {
     let about = "Tasks of one client acquire and release locks of their own, or four clients contend for one lock. Every commit is \
                  flushed to the local disk; `commit_delay` adds the 2 ms. Advisory locks and `GET_LOCK` are not durable and have no \
-                 token. The lock table takes one upsert and one update per cycle, as ShedLock does.";
+                 token. The lock table takes one upsert and one update per cycle, as ShedLock does. A peer has one connection per task.";
     let head = row(["database", "work", "cycles/s", "peer", "peer's cycles/s", "× peer"]);
     let mut section =
         Section { name: NAME.into(), about: about.into(), rows: vec![head], ..Section::default() };
@@ -33,24 +33,24 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Fault> {
     runtime.worker_threads(options.workers).enable_all().build()?.block_on(async {
         let server = PostgresServer::start_with(&DURABLE);
         let database = Database { name: "PostgreSQL", url: server.url() };
-        for comparison in Comparison::all(Peer::Advisory, Some(1.0)) {
-            comparison.run(&database, options, &mut section).await?;
+        for contest in Contest::all(Peer::Advisory, Some(1.0)) {
+            contest.run(&database, options, &mut section).await?;
         }
         drop(server);
 
         let server = PostgresServer::start_with(&[&DURABLE[..], &SLOW_COMMITS].concat());
-        server.query("CREATE TABLE locks (name text PRIMARY KEY, lock_until timestamptz)");
+        server.query(lock_table(0));
         let database = Database { name: "PostgreSQL, 2 ms per commit", url: server.url() };
         let (work, peer) = (Work::OwnLocks(64), Peer::LockTable);
-        let comparison = Comparison { work, peer, peer_work: work, min_ratio: Some(0.8) };
-        comparison.run(&database, options, &mut section).await?;
+        let contest = Contest { work, peer, peer_work: work, min_ratio: Some(0.8) };
+        contest.run(&database, options, &mut section).await?;
         drop(server);
 
         let server = MysqlServer::start_with(&["--innodb-flush-log-at-trx-commit=1"]);
         server.query("CREATE DATABASE app");
         let database = Database { name: "MariaDB", url: server.url("app") };
-        for comparison in Comparison::all(Peer::GetLock, None) {
-            comparison.run(&database, options, &mut section).await?;
+        for contest in Contest::all(Peer::GetLock, None) {
+            contest.run(&database, options, &mut section).await?;
         }
         Ok(section)
     })
@@ -110,13 +110,7 @@ impl Peer {
             Peer::Advisory => {
                 ["lock", "unlock"].map(|action| format!("SELECT pg_advisory_{action}({key})"))
             }
-            Peer::LockTable => [
-                format!(
-                    "INSERT INTO locks VALUES ('{key}', now() + '30 s') ON CONFLICT (name) \
-                     DO UPDATE SET lock_until = now() + '30 s' WHERE locks.lock_until <= now()"
-                ),
-                format!("UPDATE locks SET lock_until = now() WHERE name = '{key}'"),
-            ],
+            Peer::LockTable => [1, 2].map(|at| lock_table(at).replace("{key}", &key.to_string())),
             Peer::GetLock => {
                 [format!("DO GET_LOCK('{key}', 10)"), format!("DO RELEASE_LOCK('{key}')")]
             }
@@ -135,18 +129,24 @@ impl Peer {
     }
 }
 
-struct Comparison {
+/// Returns one of the three statements of [`Peer::LockTable`].
+fn lock_table(index: usize) -> &'static str {
+    include_str!("sql/lock_table.sql").split(';').nth(index).expect("the file has three statements")
+}
+
+/// Leasehold and a peer, measured in turns.
+struct Contest {
     work: Work,
     peer: Peer,
     peer_work: Work,
     min_ratio: Option<f64>,
 }
 
-impl Comparison {
-    /// The comparisons with a database's own lock. `min_ratio` applies to many tasks.
-    fn all(peer: Peer, min_ratio: Option<f64>) -> [Comparison; 3] {
-        let alike = |work| Comparison { work, peer, peer_work: work, min_ratio: None };
-        let many = Comparison { work: Work::OwnLocks(64), min_ratio, ..alike(Work::OwnLocks(16)) };
+impl Contest {
+    /// The contests with a database's own lock. `min_ratio` applies to many tasks.
+    fn all(peer: Peer, min_ratio: Option<f64>) -> [Contest; 3] {
+        let alike = |work| Contest { work, peer, peer_work: work, min_ratio: None };
+        let many = Contest { work: Work::OwnLocks(64), min_ratio, ..alike(Work::OwnLocks(16)) };
         [many, alike(Work::OwnLocks(1)), alike(Work::OneLock(4))]
     }
 
@@ -161,7 +161,7 @@ impl Comparison {
         for key in self.peer_work.keys() {
             peers.push(self.peer.connect(&database.url, key).await?);
         }
-        let peer = format!("{}, {} connections", self.peer.label(), peers.len());
+        let peer = format!("{} × {}", peers.len(), self.peer.label());
         let duration = Duration::from_millis(if options.quick { 300 } else { 1_500 });
         rate(&mut ours, duration / 3).await?;
         let (mut our_rates, mut peer_rates) = (Vec::new(), Vec::new());

@@ -9,6 +9,8 @@ pub(super) mod admission;
 mod alone;
 mod apply;
 pub(super) mod batch;
+mod batch_queue;
+mod batch_statement;
 pub(crate) mod durable;
 mod follow;
 mod known;

@@ -1,10 +1,10 @@
 //! One read or write of one record.
 
-use crate::engines::record::store::{Change, Notification};
+use super::store::{Change, Notification};
 use leasehold_core::{Instant, ResourceName};
 use std::time::Duration;
 
-/// A call of [`RecordStore`](crate::engines::record::store::RecordStore) that owns its arguments.
+/// A call of [`RecordStore`](super::store::RecordStore) that owns its arguments.
 #[derive(Debug)]
 pub(crate) struct Statement {
     pub(crate) name: ResourceName,

@@ -4,18 +4,15 @@
 //! transactions have locked. A skipped statement is retried alone, on a connection that carries no
 //! renewals, and waits for its row there.
 
-mod queue;
-mod statement;
+pub(crate) use super::batch_statement::{Statement, StatementKind};
 
-pub(crate) use statement::{Statement, StatementKind};
-
+use super::batch_queue::{Class, MAX_BATCH_SIZE, Pending, Queue, Response, Role};
 use super::link::{Link, Links, MAX_CONNECTIONS, Opener};
 use super::store::{Claims, Stored, Write};
 use crate::error::Error;
 use crate::world::{Unpoisoned, World};
 use futures_util::future::{Either, select};
 use leasehold_core::{RequestError, ResourceName};
-use queue::{Class, MAX_BATCH_SIZE, Pending, Queue, Response, Role};
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

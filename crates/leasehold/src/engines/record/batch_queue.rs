@@ -1,8 +1,8 @@
 //! The statements that wait for a connection, and the rules that form batches of them.
 
-use super::statement::{Statement, StatementKind};
-use crate::engines::record::link::MAX_CONNECTIONS;
-use crate::engines::record::store::Write;
+use super::batch_statement::{Statement, StatementKind};
+use super::link::MAX_CONNECTIONS;
+use super::store::Write;
 use crate::error::Error;
 use leasehold_core::ResourceName;
 use rustc_hash::{FxHashMap, FxHashSet};
