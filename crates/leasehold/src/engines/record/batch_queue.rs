@@ -70,6 +70,12 @@ pub(super) struct Queue {
     /// writes of one lock keep their order across connections.
     writing: FxHashMap<ResourceName, usize>,
     connections: [Activity; MAX_CONNECTIONS],
+    /// How many batches have ended.
+    finished: u64,
+    /// Half of the statements that were queued or in flight when the last batch ended.
+    fair_share: usize,
+    /// For each class, the value of `finished` since when an idle connection has left it waiting.
+    postponed_since: [Option<u64>; 3],
 }
 
 impl Queue {
@@ -137,13 +143,27 @@ impl Queue {
 
     /// Marks an idle connection as busy if there are statements for it. Returns true if it did.
     pub(super) fn reserve(&mut self, connection: usize, role: Role) -> bool {
-        let has_work = role.may_wait && self.separate.is_some()
-            || role.classes.iter().any(|class| !self.by_class[*class as usize].is_empty());
-        let is_reserved = has_work && self.connections[connection] == Activity::Idle;
+        let is_reserved = self.connections[connection] == Activity::Idle
+            && (role.may_wait && self.separate.is_some()
+                || role.classes.iter().any(|class| self.is_due(*class)));
         if is_reserved {
             self.connections[connection] = Activity::Busy;
         }
         is_reserved
+    }
+
+    /// True if an idle connection should send the statements of this class now.
+    ///
+    /// While another connection is busy, they wait for a fair share of the load, or until that batch
+    /// ends. Otherwise the first task that a batch has answered would take a whole commit for its next
+    /// request, and the others would have to wait for the one after.
+    fn is_due(&mut self, class: Class) -> bool {
+        let (queued, finished) = (self.by_class[class as usize].len(), self.finished);
+        queued > 0
+            && (class == Class::Renewal
+                || queued >= self.fair_share
+                || !self.connections.contains(&Activity::Busy)
+                || *self.postponed_since[class as usize].get_or_insert(finished) < finished)
     }
 
     /// Takes the next batch of a reserved connection. If it is empty, the connection is idle again.
@@ -161,6 +181,7 @@ impl Queue {
         if batch.members.is_empty() {
             for class in role.classes {
                 batch.fill(&mut self.by_class[*class as usize], &mut self.writing);
+                self.postponed_since[*class as usize] = None;
             }
         }
         self.connections[connection] = match &batch.members[..] {
@@ -174,6 +195,9 @@ impl Queue {
 
     /// Marks a connection as idle once its batch has ended.
     pub(super) fn finish(&mut self, connection: usize) {
+        let queued: usize = self.by_class.iter().map(VecDeque::len).sum();
+        self.fair_share = MAX_BATCH_SIZE.min((queued + self.writing.len()) / 2);
+        self.finished += 1;
         self.writing.retain(|_, used| *used != connection);
         self.connections[connection] = Activity::Idle;
     }
