@@ -12,6 +12,9 @@ use tokio::sync::oneshot;
 /// The maximum number of statements in a batch. A renewal waits for one batch at most.
 pub(super) const MAX_BATCH_SIZE: usize = 256;
 
+/// Renewals leave some room, so that releases get through while thousands of locks are renewed.
+const MAX_RENEWALS_PER_BATCH: usize = MAX_BATCH_SIZE - 32;
+
 /// The maximum size of a batch of several statements, far below MySQL's `max_allowed_packet`.
 const MAX_BATCH_BYTES: usize = 256 * 1024;
 
@@ -175,12 +178,14 @@ impl Queue {
             && !self.by_class[Class::Renewal as usize].is_empty();
         if role.may_wait && !has_renewals {
             let mut separate = VecDeque::from_iter(self.separate.take());
-            batch.fill(&mut separate, &mut self.writing);
+            batch.fill(&mut separate, &mut self.writing, 1);
             self.separate = separate.pop_front();
         }
         if batch.members.is_empty() {
             for class in role.classes {
-                batch.fill(&mut self.by_class[*class as usize], &mut self.writing);
+                let is_renewal = *class == Class::Renewal;
+                let limit = if is_renewal { MAX_RENEWALS_PER_BATCH } else { MAX_BATCH_SIZE };
+                batch.fill(&mut self.by_class[*class as usize], &mut self.writing, limit);
                 self.postponed_since[*class as usize] = None;
             }
         }
@@ -224,13 +229,14 @@ impl Batch {
         &mut self,
         queue: &mut VecDeque<Pending>,
         writing: &mut FxHashMap<ResourceName, usize>,
+        limit: usize,
     ) {
         let mut deferred = Vec::new();
         while let Some(next) = queue.pop_front() {
             if next.reply.is_closed() {
                 continue;
             }
-            if !self.has_room_for(&next) {
+            if self.members.len() >= limit || !self.has_room_for(&next) {
                 queue.push_front(next);
                 break;
             }
@@ -320,6 +326,36 @@ mod tests {
 
         assert_eq!(batch.len(), MAX_BATCH_SIZE);
         assert_eq!(batch[MAX_BATCH_SIZE - 2..], ["promoted", "renewal"]);
+    }
+
+    #[test]
+    fn a_flood_of_renewals_leaves_room_for_a_release() {
+        let mut fixture = Fixture::default();
+        for lock in (0..1000).map(|number| number.to_string()) {
+            fixture.queue.set_renewing(&name(&lock), true);
+            fixture.write(&lock, "renewal");
+        }
+        fixture.write("released", "release");
+
+        assert_eq!(fixture.texts(0).last().unwrap(), "release");
+    }
+
+    #[test]
+    fn a_small_batch_waits_for_one_other_batch_at_most() {
+        let mut fixture = Fixture::default();
+        let mut send = |connection, prefix: &str| {
+            (0..8).for_each(|number| fixture.write(&format!("{prefix}{number}"), ""));
+            fixture.texts(connection);
+        };
+        send(0, "a");
+        send(1, "b");
+        fixture.queue.finish(0);
+        fixture.write("a0", "");
+
+        assert!(!fixture.queue.reserve(0, ALL));
+        fixture.queue.finish(1);
+        fixture.queue.connections[1] = Activity::Busy;
+        assert!(fixture.queue.reserve(0, ALL));
     }
 
     #[test]
