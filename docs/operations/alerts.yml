@@ -1,7 +1,7 @@
 # Alerts for Leasehold, for Prometheus: load it by `rule_files`. What each metric means is in operating.md, under "Metrics".
 # The thresholds are starting points: adjust them to how long your locks are held.
 groups:
-  # Metrics of applications that use the library's metrics adapter.
+  # Metrics of applications in any language, which telemetry.md defines.
   - name: leasehold-clients
     rules:
       - alert: LeaseholdLockLost

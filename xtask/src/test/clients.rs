@@ -89,6 +89,10 @@ impl GroupRun<'_> {
             command.args(["-m", "long or not long"]);
             command.env("LEASEHOLD_SHIPPED_PROGRAM", dist::build(root, env::consts::ARCH)?);
         }
+        if tests.ends_with("test_backends.py") {
+            let programs = [("prometheus", "prometheus"), ("jaeger-all-in-one", "jaeger")];
+            command.env("PATH", path_with(root, &programs)?);
+        }
         self.run_pytest(command.arg(tests))
     }
 
@@ -122,14 +126,18 @@ fn long_environment(root: &Path, client: &Client) -> io::Result<Option<(&'static
     Ok(match client.name {
         "go" => Some(("LEASEHOLD_SHIPPED_PROGRAM", dist::build(root, env::consts::ARCH)?.into())),
         // Debian's Gradle is too old, so this one comes first.
-        "java" => {
-            let gradle = packages::from_conda_forge(&tree::target(root), "gradle", "gradle");
-            let path = env::var_os("PATH").unwrap_or_default();
-            let folders = gradle.into_iter().chain(env::split_paths(&path));
-            Some(("PATH", env::join_paths(folders).map_err(io::Error::other)?))
-        }
+        "java" => Some(("PATH", path_with(root, &[("gradle", "gradle")])?)),
         _ => None,
     })
+}
+
+/// Returns a `PATH` that begins with these programs, each from its package of conda-forge.
+fn path_with(root: &Path, programs: &[(&str, &str)]) -> io::Result<OsString> {
+    let (target, path) = (tree::target(root), env::var_os("PATH").unwrap_or_default());
+    let installed = programs
+        .iter()
+        .filter_map(|(program, package)| packages::from_conda_forge(&target, program, package));
+    env::join_paths(installed.chain(env::split_paths(&path))).map_err(io::Error::other)
 }
 
 /// The program under test, and a place outside of the sources where hundreds of Python processes

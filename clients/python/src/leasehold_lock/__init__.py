@@ -25,12 +25,14 @@ from ._errors import (
 )
 from ._fence import Fence, SqlFence
 from ._held import AsyncHeld, Held
+from ._listeners import Attempt, LockListener, add_listener, remove_listener
 from ._lock import DetachedLock, Lock, TryLock
 from ._locks import Locks, connect
 from ._options import Duration, OnLost, Terms
 
 __all__ = [
     "AsyncHeld",
+    "Attempt",
     "Busy",
     "ClaimInfo",
     "DetachedLock",
@@ -42,6 +44,7 @@ __all__ = [
     "Lock",
     "LockError",
     "LockInfo",
+    "LockListener",
     "Locks",
     "Lost",
     "NoAgent",
@@ -53,5 +56,7 @@ __all__ = [
     "TryLock",
     "Unavailable",
     "Unsupported",
+    "add_listener",
     "connect",
+    "remove_listener",
 ]

@@ -15,6 +15,7 @@ from ._connection import Call, Connection
 from ._errors import Busy, LockError, NoAgent, Unavailable
 from ._hold import Hold
 from ._lease import HELD
+from ._listeners import Report, listeners
 from ._pool import Lookup, Pool
 from ._protocol import Message, encode, log, now
 from ._tasks import LoopConnection
@@ -58,6 +59,27 @@ class Acquisition:
 
     def run(self) -> Flow[Hold | None]:
         """Return the hold, or `None` if the lock was busy. On any exception, call `abandon`."""
+        return self._run_reported(Report(self._request)) if listeners else self._run()
+
+    def _run_reported(self, report: Report) -> Flow[Hold | None]:
+        try:
+            report.begin()
+            hold = yield from self._run()
+        except BaseException as error:
+            report.fail(error)
+            raise
+        if hold is None:
+            report.fail(None)
+            return None
+        try:
+            report.grant(hold.grant_message)
+        finally:
+            hold.report = report
+        if hold.reason:  # another thread has announced its loss meanwhile
+            report.end(None, hold.reason)
+        return hold
+
+    def _run(self) -> Flow[Hold | None]:
         while True:
             fields = encode(self._request)
             try:

@@ -65,8 +65,7 @@ def _check_detachable(hold: Hold) -> None:
 class Resumption(Acquisition):
     """One `resume`. Unlike an acquire it has no queue to wait in."""
 
-    def run(self) -> Flow[Hold]:
-        """Return the hold. On any exception, call `abandon`."""
+    def _run(self) -> Flow[Hold]:
         fields, self._until = encode(self._request), self._began
         while True:
             hold = self.hold = Hold(self._name, self._pool, self._connect(), _RESUME_LIMIT)

@@ -15,6 +15,7 @@ from . import _protocol as protocol
 from ._connection import Call, Connection
 from ._errors import Lost
 from ._lease import HELD, LOST, Lease
+from ._listeners import Report
 from ._options import OnLost
 from ._pool import Pool
 from ._protocol import Message, log, now
@@ -44,6 +45,7 @@ class Hold(Lease):
     """Whether the last of those threads is to release it."""
     informed: tuple[int, ...] = ()
     """The ids of the tasks to which a check has raised the loss."""
+    report: Report | None = None
     logs_loss = can_free = True
     _options: tuple[OnLost, ...] = ()
 
@@ -239,6 +241,8 @@ class Hold(Lease):
             self.pool.give_back(self.connection)
             if self.is_logged and self.state is not LOST:
                 log.debug("released the lock %r", self.name)
+        if self.report:
+            self.report.end(self.ending, self.reason)
 
     def watch(self) -> None:
         """Report a loss from now on, without a check by the user."""
@@ -278,6 +282,8 @@ class Hold(Lease):
             listener()
         if is_news:
             log.warning("lost the lock %r (%s): %s", self.name, self.reason, self.why)
+        if self.report:
+            self.report.end(self.ending, self.reason)
 
     def _start_callback(self, callback: OnLost) -> None:
         """Run a callback in the hold's event loop, or in a thread: it delays no other hold."""

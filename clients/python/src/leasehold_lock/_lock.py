@@ -112,6 +112,8 @@ class BaseLock:
                 return False
             hold.sections.add(section)
             section.held = handle(hold)
+            if hold.report and section.is_paired:
+                section.on_close = hold.report.enter()
             if is_reentrant:
                 self._remember(section.owner(), section.held)
         if terms and (callback := terms.get("on_lost")):

@@ -54,6 +54,7 @@ class Section:
 
     owner: Callable[[], object]
     """Returns the thread, greenlet or task. Weak, so that Python can close an abandoned task."""
+    on_close: Callable[[], None] | None = None
     _task: weakref.ref[Task] | None = None
     _cancelled: weakref.ref[Task] | None = None
     _cancelled_before = 0
@@ -90,6 +91,8 @@ class Section:
         if self.table is not None:
             self.table.pop(self, None)
         self.table = None
+        if self.on_close:
+            self.on_close()
         hold = self.hold
         if hold is None:
             return None

@@ -104,7 +104,7 @@ class OperationsTest {
                 "leasehold_losses_total{cause=\"revoked\"} 1.0",
                 "leasehold_acquire_seconds_count{outcome=\"granted\"} 3",
                 "leasehold_hold_seconds_bucket{le=\"3600.0\"} 2");
-        String manual = Files.readString(Path.of("../../../docs/operations/operating.md"));
+        String manual = Files.readString(Path.of("../../../docs/operations/telemetry.md"));
         assertThat(lines.stream().filter(line -> line.startsWith("# TYPE leasehold_")))
             .map(line -> line.split(" ")[2].replaceFirst("_max$", ""))
             .allMatch(name -> manual.contains("`" + name + "`"), "is in the table of metrics");

@@ -1,0 +1,167 @@
+"""The public listener for attempts and holds, and the events that it receives."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Literal
+
+from . import _errors as errors
+from ._connection import Call
+from ._protocol import Message, log, now
+
+
+class Attempt:
+    """One attempt to acquire or resume a lock, and the hold that it becomes.
+
+    All events of an attempt get the same object, so it can be the key of a listener's state.
+    """
+
+    names: tuple[str, ...] = ()
+    """The name of each lock. For `resume`, the names and the kind are known only from the grant."""
+    kind: Literal["mutex", "semaphore", "read", "write"] | None = None
+    token: int | None = None
+    """The fencing token of the first lock, from the grant on."""
+    outcome = ""
+    """`granted` or the cause of the failure, and at last `released`, `lost` or `detached`."""
+    reason = ""
+    """After a loss, the value of `Lost.reason`."""
+    wait_time = 0.0
+    """The seconds from the start of the attempt to its grant or failure."""
+    hold_time = 0.0
+    """The seconds from the grant to the release, the detach or the discovery of the loss."""
+    release_time: float | None = None
+    """The seconds that the release took, if the store has confirmed it."""
+
+
+class LockListener:
+    """Observes all locks of this process. Override some methods, and call `add_listener`.
+
+    Each attempt ends in `on_acquired` or `on_failed`, and each hold in `on_ended`. Re-entering a
+    lock causes no event. The methods must return quickly, since they may run on the thread or event
+    loop that reports losses. Their exceptions are logged.
+    """
+
+    def on_attempt(self, attempt: Attempt) -> None:
+        """Observe the start of an attempt, in the caller's thread or task."""
+
+    def on_acquired(self, attempt: Attempt) -> None:
+        """Observe a grant."""
+
+    def on_failed(self, attempt: Attempt) -> None:
+        """Observe the end of an attempt without a grant."""
+
+    def on_ended(self, attempt: Attempt) -> None:
+        """Observe the end of a hold, on any thread."""
+
+    def on_enter(self, attempt: Attempt) -> Callable[[], object] | None:
+        """Observe the start of a `with` block, and return a function to call at its end, if any."""
+        return None
+
+
+listeners: list[LockListener] = []
+
+
+def add_listener(listener: LockListener) -> None:
+    """Report all attempts that begin from now on, of all clients, to a listener."""
+    if not isinstance(listener, LockListener):
+        raise TypeError(f"expected an instance of LockListener, got {listener!r}")
+    listeners.append(listener)
+
+
+def remove_listener(listener: LockListener) -> None:
+    """Report no new attempts to a listener. It still gets the events of earlier ones."""
+    listeners[:] = [each for each in listeners if each is not listener]
+
+
+_CAUSES = (
+    (errors.Unavailable, "unavailable"),
+    (errors.InvalidRequest, "config"),
+    (errors.PermissionDenied, "permission"),
+    (errors.Unsupported, "unsupported"),
+    (errors.Lost, "lost"),
+    (GeneratorExit | KeyboardInterrupt | SystemExit, "cancelled"),
+)
+"""The cause of a failure, by its error. Cancelling a task or a greenlet closes its flow."""
+
+
+class Report:
+    """Reports one attempt to the listeners that were registered when it began."""
+
+    def __init__(self, request: Message) -> None:
+        self._listeners = tuple(listeners)
+        self._busy = "held" if request.get("wait_ms") == 0 else "timeout"
+        self._attempt = Attempt()
+        self._describe(request)
+        self._began = self._granted = now()
+        self._unended = [self._attempt]
+
+    def begin(self) -> None:
+        """Report the start of the attempt."""
+        self._emit("on_attempt")
+
+    def fail(self, error: BaseException | None) -> None:
+        """Report the error of the attempt, or with `None` that the lock was busy."""
+        cause = next((word for kind, word in _CAUSES if isinstance(error, kind)), "other")
+        self._attempt.outcome = self._busy if error is None else cause
+        self._attempt.wait_time = now() - self._began
+        self._emit("on_failed")
+
+    def grant(self, answer: Message) -> None:
+        """Report the grant."""
+        attempt, self._granted = self._attempt, now()
+        attempt.outcome, attempt.wait_time = "granted", self._granted - self._began
+        attempt.token = int(answer["token"])
+        if not attempt.names:
+            self._describe(answer)
+        self._emit("on_acquired")
+
+    def enter(self) -> Callable[[], None]:
+        """Report the start of a block. Return the function that reports its end."""
+        exits = [_call(each, "on_enter", self._attempt) for each in self._listeners]
+
+        def leave() -> None:
+            while exits:
+                if function := exits.pop():
+                    _call(function, "__call__")
+
+        return leave
+
+    def end(self, ending: Call | None, loss: str) -> None:
+        """Report the end of the hold. Only the first call does, even if two threads race."""
+        try:
+            attempt = self._unended.pop()
+        except IndexError:
+            return
+        answer = (ending and ending.answer) or {}
+        attempt.hold_time = (ending.sent if ending else now()) - self._granted
+        if "ticket" in answer:
+            attempt.outcome = "detached"
+        elif loss:
+            attempt.outcome, attempt.reason = "lost", loss
+        else:
+            attempt.outcome = "released"
+            if ending and answer.get("for_ms") and not answer.get("warnings"):
+                attempt.release_time = now() - ending.sent
+        self._emit("on_ended")
+
+    def _describe(self, message: Message) -> None:
+        if "ticket" in message:
+            return
+        attempt = self._attempt
+        attempt.names = tuple(message.get("names") or (message["name"],))
+        if "shared" in message:
+            attempt.kind = "read" if message["shared"] else "write"
+        else:
+            attempt.kind = "semaphore" if "permits" in message else "mutex"
+
+    def _emit(self, event: str) -> None:
+        for listener in self._listeners:
+            _call(listener, event, self._attempt)
+
+
+def _call(target: object, method: str, *arguments: object) -> object:
+    try:
+        return getattr(target, method)(*arguments)
+    except Exception:
+        log.exception("a lock listener failed")
+        return None
