@@ -4,6 +4,7 @@ import { now } from "./clock.js";
 import type { Connection } from "./connection.js";
 import { LostError } from "./errors.js";
 import { Hold, LEAST_LEFT } from "./hold.js";
+import { causeOf, Report } from "./listener.js";
 import { fieldsOf, type LockOptions } from "./options.js";
 import { errorOf, warnOf, withinLimit, type Message } from "./protocol.js";
 import type { Session } from "./session.js";
@@ -69,6 +70,8 @@ export class Acquisition {
     onBusy: () => T,
   ): Promise<T> {
     const stopListening = this.#session.onCancel(this.#options.signal, this.#cancel);
+    const { listener } = this.#session;
+    const report = listener && new Report(listener, JSON.parse(`{${this.#fields}}`) as Message);
     try {
       for (;;) {
         this.#throwIfCancelled();
@@ -91,14 +94,19 @@ export class Acquisition {
           if (!isUsable) hold.abandon(Boolean(this.#options.minHold));
         }
         if (isUsable) {
-          hold.supervise();
+          hold.supervise(report, answer);
           return onGrant(hold, connection); // eslint-disable-line @typescript-eslint/return-await
         }
         if (this.#mayBeTooShort(answer, connection)) this.#isNonBlocking = true;
         else if (answer.error) await this.#recover(answer, connection);
         else if (answer.token) this.#countStale(hold);
-        else return onBusy();
+        else break;
       }
+      report?.fail(this.#options.timeout === 0 ? "held" : "timeout");
+      return onBusy();
+    } catch (error) {
+      report?.fail(causeOf(error, this.#options.signal));
+      throw error;
     } finally {
       stopListening();
     }

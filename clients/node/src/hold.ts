@@ -4,6 +4,7 @@ import { onAbort } from "./abort.js";
 import { now } from "./clock.js";
 import { HEARTBEAT, type Connection, type Subscriber } from "./connection.js";
 import { LostError, type LossReason } from "./errors.js";
+import type { Report } from "./listener.js";
 import { detachedTtl, duration, type LockOptions } from "./options.js";
 import { cannotDetach, errorOf, nameOfSet, tooOld, warnOf, type Message } from "./protocol.js";
 import type { Session } from "./session.js";
@@ -74,6 +75,7 @@ export class Hold implements Held, Subscriber {
   token = 0n;
   tokens: Record<string, bigint> = {};
   claim = "";
+  report: Report | undefined;
 
   readonly #connection: Connection;
   readonly #session: Session;
@@ -137,9 +139,11 @@ export class Hold implements Held, Subscriber {
   }
 
   /** Begins to refresh the deadline, and to report a loss at it. */
-  supervise(): void {
+  supervise(report: Report | undefined, grant: Message): void {
     this.#isSupervised = true;
     this.#schedule();
+    this.report = report;
+    report?.grant(this.token, grant);
   }
 
   /** Timers stop during suspend, so a hold reads the clock with each heartbeat. */
@@ -218,11 +222,14 @@ export class Hold implements Held, Subscriber {
     let reason = "store";
     connection.subscribers.set(this.#id, { notify: (loss) => (reason = loss.reason ?? reason) });
     this.#timer?.stop();
+    this.report?.beginEnd();
     connection.ref();
     const answered = new Promise<Message>((resolve) => {
       connection.send(fields, (answer) => {
         connection.subscribers.delete(this.#id);
         connection.unref();
+        if (answer.error === "lost") this.report?.lose(reason);
+        else this.report?.end(answer);
         resolve(answer);
       });
     });
@@ -253,6 +260,7 @@ export class Hold implements Held, Subscriber {
       const wasCertain = this.knownLeft > 0;
       const connection = this.#connection;
       this.#timer?.stop();
+      this.report?.beginEnd();
       // The agent or the store is silent then, and the answer could not change the outcome.
       const waits = this.#loss?.reason !== "expired";
       if (waits) connection.ref();
@@ -263,6 +271,7 @@ export class Hold implements Held, Subscriber {
         if (answer.for_ms === 0) this.#expire();
         // Without a confirmation, the work was protected only if it finished before the deadline.
         else if (answer.error && !wasCertain) this.#expire();
+        this.report?.end(answer);
         resolve();
       });
     }));
@@ -408,6 +417,7 @@ export class Hold implements Held, Subscriber {
     // deadline that it has promised, in case `release` is never called.
     if (!this.#released) this.#tell('"do":"check","max_hold_ms":0');
     this.#controller?.abort(this.#loss);
+    this.report?.lose(reason);
   }
 }
 

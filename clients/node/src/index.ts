@@ -13,6 +13,7 @@ export {
   type LossReason,
 } from "./errors.js";
 export type { Held } from "./hold.js";
+export type { Attempt, FailureCause, LockListener } from "./listener.js";
 export type { Election, Lock, Work } from "./lock.js";
 export { connect, type Locks } from "./locks.js";
 export type { ConnectOptions, LockOptions } from "./options.js";

@@ -18,7 +18,7 @@ import { Session } from "./session.js";
  * with its first request, and never keeps the process alive while it is idle.
  */
 export function connect(url?: string | URL, options: ConnectOptions = {}): Locks {
-  return new Locks(new Session(settingsOf(url, options)));
+  return new Locks(new Session(settingsOf(url, options), options.listener));
 }
 
 /** The locks of one store. Where a method takes `names`, an array stands for `lockAll`. */

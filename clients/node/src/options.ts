@@ -3,6 +3,7 @@
 import { basename, isAbsolute, resolve, sep } from "node:path";
 import { inspect } from "node:util";
 import { InvalidRequestError } from "./errors.js";
+import type { LockListener } from "./listener.js";
 
 export interface ConnectOptions {
   /** A database that serves while Redis is down, or `"none"`. Default: `LEASEHOLD_FALLBACK`. */
@@ -13,6 +14,8 @@ export interface ConnectOptions {
   agent?: string | undefined;
   /** The `leasehold` binary. Default: `LEASEHOLD_PROGRAM`, this package's, or that in `PATH`. */
   program?: string | undefined;
+  /** Observes all locks of this client. `leasehold-lock/opentelemetry` provides one. */
+  listener?: LockListener | undefined;
 }
 
 /** All durations are in milliseconds. */
@@ -75,7 +78,10 @@ export interface Settings {
 
 /** @internal */
 export function settingsOf(url: unknown, options: ConnectOptions): Settings {
-  const { fallback, label, agent, program, ...rest } = object(options);
+  const { fallback, label, agent, program, listener, ...rest } = object(options);
+  if (listener !== undefined && typeof listener !== "object") {
+    throw invalid("listener", "an object such as openTelemetry()", listener);
+  }
   for (const key of Object.keys(rest)) {
     throw new InvalidRequestError(`connect() has no option ${inspect(key)}`);
   }

@@ -23,6 +23,8 @@ export interface Message {
   ticket?: string;
   name?: string;
   names?: string[];
+  permits?: [number, number];
+  shared?: boolean;
   min_hold_ms?: number;
   for_ms?: number;
   warnings?: string[];
@@ -110,6 +112,6 @@ function warnOnce(text: string): void {
   warned.add(text);
 }
 
-function warn(text: string): void {
+export function warn(text: string): void {
   process.emitWarning(text, "LeaseholdWarning");
 }

@@ -3,6 +3,7 @@
 import type { Connection } from "./connection.js";
 import { LostError } from "./errors.js";
 import { Hold, LEAST_LEFT } from "./hold.js";
+import { causeOf, Report } from "./listener.js";
 import { cannotDetach, errorOf, warnOf, type Message } from "./protocol.js";
 import type { Session } from "./session.js";
 
@@ -21,11 +22,11 @@ export async function resume<T>(
     cancelled = { reason };
     wake?.({});
   });
+  const report = session.listener && new Report(session.listener);
+  let answer: Message;
   connection.ref();
   try {
-    const answer = await new Promise<Message>((resolve) =>
-      hold.request(fields, {}, (wake = resolve)),
-    );
+    answer = await new Promise<Message>((resolve) => hold.request(fields, {}, (wake = resolve)));
     warnOf(answer);
     if (answer.token && !hold.loss && hold.knownLeft < LEAST_LEFT && !cancelled) {
       await new Promise((resolve) => hold.confirm((wake = resolve)));
@@ -38,12 +39,13 @@ export async function resume<T>(
     }
   } catch (error) {
     hold.abandon(false); // a cooldown stays: the process that detached the lock may have done work
+    report?.fail(causeOf(error, signal));
     throw error;
   } finally {
     stopListening();
     connection.unref();
   }
-  hold.supervise();
+  hold.supervise(report, answer);
   return onGrant(hold, connection);
 }
 

@@ -4,6 +4,7 @@ import childProcess from "node:child_process";
 import { onAbort } from "./abort.js";
 import { Connection } from "./connection.js";
 import { LockError } from "./errors.js";
+import type { LockListener } from "./listener.js";
 import type { Settings } from "./options.js";
 import { encode, errorOf, type Message } from "./protocol.js";
 import { Table } from "./table.js";
@@ -39,7 +40,10 @@ export class Session {
   #lastWait = 0;
   #isClosed = false;
 
-  constructor(readonly settings: Settings) {
+  constructor(
+    readonly settings: Settings,
+    readonly listener: LockListener | undefined,
+  ) {
     const links = allLinks();
     this.#key = settings.memory ?? encode(settings);
     this.link = links.get(this.#key) ?? { sessions: 0, hasSeenStore: false };

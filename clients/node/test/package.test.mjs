@@ -103,6 +103,7 @@ test("the packages have the workspace's version, licenses, and no dependency or 
     assert.equal(it.version, version);
     assert.equal(it.dependencies ?? it.scripts ?? it.private, undefined);
   }
+  assert(!fs.existsSync(join(project, "node_modules/@opentelemetry")));
   assert.deepEqual(Object.values(client.optionalDependencies), Array(5).fill(version));
   assert.deepEqual([binary.os, binary.cpu], [[process.platform], [process.arch]]);
 });

@@ -1,0 +1,163 @@
+// The public listener for attempts and holds, and the events that it receives.
+
+import { inspect } from "node:util";
+import { now } from "./clock.js";
+import * as errors from "./errors.js";
+import { warn, type Message } from "./protocol.js";
+
+/** Why an attempt ended without a grant. `held` is a busy lock for which the caller did not wait. */
+export type FailureCause =
+  | "held"
+  | "timeout"
+  | "cancelled"
+  | "unavailable"
+  | "config"
+  | "permission"
+  | "unsupported"
+  | "lost"
+  | "other";
+
+/**
+ * One attempt to acquire or resume a lock, and the hold that it becomes. All its events get the same
+ * object, so it can be the key of a `WeakMap`. Times are in milliseconds.
+ */
+export interface Attempt {
+  /** The name of each lock. For `resume`, the names and the kind are known only from the grant. */
+  readonly names: readonly string[];
+  readonly kind?: "mutex" | "semaphore" | "read" | "write";
+  /** The fencing token of the first lock. */
+  readonly token?: bigint;
+  /** How the wait has ended, and at last how the hold has. */
+  readonly outcome: "waiting" | "granted" | FailureCause | "released" | "detached";
+  /** Why the hold was lost. */
+  readonly reason?: errors.LossReason;
+  /** From the start of the attempt to its grant or failure. */
+  readonly waitTime: number;
+  /** From the grant to the release, the loss or the detach. */
+  readonly holdTime: number;
+  /** How long the release took, if the store has confirmed it. */
+  readonly releaseTime?: number;
+}
+
+/**
+ * Observes all locks of a client.
+ *
+ * Each attempt ends in `onAcquired` or `onFailed`, and each hold in `onEnded`. The methods must
+ * return quickly. Their errors become process warnings.
+ */
+export interface LockListener {
+  /** Is called in the caller's asynchronous context. */
+  onAttempt?(attempt: Attempt): unknown;
+  onAcquired?(attempt: Attempt): unknown;
+  onFailed?(attempt: Attempt): unknown;
+  onEnded?(attempt: Attempt): unknown;
+  /** Calls `start` at once, in the asynchronous context that the callback of `using` should have. */
+  aroundWork?(attempt: Attempt, start: () => void): unknown;
+}
+
+/** @internal Reports one attempt. Only the first end of its wait, and of its hold, counts. */
+export class Report {
+  readonly #listener: LockListener;
+  readonly #attempt: { -readonly [Key in keyof Attempt]: Attempt[Key] } = {
+    names: [],
+    outcome: "waiting",
+    waitTime: 0,
+    holdTime: 0,
+  };
+  #since = now();
+  #endingSince: number | undefined;
+
+  /** `target` is the request, unless that is a ticket. */
+  constructor(listener: LockListener, target?: Message) {
+    this.#listener = listener;
+    if (target) this.#describe(target);
+    this.#emit("onAttempt");
+  }
+
+  grant(token: bigint, answer: Message): void {
+    if (!this.#attempt.kind) this.#describe(answer);
+    this.#attempt.token = token;
+    this.#endWait("granted");
+    this.#emit("onAcquired");
+  }
+
+  fail(cause: FailureCause): void {
+    if (this.#attempt.outcome !== "waiting") return;
+    this.#endWait(cause);
+    this.#emit("onFailed");
+  }
+
+  /** Starts `work` exactly once, whatever the listener does. */
+  perform<T>(work: () => T | PromiseLike<T>): Promise<T> {
+    let result: Promise<T> | undefined;
+    const start = (): Promise<T> => (result ??= new Promise((resolve) => resolve(work())));
+    guard(() => this.#listener.aroundWork?.(this.#attempt, () => void start()));
+    return start();
+  }
+
+  /** Notes that the release or the detach is being sent. */
+  beginEnd(): void {
+    this.#endingSince ??= now();
+  }
+
+  /** Reports the end of the hold, given the answer to its release or detach. */
+  end({ ticket, for_ms, warnings }: Message): void {
+    if (this.#attempt.outcome !== "granted") return;
+    if (for_ms && !warnings?.length) this.#attempt.releaseTime = now() - (this.#endingSince ?? 0);
+    this.#endHold(ticket ? "detached" : "released");
+  }
+
+  lose(reason: errors.LossReason): void {
+    if (this.#attempt.outcome !== "granted") return;
+    this.#attempt.reason = reason;
+    this.#endHold("lost");
+  }
+
+  #describe({ name = "", names = [name], permits, shared }: Message): void {
+    this.#attempt.names = names;
+    if (shared === undefined) this.#attempt.kind = permits ? "semaphore" : "mutex";
+    else this.#attempt.kind = shared ? "read" : "write";
+  }
+
+  #endWait(outcome: Attempt["outcome"]): void {
+    const at = now();
+    this.#attempt.outcome = outcome;
+    this.#attempt.waitTime = at - this.#since;
+    this.#since = at;
+  }
+
+  #endHold(outcome: Attempt["outcome"]): void {
+    this.#attempt.outcome = outcome;
+    this.#attempt.holdTime = (this.#endingSince ?? now()) - this.#since;
+    this.#emit("onEnded");
+  }
+
+  #emit(event: Exclude<keyof LockListener, "aroundWork">): void {
+    guard(() => this.#listener[event]?.(this.#attempt));
+  }
+}
+
+/** @internal The reason of a signal may be any error, such as the loss of an outer lock. */
+export function causeOf(error: unknown, signal: AbortSignal | undefined): FailureCause {
+  if (signal?.aborted && error === signal.reason) return "cancelled";
+  if (error instanceof errors.UnavailableError) return "unavailable";
+  if (error instanceof errors.InvalidRequestError) return "config";
+  if (error instanceof errors.PermissionDeniedError) return "permission";
+  if (error instanceof errors.UnsupportedError) return "unsupported";
+  if (error instanceof errors.LostError) return "lost";
+  return error instanceof errors.LockError ? "cancelled" : "other"; // the client was closed
+}
+
+/** An unhandled rejection of an `async` method would end the process. */
+function guard(call: () => unknown): void {
+  try {
+    const result = call();
+    if (result instanceof Promise) result.catch(warnOfFailure);
+  } catch (error) {
+    warnOfFailure(error);
+  }
+}
+
+function warnOfFailure(error: unknown): void {
+  warn(`a lock listener failed: ${inspect(error)}`);
+}

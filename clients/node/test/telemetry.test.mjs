@@ -1,0 +1,220 @@
+// Listeners, and the spans and metrics that the OpenTelemetry SDK receives.
+
+import assert from "node:assert/strict";
+import fs from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { context, metrics as globalMetrics, SpanStatusCode } from "@opentelemetry/api";
+import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
+import { PrometheusExporter, PrometheusSerializer } from "@opentelemetry/exporter-prometheus";
+import { MeterProvider } from "@opentelemetry/sdk-metrics";
+import * as tracing from "@opentelemetry/sdk-trace-base";
+import { BusyError, connect, InvalidRequestError, LostError } from "leasehold-lock";
+import { openTelemetry } from "leasehold-lock/opentelemetry";
+import { lossOf, PACKAGE, startRedis } from "./support.mjs";
+
+const { url } = await startRedis();
+context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
+
+/** Returns a client that reports to the SDK, and readers for its exporters. */
+function backend() {
+  const exporter = new tracing.InMemorySpanExporter();
+  const spanProcessors = [new tracing.SimpleSpanProcessor(exporter)];
+  const tracerProvider = new tracing.BasicTracerProvider({ spanProcessors });
+  const reader = new PrometheusExporter({ preventServerStart: true });
+  const meterProvider = new MeterProvider({ readers: [reader] });
+  const spans = (name) => exporter.getFinishedSpans().filter((span) => span.name === name);
+  const parentOf = ({ parentSpanContext }) =>
+    exporter.getFinishedSpans().find((it) => it.spanContext().spanId === parentSpanContext.spanId);
+  return {
+    locks: connect(url, { listener: openTelemetry({ tracerProvider, meterProvider }) }),
+    inSpan: (name, work) =>
+      tracerProvider.getTracer("test").startActiveSpan(name, async (span) => {
+        await work?.();
+        span.end();
+      }),
+    spans,
+    values: (name, key = "leasehold.outcome") => spans(name).map((span) => span.attributes[key]),
+    parents: (name) => spans(name).map((span) => parentOf(span).name),
+    metrics: () => scrape(reader),
+  };
+}
+
+async function scrape(reader) {
+  const { resourceMetrics } = await reader.collect();
+  const text = new PrometheusSerializer().serialize(resourceMetrics);
+  const plain = text
+    .replace(/otel_scope_\w+="[^"]*",?/g, "")
+    .replace(/,}|{}/g, (it) => (it === "{}" ? "" : "}"));
+  const samples = [...plain.matchAll(/^leasehold_(\S+) (\S+)/gm)];
+  return Object.fromEntries(samples.map(([, series, value]) => [series, Number(value)]));
+}
+
+test("the wait and the hold are children of the caller, and the work is a child of the hold", async () => {
+  const { locks, inSpan, spans, parents } = backend();
+  const tokens = [];
+  const request = (name) =>
+    inSpan(name, async () => {
+      await locks.using("tree", async ({ token }) => {
+        tokens.push(token);
+        await nextTurn();
+        await inSpan("work");
+      });
+      await inSpan("after");
+    });
+
+  await Promise.all([request("a"), request("b")]);
+
+  assert.deepEqual(parents("work"), ["leasehold.hold", "leasehold.hold"]);
+  assert.deepEqual(parents("after").sort(), ["a", "b"]);
+  for (const [name, outcome] of [
+    ["leasehold.acquire", "granted"],
+    ["leasehold.hold", "released"],
+  ]) {
+    assert.deepEqual(parents(name).sort(), ["a", "b"]);
+    assert.equal(spans(name)[0].status.code, SpanStatusCode.UNSET);
+    assert.deepEqual(spans(name)[0].attributes, {
+      "leasehold.lock.name": "tree",
+      "leasehold.lock.kind": "mutex",
+      "leasehold.token": String(tokens[0]),
+      "leasehold.outcome": outcome,
+    });
+  }
+});
+
+test("a grant, a timeout and a loss have the metrics of the manual", async () => {
+  const { locks, spans, values, metrics } = backend();
+  assert.equal((await metrics())['losses_total{cause="revoked"}'], 0);
+
+  await locks.using("counted", async () => {
+    await assert.rejects(locks.acquire("counted", { timeout: 50 }), BusyError);
+    assert.equal(await locks.tryAcquire("counted"), null);
+  });
+  const held = await locks.acquire("counted");
+  await locks.revoke("counted");
+  await lossOf(held);
+  assert.deepEqual(values("leasehold.hold"), ["released", "lost"]);
+  await assert.rejects(held.release(), LostError);
+  await assert.rejects(locks.acquire(""), InvalidRequestError);
+
+  assert.deepEqual(values("leasehold.acquire"), [
+    "granted",
+    "timeout",
+    "held",
+    "granted",
+    "config",
+  ]);
+  assert.deepEqual(values("leasehold.acquire", "error.type").filter(Boolean), ["config"]);
+  assert.deepEqual(values("leasehold.hold", "leasehold.loss.reason"), [undefined, "revoked"]);
+  assert.equal(spans("leasehold.hold")[1].status.code, SpanStatusCode.ERROR);
+  const seen = await metrics();
+  for (const [series, value] of Object.entries({
+    attempts_total: 5,
+    grants_total: 2,
+    'failures_total{cause="timeout"}': 1,
+    'failures_total{cause="held"}': 1,
+    'releases_total{answer="released"}': 1,
+    'losses_total{cause="revoked"}': 1,
+    waiting: 0,
+    held: 0,
+    success_ratio: 0.4,
+    'acquire_seconds_bucket{outcome="timeout",le="0.025"}': 0,
+    'acquire_seconds_bucket{outcome="timeout",le="15"}': 1,
+    hold_seconds_count: 2,
+    release_seconds_count: 1,
+    mean_hold_seconds: seen.hold_seconds_sum / 2,
+  })) {
+    assert.equal(seen[series], value, series);
+  }
+  assert.doesNotMatch(Object.keys(seen).join(), /counted/);
+  const manual = fs.readFileSync(join(PACKAGE, "../../docs/operations/telemetry.md"), "utf8");
+  const shared = manual.split("## Metrics")[1].split("###")[0];
+  const families = Object.keys(seen).map((it) => it.replace(/(_bucket|_sum|_count)?({.*)?$/, ""));
+  assert.deepEqual(new Set(families), new Set(shared.match(/(?<=`leasehold_)\w+/g)));
+});
+
+test("each kind survives detach and resume", async () => {
+  const { locks, inSpan, values, parents, metrics } = backend();
+  const kinds = {
+    semaphore: locks.semaphore("passed", 2),
+    read: locks.readLock("passed"),
+    write: locks.writeLock("passed"),
+    mutex: locks.lockAll(["passed", "passed:too"]),
+  };
+
+  let ticket;
+  for (const lock of Object.values(kinds)) {
+    ticket = await lock.using((held) => held.detach(60_000));
+    await locks.resume(ticket, () => inSpan("work"));
+  }
+  await assert.rejects(locks.resume(ticket), LostError);
+
+  assert.deepEqual(values("leasehold.hold"), Array(4).fill(["detached", "released"]).flat());
+  const twice = Object.keys(kinds).flatMap((kind) => [kind, kind]);
+  assert.deepEqual(values("leasehold.hold", "leasehold.lock.kind"), twice);
+  assert.deepEqual(values("leasehold.hold", "leasehold.lock.count").filter(Boolean), [2, 2]);
+  const names = [...Array(8).fill("passed"), undefined];
+  assert.deepEqual(values("leasehold.acquire", "leasehold.lock.name"), names);
+  assert.equal(values("leasehold.acquire").at(-1), "lost");
+  assert.deepEqual(parents("work"), Array(4).fill("leasehold.hold"));
+  const { detached_total, held } = await metrics();
+  assert.deepEqual([detached_total, held], [4, 0]);
+});
+
+test("a signal and a closed client end the span of a wait", async () => {
+  const { locks, values, metrics } = backend();
+  const held = await locks.acquire("cancelled");
+  const controller = new AbortController();
+  const aborted = locks.acquire("cancelled", { signal: controller.signal });
+  const closed = locks.acquire("cancelled");
+  assert.equal((await metrics()).waiting, 2);
+
+  controller.abort(new LostError("outer", "expired", "it is the reason of another lock's signal"));
+  await assert.rejects(aborted);
+  await Promise.all([assert.rejects(closed), locks.close()]);
+  await held.release();
+
+  assert.deepEqual(values("leasehold.acquire"), ["granted", "cancelled", "cancelled"]);
+  assert.equal((await metrics()).waiting, 0);
+});
+
+test("listeners add up, also if the SDK starts after them", async (t) => {
+  const clients = [0, 1].map(() => connect(url, { listener: openTelemetry() }));
+  const reader = new PrometheusExporter({ preventServerStart: true });
+  globalMetrics.setGlobalMeterProvider(new MeterProvider({ readers: [reader] }));
+  t.after(() => globalMetrics.disable());
+
+  for (const locks of clients) await locks.using("late", () => {});
+
+  assert.equal((await scrape(reader)).grants_total, 2);
+});
+
+for (const [how, fail] of Object.entries({
+  throws: () => assert.fail("a bug"),
+  rejects: async () => assert.fail("a bug"),
+})) {
+  test(`a listener that ${how} harms no lock`, async (t) => {
+    const warnings = t.mock.method(process, "emitWarning", () => {});
+    const events = ["onAttempt", "onAcquired", "onFailed", "onEnded", "aroundWork"];
+    const locks = connect(url, { listener: Object.fromEntries(events.map((it) => [it, fail])) });
+
+    assert.equal(await locks.using(how, () => locks.tryAcquire(how)), null);
+    assert.equal(warnings.mock.callCount(), 6);
+    const revoked = (held) => locks.revoke(how).then(() => lossOf(held));
+    await assert.rejects(locks.using(how, { timeout: 0 }, revoked), { reason: "revoked" });
+  });
+}
+
+test("a listener can neither repeat the work nor hide its error", async () => {
+  const locks = connect(url, { listener: { aroundWork: (_, start) => [start(), start()] } });
+  let calls = 0;
+
+  await assert.rejects(
+    locks.using("once", () => assert.fail(`call ${++calls}`)),
+    /call 1/,
+  );
+
+  assert.equal(calls, 1);
+  assert.throws(() => connect(url, { listener: openTelemetry }), InvalidRequestError);
+});
