@@ -29,6 +29,7 @@ jobs:
           grep -Fx "  <version>${GITHUB_REF_NAME#v}</version>" clients/java/pom.xml
           grep -F "github.com/$GITHUB_REPOSITORY<" clients/java/pom.xml
           grep -Fx "module github.com/$GITHUB_REPOSITORY/clients/go" clients/go/go.mod
+          grep -F "/clients/go $GITHUB_REF_NAME" clients/go/otelleasehold/go.mod
           grep -Fx "  \"version\": \"${GITHUB_REF_NAME#v}\"," clients/node/package.json
           grep -F "github.com/$GITHUB_REPOSITORY.git" clients/node/package.json
       - uses: actions/setup-node@v5
@@ -321,11 +322,13 @@ jobs:
     permissions:
       contents: write
     steps:
-      - name: Tag the Go module, unless this commit has the tag already
+      - name: Tag the Go modules, unless this commit has the tags already
         run: |
-          tag=tags/clients/go/$GITHUB_REF_NAME
-          gh api "repos/$GITHUB_REPOSITORY/git/refs" --raw-field "ref=refs/$tag" --raw-field "sha=$GITHUB_SHA" ||
-            test "$(gh api "repos/$GITHUB_REPOSITORY/git/ref/$tag" --jq .object.sha)" = "$GITHUB_SHA"
+          for module in clients/go clients/go/otelleasehold; do
+            tag=tags/$module/$GITHUB_REF_NAME
+            gh api "repos/$GITHUB_REPOSITORY/git/refs" --raw-field "ref=refs/$tag" --raw-field "sha=$GITHUB_SHA" ||
+              test "$(gh api "repos/$GITHUB_REPOSITORY/git/ref/$tag" --jq .object.sha)" = "$GITHUB_SHA"
+          done
         env:
           GH_TOKEN: ${{ github.token }}
 

@@ -50,6 +50,13 @@ func (c *Client) acquire(ctx context.Context, target request, opts []Option) (*H
 	if a.invalid != nil {
 		return nil, a.invalid
 	}
+	if c.listener != nil {
+		return c.reported(ctx, &a.request, a.timeout == 0, func() (*Hold, error) { return a.take(ctx) })
+	}
+	return a.take(ctx)
+}
+
+func (a *acquisition) take(ctx context.Context) (*Hold, error) {
 	if inBubble() {
 		return a.acquireInBubble(ctx)
 	}

@@ -27,9 +27,10 @@ import (
 type Client struct {
 	link *link
 	// label is sent with each acquire, if the link does not have it.
-	label  string
-	logger *slog.Logger
-	closed chan struct{}
+	label    string
+	logger   *slog.Logger
+	listener Listener
+	closed   chan struct{}
 
 	hasSeenStore atomic.Bool
 	warnOnce     sync.Once
@@ -63,7 +64,7 @@ func Connect(url string, opts ...ClientOption) (*Client, error) {
 	} else {
 		hello.Fallback = fallback
 	}
-	client := &Client{link: joinLink(hello, endpoint), logger: config.logger, closed: newSignal()}
+	client := &Client{link: joinLink(hello, endpoint), logger: config.logger, listener: config.listener, closed: newSignal()}
 	if client.link.hello.Label == "" {
 		client.label = config.label
 	}

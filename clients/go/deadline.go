@@ -115,6 +115,12 @@ func (h *Hold) lose(reason Reason, why string) {
 	h.loseLocked(reason, why)
 }
 
+func (h *Hold) lost() *LostError {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.loss
+}
+
 func (h *Hold) loseLocked(reason Reason, why string) {
 	if h.loss != nil {
 		return
@@ -129,6 +135,9 @@ func (h *Hold) loseLocked(reason Reason, why string) {
 		h.conn.forget(h.id)
 		// A blocked log must not delay the loss of another hold.
 		go h.client.log().WarnContext(h.ctx.Context, "leasehold: lost", "lock", h.name, "token", h.Token(), "reason", string(reason), "why", why)
+		if h.report != nil {
+			go h.report.end(now(), h.loss, nil)
+		}
 	}
 }
 

@@ -51,14 +51,17 @@ func (h *Hold) detach(ttl time.Duration) (string, error) {
 		return "", h.Check()
 	}
 	body := aboutHold("detach", h.id, `,"ttl_ms":`+strconv.FormatInt(millis(ttl), 10))
-	reply := <-h.conn.request(h.conn.nextID(), body, now()+detachDue)
+	sent := now()
+	reply := <-h.conn.request(h.conn.nextID(), body, sent+detachDue)
 	h.conn.forget(h.id)
 	h.client.link.closeIfUnused()
 	h.client.logWarnings(reply)
 	if reply.Error == "lost" {
 		h.lose(ReasonStore, reply.Message) // unless the agent has reported a reason
+		h.report.end(sent, h.lost(), reply)
 		return "", h.Check()
 	}
+	h.report.end(sent, nil, reply)
 	return reply.Ticket, reply.err
 }
 
@@ -68,8 +71,15 @@ func (h *Hold) detach(ttl time.Duration) (string, error) {
 //
 // Two processes can resume the same ticket, so a job that is delivered twice is not protected.
 func (c *Client) Resume(ctx context.Context, ticket string) (*Hold, error) {
+	if c.listener != nil {
+		return c.reported(ctx, &request{Ticket: &ticket}, false, func() (*Hold, error) { return c.resume(ctx, ticket) })
+	}
+	return c.resume(ctx, ticket)
+}
+
+func (c *Client) resume(ctx context.Context, ticket string) (*Hold, error) {
 	if inBubble() {
-		return holdOutside(ctx, func(ctx context.Context) (*Hold, error) { return c.Resume(ctx, ticket) })
+		return holdOutside(ctx, func(ctx context.Context) (*Hold, error) { return c.resume(ctx, ticket) })
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, err

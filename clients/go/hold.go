@@ -35,6 +35,7 @@ type Hold struct {
 	mu                        sync.Mutex
 	state                     state
 	loss                      *LostError
+	report                    *report // nil without a listener; constant once the caller has the hold
 	deadline, checkAt, maxEnd time.Duration
 	cooldownEnd               time.Duration
 	ttl, minHold              time.Duration
@@ -132,6 +133,9 @@ func (h *Hold) Check() error {
 // when ctx is done or the lock is lost. Do returns the error of work, joined with that of a loss.
 func (h *Hold) Do(ctx context.Context, work func(context.Context, *Hold) error) (err error) {
 	inner := h.newContext(ctx)
+	if h.report != nil {
+		inner.values = h.report.workValues(ctx)
+	}
 	stop := context.AfterFunc(h.userCtx.Context, func() { inner.cancel(context.Cause(h.ctx.Context)) })
 	defer func() {
 		stop()
@@ -200,11 +204,21 @@ type holdContext struct {
 	context.Context
 	cancel context.CancelCauseFunc
 	hold   *Hold
+	values context.Context // from the listener, or nil
 }
 
 func (h *Hold) newContext(parent context.Context) holdContext {
 	ctx, cancel := context.WithCancelCause(parent)
-	return holdContext{ctx, cancel, h}
+	return holdContext{Context: ctx, cancel: cancel, hold: h}
+}
+
+func (c *holdContext) Value(key any) any {
+	if c.values != nil {
+		if value := c.values.Value(key); value != nil {
+			return value
+		}
+	}
+	return c.Context.Value(key)
 }
 
 func (c *holdContext) Err() error {

@@ -11,6 +11,7 @@ type ClientOption func(*clientConfig)
 type clientConfig struct {
 	socket, program, fallback, label string
 	logger                           *slog.Logger
+	listener                         Listener
 }
 
 // WithAgent uses the shared agent that listens at socket, on Windows a named pipe. The default
@@ -40,6 +41,12 @@ func WithClientLabel(label string) ClientOption {
 // and release at the debug level. The default is [slog.Default].
 func WithLogger(logger *slog.Logger) ClientOption {
 	return func(c *clientConfig) { c.logger = logger }
+}
+
+// WithListener reports each attempt and each hold to a listener, as for traces and metrics. A client
+// has at most one.
+func WithListener(listener Listener) ClientOption {
+	return func(c *clientConfig) { c.listener = listener }
 }
 
 // An Option configures one acquire, of any kind of lock.

@@ -105,13 +105,16 @@ type answer struct {
 	Revoked      int        `json:"revoked"`
 	Before       int        `json:"before"`
 
-	Instance      string `json:"instance"`
-	CanDetach     bool   `json:"detach"`
-	Freed         bool   `json:"freed"`
-	Ticket        string `json:"ticket"`
-	Name          string `json:"name"`
-	TTLMillis     int64  `json:"ttl_ms"`
-	MinHoldMillis int64  `json:"min_hold_ms"`
+	Instance      string   `json:"instance"`
+	CanDetach     bool     `json:"detach"`
+	Freed         bool     `json:"freed"`
+	Ticket        string   `json:"ticket"`
+	Name          string   `json:"name"`
+	Names         []string `json:"names"`
+	Permits       []int    `json:"permits"`
+	Shared        *bool    `json:"shared"`
+	TTLMillis     int64    `json:"ttl_ms"`
+	MinHoldMillis int64    `json:"min_hold_ms"`
 
 	// err is the agent's refusal, or the reason why no answer came.
 	err error

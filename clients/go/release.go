@@ -28,7 +28,7 @@ func (h *Hold) Release() error {
 	return h.releaseErr
 }
 
-func (h *Hold) release() *LostError {
+func (h *Hold) release() (loss *LostError) {
 	h.mu.Lock()
 	loss, isDetached, sent := h.loss, h.isDetached, now()
 	wasHeld := sent < h.deadline
@@ -39,6 +39,10 @@ func (h *Hold) release() *LostError {
 	if isDetached {
 		return nil
 	}
+	var reply *answer
+	if h.report != nil {
+		defer func() { h.report.end(sent, loss, reply) }()
+	}
 	if loss != nil {
 		h.conn.cancel(h.id)
 		if loss.Reason == ReasonAgent {
@@ -46,7 +50,7 @@ func (h *Hold) release() *LostError {
 		}
 		return loss
 	}
-	reply := <-h.conn.request(h.conn.nextID(), aboutHold("release", h.id, ""), due)
+	reply = <-h.conn.request(h.conn.nextID(), aboutHold("release", h.id, ""), due)
 	h.conn.forget(h.id)
 	if reply.isUnsent && wasHeld && h.freeThroughNextAgent() {
 		return nil

@@ -44,9 +44,9 @@ func read(t *testing.T, path string) string {
 	return string(text)
 }
 
-func connect(t *testing.T, url string) *leasehold.Client {
+func connect(t *testing.T, url string, opts ...leasehold.ClientOption) *leasehold.Client {
 	t.Helper()
-	client, err := leasehold.Connect(url)
+	client, err := leasehold.Connect(url, opts...)
 	ok(t, err)
 	t.Cleanup(func() { client.Close() })
 	testkit.Until(t, "the store answers", func() bool { return client.Ping(t.Context()) == nil })

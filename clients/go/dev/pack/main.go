@@ -58,7 +58,7 @@ func pack(proxy, version string, binaries []string) error {
 func clientFiles() (files, error) {
 	found, source := files{}, os.DirFS(clientDir)
 	err := fs.WalkDir(source, ".", func(path string, entry fs.DirEntry, err error) error {
-		if path == "dev" {
+		if path == "dev" || path == "otelleasehold" {
 			return fs.SkipDir // a nested module is no part of its parent
 		}
 		if err == nil && !entry.IsDir() {
