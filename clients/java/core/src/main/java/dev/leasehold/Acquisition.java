@@ -36,6 +36,7 @@ final class Acquisition {
   private static final String TTL_LIMIT = "is longer than ([0-9.]+)(m?s)\\b.*max_ttl";
 
   private final Client client;
+  private final List<String> names;
   private final String name;
   private final String fields;
   private final LockOptions options;
@@ -50,6 +51,9 @@ final class Acquisition {
   private final ReentrantLock lock = new ReentrantLock();
   private @Nullable AgentHold current;
 
+  /** Null without listeners. */
+  private volatile @Nullable Report report;
+
   // One attempt follows the other, so these have one user at a time.
   private int staleGrants;
   private int restarts;
@@ -58,12 +62,13 @@ final class Acquisition {
   private long pause = 25 * Clock.MILLISECOND;
 
   Acquisition(Client client, String name, LockOptions options) {
-    this(client, name, "\"name\":" + Json.quote(name), options);
+    this(client, List.of(name), "\"name\":" + Json.quote(name), options);
   }
 
-  private Acquisition(Client client, String name, String target, LockOptions options) {
+  private Acquisition(Client client, List<String> names, String target, LockOptions options) {
     this.client = client;
-    this.name = name;
+    this.names = names;
+    this.name = names.get(0);
     this.fields = "\"do\":\"acquire\"," + target + options.fields();
     this.options = options;
     this.until = Clock.after(began, options.timeoutNanos());
@@ -79,7 +84,7 @@ final class Acquisition {
       throw new IllegalArgumentException("at least one name is required");
     }
     String list = names.stream().map(Json::quote).collect(Collectors.joining(","));
-    return new Acquisition(client, names.get(0), "\"names\":[" + list + "]", options);
+    return new Acquisition(client, names, "\"names\":[" + list + "]", options);
   }
 
   /** Waits for the hold. An interrupt cancels the wait, and leaves nothing held. */
@@ -94,7 +99,7 @@ final class Acquisition {
       cancel();
       throw e;
     } catch (ExecutionException e) {
-      throw report(Threads.unwrap(e));
+      throw failed(Threads.unwrap(e));
     } catch (Error e) {
       throw abort(e);
     }
@@ -105,7 +110,7 @@ final class Acquisition {
       start();
       return deliver(result.join(), Thread.currentThread());
     } catch (CompletionException e) {
-      throw report(Threads.unwrap(e));
+      throw failed(Threads.unwrap(e));
     } catch (Error e) {
       throw abort(e);
     }
@@ -115,7 +120,7 @@ final class Acquisition {
   private Error abort(Error error) {
     client.abort(error);
     result.completeExceptionally(error);
-    return error;
+    return failed(error);
   }
 
   /** Returns a future for the user. If they complete or cancel it first, nothing stays held. */
@@ -159,7 +164,7 @@ final class Acquisition {
         hold.ifPresent(AgentHold::discard);
       }
     } catch (CompletionException e) {
-      future.completeExceptionally(report(Threads.unwrap(e)));
+      future.completeExceptionally(failed(Threads.unwrap(e)));
     } catch (LockBusyException e) {
       future.completeExceptionally(e);
     }
@@ -175,7 +180,9 @@ final class Acquisition {
   }
 
   private void start() {
-    client.emit(listener -> listener.onAttempt(name));
+    if (!client.listeners.isEmpty()) {
+      report = Report.ofAcquire(client.listeners, names, options.kindName());
+    }
     attempt();
     if (until == Clock.NEVER && !client.hasSeenStore()) {
       client.background.schedule(FIRST_CONTACT, this::probeStore);
@@ -353,7 +360,7 @@ final class Acquisition {
       return outcome;
     }
     AgentHold hold = outcome.get();
-    client.observe(hold, began);
+    hold.reportTo(report);
     options.getOnLost().ifPresent(hold::onLost);
     if (thread != null && options.isInterruptOnLoss()) {
       hold.setThread(thread, false);
@@ -362,28 +369,18 @@ final class Acquisition {
     return outcome;
   }
 
-  private RuntimeException report(RuntimeException error) {
-    emitFailure(failureOf(error));
+  private <E extends Throwable> E failed(E error) {
+    Report known = report;
+    if (known != null) {
+      known.fail(error);
+    }
     return error;
   }
 
-  private static Failure failureOf(RuntimeException error) {
-    if (error instanceof UnavailableException) {
-      return Failure.UNAVAILABLE;
-    }
-    if (error instanceof InvalidRequestException) {
-      return Failure.CONFIG;
-    }
-    if (error instanceof PermissionDeniedException) {
-      return Failure.PERMISSION;
-    }
-    if (error instanceof UnsupportedRequestException) {
-      return Failure.UNSUPPORTED;
-    }
-    return error instanceof IllegalStateException ? Failure.CANCELLED : Failure.OTHER;
-  }
-
   private void emitFailure(Failure failure) {
-    client.emit(listener -> listener.onFailed(name, failure, Clock.since(began)));
+    Report known = report;
+    if (known != null) {
+      known.fail(failure);
+    }
   }
 }

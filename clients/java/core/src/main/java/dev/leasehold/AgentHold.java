@@ -58,6 +58,7 @@ final class AgentHold implements Hold {
   private volatile boolean isThreadBound;
   private volatile @Nullable Runnable onReleased;
   private volatile @Nullable Runnable beforeDetach;
+  private volatile @Nullable Report report;
   private volatile long minHoldEnd;
 
   // These are used only under the lock.
@@ -159,6 +160,35 @@ final class AgentHold implements Hold {
   void setThread(Thread acquirer, boolean isBound) {
     thread = acquirer;
     isThreadBound = isBound;
+  }
+
+  /** Reports the grant, and later the end of the hold, if the client has listeners. */
+  void reportTo(@Nullable Report target) {
+    if (target != null) {
+      report = target;
+      target.grant(this);
+      onReleased(target::released);
+      whenLost(target::lost);
+    }
+  }
+
+  /** Reports the start of a scoped call's work. */
+  Report.@Nullable Scope enter() {
+    return Report.enter(report);
+  }
+
+  private void reportEndSent() {
+    Report known = report;
+    if (known != null) {
+      known.onEndSent();
+    }
+  }
+
+  private void reportEndAnswer(Message answer) {
+    Report known = report;
+    if (known != null) {
+      known.onEndAnswered(answer);
+    }
   }
 
   void onReleased(Runnable callback) {
@@ -549,11 +579,13 @@ final class AgentHold implements Hold {
     isReleased = true;
     state = State.OVER;
     endGrace();
+    reportEndSent();
     connection.send(
         "\"do\":\"detach\",\"hold\":" + id + ",\"ttl_ms\":" + millis, pending::complete);
   }
 
   private Outcome onDetachAnswer(Message answer) {
+    reportEndAnswer(answer);
     boolean isLost = "lost".equals(answer.text("error"));
     locked(
         () -> {
@@ -609,6 +641,7 @@ final class AgentHold implements Hold {
       boolean wasHeld = isHeld();
       state = State.OVER;
       endGrace();
+      reportEndSent();
       CompletableFuture<Outcome> outcome = new CompletableFuture<>();
       connection.release(id, answer -> outcome.complete(onReleaseAnswer(answer, wasHeld)));
       return outcome;
@@ -638,6 +671,7 @@ final class AgentHold implements Hold {
   }
 
   private Outcome onReleaseAnswer(Message answer, boolean wasHeld) {
+    reportEndAnswer(answer);
     if (answer.has("warnings")) {
       answer.list("warnings", String.class).forEach(connection.background::warn);
     }

@@ -39,7 +39,11 @@ final class AsyncScope<T extends @Nullable Object> {
     }
     try {
       hold.check(); // the callback executor may have been slow
-      Objects.requireNonNull(work.apply(hold), "the function returned null instead of a stage")
+      CompletionStage<T> stage;
+      try (Report.Scope scope = hold.enter()) {
+        stage = work.apply(hold);
+      }
+      Objects.requireNonNull(stage, "the function returned null instead of a stage")
           .whenComplete((value, failure) -> release(hold, value, failure));
     } catch (Throwable failure) {
       release(hold, null, failure);

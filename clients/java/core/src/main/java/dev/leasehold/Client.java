@@ -1,6 +1,5 @@
 package dev.leasehold;
 
-import java.time.Duration;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
@@ -8,7 +7,6 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Executor;
 import java.util.concurrent.locks.ReentrantLock;
-import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
 
 /** What all locks of one {@link Leasehold} share. It opens a connection whenever there is none. */
@@ -167,18 +165,6 @@ final class Client {
     return (int) revoked;
   }
 
-  /** Reports a grant, and later the end of its hold, to the listeners. */
-  void observe(AgentHold hold, long began) {
-    if (listeners.isEmpty()) {
-      return;
-    }
-    String name = hold.name();
-    long granted = Clock.now();
-    emit(listener -> listener.onAcquired(name, Duration.ofNanos(granted - began)));
-    hold.onReleased(() -> emit(it -> it.onReleased(name, Clock.since(granted))));
-    hold.whenLost(loss -> emit(it -> it.onLost(name, loss.reason(), Clock.since(granted))));
-  }
-
   /**
    * Asks the current agent to free the claims of an earlier one. It does so only if that one has
    * exited. The future never fails, since the locks expire in any case.
@@ -192,12 +178,6 @@ final class Client {
       done.complete(true);
     }
     return done;
-  }
-
-  void emit(Consumer<LockListener> event) {
-    for (LockListener listener : listeners) {
-      Threads.guarded(() -> event.accept(listener));
-    }
   }
 
   void close() {

@@ -68,7 +68,8 @@ public final class Leasehold implements AutoCloseable {
   /** Like {@link #withLock(String, LockOptions, Callable)}, for work that needs its hold. */
   public <T extends @Nullable Object, E extends Exception> T withLock(
       String name, LockOptions options, HoldFunction<T, E> work) throws E, InterruptedException {
-    try (Hold hold = acquire(name, options)) {
+    try (AgentHold hold = (AgentHold) acquire(name, options);
+        Report.Scope scope = hold.enter()) {
       return work.apply(hold);
     }
   }

@@ -3,12 +3,15 @@ package dev.leasehold;
 import java.time.Duration;
 
 /**
- * Observes all holds of a client, as for metrics.
+ * Observes all holds of a client, as for metrics and traces.
  *
  * <p>Each attempt ends in one of {@link #onAcquired} and {@link #onFailed}, and each hold in one of
  * {@link #onReleased} and {@link #onLost}. Re-entering a lock causes no event. The methods run on
  * the caller's thread or a background thread, and should return quickly. Their exceptions are
  * logged.
+ *
+ * <p>The methods that take a {@link LockAttempt} report the same events in more detail, and also
+ * report a {@code resume} that fails.
  */
 public interface LockListener {
   /** Why an attempt ended without a hold. */
@@ -40,9 +43,27 @@ public interface LockListener {
   /** An attempt has ended without a hold. */
   default void onFailed(String name, Failure failure, Duration waited) {}
 
-  /** A hold was released in time. */
+  /** A hold was released or detached in time. */
   default void onReleased(String name, Duration held) {}
 
   /** A hold was lost. */
   default void onLost(String name, LossReason reason, Duration held) {}
+
+  /** An attempt begins, on the caller's thread. */
+  default void onWaitStarted(LockAttempt attempt) {}
+
+  /** An attempt has succeeded or failed. */
+  default void onWaitEnded(LockAttempt attempt) {}
+
+  /** A hold was released, lost or detached. */
+  default void onHoldEnded(LockAttempt attempt) {}
+
+  /**
+   * This thread is about to call the function of {@code withLock} or {@code withLockAsync}.
+   *
+   * @return what to run on this thread when the function returns or throws
+   */
+  default Runnable onWorkStarted(LockAttempt attempt) {
+    return () -> {};
+  }
 }

@@ -379,6 +379,10 @@ public final class LockOptions {
         + (values.fsync ? ",\"fsync\":true" : "");
   }
 
+  String kindName() {
+    return Report.word(values.kind);
+  }
+
   static String field(String name, long nanos) {
     return nanos == 0 || nanos == Clock.NEVER ? "" : ",\"" + name + "\":" + Clock.millis(nanos);
   }

@@ -1,6 +1,7 @@
 package dev.leasehold;
 
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ExecutionException;
@@ -16,6 +17,7 @@ final class Resumption {
   private final long id;
   private final long sent = Clock.now();
   private final CompletableFuture<AgentHold> result = new CompletableFuture<>();
+  private volatile Message grant = Message.unavailable("");
 
   Resumption(Client client) {
     this.client = client;
@@ -24,14 +26,39 @@ final class Resumption {
   }
 
   AgentHold await(String ticket) throws InterruptedException {
+    if (client.listeners.isEmpty()) {
+      return request(ticket);
+    }
+    Report report = Report.ofResume(client.listeners);
+    try {
+      AgentHold hold = request(ticket);
+      List<String> names = grant.list("names", String.class);
+      report.describe(names.isEmpty() ? List.of(hold.name()) : names, kindOf(grant));
+      hold.reportTo(report);
+      return hold;
+    } catch (InterruptedException | RuntimeException e) {
+      report.fail(e);
+      throw e;
+    } catch (Error e) {
+      connection.abort(e); // no caller will get the hold
+      report.fail(e);
+      throw e;
+    }
+  }
+
+  private static String kindOf(Message grant) {
+    if (grant.fields().get("shared") instanceof Boolean isShared) {
+      return isShared ? "read" : "write";
+    }
+    return grant.has("permits") ? "semaphore" : "mutex";
+  }
+
+  private AgentHold request(String ticket) throws InterruptedException {
     String fields = "\"do\":\"resume\",\"ticket\":" + Json.quote(ticket);
     try {
       connection.send(id, fields, new Connection.Call(0, this::onAnswer));
       awaitOrCancel();
-      AgentHold hold = result.join();
-      client.emit(listener -> listener.onAttempt(hold.name()));
-      client.observe(hold, sent);
-      return hold;
+      return result.join();
     } catch (CompletionException e) {
       connection.requireDetach(); // an older agent takes the request for a malformed one
       throw Threads.unwrap(e);
@@ -79,6 +106,7 @@ final class Resumption {
   }
 
   private void onGrant(Message answer) {
+    grant = answer;
     client.onStoreAnswered();
     answer.list("warnings", String.class).forEach(client.background::warn);
     LockOptions options =

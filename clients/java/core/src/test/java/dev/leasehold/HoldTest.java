@@ -66,14 +66,16 @@ class HoldTest extends Fixture {
         .isFalse();
     Hold first = rival.acquire(name, patient);
 
-    CompletableFuture<Hold> waiter = locks.acquireAsync(name, job);
+    CompletableFuture<CompletableFuture<Hold>> started = new CompletableFuture<>();
     locks.addListener(
         new LockListener() {
           @Override
           public void onAcquired(String name, Duration waited) {
-            waiter.cancel(false);
+            started.join().cancel(false);
           }
         });
+    CompletableFuture<Hold> waiter = locks.acquireAsync(name, job);
+    started.complete(waiter);
     first.release();
     until(waiter::isCancelled);
     rival.acquire(name, patient).release();

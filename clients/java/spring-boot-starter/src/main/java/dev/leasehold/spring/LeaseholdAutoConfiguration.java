@@ -5,12 +5,15 @@ import dev.leasehold.Leasehold;
 import dev.leasehold.LeaseholdException;
 import dev.leasehold.LockOptions;
 import io.micrometer.core.instrument.binder.MeterBinder;
+import io.micrometer.core.instrument.config.MeterFilter;
+import io.micrometer.observation.ObservationRegistry;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.function.Consumer;
 import org.apache.commons.logging.LogFactory;
 import org.jspecify.annotations.Nullable;
 import org.springframework.aop.config.AopConfigUtils;
+import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.config.BeanDefinition;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.beans.factory.support.BeanDefinitionRegistry;
@@ -32,7 +35,8 @@ import org.springframework.util.StringUtils;
 
 /**
  * Creates a {@link Leasehold} client from {@link LeaseholdProperties} and enables {@link Locked}.
- * It adds a health indicator, meters and a {@code LockRegistry} if their libraries are present.
+ * It adds a health indicator, meters, spans and a {@code LockRegistry} if their libraries are
+ * present.
  */
 @AutoConfiguration
 @ImportRuntimeHints(BinaryHints.class)
@@ -136,6 +140,27 @@ public final class LeaseholdAutoConfiguration {
     @ConditionalOnMissingBean
     LeaseholdMetrics leaseholdMetrics(Leasehold locks) {
       return new LeaseholdMetrics(locks);
+    }
+
+    /** Micrometer would derive more timers from the observations, with tags that vary. */
+    @Bean
+    static MeterFilter leaseholdMeterFilter() {
+      return MeterFilter.denyNameStartsWith(LeaseholdObservations.PREFIX);
+    }
+  }
+
+  @Configuration(proxyBeanMethods = false)
+  @ConditionalOnClass(name = "io.micrometer.tracing.Tracer")
+  static final class Spans {
+    @Bean
+    @Lazy(false)
+    @ConditionalOnMissingBean
+    LeaseholdObservations leaseholdObservations(
+        Leasehold locks, ObjectProvider<ObservationRegistry> registries) {
+      ObservationRegistry registry = registries.getIfUnique(() -> ObservationRegistry.NOOP);
+      LeaseholdObservations listener = new LeaseholdObservations(registry);
+      locks.addListener(listener);
+      return listener;
     }
   }
 

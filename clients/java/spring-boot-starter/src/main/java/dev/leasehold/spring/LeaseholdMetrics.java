@@ -3,8 +3,8 @@ package dev.leasehold.spring;
 import static java.util.concurrent.TimeUnit.NANOSECONDS;
 
 import dev.leasehold.Leasehold;
+import dev.leasehold.LockAttempt;
 import dev.leasehold.LockListener;
-import dev.leasehold.LossReason;
 import io.micrometer.core.instrument.FunctionCounter;
 import io.micrometer.core.instrument.Gauge;
 import io.micrometer.core.instrument.MeterRegistry;
@@ -35,11 +35,15 @@ public final class LeaseholdMetrics implements MeterBinder {
   private final CompositeMeterRegistry meters = new CompositeMeterRegistry();
   private final Map<List<String>, LongAdder> counters = new ConcurrentHashMap<>();
   private final Map<String, Timer> waits = new ConcurrentHashMap<>();
-  private final Timer holds = timer("leasehold.hold", "From the grant to the release or the loss");
+  private final Timer holds =
+      timer("leasehold.hold", "From the grant to the release, loss or detach");
+  private final Timer releaseTimes =
+      timer("leasehold.release", "From a release to its confirmation");
   private final LongAdder attempts = counter("leasehold.attempts", "Attempts to acquire");
   private final LongAdder grants = counter("leasehold.grants", "Attempts that were granted");
-  private final LongAdder releases =
-      counter("leasehold.releases", "Holds that were released", "answer", "released");
+  private final LongAdder confirmedReleases = releaseCounter("released");
+  private final LongAdder unconfirmedReleases = releaseCounter("unknown");
+  private final LongAdder detached = counter("leasehold.detached", "Holds that were detached");
   private final LongAdder failures = new LongAdder();
   private final LongAdder waiting = new LongAdder();
   private final LongAdder held = new LongAdder();
@@ -50,11 +54,10 @@ public final class LeaseholdMetrics implements MeterBinder {
   public LeaseholdMetrics(Leasehold locks) {
     // A series that exists from the start lets an alert see its first increase.
     for (LockListener.Failure failure : LockListener.Failure.values()) {
-      failureCounter(cause(failure));
+      failureCounter(failure.name().toLowerCase(Locale.ROOT));
     }
-    for (LossReason reason : LossReason.values()) {
-      lossCounter(reason);
-    }
+    failureCounter("lost");
+    List.of("max_hold", "expired", "revoked", "store", "other").forEach(this::lossCounter);
     Gauge.builder("leasehold.waiting", waiting::sum)
         .description("Attempts that wait at present")
         .register(meters);
@@ -83,21 +86,20 @@ public final class LeaseholdMetrics implements MeterBinder {
     return heldMicros.doubleValue() * 1000 / Math.max(1, endedHolds.doubleValue());
   }
 
-  private static String cause(LockListener.Failure failure) {
-    return failure.name().toLowerCase(Locale.ROOT);
+  private LongAdder releaseCounter(String answer) {
+    return counter("leasehold.releases", "Holds that were released", "answer", answer);
   }
 
   private LongAdder failureCounter(String cause) {
     return counter("leasehold.failures", "Attempts that were not granted", "cause", cause);
   }
 
-  private LongAdder lossCounter(LossReason reason) {
+  private LongAdder lossCounter(String reason) {
     String cause =
         switch (reason) {
-          case LEASE_ENDED -> "ended";
-          case EXPIRED, STOPPED, SILENCE -> "expired";
-          case REVOKED -> "revoked";
-          case STORE -> "store";
+          case "max_hold" -> "ended";
+          case "expired", "stopped", "silence" -> "expired";
+          case "revoked", "store" -> reason;
           default -> "other";
         };
     return counter("leasehold.losses", "Holds that ended without a release", "cause", cause);
@@ -126,48 +128,40 @@ public final class LeaseholdMetrics implements MeterBinder {
 
   private final class Recorder implements LockListener {
     @Override
-    public void onAttempt(String name) {
+    public void onWaitStarted(LockAttempt attempt) {
       attempts.increment();
       waiting.increment();
     }
 
     @Override
-    public void onAcquired(String name, Duration waited) {
-      grants.increment();
-      held.increment();
-      endWait("granted", waited);
-    }
-
-    @Override
-    public void onFailed(String name, Failure failure, Duration waited) {
-      failures.increment();
-      failureCounter(cause(failure)).increment();
-      endWait(cause(failure), waited);
-    }
-
-    @Override
-    public void onReleased(String name, Duration duration) {
-      releases.increment();
-      endHold(duration);
-    }
-
-    @Override
-    public void onLost(String name, LossReason reason, Duration duration) {
-      lossCounter(reason).increment();
-      endHold(duration);
-    }
-
-    private void endWait(String outcome, Duration waited) {
+    public void onWaitEnded(LockAttempt attempt) {
+      if (attempt.hold().isPresent()) {
+        grants.increment();
+        held.increment();
+      } else {
+        failures.increment();
+        failureCounter(attempt.outcome()).increment();
+      }
       String description = "From an attempt to its grant or failure";
       waits
-          .computeIfAbsent(outcome, key -> timer("leasehold.acquire", description, "outcome", key))
-          .record(waited);
+          .computeIfAbsent(
+              attempt.outcome(), key -> timer("leasehold.acquire", description, "outcome", key))
+          .record(attempt.waitTime());
       waiting.decrement();
     }
 
-    private void endHold(Duration duration) {
-      holds.record(duration);
-      heldMicros.add(duration.toNanos() / 1000);
+    @Override
+    public void onHoldEnded(LockAttempt attempt) {
+      LongAdder ending =
+          switch (attempt.outcome()) {
+            case "lost" -> lossCounter(attempt.lossReason());
+            case "detached" -> detached;
+            default -> attempt.releaseTime().isPresent() ? confirmedReleases : unconfirmedReleases;
+          };
+      ending.increment();
+      attempt.releaseTime().ifPresent(releaseTimes::record);
+      holds.record(attempt.holdTime());
+      heldMicros.add(attempt.holdTime().toNanos() / 1000);
       endedHolds.increment();
       held.decrement();
     }

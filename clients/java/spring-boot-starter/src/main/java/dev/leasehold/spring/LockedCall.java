@@ -78,7 +78,8 @@ final class LockedCall {
     Stream<Hold> own = members.stream().flatMap(member -> member.currentHold().stream());
     Hold hold = HoldGroup.of(names, Stream.concat(own, CurrentLock.holds().stream()).toList());
     // A loss becomes a suppressed exception if the method throws one of its own.
-    try (AutoCloseable release = () -> leave(lock, hold)) {
+    try (AutoCloseable release = () -> leave(lock, hold);
+        AutoCloseable scope = LeaseholdObservations.open(hold)) {
       Object result = CurrentLock.proceed(call, hold);
       return result == null ? null : cover(result);
     }
@@ -141,7 +142,7 @@ final class LockedCall {
     }
     Supplier<CompletableFuture<Void>> release = releaseAfterTransaction(hold.get());
     Object result;
-    try {
+    try (AutoCloseable scope = LeaseholdObservations.open(hold.get())) {
       result = CurrentLock.proceed(call, hold.get());
     } catch (Throwable failure) {
       var unused = release.get();

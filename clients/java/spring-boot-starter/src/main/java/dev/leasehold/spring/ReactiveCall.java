@@ -3,6 +3,7 @@ package dev.leasehold.spring;
 import dev.leasehold.Hold;
 import dev.leasehold.Leasehold;
 import dev.leasehold.LockBusyException;
+import io.micrometer.observation.Observation;
 import java.util.List;
 import org.aopalliance.intercept.MethodInvocation;
 import org.jspecify.annotations.Nullable;
@@ -81,7 +82,7 @@ final class ReactiveCall {
       Operators.complete(subscriber);
       return;
     }
-    try {
+    try (Observation.Scope scope = section.openObservation()) {
       start(section, work).subscribe(subscriber);
     } finally {
       section.release();

@@ -4,6 +4,7 @@ import dev.leasehold.Hold;
 import dev.leasehold.Leasehold;
 import dev.leasehold.LockLostException;
 import dev.leasehold.LockOptions;
+import io.micrometer.observation.Observation;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
@@ -26,6 +27,9 @@ import reactor.util.context.ContextView;
  */
 @SuppressWarnings("FutureReturnValueIgnored") // each dependent stage reports through a sink
 final class ReactiveSection {
+  /** Where Micrometer keeps the current observation in a Reactor context. */
+  private static final String OBSERVATION = "micrometer.observation";
+
   private final List<String> names;
   private final ContextView context;
   private final AtomicInteger users = new AtomicInteger(1);
@@ -42,6 +46,9 @@ final class ReactiveSection {
 
   /** Null until the grant. */
   private volatile @Nullable Hold hold;
+
+  /** The part of the hold that no outer section has. */
+  private volatile @Nullable Hold own;
 
   ReactiveSection(List<String> names, ContextView context) {
     this.names = names;
@@ -61,8 +68,14 @@ final class ReactiveSection {
   }
 
   Context addTo(Context inner) {
-    return inner.put(
-        ReactiveSection.class, Stream.concat(of(inner).stream(), Stream.of(this)).toList());
+    Observation observation = LeaseholdObservations.of(own);
+    return (observation == null ? inner : inner.put(OBSERVATION, observation))
+        .put(ReactiveSection.class, Stream.concat(of(inner).stream(), Stream.of(this)).toList());
+  }
+
+  /** Makes the observation of the hold this thread's current one, if there is one. */
+  Observation.@Nullable Scope openObservation() {
+    return LeaseholdObservations.open(own);
   }
 
   /** Starts to wait for the locks that no outer section has. */
@@ -75,16 +88,21 @@ final class ReactiveSection {
       return Mono.just(true);
     }
     Sinks.One<Boolean> granted = Sinks.one();
-    released =
-        locks.withLocksAsync(
-            missing,
-            options,
-            own -> {
-              hold = HoldGroup.of(names, Stream.concat(Stream.of(own), outer.stream()).toList());
-              own.onLost(loss -> lost.tryEmitValue(true));
-              granted.tryEmitValue(true);
-              return unused;
-            });
+    Observation caller = context.getOrDefault(OBSERVATION, null);
+    try (Observation.Scope scope = LeaseholdObservations.open(caller)) {
+      released =
+          locks.withLocksAsync(
+              missing,
+              options,
+              grant -> {
+                own = grant;
+                hold =
+                    HoldGroup.of(names, Stream.concat(Stream.of(grant), outer.stream()).toList());
+                grant.onLost(loss -> lost.tryEmitValue(true));
+                granted.tryEmitValue(true);
+                return unused;
+              });
+    }
     released.whenComplete(
         (value, error) -> {
           if (error != null && !hasLeft.get()) {

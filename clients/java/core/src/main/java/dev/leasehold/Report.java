@@ -1,0 +1,162 @@
+package dev.leasehold;
+
+import dev.leasehold.LockListener.Failure;
+import java.time.Duration;
+import java.util.ArrayDeque;
+import java.util.Deque;
+import java.util.List;
+import java.util.Locale;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Consumer;
+import org.jspecify.annotations.Nullable;
+
+/** Reports one attempt to the listeners that a client had when it began. */
+final class Report {
+  /** The work of a scoped call, as the listeners see it. */
+  interface Scope extends AutoCloseable {
+    @Override
+    void close();
+  }
+
+  private final List<LockListener> registered;
+  private final List<LockListener> listeners;
+  private final LockAttempt attempt = new LockAttempt();
+  private final AtomicBoolean isWaiting = new AtomicBoolean(true);
+  private final long began = Clock.now();
+  private volatile long granted;
+  private volatile long endSent = Clock.NEVER;
+  private volatile boolean isDetached;
+
+  private Report(List<LockListener> registered) {
+    this.registered = registered;
+    this.listeners = List.copyOf(registered);
+  }
+
+  /** Reports the start of an acquire. */
+  static Report ofAcquire(List<LockListener> listeners, List<String> names, String kind) {
+    Report report = new Report(listeners);
+    report.describe(names, kind);
+    report.emit(it -> it.onWaitStarted(report.attempt));
+    return report;
+  }
+
+  /** Reports the start of a {@code resume}, which learns its locks from the grant. */
+  static Report ofResume(List<LockListener> listeners) {
+    Report report = new Report(listeners);
+    report.emit(it -> it.onWaitStarted(report.attempt));
+    return report;
+  }
+
+  void describe(List<String> names, String kind) {
+    attempt.names = names;
+    attempt.kind = kind;
+    emit(it -> it.onAttempt(name()));
+  }
+
+  void grant(Hold hold) {
+    attempt.hold = hold;
+    if (endWait("granted")) {
+      emit(it -> it.onAcquired(name(), attempt.waitTime));
+    }
+  }
+
+  void fail(Failure failure) {
+    fail(failure, word(failure));
+  }
+
+  void fail(Throwable error) {
+    Failure failure = failureOf(error);
+    fail(failure, error instanceof LockLostException ? "lost" : word(failure));
+  }
+
+  private void fail(Failure failure, String cause) {
+    if (endWait(cause) && !attempt.names.isEmpty()) {
+      emit(it -> it.onFailed(name(), failure, attempt.waitTime));
+    }
+  }
+
+  private static Failure failureOf(Throwable error) {
+    if (error instanceof UnavailableException) {
+      return Failure.UNAVAILABLE;
+    }
+    if (error instanceof InvalidRequestException) {
+      return Failure.CONFIG;
+    }
+    if (error instanceof PermissionDeniedException) {
+      return Failure.PERMISSION;
+    }
+    if (error instanceof UnsupportedRequestException) {
+      return Failure.UNSUPPORTED;
+    }
+    boolean isCancelled =
+        error instanceof IllegalStateException || error instanceof InterruptedException;
+    return isCancelled ? Failure.CANCELLED : Failure.OTHER;
+  }
+
+  private boolean endWait(String outcome) {
+    if (!isWaiting.getAndSet(false)) {
+      return false;
+    }
+    granted = Clock.now();
+    attempt.waitTime = Duration.ofNanos(granted - began);
+    attempt.outcome = outcome;
+    emit(it -> it.onWaitEnded(attempt));
+    return true;
+  }
+
+  /** Reports the start of a scoped call's work. Returns null without a report. */
+  static @Nullable Scope enter(@Nullable Report report) {
+    if (report == null) {
+      return null;
+    }
+    Deque<Runnable> exits = new ArrayDeque<>();
+    report.emit(it -> exits.push(it.onWorkStarted(report.attempt)));
+    return () -> exits.forEach(Threads::guarded);
+  }
+
+  /** Notes that the release or the detach is being sent. It calls no listener. */
+  void onEndSent() {
+    endSent = Clock.now();
+  }
+
+  /** Notes the answer to the release or the detach. It calls no listener. */
+  void onEndAnswered(Message answer) {
+    isDetached = answer.has("ticket");
+    if (answer.number("for_ms") > 0 && !answer.has("warnings")) {
+      attempt.releaseTime = Clock.since(endSent);
+    }
+  }
+
+  void released() {
+    endHold(isDetached ? "detached" : "released");
+    emit(it -> it.onReleased(name(), attempt.holdTime));
+  }
+
+  void lost(LockLostException loss) {
+    attempt.lossReason = loss.reason() == LossReason.LEASE_ENDED ? "max_hold" : word(loss.reason());
+    endHold("lost");
+    emit(it -> it.onLost(name(), loss.reason(), attempt.holdTime));
+  }
+
+  private void endHold(String outcome) {
+    attempt.holdTime = Duration.ofNanos(Math.min(endSent, Clock.now()) - granted);
+    attempt.outcome = outcome;
+    emit(it -> it.onHoldEnded(attempt));
+  }
+
+  private String name() {
+    return attempt.names.get(0);
+  }
+
+  static String word(Enum<?> value) {
+    return value.name().toLowerCase(Locale.ROOT);
+  }
+
+  private void emit(Consumer<LockListener> event) {
+    for (LockListener listener : listeners) {
+      if (registered.contains(listener)) {
+        Threads.guarded(() -> event.accept(listener));
+      }
+    }
+  }
+}
