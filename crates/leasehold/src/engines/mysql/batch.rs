@@ -7,7 +7,7 @@
 use super::session::{Executed, ScriptError, Session};
 use super::{NOW, SAME_FORMAT, TOKENS, WRITABLE, column, errors, not_replaced, select, stored};
 use crate::engines::record::batch::{BatchError, Statement, StatementKind};
-use crate::engines::record::store::{Stored, Write};
+use crate::engines::record::store::{Change, Stored, Write};
 use crate::error::Error;
 use rustc_hash::{FxHashMap, FxHashSet};
 
@@ -120,6 +120,9 @@ fn put(writes: &[&Statement]) -> String {
     let may_create = format!("(body = '' OR {} AND {SAME_FORMAT})", is_one_of(&waiting, &others));
     let may = case(&swaps, &may_create, |it| {
         let (version, valid_for) = (it.version / TOKENS, it.valid_for_micros());
+        if it.valid_for == Change::ALWAYS {
+            return format!("version = {version}");
+        }
         format!("version = {version} AND @leasehold_now - time_base < {valid_for}")
     });
     let rows = writes.iter().map(|it| {
