@@ -27,7 +27,6 @@ fn every_kind_changes_hands(place: &Place, url: &str) {
     ] {
         let grant = first.acquire(request.clone());
         let ticket = first.detach(&grant, HOUR_MS);
-        assert!(!first.release(&grant), "{request}");
         let holder = second.holders("a").remove(0);
         assert_eq!(holder["state"], "detached", "{request}");
         assert!(holder["lease_left_ms"].as_u64().unwrap() > HOUR_MS / 2, "{holder}");
@@ -171,6 +170,64 @@ fn a_detach_that_fails_releases_the_locks() {
         let again = agent.ask("detach", json!({"hold": grant["id"], "ttl_ms": HOUR_MS}));
         assert_eq!(again["error"], "lost");
     }
+}
+
+#[test]
+fn a_release_undoes_a_detach_before_or_after_its_answer() {
+    let place = Place::new();
+    let mut agent = Agent::start(&place, &place.url());
+
+    for is_answered in [false, true] {
+        let grant = agent.acquire(json!({"names": ["a", "b"]}));
+        let detach = agent.send("detach", json!({"hold": grant["id"], "ttl_ms": HOUR_MS}));
+        if is_answered {
+            assert!(agent.answer(detach)["ticket"].is_string());
+        }
+        agent.release(&grant);
+
+        until("the release", || (agent.is_free("a") && agent.is_free("b")).then_some(()));
+    }
+}
+
+#[test]
+fn a_detach_cancels_a_resume_and_keeps_its_ticket() {
+    let place = Place::new();
+    let [mut first, mut second] = two_agents(&place);
+    let grant = first.acquire(json!({"name": "a"}));
+    let ticket = first.detach(&grant, HOUR_MS);
+
+    for is_answered in [false, true] {
+        let resume = second.send("resume", json!({"ticket": ticket}));
+        if is_answered {
+            assert_eq!(second.answer(resume)["token"], grant["token"]);
+        }
+        second.ask("detach", json!({"hold": resume, "ttl_ms": 400}));
+
+        assert_eq!(second.ask("check", json!({"hold": resume}))["for_ms"], 0);
+        assert!(first.holders("a")[0]["lease_left_ms"].as_u64().unwrap() > HOUR_MS / 2);
+    }
+    assert_eq!(first.resume(&ticket)["token"], grant["token"]);
+}
+
+#[cfg(feature = "_servers")]
+#[test]
+fn the_release_of_a_resumed_lock_outlasts_an_outage_longer_than_its_ttl() {
+    let place = Place::new();
+    let server = crate::support::server::Server::start(&place, &[]);
+    let proxy = leasehold_testkit::proxy::Proxy::to(server.port());
+    let mut first = Agent::start(&place, &server.url());
+    let mut worker = Agent::start(&place, &proxy.url());
+    let grant = first.acquire(json!({"name": "a", "ttl_ms": 3000}));
+    let resumed = worker.resume(&first.detach(&grant, HOUR_MS));
+    proxy.refuse(true);
+    proxy.cut();
+
+    worker.release(&resumed);
+    std::thread::sleep(std::time::Duration::from_secs(4));
+    assert!(!first.is_free("a"));
+    proxy.refuse(false);
+
+    until("the release", || first.is_free("a").then_some(()));
 }
 
 #[cfg(feature = "_servers")]

@@ -34,6 +34,11 @@ impl SessionClaims {
         self.by_id.contains_key(&id)
     }
 
+    /// True if `id` names a wait.
+    pub fn is_waiting(&self, id: u64) -> bool {
+        matches!(self.by_id.get(&id), Some(SessionClaim::Waits(_)))
+    }
+
     /// Adds a claim, or replaces a wait by its hold.
     pub fn insert(&mut self, id: u64, claim: SessionClaim) {
         if let SessionClaim::Holds(hold) = &claim {

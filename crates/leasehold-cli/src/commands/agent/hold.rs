@@ -1,6 +1,7 @@
 //! The locks of one `acquire`, which the agent holds for a client, and the reasons to lose them.
 
 use super::requests::AcquireOrder;
+use super::stored::StoredLocks;
 use super::ticket::Ticket;
 use crate::os::now;
 use crate::output::released::no_cooldown;
@@ -199,40 +200,40 @@ impl AgentHold {
         ReleaseResult { was_held: was_held.unwrap_or(true), warning }
     }
 
+    /// Returns what releases the locks once this hold is gone.
+    ///
+    /// # Errors
+    /// Those of [`StoredLocks::new`].
+    pub fn stored_locks(&self, client: &Client) -> Result<StoredLocks, Error> {
+        StoredLocks::new(client, self.guards(), self.cools_until)
+    }
+
     /// Leaves the locks in the store for at least `ttl`, and returns their ticket. `store` is the
     /// store's fingerprint.
     ///
     /// # Errors
-    /// A TTL beyond its limits, too many locks, a loss, and errors of the store. The locks are then
-    /// released.
+    /// A TTL beyond its limits, too many locks, a loss, and errors of the store. The caller must then
+    /// release `stored`.
     pub async fn detach(
         self,
-        client: &Client,
+        stored: &StoredLocks,
         ttl: Duration,
         store: &str,
     ) -> Result<Ticket, Error> {
-        // After a failure the locks are released by their claim ids, which must not have passed on.
-        self.guards().iter().for_each(Guard::forbid_hand_off);
         HoldPolicy::with_ttl(ttl).check()?;
         let AgentHold { guards: set, order, cools_until, .. } = self;
         let guards = set.guards().to_vec();
         drop(set);
         let ticket = Ticket::new(&guards, &order, cools_until.since(now()), store)?;
-        let claims = guards.iter().map(|guard| client.claimed(guard.resource(), guard.claim()));
-        let claims = claims.collect::<Result<Vec<Claimed>, Error>>()?;
         let detach = async |(guard, claimed): (Guard, &Claimed)| {
             guard.detach().await?;
             claimed.renew(ttl).await?.ok_or_else(|| Error::lost(LostWhy::Store.to_string()))
         };
-        let detached = try_join_all(guards.into_iter().zip(&claims).map(detach));
-        let error = match timeout(DETACH_TIMEOUT, detached).await {
-            Ok(Ok(_)) => return Ok(ticket),
-            Ok(Err(error)) => error,
-            Err(_) => Error::unavailable("the store did not confirm that the lock is detached"),
-        };
-        let keep = cools_until.since(now());
-        join_all(claims.iter().map(|claimed| claimed.release_abandoned(keep))).await;
-        Err(error)
+        let detached = try_join_all(guards.into_iter().zip(stored.claims()).map(detach));
+        let unconfirmed =
+            |_| Error::unavailable("the store did not confirm that the lock is detached");
+        timeout(DETACH_TIMEOUT, detached).await.map_err(unconfirmed)??;
+        Ok(ticket)
     }
 
     fn starts_cooldown(&self) -> bool {

@@ -12,6 +12,7 @@ mod link;
 mod requests;
 mod server;
 mod session;
+mod stored;
 mod ticket;
 
 use crate::args::Agent;

@@ -6,6 +6,7 @@ use crate::commands::agent::claims::SessionClaim;
 use crate::commands::agent::hold::AgentHold;
 use crate::commands::agent::instance;
 use crate::commands::agent::requests::{DetachOrder, FreeOrder};
+use crate::commands::agent::stored::StoredLocks;
 use crate::commands::agent::ticket::Ticket;
 use futures_util::future::join_all;
 use leasehold::{Claimed, Client, Error, HoldPolicy, Instant, Released};
@@ -13,24 +14,74 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::spawn_local;
 
+/// For how long after a `detach` a `release` of its hold still releases the locks.
+const UNDO_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A `detach` whose client may yet stop waiting for the ticket.
+pub(super) struct RecentDetach {
+    hold: u64,
+    began: Instant,
+    locks: Rc<StoredLocks>,
+}
+
 impl Session {
-    /// Ends a hold, and leaves its locks in the store. After an error they are released.
+    /// Ends a hold, and leaves its locks in the store. After an error they are released. Cancels a
+    /// `resume` that is under way, whose ticket stays valid.
     pub(super) fn detach(self: &Rc<Session>, id: u64, order: &DetachOrder, read_at: Instant) {
         let lost = || Error::lost("the lock is no longer held");
         let Some(mut hold) = self.claims.borrow_mut().remove_hold(order.hold) else {
+            if self.claims.borrow().is_waiting(order.hold) {
+                let claim = self.claims.borrow_mut().remove(order.hold);
+                self.cancel(order.hold, claim);
+            }
             return self.outbox.fail(id, lost());
         };
+        let locks = match hold.stored_locks(&self.client()) {
+            Ok(locks) => Rc::new(locks),
+            Err(error) => return self.outbox.fail(id, error),
+        };
         if self.time_left(order.hold, &mut hold, read_at).is_zero() {
+            self.release_in_background(locks);
             return self.outbox.fail(id, lost());
         }
+        let mut recent = self.recent_detaches.borrow_mut();
+        while recent.front().is_some_and(|it| read_at.since(it.began) > UNDO_TIMEOUT) {
+            recent.pop_front();
+        }
+        recent.push_back(RecentDetach {
+            hold: order.hold,
+            began: read_at,
+            locks: Rc::clone(&locks),
+        });
         let (session, ttl) = (Rc::clone(self), Duration::from_millis(order.ttl_ms));
         spawn_local(async move {
             let store = session.store.key().store.fingerprint();
-            match hold.detach(&session.client(), ttl, &store).await {
+            match hold.detach(&locks, ttl, &store).await {
                 Ok(ticket) => session.outbox.answer(id, DetachAnswer { ticket: ticket.encode() }),
-                Err(error) => session.outbox.fail(id, error),
+                Err(error) => {
+                    // The first attempt comes before the answer, after which the client may exit.
+                    locks.release(|| false).await;
+                    session.outbox.fail(id, error);
+                    session.release_in_background(locks);
+                }
             }
         });
+    }
+
+    /// Releases the locks of a recent `detach`, whose client has not got the ticket.
+    pub(super) fn undo_detach(self: &Rc<Session>, hold: u64, read_at: Instant) {
+        let recent = self.recent_detaches.borrow();
+        let mut in_time =
+            recent.iter().rev().take_while(|it| read_at.since(it.began) <= UNDO_TIMEOUT);
+        if let Some(detach) = in_time.find(|detach| detach.hold == hold) {
+            self.release_in_background(Rc::clone(&detach.locks));
+        }
+    }
+
+    /// Retries for as long as this session lasts.
+    pub(super) fn release_in_background(self: &Rc<Session>, locks: Rc<StoredLocks>) {
+        let session = Rc::downgrade(self);
+        spawn_local(async move { locks.release(|| session.strong_count() > 0).await });
     }
 
     /// Takes over the locks of a ticket, as if an `acquire` had been granted.

@@ -27,6 +27,7 @@ use leasehold::{
     ClaimId, ClaimState, Client, ClientInfo, Error, GuardSet, Inspection, Instant, LostWhy, Notice,
 };
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -48,6 +49,8 @@ pub struct Session {
     /// Shared with the other sessions of the same process.
     store: Rc<StoreLink>,
     claims: RefCell<SessionClaims>,
+    /// The oldest comes first.
+    recent_detaches: RefCell<VecDeque<handover::RecentDetach>>,
     outbox: Outbox,
     /// Carries the losses that the library reports on its own thread.
     losses: UnboundedSender<(u64, LostWhy)>,
@@ -109,6 +112,7 @@ impl Session {
             version,
             store,
             claims: RefCell::default(),
+            recent_detaches: RefCell::default(),
             outbox,
             losses,
             wakes_at: Cell::new(Instant::FAR),
@@ -344,29 +348,41 @@ impl Session {
     /// Releases a lock, or cancels a wait or a watch.
     fn release(self: &Rc<Session>, id: u64, claim: u64, read_at: Instant) {
         let ended = self.claims.borrow_mut().remove(claim);
-        match ended {
-            Some(SessionClaim::Holds(mut hold)) => {
-                let (left, session) = (self.time_left(claim, &mut hold, read_at), Rc::clone(self));
-                spawn_local(async move {
-                    let only = if let [guard] = hold.guards() { Some(guard.claim()) } else { None };
-                    let ReleaseResult { was_held, warning } = hold.release().await;
-                    let told = if was_held { left } else { Duration::ZERO };
-                    session.outbox.answer(id, TimeLeft::from(told).with_warning(warning));
-                    // Only the release has revealed this loss.
-                    if let Some(claim) = only.filter(|_| !was_held && !left.is_zero()) {
-                        session.post(vec![Notice::Lost(claim)]);
-                    }
-                });
-                return;
+        let Some(SessionClaim::Holds(mut hold)) = ended else {
+            if ended.is_none() {
+                self.undo_detach(claim, read_at);
             }
+            self.cancel(claim, ended);
+            return self.outbox.answer(id, TimeLeft::from(Duration::ZERO));
+        };
+        let (left, session) = (self.time_left(claim, &mut hold, read_at), Rc::clone(self));
+        // The library stops retrying after one TTL, but a resumed lock may have a far longer lease.
+        let stored = hold.order().is_resumed.then(|| hold.stored_locks(&self.client()));
+        spawn_local(async move {
+            let only = if let [guard] = hold.guards() { Some(guard.claim()) } else { None };
+            let ReleaseResult { was_held, warning } = hold.release().await;
+            if let Some(Ok(locks)) = stored.filter(|_| !was_held || warning.is_some()) {
+                session.release_in_background(Rc::new(locks));
+            }
+            let told = if was_held { left } else { Duration::ZERO };
+            session.outbox.answer(id, TimeLeft::from(told).with_warning(warning));
+            // Only the release has revealed this loss.
+            if let Some(claim) = only.filter(|_| !was_held && !left.is_zero()) {
+                session.post(vec![Notice::Lost(claim)]);
+            }
+        });
+    }
+
+    /// Stops the wait or the watch that the request `id` has begun.
+    fn cancel(&self, id: u64, claim: Option<SessionClaim>) {
+        match claim {
             Some(SessionClaim::Waits(task)) => {
                 task.abort();
-                self.outbox.answer(claim, BusyAnswer::new(Vec::new()));
+                self.outbox.answer(id, BusyAnswer::new(Vec::new()));
             }
             Some(SessionClaim::Watches(task)) => task.abort(),
-            None => {}
+            Some(SessionClaim::Holds(_)) | None => {}
         }
-        self.outbox.answer(id, TimeLeft::from(Duration::ZERO));
     }
 
     /// Reports the holders of a lock now, and after each change.

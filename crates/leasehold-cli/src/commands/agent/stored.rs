@@ -1,0 +1,38 @@
+//! Locks whose lease may last for a day, so that their release must not be given up early.
+
+use crate::os::now;
+use futures_util::future::join_all;
+use leasehold::{Claimed, Client, Error, ErrorKind, Guard, HoldPolicy, Instant};
+
+/// The locks of a hold that is or was detached, by their claim ids.
+pub struct StoredLocks {
+    claims: Vec<Claimed>,
+    /// The end of `min_hold_ms`.
+    cools_until: Instant,
+}
+
+impl StoredLocks {
+    /// Also keeps the claim ids from passing to another hold, which a late release would harm.
+    ///
+    /// # Errors
+    /// Those of [`Client::claimed`].
+    pub fn new(client: &Client, guards: &[Guard], cools_until: Instant) -> Result<Self, Error> {
+        guards.iter().for_each(Guard::forbid_hand_off);
+        let claims = guards.iter().map(|guard| client.claimed(guard.resource(), guard.claim()));
+        Ok(StoredLocks { claims: claims.collect::<Result<_, _>>()?, cools_until })
+    }
+
+    /// Returns the claims, in the order of the guards.
+    pub fn claims(&self) -> &[Claimed] {
+        &self.claims
+    }
+
+    /// Releases the locks. While the store is unavailable and `is_wanted` returns true, retries until
+    /// even the longest lease has expired.
+    pub async fn release(&self, is_wanted: impl Fn() -> bool) {
+        let (keep, end) = (self.cools_until.since(now()), now() + HoldPolicy::MAX_TTL);
+        let retry_if =
+            |error: &Error| error.kind() == ErrorKind::Unavailable && now() < end && is_wanted();
+        join_all(self.claims.iter().map(|it| it.release_abandoned_retrying(keep, retry_if))).await;
+    }
+}
