@@ -35,7 +35,8 @@ fn kubernetes_at_20_ms_copes_with_1000_waiters() {
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
 fn one_client_keeps_thousands_of_locks_with_slow_commits() {
-    for (round_trip, commit) in [(1, 25), (100, 2)] {
+    // At 400 ms, a round of renewals takes longer than a request may.
+    for (round_trip, commit) in [(1, 25), (100, 2), (1, 400)] {
         let [round_trip, commit] = [round_trip, commit].map(Duration::from_millis);
         let scene = Scene::many_locks(3000, round_trip, commit);
 

@@ -86,8 +86,15 @@ impl Queue {
         Queue { creates_can_block, ..Queue::default() }
     }
 
+    /// Behind a backlog, the newest statement goes first. Otherwise, once the backlog is as long as
+    /// the timeout of a request, each one would be sent just before it times out, and none would succeed.
     pub(super) fn push(&mut self, pending: Pending) {
-        self.queue_of(&pending.statement).push_back(pending);
+        let queue = self.queue_of(&pending.statement);
+        if queue.len() < MAX_RENEWALS_PER_BATCH {
+            queue.push_back(pending);
+        } else {
+            queue.push_front(pending);
+        }
     }
 
     /// Reserves the turn to wait for a row. Returns the statement if another one has that turn.
