@@ -7,13 +7,14 @@ import os
 import signal
 import threading
 import time
+from collections.abc import AsyncGenerator, Coroutine
 from pathlib import Path
 
 import pytest
 
 import leasehold_lock
 from conftest import KINDS, LIMIT, Start, eventually
-from leasehold_lock import InvalidRequest, Locks, Lost, Unsupported
+from leasehold_lock import AsyncHeld, InvalidRequest, Locks, Lost, Unsupported
 
 HOUR = 3600
 
@@ -97,6 +98,64 @@ def test_a_release_after_a_detach_does_nothing(locks: Locks, name: str) -> None:
     assert states(locks, name) == ["detached"]
     with pytest.raises(Lost, match="was detached"):
         held.detach(HOUR)
+
+
+@pytest.mark.parametrize("is_answered", [False, True])
+def test_a_cancelled_resume_keeps_the_ticket_valid(
+    locks: Locks, name: str, is_answered: bool
+) -> None:
+    async def work(ticket: str) -> str:
+        async with locks.resume(ticket) as held:
+            await held.check()
+            return held.name
+
+    async def main() -> str:
+        async with locks.lock(name) as held:
+            ticket = await held.detach(HOUR)
+        await cancel(locks, work(ticket), is_answered)
+        return await work(ticket)
+
+    assert asyncio.run(main()) == name
+
+
+@pytest.mark.parametrize("is_answered", [False, True])
+def test_a_cancelled_detach_releases_the_lock(locks: Locks, name: str, is_answered: bool) -> None:
+    async def main() -> None:
+        async with locks.lock(name) as held:
+            await cancel(locks, held.detach(HOUR), is_answered)
+
+    asyncio.run(main())
+
+    eventually(lambda: not states(locks, name))
+
+
+async def cancel(locks: Locks, call: Coroutine[None, None, str], is_answered: bool) -> None:
+    """Cancel a call right after its request, or once its answer is ready to be read."""
+    task = asyncio.create_task(call)
+    await asyncio.sleep(0)
+    if is_answered:
+        locks._scope.pool.for_task().poll(LIMIT)
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+
+def test_a_block_that_is_closed_during_a_detach_keeps_the_ticket_valid(
+    locks: Locks, name: str
+) -> None:
+    async def block() -> AsyncGenerator[AsyncHeld]:
+        async with locks.lock(name) as held:
+            yield held
+
+    async def main() -> None:
+        holder = block()
+        detaching = asyncio.create_task((await anext(holder)).detach(HOUR))
+        await asyncio.sleep(0)
+        await holder.aclose()
+        async with locks.resume(await detaching) as held:
+            await held.check()
+
+    asyncio.run(main())
 
 
 def test_a_refused_detach_keeps_the_hold(url: str, locks: Locks, name: str) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from conftest import LIMIT, Start
 
-EVERYWHERE = """
+INTERRUPT = """
 import itertools
 class Limit(TimeoutError): pass
 PACKAGE = os.path.dirname(leasehold_lock.__file__)
@@ -20,7 +20,9 @@ def interrupt_at(point):
                 raised.append(f"{frame.f_code.co_name}:{frame.f_lineno}")
                 raise Limit
     sys.setprofile(profile)
+"""
 
+EVERYWHERE = """
 def plain():
     with lock: pass
 def nested():  # entering again also checks the hold
@@ -50,7 +52,42 @@ say("done")
 def test_an_interrupt_at_any_point_frees_the_lock_and_harms_no_other(
     start: Start, name: str, terms: str
 ) -> None:
-    start(f"NAME, TERMS = {name!r}, {terms}" + EVERYWHERE).says("done", 4 * LIMIT)
+    start(f"NAME, TERMS = {name!r}, {terms}" + INTERRUPT + EVERYWHERE).says("done", 4 * LIMIT)
+
+
+HANDOVER = """
+def detach():
+    with locks.lock(NAME, timeout=10) as held:
+        try:
+            interrupt_at(point)
+            held.detach(3600)
+        except Limit: pass
+        finally: sys.setprofile(None)
+    if raised: assert (rival := locks.lock(NAME)).acquire(timeout=10), f"leaked at {raised}"
+    if raised: rival.release()
+
+def resume():
+    with locks.lock(NAME, timeout=10) as held: ticket = held.detach(3600)
+    try:
+        interrupt_at(point)
+        with locks.resume(ticket): sys.setprofile(None)
+    except Limit:
+        with locks.resume(ticket): pass
+
+for work in resume, detach:
+    for point in itertools.count():
+        raised = []
+        work()
+        if not raised: break
+    assert point > 20
+say(locks.inspect(NAME).holders[0].state)
+"""
+
+
+def test_an_interrupted_resume_keeps_the_lock_and_an_interrupted_detach_frees_it(
+    start: Start, name: str
+) -> None:
+    start(f"NAME = {name!r}" + INTERRUPT + HANDOVER).says("detached", 4 * LIMIT)
 
 
 def test_a_signal_on_entry_to_exit_releases_the_lock(start: Start, name: str) -> None:

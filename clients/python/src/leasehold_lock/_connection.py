@@ -127,11 +127,13 @@ class Connection:
         """Arrange for one write of several requests. Return whether that is possible."""
         return False
 
-    def cancel(self, request: int) -> None:
+    def cancel(self, request: int, *, keep_detached: bool = False) -> None:
         """End the wait, the hold or the watch that a request began, and await no answer."""
+        # A store never shortens a lease, so the shortest TTL leaves a detached lock as it was.
+        verb = b'"detach","ttl_ms":400' if keep_detached else b'"release"'
         if self.is_ours():
             with self.mutex:
-                self._outbox += b'{"id":%d,"do":"release","hold":%d}\n' % (next(self.ids), request)
+                self._outbox += b'{"id":%d,"do":%b,"hold":%d}\n' % (next(self.ids), verb, request)
                 self.flush()
                 self.calls.pop(request, None)
                 self.leases.pop(request, None)

@@ -47,11 +47,16 @@ def detach(hold: Hold, ttl: Duration) -> Flow[str]:
         if hold.state is LOST and "ticket" not in (call.answer or {}):
             raise hold.error()
         ticket: str = call.result()["ticket"]
+        hold.end_detach()
         return ticket
-    finally:
+    except BaseException:
         if hold.ending is call:
+            # The caller gets no ticket, so the lock must not stay for `ttl`.
+            connection.cancel(hold.id)
             connection.calls.pop(call.id, None)
-            hold.abandon()
+            call.answer = None  # listeners would report it as detached
+            hold.end_detach()
+        raise
 
 
 def _check_detachable(hold: Hold) -> None:
@@ -69,6 +74,7 @@ class Resumption(Acquisition):
         fields, self._until = encode(self._request), self._began
         while True:
             hold = self.hold = Hold(self._name, self._pool, self._connect(), _RESUME_LIMIT)
+            hold.is_resuming = True
             call = hold.send(fields, "resume")
             yield call
             if call.answer is not None:

@@ -106,7 +106,8 @@ class Held(BaseHeld):
     def detach(self, ttl: Duration) -> str:
         """Keep the lock for at least `ttl` without this process. Return a ticket for `resume`.
 
-        This hold is then over, and the end of its block releases nothing.
+        This hold is then over, and the end of its block releases nothing. If this call is
+        interrupted or times out, the lock is released.
         """
         return run(handover.detach(self._hold, ttl))
 
@@ -146,7 +147,8 @@ class AsyncHeld(BaseHeld):
     async def detach(self, ttl: Duration) -> str:
         """Keep the lock for at least `ttl` without this process. Return a ticket for `resume`.
 
-        This hold is then over, and the end of its block releases nothing.
+        This hold is then over, and the end of its block releases nothing. If this call is
+        cancelled or times out, the lock is released.
         """
         return await self._run(handover.detach(self._hold, ttl))
 

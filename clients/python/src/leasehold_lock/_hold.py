@@ -37,6 +37,8 @@ class Hold(Lease):
     min_hold = 0.0
     cools_until = 0.0
     is_downgraded = is_detached = False
+    is_resuming = False
+    """Whether it is a `resume` whose block has not begun, so that its ticket must stay valid."""
     ending: Call | None = None
     """The `release` or `detach` that was sent."""
     threads = 0
@@ -188,6 +190,8 @@ class Hold(Lease):
         if self.is_closed or not connection.is_ours():
             return
         with connection.mutex:
+            if self.is_detached:
+                return  # a release would free a lock whose ticket `detach` may yet return
             if self.threads:
                 self.is_release_due = True
                 return
@@ -196,7 +200,14 @@ class Hold(Lease):
         if self.state is LOST and self._is_unanswered and connection.is_private:
             connection.close()  # its agent may be frozen
         else:
-            connection.cancel(self.id)
+            connection.cancel(self.id, keep_detached=self.is_resuming and self.state is not LOST)
+        self.forget()
+
+    def end_detach(self) -> None:
+        """Clean up after a `detach`, whatever its result, and send nothing."""
+        with self.connection.mutex:
+            self.release()
+            self.settle(True, 0.0)
         self.forget()
 
     def enter_thread(self) -> None:

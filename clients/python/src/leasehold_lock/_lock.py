@@ -65,6 +65,8 @@ class BaseLock:
             if not run(self._acquire(section, request, connect, Held)) and raises_busy:
                 raise run(flows.busy(pool, connect, self.name, request))
             self._sections[section] = None
+            if section.hold:
+                section.hold.is_resuming = False
             return section.held
         except BaseException:
             section.abort()
@@ -85,6 +87,8 @@ class BaseLock:
             elif is_block and self._raises_busy:
                 raise await run_async(flows.busy(pool, pool.for_task, self.name, request))
             self._sections[section] = None
+            if section.hold:
+                section.hold.is_resuming = False
             return section.held
         except BaseException:
             section.abort()

@@ -72,7 +72,8 @@ class Locks:
     def resume(self, ticket: str | bytes) -> DetachedLock:
         """Take over a lock from `held.detach()`, for the length of a `with` or `async with`.
 
-        The statement raises `Lost` if the lock has expired or was released. An example::
+        The statement raises `Lost` if the lock has expired or was released. If it is cancelled or
+        times out before its block begins, the ticket stays valid. An example::
 
             with locks.resume(ticket) as held:
                 export(held.token)
