@@ -92,7 +92,16 @@ export class Connection implements Receiver {
 
   /** Releases a hold, or cancels a wait or a watch. */
   release(id: number, onAnswer: (answer: Message) => void = () => undefined): void {
-    this.send(`"do":"release","hold":${id}`, (answer) => {
+    this.#endRequest(id, '"do":"release"', onAnswer);
+  }
+
+  /** Cancels a `resume`. A store never shortens a lease, so the shortest TTL changes nothing. */
+  keepDetached(id: number): void {
+    this.#endRequest(id, '"do":"detach","ttl_ms":400', () => undefined);
+  }
+
+  #endRequest(id: number, fields: string, onAnswer: (answer: Message) => void): void {
+    this.send(`${fields},"hold":${id}`, (answer) => {
       this.subscribers.delete(id);
       this.#calls.delete(id); // a watch that is cancelled before it has begun gets no answer
       onAnswer(answer);

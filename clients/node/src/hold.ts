@@ -54,7 +54,7 @@ export interface Held extends AsyncDisposable {
    * for `Locks.resume`. Anyone who has the ticket can act as the holder.
    *
    * This hold is over afterwards, and releasing it does nothing. It stays held only if `ttl` is not
-   * within 400 to 86,400,000, or with an `UnsupportedError`.
+   * within 400 to 86,400,000, or with an `UnsupportedError`. If it times out, the lock is released.
    */
   detach(ttl: number): Promise<string>;
   /** Releases the lock, and rejects with a {@link LostError} if it was lost. Repeats do nothing. */
@@ -160,6 +160,13 @@ export class Hold implements Held, Subscriber {
     this.#connection.release(this.#id);
   }
 
+  /** Cancels a `resume` whose grant user code has not seen, so that its ticket stays valid. */
+  keepDetached(): void {
+    if (this.#released) return;
+    this.#released = Promise.resolve();
+    this.#connection.keepDetached(this.#id);
+  }
+
   get loss(): LostError | undefined {
     return this.#loss;
   }
@@ -227,6 +234,8 @@ export class Hold implements Held, Subscriber {
     const answered = new Promise<Message>((resolve) => {
       connection.send(fields, (answer) => {
         connection.subscribers.delete(this.#id);
+        // The agent may still detach the lock, but the caller gets no ticket.
+        if (answer.error === "frozen") connection.release(this.#id);
         connection.unref();
         if (answer.error === "lost") this.report?.lose(reason);
         else this.report?.end(answer);

@@ -51,7 +51,8 @@ export class Locks implements AsyncDisposable {
    * Takes over the lock that {@link Held.detach} has returned `ticket` for, and renews it.
    *
    * With `work`, it runs that and releases the lock, as {@link using} does. Rejects with a
-   * `LostError` if the lock has expired, or was released or revoked.
+   * `LostError` if the lock has expired, or was released or revoked. After an abort or a timeout,
+   * the ticket stays valid.
    */
   resume(ticket: string, options?: Pick<LockOptions, "signal">): Promise<Held>;
   resume<T>(ticket: string, work: Work<T>): Promise<T>;

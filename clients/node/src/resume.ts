@@ -38,7 +38,9 @@ export async function resume<T>(
       throw hold.loss ?? new LostError(hold.name, "expired", "it expired before it could be used");
     }
   } catch (error) {
-    hold.abandon(false); // a cooldown stays: the process that detached the lock may have done work
+    // A lost lock is released. Its cooldown stays: the process that detached it may have done work.
+    if (hold.loss || (hold.token && !cancelled)) hold.abandon(false);
+    else hold.keepDetached();
     report?.fail(causeOf(error, signal));
     throw error;
   } finally {

@@ -69,14 +69,19 @@ test("a lost lock cannot be detached", async () => {
   await assert.rejects(held.detach(60_000), { name: "LostError", reason: "revoked" });
 });
 
-test("a cancelled resume runs no callback", async () => {
-  const ticket = await (await locks.acquire("cancelled")).detach(60_000);
-  const controller = new AbortController();
-  const resuming = locks.resume(ticket, { signal: controller.signal }, assert.fail);
+test("a cancelled resume runs no callback, and keeps the ticket valid", async () => {
+  for (const blockFor of [0, 200]) {
+    const ticket = await (await locks.acquire("cancelled")).detach(60_000);
+    const controller = new AbortController();
+    const resuming = locks.resume(ticket, { signal: controller.signal }, assert.fail);
+    await Promise.resolve(); // sends the request, which the agent grants while this thread blocks
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, blockFor);
 
-  controller.abort();
+    controller.abort();
 
-  await assert.rejects(resuming, { name: "AbortError" });
+    await assert.rejects(resuming, { name: "AbortError" });
+    await locks.resume(ticket, (lock) => lock.refresh());
+  }
 });
 
 test("with an earlier agent, detaching is unsupported and the lock stays held", async () => {

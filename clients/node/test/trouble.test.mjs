@@ -114,6 +114,23 @@ describe("trouble", { concurrency: true }, () => {
     await until(() => !isRunning(pids()[0]));
   });
 
+  test("a detach that times out releases its lock, and a resume keeps its ticket", async () => {
+    const { program, pids } = trackedAgents();
+    const locks = connect(url, { program });
+    const ticket = await (await rival.acquire("unresumed")).detach(600_000);
+    const held = await locks.acquire("undetached", { ttl: 600_000 });
+    const other = await locks.acquire("keeps the agent", { ttl: 600_000 });
+    await freeze(pids()[0]);
+
+    const calls = [held.detach(600_000), locks.resume(ticket)];
+    await Promise.all(calls.map((call) => assert.rejects(call, NoAgentError)));
+    process.kill(pids()[0], "SIGCONT");
+
+    await rival.using("undetached", { timeout: 60_000 }, () => {});
+    await other.release();
+    await rival.resume(ticket, (lock) => lock.refresh());
+  });
+
   test("a wait outlasts the restart of a shared agent", async () => {
     const agent = join(newFolder(), "agent");
     const serve = () => start(PROGRAM, ["agent", "--socket", agent], { stdio: "ignore" });
