@@ -189,15 +189,25 @@ func (a *acquisition) accept(ctx context.Context, hold *Hold, sent time.Duration
 		}
 		return hold, nil
 	}
-	a.abandon(hold)
+	a.release(hold)
 	if a.stale++; a.stale < mostStale {
 		return nil, nil
 	}
 	return nil, &LostError{hold.name, ReasonExpired, "each grant expired before it could be used; is WithMaxHold too short?"}
 }
 
-// abandon withdraws a wait, or releases a grant that the caller has not seen.
+// abandon ends a request whose grant the caller will not see. The ticket of a resume stays valid.
 func (a *acquisition) abandon(hold *Hold) {
+	if a.request.Ticket == nil || hold.lost() != nil {
+		a.release(hold)
+		return
+	}
+	// A store never shortens a lease, so the shortest TTL leaves the detached lock as it was.
+	hold.conn.endHold(hold.id, aboutHold("detach", hold.id, `,"ttl_ms":400`))
+}
+
+// release withdraws a wait, or releases a grant that the caller has not seen.
+func (a *acquisition) release(hold *Hold) {
 	if a.request.MinHold == nil {
 		hold.conn.cancel(hold.id)
 		return

@@ -297,6 +297,12 @@ func (c *connection) cancel(id uint64) {
 	c.notify(aboutHold("release", id, ""))
 }
 
+// endHold sends the last request of a hold without waiting. The hold is forgotten only with the answer,
+// so that closing the client cannot end the connection before the request is written.
+func (c *connection) endHold(id uint64, body []byte) {
+	c.send(c.nextID(), body, call{due: now(), deliver: func(*answer) { c.forget(id) }})
+}
+
 func (c *connection) hasHolds() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

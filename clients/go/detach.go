@@ -23,7 +23,8 @@ var errCannotDetach = errorf(errors.ErrUnsupported, "detaching a lock needs an a
 //
 // The hold's context is cancelled, and a later Release does nothing. Call Release after an error too:
 // the hold goes on if ttl is invalid, if ctx was already done, or if detaching is unsupported, as it is
-// with a fallback. Once the request is sent, Detach ignores ctx, and waits about 15 s at most.
+// with a fallback. Once the request is sent, Detach ignores ctx, and waits about 15 s at most. If it
+// times out, the lock is released.
 func (h *Hold) Detach(ctx context.Context, ttl time.Duration) (ticket string, err error) {
 	if ttl < minTTL || ttl > maxTTL {
 		return "", errorf(ErrInvalid, "invalid TTL %v for Detach: expected 400 ms to 24 h", ttl)
@@ -53,7 +54,12 @@ func (h *Hold) detach(ttl time.Duration) (string, error) {
 	body := aboutHold("detach", h.id, `,"ttl_ms":`+strconv.FormatInt(millis(ttl), 10))
 	sent := now()
 	reply := <-h.conn.request(h.conn.nextID(), body, sent+detachDue)
-	h.conn.forget(h.id)
+	if reply.err != nil && reply.Error == "" {
+		// The agent may still detach the lock, but the caller gets no ticket.
+		h.conn.endHold(h.id, aboutHold("release", h.id, ""))
+	} else {
+		h.conn.forget(h.id)
+	}
 	h.client.link.closeIfUnused()
 	h.client.logWarnings(reply)
 	if reply.Error == "lost" {
@@ -67,7 +73,7 @@ func (h *Hold) detach(ttl time.Duration) (string, error) {
 
 // Resume takes over the lock that [Hold.Detach] has left, with its fencing token and its TTL. It
 // returns a [*LostError] if the lock has expired or was released or revoked; a later holder is never
-// affected. After [ErrUnavailable], the ticket stays valid and Resume may be called again.
+// affected. After [ErrUnavailable] or an error of ctx, the ticket stays valid for another Resume.
 //
 // Two processes can resume the same ticket, so a job that is delivered twice is not protected.
 func (c *Client) Resume(ctx context.Context, ticket string) (*Hold, error) {

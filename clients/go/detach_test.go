@@ -75,6 +75,32 @@ func TestResumedHoldReportsItsLossAndIsFreedAfterItsAgentIsKilled(t *testing.T) 
 	granted(t)(client.TryLock(ctx, "a"))
 }
 
+// A lateContext is found cancelled only after the first look, and so once the grant has arrived.
+type lateContext struct {
+	context.Context
+	looks int
+}
+
+func (c *lateContext) Err() error {
+	if c.looks++; c.looks > 1 {
+		return context.Canceled
+	}
+	return nil
+}
+
+func TestCancelledResumeKeepsTheTicketValid(t *testing.T) {
+	ctx, client, worker := twoClients(t)
+	ticket := must(granted(t)(client.Lock(ctx, "a")).Detach(ctx, time.Hour))
+
+	for range 2 { // the retry of the same client too
+		wantError(t, errorOf(worker.Resume(&lateContext{Context: ctx}, ticket)), context.Canceled)
+	}
+	wantError(t, worker.Close(), nil)
+	untilExited(t, worker.OwnAgent())
+
+	wantError(t, granted(t)(client.Resume(ctx, ticket)).Release(), nil)
+}
+
 func TestRejectedDetachKeepsTheHold(t *testing.T) {
 	ctx, client, rival := twoClients(t)
 	hold := granted(t)(client.Lock(ctx, "a"))

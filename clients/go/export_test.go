@@ -18,6 +18,20 @@ func (c *Client) OwnAgent() *os.Process {
 	return c.link.conn.transport.process
 }
 
+// TimeOutCalls ends each wait for an answer as if it were long overdue, and reports whether any was open.
+func (c *Client) TimeOutCalls() bool {
+	conn := c.link.conn
+	conn.mu.Lock()
+	for id, pending := range conn.calls {
+		pending.overdue = overdueSweeps
+		conn.calls[id] = pending
+	}
+	isAnyOpen := len(conn.calls) > 0
+	conn.mu.Unlock()
+	conn.expireCalls()
+	return isAnyOpen
+}
+
 // SkipToDeadline has the effect of a suspend, after which the clock has moved on but no timer has.
 func (h *Hold) SkipToDeadline() {
 	h.mu.Lock()
