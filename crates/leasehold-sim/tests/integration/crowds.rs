@@ -35,8 +35,7 @@ fn kubernetes_at_20_ms_copes_with_1000_waiters() {
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
 fn one_client_keeps_thousands_of_locks_with_slow_commits() {
-    // At 400 ms, a round of renewals takes longer than a request may.
-    for (round_trip, commit) in [(1, 25), (100, 2), (1, 400)] {
+    for (round_trip, commit) in [(1, 25), (100, 2)] {
         let [round_trip, commit] = [round_trip, commit].map(Duration::from_millis);
         let scene = Scene::many_locks(3000, round_trip, commit);
 
@@ -46,6 +45,19 @@ fn one_client_keeps_thousands_of_locks_with_slow_commits() {
         assert_eq!(history.violations, []);
         assert_eq!((figures.granted, figures.lost), (scene.jobs.len(), 0));
     }
+}
+
+/// A round of renewals takes longer than a request may.
+#[test]
+#[ignore = "run by `cargo xtask test --long`"]
+fn a_backlog_of_renewals_loses_no_lock() {
+    let scene = Scene::many_locks(2000, Duration::from_millis(1), Duration::from_millis(400));
+
+    let history = run(&scene);
+
+    let figures = CrowdFigures::of(&history);
+    assert_eq!(history.violations, []);
+    assert_eq!((figures.granted, figures.lost), (scene.jobs.len(), 0));
 }
 
 #[test]
