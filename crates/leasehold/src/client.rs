@@ -12,7 +12,7 @@ use crate::lock::session::ClientSession;
 use crate::observers::observer::Observer;
 use crate::outcome::Released;
 use crate::url::{CredentialSource, Credentials, Provider, Scheme, Url, clean_url};
-use crate::world::World;
+use crate::world::{Unpoisoned, World};
 use leasehold_core::{ClaimId, ReleaseMode, ResourceName, Timing, Want};
 use std::error::Error as StdError;
 use std::fmt;
@@ -195,6 +195,8 @@ impl Client {
     }
 
     /// Every resource that a client of Leasehold holds or waits for in this store, sorted by name.
+    /// On Redis, a lock may be missing for its first second, because each client registers its
+    /// locks at most once a second. [`Client::inspect`] has no such delay.
     ///
     /// # Errors
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store does not answer
@@ -226,6 +228,12 @@ impl Client {
         Ok(Survey { generation, ..survey })
     }
 
+    /// Returns how many locks the latest list or survey has read so far, and of how many. Both are
+    /// zero on stores that list in one step, and with Redlock.
+    pub fn list_progress(&self) -> (usize, usize) {
+        *self.session.driver().monitoring.listed.locked()
+    }
+
     #[cfg(feature = "diagnose")]
     pub(crate) fn capabilities(&self) -> crate::engine::Capabilities {
         self.session.driver().engine().capabilities()
@@ -243,7 +251,9 @@ impl Client {
         let driver = self.session.driver();
         let engine = Arc::clone(driver.engine());
         let io_deadline = driver.world().now() + CALL_LIMIT;
-        driver.call(LIST_LIMIT, |_| engine.list(io_deadline)).await.map(Survey::of)
+        let (locks, usage) =
+            driver.call(LIST_LIMIT, |_| engine.list_with_usage(io_deadline)).await?;
+        Ok(Survey { usage, ..Survey::of(locks) })
     }
 
     /// Shows a notice in each [`Client::survey`] until the guard is released, and for at least 30 s.

@@ -107,7 +107,7 @@ pub mod world;
 pub use client::{Client, ClientBuilder};
 #[allow(deprecated)]
 pub use engine::{About, Party, PartyState};
-pub use engine::{ClaimInfo, ClaimState, ClientInfo, Inspection};
+pub use engine::{ClaimInfo, ClaimState, ClientInfo, ClientUsage, Inspection, LockUsage, Usage};
 pub use engines::fallback::Fallback;
 pub use error::{Error, ErrorKind};
 pub use leasehold_core::{

@@ -4,17 +4,31 @@ use leasehold::engine::{Context, Engine};
 use leasehold::engines::memory::MemoryStore;
 use leasehold::observers::Tracing;
 use leasehold::{Client, Error, LostWhy, Renewal};
+use std::cell::RefCell;
 use std::fmt::{Debug, Write};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Metadata, Subscriber};
+use tracing::{Event, Instrument, Metadata, Subscriber};
 
 /// Writes each event down as `LEVEL message field=value …`.
 struct Notes;
 
 static NOTES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+/// Each span as `name field=value …`, with the name of its parent. Its id is its position, from 1.
+static SPANS: Mutex<Vec<Line>> = Mutex::new(Vec::new());
+
+thread_local! {
+    static ENTERED: RefCell<Vec<usize>> = const { RefCell::new(Vec::new()) };
+}
+
+/// The name of the span that this thread is in.
+fn current_span() -> String {
+    let at = ENTERED.with_borrow(|entered| entered.last().copied());
+    at.map_or(String::new(), |at| SPANS.lock().unwrap()[at].0.clone())
+}
 
 struct Line(String, String);
 
@@ -33,11 +47,17 @@ impl Subscriber for Notes {
         metadata.target() == "leasehold"
     }
 
-    fn new_span(&self, _: &Attributes<'_>) -> Id {
-        Id::from_u64(1)
+    fn new_span(&self, span: &Attributes<'_>) -> Id {
+        let mut line = Line(span.metadata().name().into(), format!(" in {}", current_span()));
+        span.record(&mut line);
+        let mut spans = SPANS.lock().unwrap();
+        spans.push(line);
+        Id::from_u64(spans.len() as u64)
     }
 
-    fn record(&self, _: &Id, _: &Record<'_>) {}
+    fn record(&self, id: &Id, values: &Record<'_>) {
+        values.record(&mut SPANS.lock().unwrap()[id.into_u64() as usize - 1]);
+    }
 
     fn record_follows_from(&self, _: &Id, _: &Id) {}
 
@@ -47,9 +67,13 @@ impl Subscriber for Notes {
         NOTES.lock().unwrap().push(format!("{} {}{}", event.metadata().level(), line.0, line.1));
     }
 
-    fn enter(&self, _: &Id) {}
+    fn enter(&self, id: &Id) {
+        ENTERED.with_borrow_mut(|entered| entered.push(id.into_u64() as usize - 1));
+    }
 
-    fn exit(&self, _: &Id) {}
+    fn exit(&self, _: &Id) {
+        ENTERED.with_borrow_mut(Vec::pop);
+    }
 }
 
 /// The lines about this resource, once the last of them has this in it.
@@ -114,6 +138,34 @@ async fn doubt_and_failed_renewals_are_warnings_and_a_loss_is_an_error() {
         "{failed}"
     );
     assert!(lines.last().unwrap().contains("cause=\"expired\""), "{lines:#?}");
+}
+
+#[tokio::test]
+async fn a_grant_a_timeout_and_a_loss_are_spans_below_the_callers() {
+    let client = client_of(&MemoryStore::new()).await;
+    let lock = client.rw_lock("spans").unwrap().write();
+    let caller = async {
+        let guard = lock.acquire().await.unwrap();
+        assert_eq!(guard.run(async { current_span() }).await.unwrap(), "leasehold.hold");
+        assert!(lock.acquire_timeout(Duration::from_millis(50)).await.unwrap().is_none());
+        client.revoke("spans", false).await.unwrap();
+        guard.lost().await;
+        guard.token().as_u64()
+    };
+
+    let token = caller.instrument(tracing::info_span!(target: "leasehold", "caller")).await;
+
+    let start = r#" in caller leasehold.lock.name="spans" leasehold.lock.kind="write" "#;
+    let spans = SPANS.lock().unwrap();
+    let own = spans.iter().filter_map(|it| Some(format!("{} {}", it.0, it.1.strip_prefix(start)?)));
+    let token = format!(r#"leasehold.token="{token}""#);
+    let loss = r#"leasehold.loss.reason="revoked" otel.status_code="ERROR" error.type="revoked""#;
+    let expected = [
+        format!(r#"leasehold.acquire {token} leasehold.outcome="granted""#),
+        format!(r#"leasehold.hold {token} leasehold.outcome="lost" {loss}"#),
+        r#"leasehold.acquire leasehold.outcome="timeout""#.to_owned(),
+    ];
+    assert_eq!(own.collect::<Vec<_>>(), expected);
 }
 
 const ACQUIRED_BEFORE: &str = "WARN this task waits for a lock that it acquired before and that is still held: \

@@ -319,6 +319,12 @@ impl Guard {
         self.inner.resource()
     }
 
+    /// See [`crate::Guard::span`].
+    #[cfg(feature = "tracing")]
+    pub fn span(&self) -> tracing::Span {
+        self.inner.span()
+    }
+
     /// See [`crate::Guard::token`].
     pub fn token(&self) -> Token {
         self.inner.token()

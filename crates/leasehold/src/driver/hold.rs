@@ -48,7 +48,9 @@ pub(crate) struct HoldState {
     pub(crate) changes: u64,
     pub(crate) cancellation: Option<CancellationToken>,
     pub(super) on_lost: Vec<OnLost>,
-    granted_at: Instant,
+    pub(super) granted_at: Instant,
+    /// How long its task waited for the grant.
+    pub(super) waited: Duration,
     /// When the task released, detached or lost the hold.
     pub(crate) ended_at: Option<Instant>,
     shown: Shown,
@@ -73,6 +75,7 @@ impl ActiveHold {
             cancellation: None,
             on_lost: Vec::new(),
             granted_at: now,
+            waited: Duration::ZERO,
             ended_at: None,
             shown: Shown::Holding,
         };

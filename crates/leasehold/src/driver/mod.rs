@@ -23,7 +23,7 @@ pub(crate) use renew::lease_terms;
 pub(crate) use resume::Resumed;
 
 use crate::engine::labels::Labels;
-use crate::engine::{Engine, Event, EventSender, PendingReplies, map_error};
+use crate::engine::{Engine, Event, EventSender, Monitoring, PendingReplies, map_error};
 use crate::error::Error;
 use crate::observers::observer::{Observed, What};
 use crate::weak_map::WeakMap;
@@ -59,6 +59,7 @@ pub(crate) struct Driver {
     timing: Timing,
     observers: Observers,
     labels: Labels,
+    pub(crate) monitoring: Arc<Monitoring>,
     /// The queue of each claim that is not over.
     live: Mutex<FxHashMap<ClaimId, Arc<LockQueue>>>,
     /// True once the client was shut down. Changed and read under the lock of `live`, so that no
@@ -94,6 +95,7 @@ pub(crate) struct DriverParts {
 pub(crate) struct Inbox {
     driver: Arc<OnceLock<Weak<Driver>>>,
     labels: Labels,
+    monitoring: Arc<Monitoring>,
 }
 
 impl Inbox {
@@ -105,6 +107,7 @@ impl Inbox {
                 driver.deliver(event);
             }
         });
+        let events = events.and_monitoring(Arc::clone(&self.monitoring));
         events.and_labels(self.labels.clone()).and_capacity(move |claim, in_use| {
             if let Some(driver) = notices.driver() {
                 driver.show_capacity(claim, in_use);
@@ -129,6 +132,7 @@ impl Driver {
             timing: parts.timing,
             observers: parts.observers,
             labels: inbox.labels.clone(),
+            monitoring: Arc::clone(&inbox.monitoring),
             live: Mutex::default(),
             shut: AtomicBool::new(false),
             was_shut: Notify::new(),
@@ -154,6 +158,12 @@ impl Driver {
 
     pub(crate) fn timing(&self) -> Timing {
         self.timing
+    }
+
+    /// True if an observer asks for the spans of the `tracing` crate.
+    #[cfg(feature = "tracing")]
+    pub(crate) fn makes_spans(&self) -> bool {
+        self.observers.want_spans
     }
 
     /// Requests without a claim's state machine.

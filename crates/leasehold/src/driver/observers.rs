@@ -18,6 +18,8 @@ const CAPACITY_PAUSE: Duration = Duration::from_secs(60);
 pub(crate) struct Observers {
     at_once: Vec<Arc<dyn Observer>>,
     later: Arc<[Arc<dyn Observer>]>,
+    #[cfg(feature = "tracing")]
+    pub(super) want_spans: bool,
     /// When the last [`What::Capacity`] about each resource was reported.
     capacities: Mutex<FxHashMap<ResourceName, Instant>>,
 }
@@ -26,7 +28,13 @@ impl Observers {
     pub(crate) fn new(observers: Vec<Arc<dyn Observer>>) -> Observers {
         let (at_once, later): (Vec<_>, Vec<_>) =
             observers.into_iter().partition(|observer| observer.is_prompt());
-        Observers { at_once, later: later.into(), capacities: Mutex::default() }
+        Observers {
+            #[cfg(feature = "tracing")]
+            want_spans: at_once.iter().chain(&later).any(|observer| observer.wants_spans()),
+            at_once,
+            later: later.into(),
+            capacities: Mutex::default(),
+        }
     }
 
     /// True if there is no observer.

@@ -171,8 +171,13 @@ impl QueueStep<'_> {
     pub(super) fn give_back(&mut self, hold: &Arc<ActiveHold>, used: bool) -> bool {
         let mut state = hold.lock();
         state.end(self.now);
-        let may_hand_off = state.may_hand_off;
+        let (may_hand_off, waited) = (state.may_hand_off, state.waited);
+        let held = state.ended_at.unwrap_or(self.now).since(state.granted_at);
         drop(state);
+        let LockSpec { resource, resumed, .. } = &self.queue.spec;
+        if used && resumed.is_none() {
+            self.driver.monitoring.usage.count(resource, held, waited, self.now);
+        }
         if !may_hand_off {
             self.state.machine.handle(self.now, hold.claim, Input::Release);
             return false;
@@ -280,8 +285,10 @@ impl QueueStep<'_> {
         match event {
             QueueEvent::Granted { task, claim, token } => {
                 let hold = ActiveHold::new(self.queue, (claim, token), self.now);
+                let waited = self.now.since(task.since);
+                hold.lock().waited = waited;
                 self.set_hold(claim, Some(Arc::clone(&hold)));
-                self.show(claim, (self.now.since(task.since), None), What::Granted(token));
+                self.show(claim, (waited, None), What::Granted(token));
                 self.effects.verdicts.push((task, Ok(hold)));
             }
             QueueEvent::Failed { task, why } => {

@@ -2,11 +2,12 @@
 
 use super::Reply;
 use super::labels::Labels;
+use super::usage::UsageCounter;
 use leasehold_core::{ClaimId, Grant, ReqNo};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread;
 
 /// An event that an engine reports.
@@ -44,7 +45,16 @@ pub struct EventSender {
     /// Receives [`EventSender::capacity`]; `None` if no observer can be told.
     capacity: Option<Arc<dyn Fn(ClaimId, u32) + Send + Sync>>,
     labels: Labels,
+    monitoring: Arc<Monitoring>,
     read_only: bool,
+}
+
+/// What the driver and the engine of one client share for monitors.
+#[derive(Debug, Default)]
+pub(crate) struct Monitoring {
+    pub(crate) usage: UsageCounter,
+    /// How many locks the latest list has read, and of how many.
+    pub(crate) listed: Mutex<(usize, usize)>,
 }
 
 thread_local! {
@@ -59,6 +69,7 @@ impl EventSender {
             deliver: Arc::new(deliver),
             capacity: None,
             labels: Labels::default(),
+            monitoring: Arc::default(),
             read_only: false,
         }
     }
@@ -74,6 +85,16 @@ impl EventSender {
     /// Lets the engine read these labels.
     pub(crate) fn and_labels(self, labels: Labels) -> EventSender {
         EventSender { labels, ..self }
+    }
+
+    /// Shares this state with the engine.
+    pub(crate) fn and_monitoring(self, monitoring: Arc<Monitoring>) -> EventSender {
+        EventSender { monitoring, ..self }
+    }
+
+    #[cfg(feature = "redis")]
+    pub(crate) fn monitoring(&self) -> &Monitoring {
+        &self.monitoring
     }
 
     /// The same, and each [`EventSender::capacity`] goes on to `outer`, whose claims keep their

@@ -3,7 +3,7 @@
 //! A store keeps each client's [`ClientInfo`] as JSON. Labels are one more field of it,
 //! `"labels":{"SERIAL":"text"}`, which earlier versions skip: they show the client's label.
 
-use super::ClientInfo;
+use super::{ClientInfo, ClientUsage};
 use crate::world::Unpoisoned;
 use leasehold_core::{ClaimId, ResourceName};
 use std::collections::{BTreeMap, HashMap};
@@ -86,6 +86,9 @@ pub(crate) struct StoredClient {
     about: ClientInfo,
     #[serde(default)]
     labels: HashMap<String, String>,
+    /// `None` for a client of an earlier version.
+    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only Redis has reports"))]
+    pub(crate) usage: Option<ClientUsage>,
 }
 
 impl StoredClient {

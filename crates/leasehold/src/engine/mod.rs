@@ -4,10 +4,12 @@ pub(crate) mod changes;
 mod events;
 pub(crate) mod labels;
 mod requester;
+pub(crate) mod usage;
 
-pub(crate) use events::DeliverAfter;
+pub(crate) use events::{DeliverAfter, Monitoring};
 pub use events::{Event, EventSender};
 pub(crate) use requester::PendingReplies;
+pub use usage::{ClientUsage, LockUsage, Usage};
 
 use crate::error::Error;
 use crate::world::World;
@@ -92,6 +94,12 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// Reads every resource that a client of Leasehold holds or waits for, without scanning foreign
     /// keys, sorted by name.
     fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>>;
+
+    /// Does the same, and adds the clients' reports if this store has them. Only monitors use it.
+    fn list_with_usage(&self, deadline: Instant) -> Answer<(Vec<Inspection>, Option<Usage>)> {
+        let list = self.list(deadline);
+        Box::pin(async move { Ok((list.await?, None)) })
+    }
 
     /// Returns a text that changes when the store may have lost its data, as in a flush or a restart.
     /// `None` if the store cannot tell. Only monitors use it.

@@ -218,6 +218,8 @@ impl Guard {
     /// # Cancel safety
     /// Dropping the future drops `work`; the hold stays.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, Error> {
+        #[cfg(feature = "tracing")]
+        let work = tracing::Instrument::instrument(work, self.span());
         let work = pin!(work);
         let ended = pin!(self.hold.ended());
         // Check the end of the hold first: work that finishes at the same moment does not count as
@@ -226,6 +228,13 @@ impl Guard {
             Either::Right((output, _)) if !self.remaining().is_zero() => Ok(output),
             _ => Err(self.hold.why_over()),
         }
+    }
+
+    /// Returns the span `leasehold.hold`, to enter it or to instrument a future. It is disabled
+    /// without the observer [`Tracing`](crate::observers::Tracing).
+    #[cfg(feature = "tracing")]
+    pub fn span(&self) -> tracing::Span {
+        self.hold.span()
     }
 
     /// Waits until the hold is lost or released, and returns the error of work that goes on.

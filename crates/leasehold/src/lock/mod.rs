@@ -7,3 +7,5 @@ pub(crate) mod notice;
 #[cfg(feature = "tracing")]
 mod self_wait;
 pub(crate) mod session;
+#[cfg(feature = "tracing")]
+mod spans;

@@ -3,7 +3,7 @@
 //! A notice is an ordinary lock with a reserved name, so it needs no format of its own and expires
 //! by itself.
 
-use crate::engine::{ClaimInfo, Inspection};
+use crate::engine::{ClaimInfo, Inspection, Usage};
 use leasehold_core::{ClaimId, ResourceName};
 
 /// The start of each notice's name.
@@ -21,6 +21,8 @@ pub enum Notice {
     Lost(ClaimId),
     /// The client of this claim keeps its locks until the client that posts the notice is done.
     Inside(ClaimId),
+    /// The client that posts the notice does nothing else while it waits, and releases no lock.
+    Blocked,
 }
 
 /// What a monitor reads from a store, by [`Client::survey`](crate::Client::survey).
@@ -33,6 +35,8 @@ pub struct Survey {
     pub notices: Vec<(Notice, ClaimInfo)>,
     /// Changes when the store may have lost its data; `None` if the store cannot tell.
     pub generation: Option<String>,
+    /// The clients' counts of their holds; `None` on stores other than Redis, and with Redlock.
+    pub usage: Option<Usage>,
 }
 
 impl Notice {
@@ -43,12 +47,16 @@ impl Notice {
             Notice::Abandoned(claim) => ("abandoned", claim),
             Notice::Lost(claim) => ("lost", claim),
             Notice::Inside(claim) => ("inside", claim),
+            Notice::Blocked => return format!("{PREFIX}blocked:{nonce:x}"),
         };
         format!("{PREFIX}{kind}:{claim}:{nonce:x}")
     }
 
     /// Reads a name without its prefix. `None` for a notice of a later version.
     fn parse(name: &str) -> Option<Notice> {
+        if name.starts_with("blocked:") {
+            return Some(Notice::Blocked);
+        }
         let mut parts = name.split(':');
         let (kind, claim) = (parts.next()?, parts.next()?.parse().ok()?);
         match kind {
@@ -70,7 +78,7 @@ impl Survey {
             notices.extend(Notice::parse(name).zip(lock.holders.pop()));
             false
         });
-        Survey { locks, notices, generation: None }
+        Survey { locks, notices, ..Survey::default() }
     }
 }
 
@@ -81,8 +89,9 @@ mod tests {
     #[test]
     fn notices_are_no_locks_and_unknown_ones_are_skipped() {
         let claim = ClaimId::new(1, 2);
-        let notices =
-            [Notice::Revoked, Notice::Abandoned, Notice::Lost, Notice::Inside].map(|of| of(claim));
+        let kinds: [fn(ClaimId) -> Notice; 5] =
+            [Notice::Revoked, Notice::Abandoned, Notice::Lost, Notice::Inside, |_| Notice::Blocked];
+        let notices = kinds.map(|of| of(claim));
         let others = [format!("{PREFIX}later:{claim}:7"), "order:1".into()];
         let held = |name: String| Inspection {
             holders: vec![ClaimInfo::default()],

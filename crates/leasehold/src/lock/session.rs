@@ -3,6 +3,8 @@
 use crate::driver::{ActiveHold, Driver, LockSpec, PreparedLock, WaitLimit};
 use crate::error::Error;
 use crate::lock::claimed::Claimed;
+#[cfg(feature = "tracing")]
+use crate::lock::spans::{AcquireSpan, end_hold};
 use crate::outcome::{GuardState, Released};
 use crate::weak_map::WeakMap;
 use crate::world::{ThreadKey, Unpoisoned, World};
@@ -107,6 +109,8 @@ impl ClientSession {
         {
             return Ok(Some(hold));
         }
+        #[cfg(feature = "tracing")]
+        let span = self.driver.makes_spans().then(|| AcquireSpan::start(order));
         let acquire = self.driver.acquire(order, patience);
         #[cfg(feature = "tracing")]
         let acquire = self.held_by_task.warn(
@@ -115,8 +119,20 @@ impl ClientSession {
             self.driver.world(),
             acquire,
         );
-        let granted = acquire.await?;
-        let hold = granted.map(|active| Hold::new(Arc::clone(self), active));
+        let granted = acquire.await;
+        #[cfg(feature = "tracing")]
+        let span = span.and_then(|span| span.end(order, patience, &granted));
+        let hold = granted?.map(|active| {
+            Arc::new(Hold {
+                #[cfg(feature = "tracing")]
+                task: self.held_by_task.add(&active),
+                #[cfg(feature = "tracing")]
+                span,
+                session: Arc::clone(self),
+                active,
+                ended: false,
+            })
+        });
         if let (Some(owner), Some(hold)) = (owner, &hold) {
             self.remember(owner, hold);
         }
@@ -224,17 +240,15 @@ pub(crate) struct Hold {
     /// The task that acquired it.
     #[cfg(feature = "tracing")]
     task: crate::world::TaskKey,
+    #[cfg(feature = "tracing")]
+    span: Option<tracing::Span>,
 }
 
 impl Hold {
-    fn new(session: Arc<ClientSession>, active: Arc<ActiveHold>) -> Arc<Hold> {
-        Arc::new(Hold {
-            #[cfg(feature = "tracing")]
-            task: session.held_by_task.add(&active),
-            session,
-            active,
-            ended: false,
-        })
+    /// Returns the span `leasehold.hold`, which is disabled unless an observer wants it.
+    #[cfg(feature = "tracing")]
+    pub(crate) fn span(&self) -> tracing::Span {
+        self.span.clone().unwrap_or_else(tracing::Span::none)
     }
 
     pub(crate) fn driver(&self) -> &Arc<Driver> {
@@ -304,5 +318,7 @@ impl Drop for Hold {
         if !self.ended {
             self.driver().give_back(&self.active, true);
         }
+        #[cfg(feature = "tracing")]
+        self.span.iter().for_each(|span| end_hold(span, &self.active));
     }
 }

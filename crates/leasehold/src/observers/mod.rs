@@ -21,7 +21,7 @@ pub(crate) mod observer;
 #[cfg(feature = "tracing")]
 mod tracing;
 #[cfg(any(feature = "metrics", feature = "tracing"))]
-mod words;
+pub(crate) mod words;
 
 #[cfg(feature = "metrics")]
 pub use self::metrics::Metrics;

@@ -28,6 +28,12 @@ pub trait Observer: Send + Sync {
     fn is_prompt(&self) -> bool {
         false
     }
+
+    /// Returns true if the client is to make the spans `leasehold.acquire` and `leasehold.hold`,
+    /// with the feature `tracing`. The client reads this once, when it connects.
+    fn wants_spans(&self) -> bool {
+        false
+    }
 }
 
 /// One event of one claim.

@@ -12,6 +12,9 @@ use tracing::{debug, error, warn};
 /// there is one also `token`, `cause` (one word), `error` and `took_ms`. The level is `error` for a
 /// loss, `warn` for events that may lead to a loss and for releases that the store did not confirm,
 /// and `debug` for all others. No event contains a URL or a password.
+///
+/// The client also makes the spans `leasehold.acquire` and `leasehold.hold` at the level `info`, as
+/// children of the caller's span. [`Guard::run`](crate::Guard::run) runs its work inside the latter.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tracing;
 
@@ -30,6 +33,10 @@ macro_rules! tell {
 }
 
 impl Observer for Tracing {
+    fn wants_spans(&self) -> bool {
+        true
+    }
+
     fn saw(&self, event: &Observed) {
         match &event.what {
             What::Attempt => tell!(debug, event, "asked for"),

@@ -15,7 +15,7 @@ pub(super) fn failure(why: &Failure) -> &'static str {
 }
 
 /// The kind of an error, in one word.
-pub(super) fn kind(kind: ErrorKind) -> &'static str {
+pub(crate) fn kind(kind: ErrorKind) -> &'static str {
     match kind {
         ErrorKind::Config => "config",
         ErrorKind::Lost => "lost",
@@ -26,7 +26,7 @@ pub(super) fn kind(kind: ErrorKind) -> &'static str {
 }
 
 /// Why a lease ended without a release, in one word.
-pub(super) fn loss(why: LostWhy) -> &'static str {
+pub(crate) fn loss(why: LostWhy) -> &'static str {
     match why {
         LostWhy::Ended => "ended",
         LostWhy::Expired => "expired",

@@ -141,6 +141,74 @@ fn what_is_known_of_clients_ends_with_the_longest_life_and_never_before() {
     );
 }
 
+#[tokio::test]
+async fn a_registry_forgets_cooldowns_and_detached_holds_that_have_ended_and_no_others() {
+    let server = RedisServer::start();
+    let client = leasehold::Client::connect(&server.url()).await.unwrap();
+    let other = leasehold::Client::connect(&server.url()).await.unwrap();
+    let (brief, long) = (Duration::from_secs(2), Duration::from_secs(600));
+    let held = client.mutex("held").unwrap().ttl(long).acquire().await.unwrap();
+    for lock in [client.mutex("renewed:1"), client.semaphore("renewed:2", 2)] {
+        let detached = lock.unwrap().ttl(brief).acquire().await.unwrap().detach().await.unwrap();
+        other.claimed(&detached.resource, detached.claim).unwrap().renew(long).await.unwrap();
+    }
+    for at in 0..20 {
+        let cooldown = client.mutex(format!("cooldown:{at}")).unwrap().min_hold(brief);
+        cooldown.acquire().await.unwrap().release().await.unwrap();
+        let detached = client.semaphore(format!("detached:{at}"), 1 + at % 2).unwrap().ttl(brief);
+        detached.acquire().await.unwrap().detach().await.unwrap();
+    }
+    let registry = Space::new(Space::DEFAULT_PREFIX).unwrap();
+    let registry = registry.client(held.claim().client());
+
+    until("the description and three entries", async || {
+        server.query::<u64>(&["HLEN", &registry]) <= 4
+    })
+    .await;
+
+    let listed = other.list().await.unwrap();
+    let names: Vec<&str> = listed.iter().map(|lock| lock.resource.as_str()).collect();
+    assert_eq!(names, ["held", "renewed:1", "renewed:2"]);
+}
+
+#[tokio::test]
+async fn a_client_that_holds_nothing_reports_each_hold_also_of_its_local_queue() {
+    let server = RedisServer::start();
+    let client = leasehold::Client::connect(&server.url()).await.unwrap();
+    let lock = client.mutex("hot").unwrap();
+    let work = async || {
+        for _ in 0..100 {
+            let _guard = lock.acquire().await.unwrap();
+            tokio::task::yield_now().await;
+        }
+    };
+
+    tokio::join!(work(), work(), work());
+
+    until("the report", async || {
+        let usage = client.survey().await.unwrap().usage.unwrap();
+        let mut locks = usage.clients.iter().flat_map(|(_, report)| &report.locks);
+        locks.any(|lock| (&*lock.name, lock.holds) == ("hot", 300) && lock.waited_us > 0)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_locks_of_a_client_without_reports_are_uncounted() {
+    let server = RedisServer::start();
+    let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
+    let about = r#"{"host":"h","pid":1,"program":"earlier"}"#;
+    let earlier = ClientRegistry { client: 7, life: Duration::from_secs(600), about };
+    let (claim, age, state) = (ClaimId::new(7, 1), Duration::ZERO, HoldState::Held);
+    let hold = Change { claim, age, state, token: None, resource: name("hot") };
+    call_script(&server, &registry(&space, earlier, &[], &[hold]));
+    let client = leasehold::Client::connect(&server.url()).await.unwrap();
+
+    let usage = client.survey().await.unwrap().usage.unwrap();
+
+    assert_eq!((usage.clients, usage.uncounted), (vec![], vec![name("hot")]));
+}
+
 /// Follows a free lock for 3 s, and then sees its first holder. Returns how often the follower read
 /// the lock, and how often it asked for tracking.
 async fn follow(server: &RedisServer) -> (u64, u64) {

@@ -15,7 +15,7 @@ pub(crate) use parts::{Parts, Spans};
 
 use crate::engine::{
     Answer, Capabilities, Context, DeliverAfter, Engine, EventSender, Inspection, Operation, Reply,
-    Request,
+    Request, Usage,
 };
 use crate::error::Error;
 use crate::world::{Unpoisoned, World};
@@ -240,11 +240,16 @@ impl Engine for FallbackEngine {
     }
 
     fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
+        let list = self.list_with_usage(deadline);
+        Box::pin(async move { Ok(list.await?.0) })
+    }
+
+    fn list_with_usage(&self, deadline: Instant) -> Answer<(Vec<Inspection>, Option<Usage>)> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
             let (store, epoch) = shared.in_use(deadline).await?;
-            let locks = store.list(deadline).await?;
-            Ok(locks.into_iter().map(|lock| replies::with_epoch(lock, epoch)).collect())
+            let (locks, usage) = store.list_with_usage(deadline).await?;
+            Ok((locks.into_iter().map(|lock| replies::with_epoch(lock, epoch)).collect(), usage))
         })
     }
 

@@ -12,7 +12,9 @@ pub use redlock as quorum;
 pub use transport::config::RedisOptions;
 pub use transport::socket::Stream;
 
-use crate::engine::{Answer, Capabilities, Context, Engine, Inspection, Reach, Reply, Request};
+use crate::engine::{
+    Answer, Capabilities, Context, Engine, Inspection, Reach, Reply, Request, Usage,
+};
 use crate::error::Error;
 use crate::url::{Scheme, Url, clean_url};
 use crate::world::Unpoisoned;
@@ -98,6 +100,7 @@ impl RedisEngine {
         // Its drop ends the background work, also if this future is dropped.
         let engine = Arc::new(RedisEngine { locks: Locks::new(space, servers, context, &inbox) });
         lock::permits::start(&engine.locks, &for_permits);
+        engine.locks.events.monitoring().usage.enable();
         engine.locks.servers.connect().await.map_err(named)?;
         engine.locks.world.spawn(lock::registry::keep(Arc::clone(&engine.locks)));
         Ok(engine)
@@ -163,9 +166,15 @@ impl Engine for RedisEngine {
     }
 
     fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>> {
+        let list = self.list_with_usage(deadline);
+        Box::pin(async move { Ok(list.await?.0) })
+    }
+
+    fn list_with_usage(&self, deadline: Instant) -> Answer<(Vec<Inspection>, Option<Usage>)> {
         let locks = Arc::clone(&self.locks);
         Box::pin(async move {
-            lock::inspect::all(&locks, deadline).await.map_err(|error| error.on(NAME))
+            let all = lock::inspect::all(&locks, deadline).await;
+            all.map(|(locks, usage)| (locks, Some(usage))).map_err(|error| error.on(NAME))
         })
     }
 

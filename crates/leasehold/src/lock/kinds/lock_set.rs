@@ -229,6 +229,8 @@ impl GuardSet {
     /// # Cancel safety
     /// Dropping the future drops `work`; the holds stay.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, Error> {
+        #[cfg(feature = "tracing")]
+        let work = tracing::Instrument::instrument(work, self.guards[0].span());
         let work = pin!(work);
         let mut ends: FuturesUnordered<_> = self.guards.iter().map(Guard::ended).collect();
         match select(ends.select_next_some(), work).await {

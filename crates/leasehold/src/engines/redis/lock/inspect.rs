@@ -3,19 +3,20 @@
 use super::locks::{Locks, word};
 use super::permits;
 use crate::engine::labels::StoredClient;
-use crate::engine::{ClaimInfo, ClaimState, ClientInfo, Inspection};
+use crate::engine::{ClaimInfo, ClaimState, ClientInfo, Inspection, Usage};
 use crate::engines::redis::transport::connection::Connection;
 use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::script::replies;
 use crate::engines::redis::transport::servers::Servers;
 use crate::error::Error;
+use crate::world::Unpoisoned;
 use futures_util::{StreamExt, stream};
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use leasehold_wire::{
     HoldState, Keys, Listed, LockView, Record, Reply, inspect, registry_claim, registry_field,
 };
 use redis::{Cmd, cmd};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -28,6 +29,9 @@ pub(crate) const AT_ONCE: usize = 500;
 
 /// How many registries one request reads.
 const REGISTRIES: usize = 100;
+
+/// Registries may take this many times as long as other replies: one can have many megabytes.
+const REGISTRY_PATIENCE: u32 = 5;
 
 /// The registries of clients, by client.
 pub(crate) type Registries = HashMap<u64, Registry>;
@@ -72,13 +76,19 @@ pub(crate) async fn one(
 }
 
 /// Reads all locks, in pieces. `deadline` is that of the first piece, and each has as long.
-pub(crate) async fn all(locks: &Locks, deadline: Instant) -> Result<Vec<Inspection>, Error> {
+pub(crate) async fn all(
+    locks: &Locks,
+    deadline: Instant,
+) -> Result<(Vec<Inspection>, Usage), Error> {
+    let progress = &locks.events.monitoring().listed;
+    *progress.locked() = (0, 0);
     let (world, patience) = (&locks.world, deadline.since(locks.world.now()));
     let shared = locks.servers.of(None)?.for_looks().await?;
     let registries = all_registries(locks, &shared, patience).await;
     let registries = registries.map_err(|error| error.into_error(&locks.space))?;
     let claims = registries.values().flat_map(|registry| registry.claims.values());
     let resources: BTreeSet<ResourceName> = claims.map(|listed| listed.resource.clone()).collect();
+    let total = resources.len();
     let views = resources.into_iter().map(|resource| async {
         let read = async {
             let by = locks.servers.of(locks.slot(&resource))?.for_looks().await?;
@@ -97,9 +107,35 @@ pub(crate) async fn all(locks: &Locks, deadline: Instant) -> Result<Vec<Inspecti
             (Err(_), Servers::Cluster(_)) => unreachable_lock(resource, &registries),
             (Err(error), Servers::One(_)) => return Err(error),
         });
+        *progress.locked() = (all.len(), total);
     }
     all.retain(|shown| !shown.holders.is_empty() || !shown.waiters.is_empty());
-    Ok(all)
+    Ok((all, usage(&registries)))
+}
+
+fn usage(registries: &Registries) -> Usage {
+    let mut usage = Usage::default();
+    for (client, registry) in registries {
+        let report = registry.about.as_ref().and_then(|about| about.usage.clone());
+        usage.clients.extend(report.map(|report| (*client, report)));
+    }
+    usage.clients.sort_unstable_by_key(|(client, _)| *client);
+    let locks = usage.clients.iter().flat_map(|(_, report)| &report.locks);
+    let reported: HashSet<&str> = locks.map(|lock| lock.name.as_str()).collect();
+    let mut uncounted = BTreeSet::new();
+    for registry in registries.values() {
+        let report = registry.about.as_ref().and_then(|about| about.usage.as_ref());
+        let is_uncounted = |name: &&ResourceName| match report {
+            Some(report) => {
+                reported.contains(name.as_str())
+                    && report.locks.iter().all(|lock| lock.name != name.as_str())
+            }
+            None => !name.as_str().starts_with(ResourceName::NOTICE),
+        };
+        let names = registry.claims.values().map(|listed| &listed.resource);
+        uncounted.extend(names.filter(is_uncounted).cloned());
+    }
+    Usage { uncounted: uncounted.into_iter().collect(), ..usage }
 }
 
 /// What the clients have noted about a lock whose server does not answer.
@@ -218,10 +254,10 @@ pub(crate) async fn all_registries(
     by: &Arc<Connection>,
     patience: Duration,
 ) -> Result<Registries, CommandError> {
-    let deadline = || locks.world.now() + patience;
+    let deadline = |times| locks.world.now() + patience * times;
     let mut range = cmd("ZRANGE");
     range.arg(locks.space.clients()).arg(0).arg(-1);
-    let Some(Reply::List(members)) = ask_all(locks, by, vec![range], deadline()).await?.pop()
+    let Some(Reply::List(members)) = ask_all(locks, by, vec![range], deadline(1)).await?.pop()
     else {
         return Ok(Registries::new());
     };
@@ -233,7 +269,7 @@ pub(crate) async fn all_registries(
     let mut answers = Vec::with_capacity(clients.len());
     for some in clients.chunks(REGISTRIES) {
         let commands = some.iter().map(|client| word("HGETALL", &locks.space.client(*client)));
-        answers.extend(ask_all(locks, by, commands.collect(), deadline()).await?);
+        answers.extend(ask_all(locks, by, commands.collect(), deadline(REGISTRY_PATIENCE)).await?);
     }
     let registries = clients.into_iter().zip(answers).map(|(client, answer)| {
         let Reply::List(items) = answer else { return (client, Registry::default()) };

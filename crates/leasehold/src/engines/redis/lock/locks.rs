@@ -5,6 +5,7 @@
 //! claim was handed over.
 
 use super::claims::Claims;
+use super::expiries::Expiries;
 use super::notifications::Notifications;
 use super::permits::Permits;
 use super::release::Copies;
@@ -45,6 +46,7 @@ pub(crate) struct Locks {
     /// True if the registry may have been lost: then it is written anew.
     pub(crate) rewrite: AtomicBool,
     pub(crate) claims: Mutex<Claims>,
+    pub(crate) expiries: Mutex<Expiries>,
     /// The client as others see it, as JSON.
     pub(crate) about: String,
     /// Whether waiters are notified of their grants.
@@ -99,9 +101,11 @@ pub(crate) enum When {
 }
 
 impl Locks {
-    /// Returns this client's description for its registry, with the labels of its claims.
+    /// Returns this client's description for its registry, with the labels of its claims and the
+    /// counts of its holds.
     pub(crate) fn about(&self) -> String {
-        self.events.labels().all_in(&self.about).unwrap_or_else(|| self.about.clone())
+        let about = self.events.labels().all_in(&self.about).unwrap_or_else(|| self.about.clone());
+        self.events.monitoring().usage.add_to(&about).unwrap_or(about)
     }
 
     pub(crate) fn claims(&self) -> MutexGuard<'_, Claims> {
@@ -256,7 +260,7 @@ impl Locks {
     /// Lists the claim for `life`, also if its client ends: for holds that outlive it, and for
     /// locks that stay closed.
     pub(crate) async fn list_for(
-        &self,
+        self: &Arc<Locks>,
         request: &Request,
         life: Duration,
     ) -> Result<(), CommandError> {
@@ -269,6 +273,7 @@ impl Locks {
         }
         // First, so that the registry's writer does not write it as an ordinary entry meanwhile.
         let token = self.claims().outlives(request.claim);
+        self.unlist_after(request, life);
         let hold = Detach { claim: request.claim, life, token, resource: request.resource.clone() };
         self.ask(by, &detach(&self.space, &hold), request.deadline).await.map(|_| ())
     }

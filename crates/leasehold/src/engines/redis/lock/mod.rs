@@ -3,6 +3,7 @@
 pub(super) mod claim;
 pub(super) mod claims;
 pub(super) mod durable;
+pub(super) mod expiries;
 pub(super) mod generation;
 pub(super) mod inspect;
 pub(super) mod locks;

@@ -68,6 +68,7 @@ impl Locks {
             registry: Notify::new(),
             rewrite: AtomicBool::new(false),
             claims: Mutex::default(),
+            expiries: Mutex::default(),
             closing: AtomicBool::new(false),
             permits: OnceLock::new(),
         });

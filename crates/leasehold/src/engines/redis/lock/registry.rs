@@ -8,14 +8,19 @@ use crate::engines::redis::transport::connection::Connection;
 use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::node::CONNECT;
 use crate::error::Error;
-use leasehold_core::Instant;
+use futures_util::future::select;
+use leasehold_core::{ClaimId, Instant};
 use leasehold_wire::{Change, ClientRegistry, forget, registry};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The shortest time between two writes.
 const PACE: Duration = Duration::from_secs(1);
+
+/// The least life of a registry with new counts: longer than a monitor pauses between two lists.
+const USAGE_LIFE: Duration = Duration::from_secs(6);
 
 /// How many entries one script call writes: while it runs, the server serves no other client.
 const MOST_AT_ONCE: usize = 500;
@@ -26,30 +31,34 @@ const MOST_AT_ONCE: usize = 500;
 pub(crate) async fn keep(locks: Arc<Locks>) {
     let world = locks.world.clone();
     let (mut refresh_at, mut last_write) = (Instant::FAR, None);
+    let usage = &locks.events.monitoring().usage;
     loop {
-        world.until(refresh_at, locks.registry.notified()).await;
+        let (claims, holds) = (pin!(locks.registry.notified()), pin!(usage.changed.notified()));
+        world.until(refresh_at.min(usage.due()), select(claims, holds)).await;
         if let Some(last) = last_write {
             world.sleep_until(last + PACE).await;
         }
         if locks.is_closing() {
             return;
         }
+        let now = world.now();
+        let has_counts = usage.advance(now);
         let Ok(by) = locks.servers.shared() else {
             // The next connection wakes us.
             refresh_at = Instant::FAR;
             continue;
         };
-        let now = world.now();
         let all = locks.rewrite.swap(false, Ordering::AcqRel);
         let delta = locks.claims().delta(now, all);
         let due = now >= refresh_at && delta.life.is_some();
-        if delta.gone.is_empty() && delta.changes.is_empty() && !due {
+        if delta.gone.is_empty() && delta.changes.is_empty() && !due && !has_counts {
             refresh_at = delta.life.map_or(Instant::FAR, |_| refresh_at);
             continue;
         }
         last_write = Some(now);
         refresh_at = delta.life.map_or(Instant::FAR, |life| now + life / 3);
-        match write(&locks, &by, &delta).await {
+        let longest = delta.life.max(has_counts.then_some(USAGE_LIFE));
+        match write(&locks, &by, &delta, longest).await {
             // One field does not belong to a claim.
             Ok(Some(fields)) if fields <= delta.entries => {
                 locks.rewrite.store(true, Ordering::Release);
@@ -70,9 +79,10 @@ async fn write(
     locks: &Locks,
     by: &Arc<Connection>,
     delta: &Delta,
+    longest: Option<Duration>,
 ) -> Result<Option<usize>, CommandError> {
     let space = &locks.space;
-    let Some(longest) = delta.life else {
+    let Some(longest) = longest else {
         let call = forget(space, locks.client, None);
         return locks.ask(by, &call, locks.world.now() + CONNECT).await.map(|_| None);
     };
@@ -113,6 +123,15 @@ pub(crate) async fn correct(locks: &Locks, change: Change, deadline: Instant) {
         locks.rewrite.store(true, Ordering::Release);
         locks.registry.notify_one();
     }
+}
+
+/// Removes entries at once. Returns false if that has failed.
+pub(crate) async fn remove(locks: &Locks, claims: &[ClaimId]) -> bool {
+    let (Ok(by), false) = (locks.servers.shared(), locks.is_closing()) else { return false };
+    // The script never shortens the life of a registry.
+    let own = ClientRegistry { client: locks.client, life: PACE, about: &locks.about() };
+    let call = registry(&locks.space, own, claims, &[]);
+    locks.ask(&by, &call, locks.world.now() + CONNECT).await.is_ok()
 }
 
 /// Returns the life of the registry: the longest lease, plus the time until the next write.

@@ -139,6 +139,7 @@ impl Quorum {
         let tokens =
             self.members.iter().map(|member| member.locks.claims().outlives(request.claim));
         let token = tokens.collect::<Vec<_>>().into_iter().flatten().next();
+        self.members.iter().for_each(|member| member.locks.unlist_after(request, life));
         let hold = Detach { claim: request.claim, life, token, resource: request.resource.clone() };
         let mut answers = self.ask_all(request, &detach(&self.space, &hold), false);
         let (mut written, mut errors) = (0, Vec::new());

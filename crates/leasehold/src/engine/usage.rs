@@ -1,0 +1,199 @@
+//! Counts of a client's holds, which it reports to monitors inside its description.
+//!
+//! The report is one more member of the description's JSON, `"usage":{…}`, which earlier versions
+//! skip. All counts are cumulative, so a monitor may miss reports.
+#![cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only Redis has reports"))]
+
+use crate::world::Unpoisoned;
+use leasehold_core::{Instant, ResourceName};
+use rustc_hash::FxHashMap;
+use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// The most locks in a report.
+const MOST_REPORTED: usize = 32;
+
+/// The most locks that are counted by name between two reports.
+const MOST_COUNTED: usize = 1024;
+
+/// How long a hold waits for its report. A process that exits right after its work writes none.
+const DELAY: Duration = Duration::from_millis(500);
+
+/// What the clients of a store report about their holds.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Usage {
+    /// The latest report of each client, with the client's half of its claim ids.
+    pub clients: Vec<(u64, ClientUsage)>,
+    /// Locks whose counts are incomplete, because a client uses them without reporting them.
+    pub uncounted: Vec<ResourceName>,
+}
+
+/// The holds that one client has ended. It reports at most once a second.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ClientUsage {
+    /// The time of the report, counted from the end of the client's first hold.
+    pub at_ms: u64,
+    /// The holds of all its locks.
+    pub holds: u64,
+    /// True if it has used more locks since its previous report than fit into this one.
+    pub is_partial: bool,
+    /// Its 32 busiest locks.
+    pub locks: Vec<LockUsage>,
+}
+
+/// The holds of one lock by one client.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct LockUsage {
+    /// The lock's name.
+    pub name: String,
+    /// The [`ClientUsage::at_ms`] after which these counts began.
+    pub since_ms: u64,
+    /// The number of holds.
+    pub holds: u64,
+    /// Their total hold time.
+    pub held_us: u64,
+    /// Their total wait time.
+    pub waited_us: u64,
+}
+
+/// Counts the holds of one client. The driver writes, and the engine reads.
+#[derive(Debug, Default)]
+pub(crate) struct UsageCounter {
+    is_enabled: AtomicBool,
+    state: Mutex<CounterState>,
+    /// Notified of the first hold after each report.
+    pub(crate) changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct CounterState {
+    first_hold: Option<Instant>,
+    due: Option<Instant>,
+    holds: u64,
+    /// The counts of each lock, without its name, and how many of its holds were reported.
+    locks: FxHashMap<ResourceName, (LockUsage, u64)>,
+    report: ClientUsage,
+}
+
+impl UsageCounter {
+    /// Starts counting. Stores without reports never pay for it.
+    pub(crate) fn enable(&self) {
+        self.is_enabled.store(true, Ordering::Relaxed);
+    }
+
+    /// Counts a hold that has ended.
+    pub(crate) fn count(
+        &self,
+        name: &ResourceName,
+        held: Duration,
+        waited: Duration,
+        now: Instant,
+    ) {
+        if !self.is_enabled.load(Ordering::Relaxed)
+            || name.as_str().starts_with(ResourceName::NOTICE)
+        {
+            return;
+        }
+        let add = |lock: &mut LockUsage| {
+            lock.holds += 1;
+            lock.held_us += held.as_micros() as u64;
+            lock.waited_us += waited.as_micros() as u64;
+        };
+        let state = &mut *self.state.locked();
+        state.holds += 1;
+        if let Some((lock, _)) = state.locks.get_mut(name) {
+            add(lock);
+        } else if state.locks.len() < MOST_COUNTED {
+            let mut lock = LockUsage { since_ms: state.report.at_ms, ..LockUsage::default() };
+            add(&mut lock);
+            state.locks.insert(name.clone(), (lock, 0));
+        }
+        if state.due.is_none() {
+            state.first_hold.get_or_insert(now);
+            state.due = Some(now + DELAY);
+            self.changed.notify_one();
+        }
+    }
+
+    /// Returns when the next report is due.
+    pub(crate) fn due(&self) -> Instant {
+        self.state.locked().due.unwrap_or(Instant::FAR)
+    }
+
+    /// Makes the next report and returns true, if one is due. Locks that do not fit are forgotten.
+    pub(crate) fn advance(&self, now: Instant) -> bool {
+        let state = &mut *self.state.locked();
+        if state.due.take_if(|due| *due <= now).is_none() {
+            return false;
+        }
+        let mut locks: Vec<_> = state.locks.drain().collect();
+        locks.sort_unstable_by_key(|(_, (lock, old))| (Reverse(lock.holds - old), Reverse(*old)));
+        locks.truncate(MOST_REPORTED);
+        let named: u64 = locks.iter().map(|(_, (lock, old))| lock.holds - old).sum();
+        let mut report = ClientUsage {
+            at_ms: now.since(state.first_hold.unwrap_or(now)).as_millis() as u64,
+            holds: state.holds,
+            is_partial: named < state.holds - state.report.holds,
+            locks: Vec::new(),
+        };
+        for (name, (lock, _)) in locks {
+            report.locks.push(LockUsage { name: name.to_string(), ..lock.clone() });
+            let reported = lock.holds;
+            state.locks.insert(name, (lock, reported));
+        }
+        state.report = report;
+        true
+    }
+
+    /// Adds the latest report to `about`, the JSON of a client.
+    pub(crate) fn add_to(&self, about: &str) -> Option<String> {
+        let report = self.state.locked().report.clone();
+        let report = serde_json::to_string(&report).ok()?;
+        Some(format!("{},\"usage\":{report}}}", about.strip_suffix('}')?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::ClientInfo;
+    use crate::engine::labels::StoredClient;
+
+    const ABOUT: &str = r#"{"host":"h","pid":1,"program":"p"}"#;
+
+    #[test]
+    fn a_hot_lock_is_counted_exactly_among_any_number_of_names_in_a_bounded_report() {
+        let (counter, mut now) = (UsageCounter::default(), Instant::from_nanos(1));
+        let (held, waited) = (Duration::from_micros(3), Duration::from_micros(5));
+        counter.enable();
+
+        for second in 0..3 {
+            for at in 0..5_000 {
+                for name in ["hot", &format!("order:{second}:{at}")] {
+                    counter.count(&ResourceName::new(name).unwrap(), held, waited, now);
+                }
+            }
+            assert!(!counter.advance(now));
+            now = now + Duration::from_secs(1);
+            assert!(counter.advance(now) && counter.due() == Instant::FAR);
+        }
+
+        let stored = counter.add_to(ABOUT).unwrap();
+        let report = StoredClient::read(stored.as_bytes()).unwrap().usage.unwrap();
+        assert_eq!((report.at_ms, report.holds, report.is_partial), (3_000, 30_000, true));
+        let LockUsage { name, holds, held_us, waited_us, .. } = &report.locks[0];
+        assert_eq!((&**name, *holds, *held_us, *waited_us), ("hot", 15_000, 45_000, 75_000));
+        assert_eq!(report.locks.len(), MOST_REPORTED);
+        let earlier = |json| serde_json::from_str::<ClientInfo>(json).unwrap();
+        assert_eq!(earlier(&stored), earlier(ABOUT));
+    }
+}

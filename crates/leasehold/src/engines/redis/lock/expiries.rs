@@ -1,0 +1,117 @@
+//! Removes cooldowns and detached holds from this client's registry once they have ended.
+//!
+//! Their entries have no expiry of their own, and a busy client keeps its registry alive forever.
+
+use super::inspect::{AT_ONCE, read_lock};
+use super::locks::Locks;
+use super::{permits, registry};
+use crate::engine::{Operation, Request};
+use crate::engines::redis::transport::node::CONNECT;
+use crate::world::Unpoisoned;
+use futures_util::future::join_all;
+use leasehold_core::{ClaimId, Instant, ResourceName};
+use leasehold_wire::Record;
+use leasehold_wire::quorum::VotedFor;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The time between two sweeps.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The longest time between two checks of a detached hold, which any process may renew or release.
+const RECHECK: Duration = Duration::from_secs(60);
+
+/// The entries of this client's registry that no open claim removes.
+#[derive(Debug, Default)]
+pub(crate) struct Expiries {
+    entries: BTreeMap<ClaimId, Expiry>,
+    is_sweeping: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Expiry {
+    due: Instant,
+    /// The lock of a detached hold, and the time between its checks; `None` for a cooldown.
+    detached: Option<(ResourceName, Duration)>,
+}
+
+impl Locks {
+    /// Plans the removal of an entry that `request` lists for `life`.
+    pub(crate) fn unlist_after(self: &Arc<Locks>, request: &Request, life: Duration) {
+        if request.claim.client() != self.client {
+            return;
+        }
+        let is_detached = matches!(request.operation, Operation::Renew { .. });
+        let life = if is_detached { life.min(RECHECK) } else { life };
+        let detached = is_detached.then(|| (request.resource.clone(), life));
+        let due = self.world.now() + life + PAUSE;
+        let mut expiries = self.expiries.locked();
+        expiries.entries.insert(request.claim, Expiry { due, detached });
+        if !std::mem::replace(&mut expiries.is_sweeping, true) {
+            self.world.spawn(sweep(Arc::clone(self)));
+        }
+    }
+}
+
+/// Runs until no entry is left, or the engine closes.
+async fn sweep(locks: Arc<Locks>) {
+    while !locks.is_closing() {
+        locks.world.sleep(PAUSE).await;
+        let now = locks.world.now();
+        let due: Vec<(ClaimId, Expiry)> = {
+            let mut expiries = locks.expiries.locked();
+            if expiries.entries.is_empty() {
+                expiries.is_sweeping = false;
+                return;
+            }
+            let due = expiries.entries.iter().filter(|(_, expiry)| expiry.due <= now);
+            due.map(|(claim, expiry)| (*claim, expiry.clone())).collect()
+        };
+        for some in due.chunks(AT_ONCE) {
+            remove_ended(&locks, some).await;
+        }
+    }
+}
+
+async fn remove_ended(locks: &Locks, due: &[(ClaimId, Expiry)]) {
+    let checks = join_all(due.iter().map(|(claim, expiry)| has_ended(locks, *claim, expiry))).await;
+    let mut ended = Vec::new();
+    for ((claim, expiry), has_ended) in due.iter().zip(checks) {
+        let mut expiries = locks.expiries.locked();
+        // A later request may have listed the claim again.
+        let Some(entry) = expiries.entries.get_mut(claim).filter(|it| *it == expiry) else {
+            continue;
+        };
+        match &expiry.detached {
+            Some((_, pause)) if !has_ended => entry.due = locks.world.now() + *pause,
+            _ => ended.push((*claim, expiry)),
+        }
+    }
+    let claims: Vec<ClaimId> = ended.iter().map(|(claim, _)| *claim).collect();
+    if claims.is_empty() || !registry::remove(locks, &claims).await {
+        return;
+    }
+    let entries = &mut locks.expiries.locked().entries;
+    for (claim, expiry) in ended {
+        if entries.get(&claim) == Some(expiry) {
+            entries.remove(&claim);
+        }
+    }
+}
+
+/// Returns false if the lock's key still names a detached claim, or cannot be read.
+async fn has_ended(locks: &Locks, claim: ClaimId, expiry: &Expiry) -> bool {
+    let Some((resource, _)) = &expiry.detached else { return true };
+    let Ok(node) = locks.servers.of(locks.slot(resource)) else { return false };
+    // Not the connection of renewals, which hundreds of reads would delay.
+    let Ok(by) = node.for_looks().await else { return false };
+    let read = read_lock(locks, &by, locks.space.keys(resource), locks.world.now() + CONNECT);
+    let Ok(seen) = read.await else { return false };
+    let Record::Foreign(value) = &seen.holder.record else {
+        return seen.holder.record.claim() != Some(claim);
+    };
+    let shares = permits::inspection(resource, value, seen.now_us)
+        .is_some_and(|lock| lock.holders.iter().any(|holder| holder.claim == Some(claim)));
+    !shares && VotedFor::read(value).is_none_or(|vote| vote.claim != claim)
+}

@@ -1,0 +1,105 @@
+//! The spans `leasehold.acquire` and `leasehold.hold` (feature `tracing`).
+
+use crate::driver::{ActiveHold, LockSpec, WaitLimit};
+use crate::error::Error;
+use crate::observers::words;
+use crate::outcome::LostWhy;
+use leasehold_core::{Released, Want};
+use std::sync::Arc;
+use std::time::Duration;
+use tracing::field::Empty;
+use tracing::{Span, info_span};
+
+/// Makes a span with the fields of both kinds. Its parent is the caller's current span.
+macro_rules! lock_span {
+    ($name:literal, $spec:expr) => {
+        info_span!(
+            target: "leasehold",
+            $name,
+            "leasehold.lock.name" = $spec.resource.as_str(),
+            "leasehold.lock.kind" = kind($spec.want),
+            "leasehold.token" = Empty,
+            "leasehold.outcome" = Empty,
+            "leasehold.loss.reason" = Empty,
+            "otel.status_code" = Empty,
+            "error.type" = Empty,
+        )
+    };
+}
+
+/// The span of an acquire. It is cancelled if it is dropped before its end.
+pub(crate) struct AcquireSpan {
+    span: Span,
+    outcome: &'static str,
+}
+
+impl AcquireSpan {
+    pub(crate) fn start(spec: &LockSpec) -> AcquireSpan {
+        AcquireSpan { span: lock_span!("leasehold.acquire", spec), outcome: "cancelled" }
+    }
+
+    /// Ends the span. After a grant, returns the span of the hold.
+    pub(crate) fn end(
+        mut self,
+        spec: &LockSpec,
+        limit: WaitLimit,
+        result: &Result<Option<Arc<ActiveHold>>, Error>,
+    ) -> Option<Span> {
+        self.outcome = match (result, limit) {
+            (Ok(Some(_)), _) => "granted",
+            (Ok(None), WaitLimit::Once | WaitLimit::For(Duration::ZERO)) => "held",
+            (Ok(None), _) => "timeout",
+            (Err(error), _) => {
+                fail(&self.span, words::kind(error.kind()));
+                words::kind(error.kind())
+            }
+        };
+        // A text, since a token may exceed the integers of an exporter.
+        let token = result.as_ref().ok()?.as_ref()?.token.as_u64().to_string();
+        let hold = lock_span!("leasehold.hold", spec);
+        for span in [&self.span, &hold] {
+            span.record("leasehold.token", token.as_str());
+        }
+        Some(hold)
+    }
+}
+
+impl Drop for AcquireSpan {
+    fn drop(&mut self) {
+        self.span.record("leasehold.outcome", self.outcome);
+    }
+}
+
+/// Records how a hold has ended.
+pub(crate) fn end_hold(span: &Span, hold: &ActiveHold) {
+    let state = hold.lock();
+    let loss = match (state.lost, &state.released) {
+        (Some(LostWhy::Ended), _) => Some("max_hold"),
+        (Some(why), _) => Some(words::loss(why)),
+        (None, Some(Released::Expired)) => Some("expired"),
+        (None, Some(Released::Gone | Released::Taken(_))) => Some("store"),
+        (None, _) => None,
+    };
+    let outcome = if state.detached { "detached" } else { "released" };
+    // The subscriber is user code.
+    drop(state);
+    span.record("leasehold.outcome", loss.map_or(outcome, |_| "lost"));
+    if let Some(reason) = loss {
+        span.record("leasehold.loss.reason", reason);
+        fail(span, reason);
+    }
+}
+
+/// Marks a span as an error, without a message: that may name a host.
+fn fail(span: &Span, cause: &'static str) {
+    span.record("otel.status_code", "ERROR").record("error.type", cause);
+}
+
+fn kind(want: Want) -> &'static str {
+    match want.capacity() {
+        1 => "mutex",
+        Want::READERS if want.is_exclusive() => "write",
+        Want::READERS => "read",
+        _ => "semaphore",
+    }
+}
