@@ -108,7 +108,11 @@ groups:
           summary: "{{ $value }} clients wait for the lock {{ $labels.resource }}"
           description: "See docs/operations/on-call.md, 'Find the lock holder'."
       - alert: LeaseholdHeldLong
-        expr: leasehold_resource_hold_seconds > 3600 and on (instance, resource) leasehold_resource_waiters > 0
+        # The standbys of an election wait too, but none is blocked, and its leader rarely changes.
+        expr: |
+          leasehold_resource_hold_seconds > 3600
+            and on (instance, resource) leasehold_resource_waiters > 0
+            and on (instance, resource) (leasehold_resource_blocked_waiters > 0 or increase(leasehold_resource_hand_offs_total[1d]) > 100)
         for: 5m
         labels:
           severity: warning

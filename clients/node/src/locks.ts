@@ -127,7 +127,7 @@ export class Locks implements AsyncDisposable {
     return new Election(this.#session, target(name), options);
   }
 
-  /** Resolves with every lock that has a holder or a waiter, sorted by name. */
+  /** Resolves with every lock in use, sorted by name; on Redis, up to a second late. */
   async list(): Promise<LockInfo[]> {
     const { locks = [] } = await this.#session.ask({ do: "list" });
     return locks.map(readLock);

@@ -84,7 +84,7 @@ class Locks:
         return DetachedLock(self._scope, "detached lock", {"ticket": text}, {})
 
     def list(self) -> list[LockInfo]:
-        """Return every lock of this store that is held or waited for."""
+        """Return every lock that is held or waited for; on Redis, up to a second late."""
         return [LockInfo.read(lock) for lock in self._ask("list", {})["locks"]]
 
     def inspect(self, name: str) -> LockInfo:

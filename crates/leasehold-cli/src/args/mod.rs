@@ -295,6 +295,8 @@ pub struct List {
 }
 
 const LIST: &str = "\
+On Redis, a lock may be missing for its first second; `inspect` shows it at once.
+
 Examples:
   leasehold list 'order:*'
   leasehold list --json | jq -r '.[] | select(.waiters | length > 3) | .name'

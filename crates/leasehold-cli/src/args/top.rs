@@ -25,8 +25,8 @@ HELD       how long the holder has held the lock
 LEFT       the rest of its lease; most holders renew it at a third of the ttl
 WAIT       the number of waiters
 PERMITS    how many permits are held, as 2/5; only if one of the locks has several
-HAND-OFF/S changes of the holder per second, over the last 10 s or three refreshes. A refresh sees one change at most: \
-≥ marks a lock that probably changed hands more often, and a shorter --every sees more.
+HAND-OFF/S holds per second, over the last 10 s or three refreshes. On Redis, clients report them. Otherwise a refresh \
+sees one at most, and ≥ marks the lower bound.
 RAN OUT    holds that ended without a release: the lease expired, the holder crashed, the store lost the lock, or it was \
 force-released. A release just before the lease expires may count too.";
 

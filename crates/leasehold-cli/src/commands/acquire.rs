@@ -105,6 +105,7 @@ async fn detach(args: &Acquire, store: &Store) -> Result<Detached, Fault> {
         waiting: args.waiting.options(),
         program: format!("{PROGRAM}{}--ttl {}", lock.share, humantime::format_duration(lock.ttl())),
         reopens: false,
+        is_candidate: false,
         quiet: args.store.quiet,
     };
     let mut client = LockClient::new(&request, store);

@@ -17,6 +17,7 @@ pub fn elect(args: Elect) -> Code {
             waiting: WaitOptions { wait: Wait::Forever, busy_exit: None, label: args.address },
             program: run::program(&args.command),
             reopens: false,
+            is_candidate: true,
             quiet: args.store.quiet,
         },
         command: args.command,
@@ -27,6 +28,5 @@ pub fn elect(args: Elect) -> Code {
         reopen_on_failure: false,
         report: None,
         metrics_file: None,
-        is_candidate: true,
     })
 }

@@ -19,6 +19,7 @@ pub fn run(args: Run) -> Code {
             waiting: args.waiting.options(),
             program: run::program(&args.command),
             reopens: args.reopen,
+            is_candidate: false,
             quiet: args.store.quiet,
         },
         command: args.command,
@@ -33,6 +34,5 @@ pub fn run(args: Run) -> Code {
         reopen_on_failure: args.reopen_on_failure,
         report: args.report,
         metrics_file: args.metrics_file,
-        is_candidate: false,
     })
 }

@@ -17,6 +17,7 @@ use leasehold::{
     ClaimId, Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, Guard, HoldPolicy,
     Inspection, Instant, Notice, Observed, Observer, What,
 };
+use std::convert::Infallible;
 use std::error::Error as _;
 use std::future::pending;
 use std::io::{self, ErrorKind as IoKind};
@@ -27,6 +28,10 @@ use tokio::time::{sleep, timeout};
 
 /// How long a wait lasts before it is reported.
 const WORTH_A_WORD: Duration = Duration::from_millis(300);
+
+/// How long a wait lasts before monitors learn that it blocks this process: if it holds other locks,
+/// and so may be deadlocked, and if not.
+const BLOCKED_AFTER: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(60)];
 
 /// How much later than `--wait` a request may end if the store is silent. The end of the client adds
 /// 200 ms.
@@ -49,6 +54,8 @@ pub struct LockRequest {
     pub program: String,
     /// True if a lock that `--min-hold` keeps closed is opened first.
     pub reopens: bool,
+    /// True for `elect`, whose wait is a standby. After a lost lock it runs for the lock again.
+    pub is_candidate: bool,
     /// True if only errors are printed.
     pub quiet: bool,
 }
@@ -130,6 +137,7 @@ impl<'a> LockClient<'a> {
         };
         let granted = tokio::select! {
             granted = report_wait(request, name, &client, granting) => granted?,
+            never = post_blocked(&client, BLOCKED_AFTER[usize::from(is_first)]), if !request.is_candidate => match never {},
             Some(error) = self.futile.recv() => return Err(error.into()),
         };
         if let Some(guard) = granted {
@@ -302,6 +310,13 @@ async fn report_wait<T>(
         done = work => done,
         never = reporting => never,
     }
+}
+
+/// Tells monitors after a `delay`, and until this is dropped, that this wait is no standby.
+async fn post_blocked(client: &Client, delay: Duration) -> Infallible {
+    sleep(delay).await;
+    let _posted = client.post(Notice::Blocked).await;
+    pending().await
 }
 
 /// Tells monitors which runs wait for this one, so that they can find deadlocks among nested runs.

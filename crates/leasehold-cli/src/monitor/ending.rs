@@ -43,7 +43,7 @@ pub enum EndCause {
     Outage,
     /// The store lost its data.
     DataLoss,
-    /// Its holder exited without releasing, or hung.
+    /// Its holder crashed, was killed or hung.
     Crashed,
     /// Its holder reported the loss.
     Reported,
@@ -136,27 +136,16 @@ impl Ending {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::monitor::fixtures::{claim, lock_of, snapshot};
     use crate::monitor::{History, Snapshot};
-    use leasehold::{ClaimId, ClaimInfo, Inspection, ResourceName};
+    use leasehold::{ClaimId, ClaimInfo};
 
     /// Returns a snapshot at this second. Each hold has a lock and a client of its own, and a lease
     /// with `left` seconds.
     fn look(second: u64, holds: impl IntoIterator<Item = u64>, left: u64) -> Snapshot {
-        let lock = |number: u64| {
-            let mut holder = ClaimInfo::default();
-            holder.claim = Some(ClaimId::new(number, 1));
-            holder.lease_left = Some(Duration::from_secs(left));
-            let mut lock = Inspection::free(ResourceName::new(&number.to_string()).unwrap());
-            lock.holders.push(holder);
-            lock
-        };
-        let at = Duration::from_secs(second);
-        Snapshot {
-            when: SnapshotTime { requested: at, answered: at },
-            all: holds.into_iter().map(lock).collect(),
-            generation: Some("first".into()),
-            ..Snapshot::default()
-        }
+        let lock = |at: u64| lock_of(&at.to_string(), vec![claim(at, 1, [0, left * 1000])], vec![]);
+        let all = holds.into_iter().map(lock).collect();
+        Snapshot { generation: Some("first".into()), ..snapshot(second * 1000, all) }
     }
 
     /// Returns the endings that the last snapshot shows. `None` is a failed inspection.

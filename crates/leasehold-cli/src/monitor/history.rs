@@ -2,9 +2,10 @@
 
 use super::claims::EndedClaim;
 use super::ending::{ClaimEnd, Ending, Interval};
-use super::lock_history::LockHistory;
+use super::lock_history::{ChangeRate, LockHistory};
 use super::look::{Snapshot, SnapshotTime};
-use leasehold::{Inspection, ResourceName};
+use super::reports::Reports;
+use leasehold::{Inspection, ResourceName, Usage};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
@@ -23,16 +24,6 @@ const BUSY: u32 = 20;
 /// If the locks of this many clients vanish at once, and no lock stays, the store may have lost them.
 const WIPED_CLIENTS: usize = 3;
 
-/// Changes per second.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct ChangeRate {
-    /// The observed changes.
-    pub per_second: f64,
-    /// True if more than every other inspection showed a change. Then changes between two
-    /// inspections were probably missed.
-    pub is_least: bool,
-}
-
 /// The history of all locks.
 #[derive(Debug, Default)]
 pub struct History {
@@ -40,10 +31,13 @@ pub struct History {
     first: Option<Duration>,
     traces: HashMap<ResourceName, LockHistory>,
     changes: VecDeque<(Duration, u32)>,
-    /// True if the rate of any lock is only a lower bound.
-    is_least: bool,
-    hand_offs: u64,
-    ran_out: u64,
+    reports: HashMap<u64, Reports>,
+    /// The holds that inspections have seen, and those that clients have reported.
+    holds: [u64; 2],
+    /// The holds per second of all locks.
+    pub rate: ChangeRate,
+    /// How many holds were lost or revoked.
+    pub ran_out: u64,
     /// The end of the last inspection of all locks.
     answered: Duration,
     generation: Option<String>,
@@ -86,10 +80,12 @@ impl History {
                 trace.absorb(interval, &Inspection::free(resource.clone()), &mut ended);
             }
             forget(&mut trace.changes, when.answered, self.window);
+            trace.recent = 0.0;
         }
         self.count(when, changes, &ended);
         forget(&mut self.changes, when.answered, self.window);
-        self.is_least = self.traces.values().any(|trace| self.is_least(&trace.changes));
+        let reported = snapshot.usage.as_ref().map(|usage| self.take_reports(usage, is_first));
+        self.set_rates(reported);
         self.traces.retain(|_, trace| !trace.is_free() || trace.seen + REMEMBERED > when.answered);
         if self.traces.len() > all.len() + MOST_GONE {
             self.traces.retain(|_, trace| trace.seen == when.answered);
@@ -126,34 +122,20 @@ impl History {
         self.traces.get_mut(resource).into_iter().for_each(|lock| lock.ran_out += 1);
     }
 
-    /// Returns changes per second of one lock, and how often it was lost or revoked.
-    pub fn of(&self, resource: &ResourceName, now: Duration) -> (ChangeRate, u32) {
-        self.lock(resource)
-            .map_or_else(Default::default, |trace| (self.rate_of(trace, now), trace.ran_out))
-    }
-
-    /// Returns the changes per second of this lock.
-    pub fn rate_of(&self, lock: &LockHistory, now: Duration) -> ChangeRate {
-        ChangeRate {
-            per_second: self.rate(&lock.changes, now),
-            is_least: self.is_least(&lock.changes),
-        }
-    }
-
-    /// Returns the same as [`History::of`] for all locks.
-    pub fn of_all(&self, now: Duration) -> (ChangeRate, u64) {
-        let per_second = self.rate(&self.changes, now);
-        (ChangeRate { per_second, is_least: self.is_least }, self.ran_out)
-    }
-
-    /// Returns how many changes of a holder or its token were seen.
+    /// Returns a lower bound of the holds of all locks.
     pub fn hand_offs(&self) -> u64 {
-        self.hand_offs
+        self.holds[0].max(self.holds[1])
     }
 
-    /// Returns the locks that are held or waited for.
+    /// Returns the lock with the most holds, if it has at least one a second.
+    pub fn hottest(&self) -> Option<&ResourceName> {
+        let busy = self.locks().filter(|(_, lock)| lock.rate.per_second >= 1.0);
+        Some(busy.max_by_key(|(name, lock)| ((lock.rate.per_second * 10.0) as u64, *name))?.0)
+    }
+
+    /// Returns the locks that are held or waited for, or busy between inspections.
     pub fn locks(&self) -> impl Iterator<Item = (&ResourceName, &LockHistory)> {
-        self.traces.iter().filter(|(_, trace)| !trace.is_free())
+        self.traces.iter().filter(|(_, trace)| trace.is_shown())
     }
 
     /// Returns one lock, unless it is unknown or forgotten.
@@ -163,7 +145,7 @@ impl History {
 
     fn count(&mut self, when: SnapshotTime, changes: u32, ended: &[EndedClaim]) {
         self.changes.push_back((when.answered, changes));
-        self.hand_offs += u64::from(changes);
+        self.holds[0] += u64::from(changes);
         self.ran_out += ended.iter().filter(|claim| claim.ending.end.is_loss()).count() as u64;
     }
 
@@ -217,16 +199,40 @@ impl History {
         (clients.len() >= WIPED_CLIENTS).then_some(ClaimEnd::Unknown)
     }
 
-    /// Returns true if more than half of the inspections showed a change of a lock, and there were
-    /// enough of them.
-    fn is_least(&self, changes: &VecDeque<(Duration, u32)>) -> bool {
-        changes.len() > 1 && changes.len() * 2 > self.changes.len()
+    /// Takes the clients' reports, and returns their holds within the window.
+    fn take_reports(&mut self, usage: &Usage, is_first: bool) -> f64 {
+        let (now, window, locks) = (self.answered, self.window, &mut self.traces);
+        for (client, report) in &usage.clients {
+            let is_old = is_first || Duration::from_millis(report.at_ms) > window;
+            let start =
+                || Reports::after(if is_old { report.clone() } else { <_>::default() }, now);
+            let holds =
+                self.reports.entry(*client).or_insert_with(start).absorb(report, now, locks);
+            self.holds[1] = self.holds[1].saturating_add(holds);
+        }
+        for resource in &usage.uncounted {
+            let lock = locks.entry(resource.clone()).or_default();
+            (lock.uncounted, lock.seen) = (Some(now), now);
+        }
+        self.reports.retain(|_, client| client.seen + window + REMEMBERED > now);
+        self.reports.values_mut().map(|client| client.add_recent(now, window, locks)).sum()
     }
 
-    fn rate(&self, changes: &VecDeque<(Duration, u32)>, now: Duration) -> f64 {
-        let span = now.saturating_sub(self.first.unwrap_or(now)).min(self.window);
-        let count: u32 = changes.iter().map(|(_, count)| count).sum();
-        if span.is_zero() { 0.0 } else { f64::from(count) / span.as_secs_f64() }
+    fn set_rates(&mut self, reported: Option<f64>) {
+        let (now, window) = (self.answered, self.window);
+        let span = now.saturating_sub(self.first.unwrap_or(now)).min(window).as_secs_f64();
+        let rate = |holds: f64| (holds / span.max(1.0) * 10.0).round() / 10.0;
+        let seen = |changes: &VecDeque<(_, u32)>| changes.iter().map(|it| f64::from(it.1)).sum();
+        let mut is_least = reported.is_none();
+        for lock in self.traces.values_mut() {
+            let seen: f64 = seen(&lock.changes);
+            let has_gap = seen > lock.recent || lock.uncounted.is_some_and(|at| at + window > now);
+            let per_second = rate(seen.max(lock.recent));
+            lock.rate = ChangeRate { per_second, is_least: has_gap || lock.recent == 0.0 };
+            is_least |= has_gap;
+        }
+        let per_second = rate(reported.unwrap_or(0.0).max(seen(&self.changes)));
+        self.rate = ChangeRate { per_second, is_least };
     }
 }
 
@@ -248,132 +254,81 @@ fn forget(changes: &mut VecDeque<(Duration, u32)>, now: Duration, window: Durati
 mod tests {
     use super::*;
     use crate::monitor::ClaimRole;
-    use leasehold::{ClaimId, ClaimInfo, ClaimState, Token};
-
-    fn at(ms: u64) -> SnapshotTime {
-        let at = Duration::from_millis(ms);
-        SnapshotTime { requested: at, answered: at }
-    }
-
-    fn snapshot(when: SnapshotTime, all: &[Inspection]) -> Snapshot {
-        Snapshot { when, all: all.to_vec(), ..Snapshot::default() }
-    }
+    use crate::monitor::fixtures::{claim, lock_of, snapshot};
+    use leasehold::{ClaimId, ClaimState, Token};
 
     fn name() -> ResourceName {
         ResourceName::new("a").unwrap()
     }
 
-    fn held(claim: u64, token: u64, left_ms: u64) -> Vec<Inspection> {
-        let mut holder = ClaimInfo::default();
-        holder.claim = Some(ClaimId::new(1, claim));
+    fn held(serial: u64, token: u64, left_ms: u64) -> Vec<Inspection> {
+        let mut holder = claim(1, serial, [0, left_ms]);
         holder.token = Token::new(0, token);
-        holder.lease_left = Some(Duration::from_millis(left_ms));
-        let mut lock = Inspection::free(name());
-        lock.holders.push(holder);
-        vec![lock]
+        vec![lock_of("a", vec![holder], vec![])]
     }
 
     fn history(looks: &[(u64, Vec<Inspection>)]) -> History {
         let mut history = History::new(Duration::from_secs(1));
         for (ms, all) in looks {
-            history.absorb(&snapshot(at(*ms), all));
+            history.absorb(&snapshot(*ms, all.clone()));
         }
         history
     }
 
-    fn rate(history: &History, ms: u64) -> f64 {
-        history.of(&name(), Duration::from_millis(ms)).0.per_second
-    }
-
     #[test]
-    fn the_first_look_counts_nothing() {
-        let history = history(&[(0, held(1, 1, 900))]);
-        assert_eq!(
-            (rate(&history, 0), rate(&history, 1000), history.of_all(Duration::ZERO)),
-            (0.0, 0.0, (ChangeRate::default(), 0))
-        );
-    }
-
-    #[test]
-    fn another_claim_or_token_is_a_change_and_a_renewal_is_none() {
-        let looks = [
-            (0, held(1, 1, 900)),
-            (1000, held(1, 1, 990)),
-            (2000, held(2, 2, 900)),
-            (4000, held(2, 3, 900)),
-        ];
-        assert_eq!(rate(&history(&looks), 4000), 0.5);
-    }
-
-    #[test]
-    fn a_token_that_is_told_later_is_no_change() {
+    fn another_claim_or_token_is_a_change_for_ten_seconds_and_their_rate_is_a_lower_bound() {
         let mut untold = held(1, 1, 900);
         untold[0].holders[0].token = None;
-        assert_eq!(
-            rate(
-                &history(&[
-                    (0, untold.clone()),
-                    (1000, held(1, 7, 900)),
-                    (2000, untold),
-                    (3000, held(1, 7, 900))
-                ]),
-                3000
-            ),
-            0.0
-        );
+        let [first, renewed, next] = [held(1, 1, 900), held(1, 1, 990), held(2, 2, 900)];
+        for (looks, per_second) in [
+            (vec![(0, first.clone())], 0.0),
+            (vec![(0, untold.clone()), (1000, renewed), (2000, untold)], 0.0),
+            (vec![(0, first.clone()), (2000, next.clone()), (4000, held(2, 3, 900))], 0.5),
+            (vec![(0, first.clone()), (1000, vec![]), (2000, next.clone())], 0.5),
+            (vec![(0, first.clone()), (1000, next.clone()), (10_000, next.clone())], 0.1),
+            (vec![(0, first), (1000, next.clone()), (11_000, next)], 0.0),
+        ] {
+            let (history, expected) = (history(&looks), ChangeRate { per_second, is_least: true });
+            assert_eq!([history.lock(&name()).unwrap().rate, history.rate], [expected; 2]);
+        }
     }
 
     #[test]
-    fn a_lock_that_was_free_meanwhile_has_a_new_holder() {
-        assert_eq!(
-            rate(&history(&[(0, held(1, 1, 900)), (1000, vec![]), (2000, held(2, 2, 900))]), 2000),
-            0.5
-        );
-        assert_eq!(rate(&history(&[(0, vec![]), (1000, held(1, 1, 900))]), 1000), 1.0);
-    }
-
-    #[test]
-    fn a_rate_is_the_least_where_most_looks_saw_a_change() {
-        let of = |changed: fn(u64) -> bool| {
-            let claim = |at: u64| (1..=at).filter(|&at| changed(at)).count() as u64;
-            let history = history(
-                &(0..12).map(|at| (at * 1000, held(1 + claim(at), 1, 900))).collect::<Vec<_>>(),
-            );
-            let now = Duration::from_secs(11);
-            (history.of(&name(), now).0.is_least, history.of_all(now).0.is_least)
+    fn reported_rates_are_exact_until_the_client_stops_or_an_earlier_version_takes_part() {
+        let mut history = History::new(Duration::from_secs(2));
+        let mut look = |ms: u64, uncounted| {
+            let (mut usage, mut report) = (Usage::default(), leasehold::ClientUsage::default());
+            report.at_ms = ms.min(30_000) / 1000 * 1000;
+            report.locks.push(<_>::default());
+            (report.locks[0].name, report.locks[0].holds) = ("a".into(), report.at_ms * 2);
+            (usage.clients, usage.uncounted) = (vec![(1, report)], uncounted);
+            history.absorb(&Snapshot { usage: Some(usage), ..snapshot(ms, vec![]) });
+            (history.rate.per_second, history.rate.is_least, history.hottest().is_some())
         };
-        assert_eq!((of(|_| true), of(|at| at % 3 > 0)), ((true, true), (true, true)));
-        assert_eq!((of(|at| at % 2 > 0), of(|at| at == 5)), ((false, false), (false, false)));
-    }
 
-    #[test]
-    fn changes_are_forgotten_after_the_window() {
-        let mut history = history(&[(0, held(1, 1, 900)), (1000, held(2, 2, 900))]);
-        history.absorb(&snapshot(at(10_000), &held(2, 2, 900)));
-        assert_eq!(rate(&history, 10_000), 0.1);
-        history.absorb(&snapshot(at(11_000), &held(2, 2, 900)));
-        assert_eq!(
-            (rate(&history, 11_000), history.of_all(Duration::from_secs(11)).0),
-            (0.0, ChangeRate::default())
-        );
+        let rates: Vec<_> = (0..13).map(|at| look(at * 2300, vec![])).collect();
+
+        assert_eq!(rates[5..], [(2000.0, false, true); 8]);
+        assert_eq!(look(30_000, vec![name()]), (2000.0, true, true));
+        assert_eq!(look(42_000, vec![]), (0.0, false, false));
     }
 
     #[test]
     fn a_lease_that_shrank_to_its_end_ran_out() {
         let looks = [(0, held(1, 1, 3000)), (1000, held(1, 1, 2000)), (2500, held(1, 1, 500))];
         let mut gone = history(&looks);
-        gone.absorb(&snapshot(at(3500), &[]));
-        assert_eq!((gone.of(&name(), Duration::ZERO).1, gone.of_all(Duration::ZERO).1), (1, 1));
+        gone.absorb(&snapshot(3500, vec![]));
+        assert_eq!((gone.lock(&name()).unwrap().ran_out, gone.ran_out), (1, 1));
         let mut taken = history(&looks);
-        taken.absorb(&snapshot(at(3500), &held(2, 2, 3000)));
-        assert_eq!(taken.of(&name(), Duration::ZERO).1, 1);
-        taken.absorb(&snapshot(at(4500), &held(2, 2, 3000)));
-        assert_eq!(taken.of_all(Duration::ZERO).1, 1);
+        taken.absorb(&snapshot(3500, held(2, 2, 3000)));
+        assert_eq!(taken.ran_out, 1);
+        taken.absorb(&snapshot(4500, held(2, 2, 3000)));
+        assert_eq!(taken.ran_out, 1);
     }
 
     #[test]
     fn what_may_have_been_released_or_renewed_did_not_run_out() {
-        let ran_out = |looks: &[(u64, Vec<Inspection>)]| history(looks).of_all(Duration::ZERO).1;
+        let ran_out = |looks: &[(u64, Vec<Inspection>)]| history(looks).ran_out;
         // The hold ended before its lease.
         assert_eq!(ran_out(&[(0, held(1, 1, 3000)), (2500, held(1, 1, 500)), (2900, vec![])]), 0);
         // More than a third of the lease was left, so no renewal was due.
@@ -394,7 +349,7 @@ mod tests {
         let mut next = held(2, 2, 3000);
         next[0].holders[0].since = Some(Duration::from_millis(300));
 
-        let ended = history.absorb(&snapshot(at(10_500), &next));
+        let ended = history.absorb(&snapshot(10_500, next));
 
         let seconds = |at: Duration| at.as_secs_f64();
         let found: Vec<_> = ended
@@ -423,18 +378,18 @@ mod tests {
         let began = |history: &History| history.lock(&name()).unwrap().holds[0].began.as_secs();
 
         assert_eq!(began(&history), 9);
-        history.absorb(&snapshot(at(13_000), &held_since(3)));
+        history.absorb(&snapshot(13_000, held_since(3)));
         assert_eq!(began(&history), 10);
     }
 
     #[test]
     fn a_list_that_was_read_before_the_lock_was_inspected_alone_changes_nothing() {
         let mut history = history(&[(1000, held(1, 1, 900))]);
-        history.absorb_one(at(1300), &held(2, 2, 900)[0]);
+        history.absorb_one(snapshot(1300, vec![]).when, &held(2, 2, 900)[0]);
 
-        let late =
-            SnapshotTime { requested: Duration::from_millis(1200), answered: at(1400).answered };
-        assert!(history.absorb(&snapshot(late, &held(1, 1, 900))).is_empty());
+        let mut late = snapshot(1400, held(1, 1, 900));
+        late.when.requested = Duration::from_millis(1200);
+        assert!(history.absorb(&late).is_empty());
 
         assert_eq!(history.lock(&name()).unwrap().holds[0].info.claim, Some(ClaimId::new(1, 2)));
         assert_eq!(history.hand_offs(), 1);
@@ -447,7 +402,7 @@ mod tests {
         let mut history = history(&[(1000, lock.clone()), (2000, lock)]);
 
         assert_eq!(history.lock(&name()).unwrap().idle, Some(Duration::from_secs(1)));
-        history.absorb(&snapshot(at(3000), &held(1, 1, 900)));
+        history.absorb(&snapshot(3000, held(1, 1, 900)));
         assert_eq!(history.lock(&name()).unwrap().idle, None);
     }
 
@@ -455,7 +410,7 @@ mod tests {
     fn gone_locks_are_forgotten_in_the_end() {
         let mut history = history(&[(0, held(1, 1, 900)), (1000, vec![])]);
         assert_eq!(history.traces.len(), 1);
-        history.absorb(&snapshot(at(601_000), &[]));
+        history.absorb(&snapshot(601_000, vec![]));
         assert_eq!(history.traces.len(), 0);
     }
 }

@@ -3,9 +3,18 @@
 use super::claims::{ClaimRole, EndedClaim, SeenClaim};
 use super::ending::{ClaimEnd, Ending, Interval};
 use super::look::SnapshotTime;
-use leasehold::{ClaimId, ClaimState, Inspection};
+use leasehold::{ClaimId, ClaimState, Inspection, LockUsage};
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
+
+/// Holds per second.
+#[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize)]
+pub struct ChangeRate {
+    /// The known holds, to one decimal.
+    pub per_second: f64,
+    /// True unless clients have reported all holds: inspections miss those between them.
+    pub is_least: bool,
+}
 
 /// The history of one lock.
 #[derive(Debug, Default)]
@@ -18,8 +27,16 @@ pub struct LockHistory {
     pub idle: Option<Duration>,
     /// How many permits its holders share; `None` for a mutex.
     pub permits: Option<u32>,
+    /// Its holds per second.
+    pub rate: ChangeRate,
+    /// The sums of the holds that clients have reported.
+    pub reported: LockUsage,
+    /// How many of those were within the time of a rate.
+    pub(super) recent: f64,
+    /// When a client last used it without reporting that.
+    pub(super) uncounted: Option<Duration>,
     /// How often the holder or its token was seen to change.
-    pub hand_offs: u64,
+    polled: u64,
     /// How often it was lost or revoked.
     pub ran_out: u32,
     pub(super) changes: VecDeque<(Duration, u32)>,
@@ -35,6 +52,16 @@ impl LockHistory {
         self.holds.is_empty() && self.waits.is_empty()
     }
 
+    /// Returns true if it is in use, also if only between inspections.
+    pub fn is_shown(&self) -> bool {
+        !self.is_free() || (self.recent > 0.0 && self.rate.per_second >= 1.0)
+    }
+
+    /// Returns a lower bound of its holds.
+    pub fn hand_offs(&self) -> u64 {
+        self.polled.max(self.reported.holds)
+    }
+
     /// Returns true if this lock was inspected alone, after the store may have read its data for an
     /// inspection of all locks.
     pub(super) fn is_newer_than(&self, when: SnapshotTime) -> bool {
@@ -44,7 +71,7 @@ impl LockHistory {
     pub(super) fn count(&mut self, when: SnapshotTime, changes: u32) {
         if changes > 0 {
             self.changes.push_back((when.answered, changes));
-            self.hand_offs += u64::from(changes);
+            self.polled += u64::from(changes);
         }
     }
 

@@ -1,7 +1,9 @@
 //! One inspection of a store: all its locks, and the time that the store took.
 
-use leasehold::{ClaimInfo, Client, Error, Inspection, Notice, Survey};
-use std::time::{Duration, Instant};
+use leasehold::{ClaimInfo, Client, Error, ErrorKind, Inspection, Notice, Survey, Usage};
+use std::pin::pin;
+use std::time::Duration;
+use tokio::time::timeout;
 
 /// The name that is inspected to measure the time of an answer. No data is written.
 const PROBE: &str = "leasehold:top";
@@ -11,6 +13,15 @@ const ROUND_TRIPS: u32 = 3;
 
 /// After an inspection, the pause is this many times as long as the inspection.
 const REST: u32 = 9;
+
+/// The time between two reports of progress.
+const TICK: Duration = Duration::from_secs(1);
+
+/// A silent store fails an inspection sooner than this.
+const SLOW: Duration = Duration::from_secs(5);
+
+/// How many locks a slow inspection has read, and of how many. Zero if that is unknown.
+pub type Progress = (usize, usize);
 
 /// The time of an inspection, on the caller's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,6 +45,8 @@ pub struct Snapshot {
     pub notices: Vec<(Notice, ClaimInfo)>,
     /// Changes when the store may have lost its data.
     pub generation: Option<String>,
+    /// The clients' counts of their holds, if the store has them.
+    pub usage: Option<Usage>,
 }
 
 impl Snapshot {
@@ -50,14 +63,30 @@ impl Snapshot {
 ///
 /// # Errors
 /// Errors of [`Client::survey`].
-pub async fn look(client: &Client, clock: impl Fn() -> Duration) -> Result<Snapshot, Error> {
-    let begun = Instant::now();
-    client.inspect(PROBE).await?;
-    let round_trip = begun.elapsed();
-    let requested = clock();
-    let Survey { locks: all, notices, generation, .. } = client.survey().await?;
-    let when = SnapshotTime { requested, answered: clock() };
-    Ok(Snapshot { when, round_trip, all, notices, generation })
+pub async fn look(
+    client: &Client,
+    clock: impl Fn() -> Duration,
+    progress: impl Fn(Progress),
+) -> Result<Snapshot, Error> {
+    loop {
+        let begun = clock();
+        client.inspect(PROBE).await?;
+        let (requested, mut survey) = (clock(), pin!(client.survey()));
+        let result = loop {
+            match timeout(TICK, &mut survey).await {
+                Ok(result) => break result,
+                Err(_) => progress(client.list_progress()),
+            }
+        };
+        let when = SnapshotTime { requested, answered: clock() };
+        // A long listing may time out on a healthy store, so the next probe decides.
+        let is_slow = when.answered - requested > SLOW;
+        if !result.as_ref().is_err_and(|error| is_slow && error.kind() == ErrorKind::Unavailable) {
+            let Survey { locks: all, notices, generation, usage, .. } = result?;
+            let round_trip = requested - begun;
+            return Ok(Snapshot { when, round_trip, all, notices, generation, usage });
+        }
+    }
 }
 
 #[cfg(test)]
@@ -67,11 +96,8 @@ mod tests {
     #[test]
     fn a_long_list_is_asked_for_less_often_and_a_long_way_is_no_reason() {
         let rest = |took, round_trip| {
-            let when = SnapshotTime {
-                requested: Duration::from_secs(1),
-                answered: Duration::from_secs(1) + Duration::from_millis(took),
-            };
-            let round_trip = Duration::from_millis(round_trip);
+            let [answered, round_trip] = [took, round_trip].map(Duration::from_millis);
+            let when = SnapshotTime { requested: Duration::ZERO, answered };
             Snapshot { when, round_trip, ..Snapshot::default() }.rest()
         };
         assert_eq!(rest(203, 1), Duration::from_millis(1800));

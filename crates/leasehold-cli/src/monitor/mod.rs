@@ -3,13 +3,16 @@
 mod claims;
 mod ending;
 mod filter;
+#[cfg(test)]
+pub mod fixtures;
 mod history;
 mod lock_history;
 mod look;
+mod reports;
 
 pub use claims::{ClaimRole, EndedClaim, SeenClaim};
 pub use ending::{ClaimEnd, EndCause, Ending};
 pub use filter::{Filter, matches};
-pub use history::{ChangeRate, History};
-pub use lock_history::LockHistory;
-pub use look::{Snapshot, SnapshotTime, look};
+pub use history::History;
+pub use lock_history::{ChangeRate, LockHistory};
+pub use look::{Progress, Snapshot, SnapshotTime, look};

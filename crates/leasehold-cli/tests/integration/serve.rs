@@ -131,6 +131,34 @@ fn a_force_release_that_leaves_no_trace_in_the_lock_is_counted_and_a_release_is_
 }
 
 #[test]
+fn a_command_that_is_killed_or_runs_too_long_is_abandoned_and_one_that_fails_is_not() {
+    let place = Place::new();
+    let site = Site { url: place.url(), place };
+    let served = site.serve(&[]);
+    let start = |name: &str, last: &str| {
+        let script = format!("until [ -e go ]; do sleep 0.1; done; {last}");
+        site.start(name, &["run", name, "--ttl", "5m", "--", "sh", "-c", &script])
+    };
+    let mut runs = [start("failed", "exit 1"), start("killed", "kill -KILL $$")];
+    for name in ["failed", "killed"] {
+        until(name, || served.metrics().of("leasehold_resource_ran_out_total", name));
+    }
+    let crashed =
+        || served.metrics().find("leasehold_store_losses_total", Some(("cause", "crashed")));
+
+    std::fs::write(site.place.path("go"), "").unwrap();
+
+    assert_eq!(runs.each_mut().map(|run| run.end().code()), [Some(1), Some(137)]);
+    until("the killed command", || (crashed() == Some(1.0)).then_some(()));
+    // A hold that no poll has seen is not counted.
+    let words = ["run", "slow", "--ttl", "5m", "--max-runtime", "2500ms", "--", "sleep", "300"];
+    until("the timeout", || {
+        assert_eq!(site.start("slow", &words).end().code(), Some(124));
+        (crashed() > Some(1.0)).then_some(())
+    });
+}
+
+#[test]
 fn only_what_matches_is_shown_and_no_more_than_wanted() {
     let place = Place::new();
     let site = Site { url: place.url(), place };

@@ -380,7 +380,7 @@ fn hand_offs_and_leases_that_ran_out_are_counted() {
     let is_counted = |_| {
         assert_eq!(code(&place.output(&["acquire", "a", "--ttl", "3s"])), 0);
         let text = terminal
-            .expect("a hand-off", |text| names(text) == ["a"] && !text.contains(" 0 hand-offs/s"));
+            .expect("a hand-off", |text| names(text) == ["a"] && !text.contains("≥0 hand-offs/s"));
         assert!(!text.contains("ran out"), "{text}");
         terminal.shows("no lock is held").contains("· 1 ran out")
     };
@@ -389,7 +389,7 @@ fn hand_offs_and_leases_that_ran_out_are_counted() {
     let text = terminal.expect("the lock again", |text| names(text) == ["a"]);
     let column = text.lines().find_map(|line| line.find("RAN OUT")).unwrap();
     let row = text.lines().find(|line| line.starts_with("a ")).unwrap();
-    assert!(row.get(column..).is_some_and(|rest| rest.starts_with("1 ")), "{text}");
+    assert_eq!(row.chars().skip(column).take(2).collect::<String>(), "1 ", "{text}");
 }
 
 #[test]

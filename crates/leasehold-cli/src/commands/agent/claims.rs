@@ -97,13 +97,6 @@ impl SessionClaims {
         overdue.collect()
     }
 
-    /// Returns the lowest ids of a hold and of a wait, if there are both.
-    pub fn first_hold_and_wait(&self) -> Option<(u64, u64)> {
-        let hold = self.by_id.iter().find(|(_, claim)| matches!(claim, SessionClaim::Holds(_)))?;
-        let wait = self.by_id.iter().find(|(_, claim)| matches!(claim, SessionClaim::Waits(_)))?;
-        Some((*hold.0, *wait.0))
-    }
-
     /// Takes all claims out.
     pub fn into_claims(self) -> impl Iterator<Item = SessionClaim> {
         self.by_id.into_values()

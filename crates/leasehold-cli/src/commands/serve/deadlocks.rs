@@ -1,21 +1,15 @@
 //! Finds likely deadlocks: processes that each hold a lock and wait for the next one's. Pure.
 //!
-//! A store knows clients, not threads. A cycle of clients is a deadlock only if in each of them the
-//! waiting thread is also the holding one, so the cycle has to last.
+//! A store knows clients, not threads, and a service may lead one role while it stands by for
+//! another. So only waits count whose clients have posted a notice that they are blocked.
 
 use crate::monitor::{History, LockHistory, SeenClaim, Snapshot};
-use leasehold::{ClaimState, Notice, ResourceName};
+use leasehold::{ClaimInfo, ClaimState, Notice, ResourceName};
 use std::collections::HashMap;
 use std::time::Duration;
 
 /// How long each wait of a cycle has lasted before it is reported.
 const STUCK: Duration = Duration::from_secs(10);
-
-/// The same for a client that uses locks from several threads: another one may yet release.
-const STUCK_CONCURRENT: Duration = Duration::from_secs(300);
-
-/// How long a client counts as concurrent after it was last seen so.
-const REMEMBERED: Duration = Duration::from_secs(600);
 
 /// The start times of two claims may be off by this much.
 const SLACK: Duration = Duration::from_millis(500);
@@ -31,13 +25,11 @@ pub struct WaitsFor<'h> {
     pub holder: &'h SeenClaim,
 }
 
-/// What earlier inspections have shown about clients.
+/// Finds the cycles among the waits that are known to block.
 #[derive(Debug, Default)]
 pub struct Deadlocks {
-    /// When each client was last seen to use locks from several threads.
-    concurrent: HashMap<u64, Duration>,
-    /// The clients of the runs around each nested run.
-    outer_runs: HashMap<u64, Vec<u64>>,
+    /// The clients that each client's wait blocks: itself, and the runs around it.
+    blocked: HashMap<u64, Vec<u64>>,
 }
 
 /// A wait that has lasted long enough.
@@ -57,46 +49,36 @@ struct WaitGraph<'h> {
 }
 
 impl Deadlocks {
-    /// Learns about clients from a snapshot that `history` has absorbed.
-    pub fn absorb(&mut self, snapshot: &Snapshot, history: &History) {
-        let now = snapshot.when.answered;
-        self.outer_runs.clear();
+    /// Reads the notices of a snapshot.
+    pub fn new(snapshot: &Snapshot) -> Deadlocks {
+        let mut blocked: HashMap<u64, Vec<u64>> = HashMap::new();
         for (notice, poster) in &snapshot.notices {
-            if let (Notice::Inside(outer), Some(inner)) = (notice, poster.claim) {
-                if inner.client() == outer.client() {
-                    // Its agent has seen it acquire other locks while it waits.
-                    self.concurrent.insert(inner.client(), now);
-                } else {
-                    self.outer_runs.entry(inner.client()).or_default().push(outer.client());
-                }
-            }
+            let Some(own) = poster.claim.map(|claim| claim.client()) else { continue };
+            let outer = match notice {
+                Notice::Blocked => None,
+                // An earlier agent posts this about itself to say that it is not blocked.
+                Notice::Inside(outer) if outer.client() != own => Some(outer.client()),
+                _ => continue,
+            };
+            blocked.entry(own).or_insert_with(|| vec![own]).extend(outer);
         }
-        // A client with one thread neither waits twice, nor gets a lock while it waits.
-        let mut waiting = HashMap::new();
-        for wait in history.locks().flat_map(|(_, lock)| &lock.waits) {
-            let twice = client(wait).filter(|&client| waiting.insert(client, wait.began).is_some());
-            self.concurrent.extend(twice.map(|client| (client, now)));
-        }
-        for hold in history.locks().flat_map(|(_, lock)| &lock.holds) {
-            let is_later =
-                |client: &u64| waiting.get(client).is_some_and(|&wait| wait + SLACK < hold.began);
-            self.concurrent.extend(client(hold).filter(is_later).map(|client| (client, now)));
-        }
-        self.concurrent.retain(|_, seen| *seen + REMEMBERED > now);
+        Deadlocks { blocked }
+    }
+
+    /// Returns true for a waiter that is known to be blocked. Any other may be a standby.
+    pub fn is_blocked(&self, waiter: &ClaimInfo) -> bool {
+        waiter.claim.is_some_and(|claim| self.blocked.contains_key(&claim.client()))
     }
 
     /// Returns the cycles. Each starts with its first lock by name.
     pub fn cycles<'h>(&self, history: &'h History, now: Duration) -> Vec<Vec<WaitsFor<'h>>> {
         let mut graph = WaitGraph::default();
         for (resource, lock) in history.locks() {
-            for waiter in &lock.waits {
-                let Some(own) = client(waiter) else { continue };
-                let least =
-                    if self.concurrent.contains_key(&own) { STUCK_CONCURRENT } else { STUCK };
-                if waiter.began + least > now {
+            for waiter in lock.waits.iter().filter(|waiter| waiter.began + STUCK <= now) {
+                let Some(all) = client(waiter).and_then(|own| self.blocked.get(&own)) else {
                     continue;
-                }
-                for &blocked in self.outer_runs.get(&own).into_iter().flatten().chain([&own]) {
+                };
+                for &blocked in all {
                     graph.blocking.entry(blocked).or_default().push(graph.waits.len());
                 }
                 graph.waits.push(LongWait { resource, lock, waiter, is_stuck: true });
@@ -170,43 +152,30 @@ fn client(claim: &SeenClaim) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::monitor::SnapshotTime;
-    use leasehold::{ClaimId, ClaimInfo, Inspection};
+    use crate::monitor::fixtures::{claim, lock_of, snapshot};
+    use leasehold::{ClaimId, Inspection};
 
     /// A client, and the age of its claim in seconds.
     type Aged = (u64, u64);
 
     fn lock(name: &str, holders: &[Aged], waiters: &[Aged]) -> Inspection {
-        let claim = |&(client, age): &Aged| {
-            let mut info = ClaimInfo::default();
-            info.claim = Some(ClaimId::new(client, age));
-            info.since = Some(Duration::from_secs(age));
-            info
-        };
-        let mut lock = Inspection::free(ResourceName::new(name).unwrap());
-        lock.holders.extend(holders.iter().map(claim));
-        lock.waiters.extend(waiters.iter().map(claim));
-        lock
+        let all =
+            |aged: &[Aged]| aged.iter().map(|it| claim(it.0, it.1, [it.1 * 1000, 0])).collect();
+        lock_of(name, all(holders), all(waiters))
     }
 
-    /// Returns the locks of each cycle. `nested` has an outer and an inner client in each pair.
+    /// Returns the locks of each cycle. Clients below 10 are blocked. `nested` has an outer and an
+    /// inner client in each pair.
     fn cycles(all: Vec<Inspection>, nested: &[(u64, u64)]) -> Vec<String> {
-        let notice = |&(outer, inner): &(u64, u64)| {
-            (
-                Notice::Inside(ClaimId::new(outer, 1)),
-                lock("n", &[(inner, 1)], &[]).holders.remove(0),
-            )
-        };
-        let now = Duration::from_secs(1000);
-        let when = SnapshotTime { requested: now, answered: now };
-        let notices = nested.iter().map(notice).collect();
-        let snapshot = Snapshot { when, all, notices, ..Snapshot::default() };
-        let (mut history, mut deadlocks) = (History::new(STUCK), Deadlocks::default());
+        let by = |client| claim(client, 1, [0, 0]);
+        let inside = nested.iter().map(|it| (Notice::Inside(ClaimId::new(it.0, 1)), by(it.1)));
+        let notices = inside.chain((0..10).map(|client| (Notice::Blocked, by(client)))).collect();
+        let snapshot = Snapshot { notices, ..snapshot(1_000_000, all) };
+        let (mut history, deadlocks) = (History::new(STUCK), Deadlocks::new(&snapshot));
         history.absorb(&snapshot);
-        deadlocks.absorb(&snapshot, &history);
         let names =
             |cycle: Vec<WaitsFor>| cycle.iter().map(|step| step.resource.as_str()).collect();
-        deadlocks.cycles(&history, now).into_iter().map(names).collect()
+        deadlocks.cycles(&history, snapshot.when.answered).into_iter().map(names).collect()
     }
 
     fn crosswise(held: u64, waited: u64) -> Vec<Inspection> {
@@ -236,14 +205,10 @@ mod tests {
     }
 
     #[test]
-    fn a_client_with_several_threads_is_given_minutes() {
-        let with_more = |waited, more| cycles([crosswise(400, waited), vec![more]].concat(), &[]);
+    fn a_cycle_through_a_client_that_may_not_be_blocked_is_none() {
+        let all = vec![lock("a", &[(1, 900)], &[(11, 800)]), lock("b", &[(11, 900)], &[(1, 800)])];
 
-        assert_eq!(cycles(crosswise(15, 60), &[]), [""; 0]);
-        assert_eq!(with_more(60, lock("c", &[(1, 1)], &[])), [""; 0]);
-        assert_eq!(with_more(60, lock("c", &[(7, 90)], &[(2, 1)])), [""; 0]);
-        assert_eq!(with_more(300, lock("c", &[(1, 1)], &[])), ["ab"]);
-        assert_eq!(cycles(vec![lock("a", &[(1, 400)], &[(1, 350)])], &[]), [""; 0]);
+        assert_eq!(cycles(all, &[(11, 11)]), [""; 0]);
     }
 
     #[test]
@@ -255,11 +220,5 @@ mod tests {
         };
 
         assert_eq!((wanting(1), wanting(2)), (vec![], vec!["ab".to_owned()]));
-    }
-
-    #[test]
-    fn a_client_that_its_agent_reports_as_concurrent_is_given_minutes() {
-        assert_eq!(cycles(crosswise(400, 60), &[(1, 1)]), [""; 0]);
-        assert_eq!(cycles(crosswise(400, 300), &[(1, 1)]), ["ab"]);
     }
 }

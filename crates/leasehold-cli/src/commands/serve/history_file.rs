@@ -9,6 +9,7 @@ use crate::output::fault::Fault;
 use crate::output::file::write_file;
 use crate::output::stderr::print_message;
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -18,18 +19,9 @@ use std::time::Duration;
 const PRIVATE: u32 = 0o600;
 
 /// The content of the file. Version 0.1 skips unknown fields, but refuses unknown kinds of trouble.
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize)]
 struct StoredHistory<'r> {
-    locks: &'r HashMap<String, VecDeque<ClaimBar>>,
-    troubles: Vec<&'r Trouble>,
-    other_troubles: Vec<&'r Trouble>,
-    samples: &'r Samples,
-    open_holds: Vec<(String, ClaimBar)>,
-}
-
-#[derive(Deserialize)]
-struct ReadHistory {
-    locks: HashMap<String, VecDeque<ClaimBar>>,
+    locks: Cow<'r, HashMap<String, VecDeque<ClaimBar>>>,
     troubles: Vec<Trouble>,
     #[serde(default)]
     other_troubles: Vec<Trouble>,
@@ -37,6 +29,8 @@ struct ReadHistory {
     samples: Samples,
     #[serde(default)]
     open_holds: Vec<(String, ClaimBar)>,
+    #[serde(default)]
+    complete_since: [u64; 2],
 }
 
 /// A file with the past of all locks.
@@ -68,23 +62,24 @@ impl HistoryFile {
         if text.is_empty() {
             return Ok((file, Kept::default()));
         }
-        let mut read: ReadHistory = serde_json::from_slice(&text)
+        let mut read: StoredHistory = serde_json::from_slice(&text)
             .map_err(|error| wrong(format!("not a history of this program ({error})")))?;
         read.troubles.append(&mut read.other_troubles);
         let outage = read.troubles.iter().find(|it| it.kind == TroubleKind::StoreDown && it.is_now);
         let outage = outage.map(|it| [it.from, it.to].map(Duration::from_millis));
-        let (past, troubles) = (Past::kept(read.locks), Troubles::kept(read.troubles));
-        let ReadHistory { samples, open_holds, .. } = read;
-        Ok((file, Kept { past, troubles, samples, open_holds, outage }))
+        let StoredHistory { locks, complete_since, troubles, samples, open_holds, .. } = read;
+        let past = Past { locks: locks.into_owned(), complete_since };
+        Ok((file, Kept { past, troubles: Troubles::kept(troubles), samples, open_holds, outage }))
     }
 
     /// Returns the text that the file is to have.
     pub fn text(records: &Records) -> Vec<u8> {
-        let (troubles, other_troubles) =
-            records.troubles.sorted().into_iter().partition(|one| one.kind.is_in_first_format());
-        let (locks, samples) = (records.past.all(), &records.samples);
-        let open_holds = records.open_holds();
-        let stored = StoredHistory { locks, troubles, other_troubles, samples, open_holds };
+        let troubles = records.troubles.sorted().into_iter().cloned();
+        let (troubles, other_troubles) = troubles.partition(|one| one.kind.is_in_first_format());
+        let (locks, samples) = (Cow::Borrowed(&records.past.locks), records.samples.clone());
+        let (open_holds, complete_since) = (records.open_holds(), records.past.complete_since);
+        let stored =
+            StoredHistory { locks, troubles, other_troubles, samples, open_holds, complete_since };
         serde_json::to_vec(&stored).expect("texts and numbers always serialise")
     }
 

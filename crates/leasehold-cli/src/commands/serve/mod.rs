@@ -119,11 +119,13 @@ fn routes(server: ServerState) -> Router {
 }
 
 async fn metrics(State(server): State<Arc<ServerState>>) -> Response {
-    let mut snapshot = server.watcher.monitor.inspect().await;
-    if let Ok(locks) = &mut snapshot.seen {
+    let is_slow = server.watcher.records().is_slow();
+    let mut snapshot = server.watcher.monitor.inspect(is_slow).await;
+    if let Ok(Some(locks)) = &mut snapshot.seen {
         locks.retain(|lock| server.watcher.shows(lock.resource.as_str()));
     }
-    let text = store_metrics::rendered(&snapshot, &server.watcher.records(), server.max)
+    let now = server.watcher.clock.now();
+    let text = store_metrics::rendered(snapshot, &server.watcher.records(), server.max, now)
         + &server.watcher.monitor.own_metrics();
     ([(header::CONTENT_TYPE, TEXT)], text).into_response()
 }

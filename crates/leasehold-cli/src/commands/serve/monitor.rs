@@ -1,7 +1,5 @@
 //! Inspects the store. Keeps trying to connect, and waits for each answer for a limited time only.
 
-use super::watcher::SteadyClock;
-use crate::monitor::{Snapshot, look};
 use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
 use crate::store::Store;
@@ -19,9 +17,6 @@ use tokio::time::{sleep, timeout};
 /// Prometheus waits for us.
 const LIMIT: Duration = Duration::from_secs(3);
 
-/// How long the page waits for a long list. The library gives up earlier if the store is silent.
-const LIST_LIMIT: Duration = Duration::from_secs(60);
-
 /// How long a forced release may take, with its connection.
 const REVOKE_LIMIT: Duration = Duration::from_secs(15);
 
@@ -34,10 +29,10 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 /// The name that a health check inspects. Users may still use it for a lock.
 const PROBE: &str = "leasehold:healthz";
 
-/// The result of an inspection: all holders and waiters, or the reason why they are unknown; and
-/// its duration.
+/// The result of an inspection and its duration.
 pub struct StoreSnapshot {
-    pub seen: Result<Vec<Inspection>, String>,
+    /// All locks; `None` if the store answers, but takes too long to list them.
+    pub seen: Result<Option<Vec<Inspection>>, String>,
     pub took: Duration,
 }
 
@@ -83,23 +78,21 @@ impl StoreMonitor {
         }
     }
 
-    /// Returns all locks that are held or waited for.
-    pub async fn inspect(&self) -> StoreSnapshot {
+    /// Returns all locks that are held or waited for, unless that `is_slow` or turns out to be.
+    pub async fn inspect(&self, is_slow: bool) -> StoreSnapshot {
         let begun = Instant::now();
-        let seen = async { within(LIMIT, self.client()?.list()).await }.await;
+        let seen = async {
+            if !is_slow && let Ok(listed) = timeout(LIMIT, self.client()?.list()).await {
+                return listed.map(Some).map_err(|error| Fault::from(error).message);
+            }
+            self.is_up().await.map(|()| None)
+        };
+        let seen = seen.await;
         self.scrapes.increment(1);
         if seen.is_err() {
             self.failures.increment(1);
         }
         StoreSnapshot { seen, took: begun.elapsed() }
-    }
-
-    /// Returns all locks, for the page.
-    ///
-    /// # Errors
-    /// The reason why the store does not answer.
-    pub async fn look(&self, clock: SteadyClock) -> Result<Snapshot, String> {
-        within(LIST_LIMIT, look(&self.client()?, || clock.now())).await
     }
 
     /// Force-releases a lock.

@@ -17,13 +17,19 @@ const MOST_BARS: usize = 40_000;
 /// The least and the largest number of bars of one lock.
 const SHARE: [usize; 2] = [4, 400];
 
+/// A hold of this many milliseconds is long.
+const LONG: u64 = 10_000;
+
 /// The number of locks that have bars.
 const MOST_LOCKS: usize = 10_000;
 
 /// The bars of all locks, by the locks' names, each with the oldest first.
 #[derive(Debug, Default)]
 pub struct Past {
-    locks: HashMap<String, VecDeque<ClaimBar>>,
+    /// The bars.
+    pub locks: HashMap<String, VecDeque<ClaimBar>>,
+    /// Since when no bar was dropped, and since when no long hold or loss; zero before the start.
+    pub complete_since: [u64; 2],
 }
 
 /// How long the claims of a lock usually hold it or wait for it.
@@ -38,9 +44,11 @@ pub struct UsualTime {
 }
 
 impl Past {
-    /// Returns the past that a file has kept.
-    pub fn kept(locks: HashMap<String, VecDeque<ClaimBar>>) -> Past {
-        Past { locks }
+    /// Notes the time of an inspection, before which nothing is known unless a file has kept it.
+    pub fn begin(&mut self, now: Duration) {
+        let oldest = millis(now.saturating_sub(KEPT));
+        let begun = |since: u64| if since == 0 { millis(now) } else { since.max(oldest) };
+        self.complete_since = self.complete_since.map(begun);
     }
 
     /// Adds claims that have ended.
@@ -50,7 +58,7 @@ impl Past {
         }
         // A service may use each name once, so names come and go.
         if self.locks.len() > MOST_LOCKS + MOST_LOCKS / 4 {
-            self.forget_oldest_locks();
+            self.forget_locks();
         }
     }
 
@@ -59,7 +67,7 @@ impl Past {
         let share = self.share();
         let bars = self.locks.entry(name).or_default();
         bars.push_back(bar);
-        shorten(bars, share);
+        shorten(bars, share, &mut self.complete_since);
     }
 
     /// Corrects the ending of holds that did not count as losses. Of each claim, `ending` gets only
@@ -92,14 +100,9 @@ impl Past {
             while bars.front().is_some_and(|bar| bar.to.unwrap_or_default() < oldest) {
                 bars.pop_front();
             }
-            shorten(bars, share);
+            shorten(bars, share, &mut self.complete_since);
             !bars.is_empty()
         });
-    }
-
-    /// Returns the bars of all locks.
-    pub fn all(&self) -> &HashMap<String, VecDeque<ClaimBar>> {
-        &self.locks
     }
 
     /// Returns the bars of one lock, the newest first.
@@ -121,45 +124,56 @@ impl Past {
         (MOST_BARS / self.locks.len().max(1)).clamp(SHARE[0], SHARE[1])
     }
 
-    fn forget_oldest_locks(&mut self) {
-        let end = |bars: &VecDeque<ClaimBar>| bars.back().and_then(|bar| bar.to);
-        let ends = self.locks.iter().map(|(name, bars)| (end(bars).unwrap_or_default(), name));
-        let oldest_first = in_order(ends.collect(), |&(end, name)| ([end, 0], name));
-        let surplus = oldest_first.len().saturating_sub(MOST_LOCKS);
-        let gone: Vec<String> =
-            oldest_first[..surplus].iter().map(|(_, name)| (*name).clone()).collect();
-        for name in gone {
-            self.locks.remove(&name);
+    /// Forgets the locks whose bars matter least, and of those the oldest.
+    fn forget_locks(&mut self) {
+        let rank = |bars: &VecDeque<ClaimBar>| {
+            [bars.iter().map(weight).max(), bars.back().and_then(|bar| bar.to)]
+        };
+        let ranks = self.locks.iter().map(|(name, bars)| (rank(bars), name.as_str()));
+        let ordered = in_order(ranks.collect(), |it| (it.0.map(Option::unwrap_or_default), it.1));
+        let gone = ordered.iter().rev().skip(MOST_LOCKS).map(|(_, name)| (*name).to_owned());
+        for name in gone.collect::<Vec<_>>() {
+            let bars = self.locks.remove(&name).unwrap_or_default();
+            bars.iter().for_each(|bar| note_dropped(bar, &mut self.complete_since));
         }
     }
 }
 
-/// Removes the oldest bars beyond `share`. Losses stay longer, up to half of the share.
-fn shorten(bars: &mut VecDeque<ClaimBar>, share: usize) {
+/// Returns how much a bar matters: zero for a wait or a short hold, the most for a loss.
+fn weight(bar: &ClaimBar) -> u64 {
+    match bar.role {
+        ClaimRole::Holds if bar.is_loss() => u64::MAX,
+        ClaimRole::Holds => (bar.lasted() / LONG + 1).ilog2().into(),
+        ClaimRole::Waits => 0,
+    }
+}
+
+/// Removes the bars beyond `share`: of the older half, those that matter least.
+fn shorten(bars: &mut VecDeque<ClaimBar>, share: usize, complete_since: &mut [u64; 2]) {
     while bars.len() > share {
-        let ordinary = bars.iter().position(|bar| !bar.is_loss());
-        bars.remove(ordinary.filter(|&at| at < share / 2).unwrap_or(0));
+        let least = (0..=bars.len() / 2).min_by_key(|&at| weight(&bars[at])).unwrap_or(0);
+        bars.remove(least).iter().for_each(|bar| note_dropped(bar, complete_since));
+    }
+}
+
+fn note_dropped(bar: &ClaimBar, complete_since: &mut [u64; 2]) {
+    for since in complete_since.iter_mut().take(if weight(bar) > 0 { 2 } else { 1 }) {
+        *since = bar.to.unwrap_or_default().max(*since);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::monitor::{ClaimEnd, History, Snapshot, SnapshotTime};
-    use leasehold::{ClaimId, ClaimInfo, Inspection, ResourceName};
+    use crate::monitor::fixtures::{claim, lock_of, snapshot};
+    use crate::monitor::{ClaimEnd, History};
 
     /// Returns a hold of `name` that lasted from second `from` to second `to`.
     fn hold(name: &str, from: u64, to: u64) -> EndedClaim {
-        let at = |seconds| {
-            let at = Duration::from_secs(seconds);
-            Snapshot { when: SnapshotTime { requested: at, answered: at }, ..Snapshot::default() }
-        };
-        let mut lock = Inspection::free(ResourceName::new(name).unwrap());
-        lock.holders.push(ClaimInfo::default());
-        lock.holders[0].claim = Some(ClaimId::new(1, from));
+        let lock = lock_of(name, vec![claim(1, from, [0, 0])], vec![]);
         let mut history = History::new(Duration::from_secs(1));
-        history.absorb(&Snapshot { all: vec![lock], ..at(from) });
-        history.absorb(&at(to)).remove(0)
+        history.absorb(&snapshot(from * 1000, vec![lock]));
+        history.absorb(&snapshot(to * 1000, vec![])).remove(0)
     }
 
     #[test]
@@ -189,17 +203,22 @@ mod tests {
     }
 
     #[test]
-    fn names_that_come_once_are_forgotten_the_oldest_first() {
+    fn names_that_come_once_displace_the_oldest_short_holds_but_no_long_hold_and_no_loss() {
         let mut past = Past::default();
-        let one = hold("a", 1, 2);
-        for at in 0..30_000_u64 {
-            let resource = ResourceName::new(&format!("order:{at}")).unwrap();
-            past.add(&[EndedClaim { resource, at: Duration::from_secs(at + 2), ..one.clone() }]);
+        past.begin(Duration::from_secs(1));
+        let lost = EndedClaim { ending: ClaimEnd::Lost.into(), ..hold("lost", 1, 2) };
+        past.add(&[hold("nightly", 1, 60), lost]);
+        for at in 100..30_100_u64 {
+            past.add(&[hold(&format!("order:{at}"), at, at + 2)]);
         }
 
-        assert!(past.all().len() <= MOST_LOCKS * 5 / 4, "{}", past.all().len());
-        assert_eq!((past.of("order:29999").count(), past.of("order:0").count()), (1, 0));
-        past.forget_old(Duration::from_secs(29_000) + KEPT);
-        assert!(past.all().len() <= 1002, "{}", past.all().len());
+        assert!(past.locks.len() <= MOST_LOCKS * 5 / 4, "{}", past.locks.len());
+        let kept = |name: &str| past.of(name).count();
+        assert_eq!(["nightly", "lost", "order:30099", "order:100"].map(kept), [1, 1, 1, 0]);
+        let [last_dropped, long] = past.complete_since.map(|since| since / 1000);
+        let around = [2, 1].map(|before| kept(&format!("order:{}", last_dropped - before)));
+        assert_eq!((around, long), ([0, 1], 1));
+        past.forget_old(Duration::from_secs(29_100) + KEPT);
+        assert!(past.locks.len() <= 1002, "{}", past.locks.len());
     }
 }

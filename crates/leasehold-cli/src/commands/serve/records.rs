@@ -6,8 +6,8 @@ use super::past::Past;
 use super::samples::Samples;
 use super::troubles::{GAP, Sighting, TroubleKind, Troubles};
 use crate::monitor::{
-    ClaimEnd, ClaimRole, EndCause, EndedClaim, Ending, History, LockHistory, SeenClaim, Snapshot,
-    SnapshotTime,
+    ClaimEnd, ClaimRole, EndCause, EndedClaim, Ending, History, LockHistory, Progress, SeenClaim,
+    Snapshot, SnapshotTime,
 };
 use crate::output::view::{self, millis};
 use leasehold::diagnose::text::humane;
@@ -68,7 +68,10 @@ pub struct Records {
     pub last: Option<(SnapshotTime, Duration)>,
     /// Since when inspections fail, and the reason.
     pub down: Option<(Duration, String)>,
-    detector: Deadlocks,
+    /// The progress of a slow inspection.
+    pub progress: Option<Progress>,
+    /// Knows which waiters are blocked.
+    pub detector: Deadlocks,
     /// The notices of the last inspection.
     notices: HashSet<Notice>,
     /// [`Kept::open_holds`], until the first successful inspection.
@@ -106,8 +109,9 @@ impl Records {
         self.end_kept_holds(snapshot);
         self.add(now, &ended);
         self.take_late_notices(snapshot);
+        self.past.begin(now);
+        self.detector = Deadlocks::new(snapshot);
         let mut sightings = self.sightings(now);
-        self.detector.absorb(snapshot, &self.history);
         let cycles = self.detector.cycles(&self.history, now);
         sightings.extend(cycles.iter().map(|cycle| deadlock(cycle)));
         self.deadlocks = cycles.iter().map(|cycle| cycle.iter().map(step).collect()).collect();
@@ -115,7 +119,7 @@ impl Records {
         let ((held, waiting), sample) = (self.totals(), self.samples.at(now));
         (sample.held, sample.waiting) = (sample.held.max(held), sample.waiting.max(waiting));
         self.last = Some((snapshot.when, snapshot.round_trip));
-        (self.down, self.kept_outage) = (None, None);
+        (self.down, self.kept_outage, self.progress) = (None, None, None);
     }
 
     /// Takes an inspection of one lock.
@@ -132,7 +136,7 @@ impl Records {
         let since = self.down.as_ref().map_or(start, |(since, _)| *since);
         let (kind, name) = (TroubleKind::StoreDown, String::new());
         self.troubles.note(now, Sighting { kind, name, since, text: why.clone() });
-        self.down = Some((since, why));
+        (self.down, self.progress) = (Some((since, why)), None);
         self.history.fail();
     }
 
@@ -147,6 +151,12 @@ impl Records {
         let mut holds = self.history.locks().flat_map(|(_, lock)| &lock.holds);
         self.down.is_some()
             || holds.any(|hold| hold.info.lease_left.is_some_and(|left| left < EXPIRING))
+    }
+
+    /// Returns true if a listing takes too long to make one for each scrape.
+    pub fn is_slow(&self) -> bool {
+        let took = self.last.map(|(when, _)| when.answered - when.requested);
+        self.progress.is_some() || took.is_some_and(|took| took > SLOW)
     }
 
     /// Returns [`Kept::open_holds`] for a history file.
@@ -240,7 +250,13 @@ impl Records {
             let mut add = |kind, since, text| {
                 found.push(Sighting { kind, name: resource.to_string(), since, text });
             };
-            if let Some(first) = lock.waits.first().filter(|_| lock.waits.len() >= MANY) {
+            // The candidates of an election wait for as long as its leader is healthy.
+            let may_stand_by = !lock.waits.is_empty()
+                && lock.permits.is_none()
+                && !lock.waits.iter().any(|wait| self.detector.is_blocked(&wait.info));
+            let is_busy = lock.hand_offs() > 2 && lock.rate.per_second > 0.2;
+            let is_long = lock.waits.len() >= MANY && (is_busy || !may_stand_by);
+            if let Some(first) = lock.waits.first().filter(|_| is_long) {
                 add(TroubleKind::ManyWait, first.began, format!("{} waiters", lock.waits.len()));
             }
             if let Some(idle) = lock.idle.filter(|&idle| idle + SLOW <= now) {
@@ -251,7 +267,9 @@ impl Records {
                 let text = format!("{} has stopped renewing", view::client_text(&hold.info));
                 add(TroubleKind::NotRenewing, now, text);
             }
-            if let Some((hold, usual)) = self.held_too_long(resource, lock, now) {
+            if let Some((hold, usual)) = self.held_too_long(resource, lock, now)
+                && (usual < LONG || !may_stand_by)
+            {
                 let text = format!(
                     "held for {} by {}; 99 % of its holds took less than {}",
                     humane(now.saturating_sub(hold.began)),
@@ -302,7 +320,7 @@ fn trouble_of(Ending { end, cause }: Ending) -> Option<(TroubleKind, &'static st
     Some(match (end, cause) {
         (ClaimEnd::Revoked, _) => (Revoked, "an operator force-released the lock"),
         (_, None) => return None,
-        (_, Some(EndCause::Crashed)) => (Crashed, "the holder exited without releasing, or hung"),
+        (_, Some(EndCause::Crashed)) => (Crashed, "the holder crashed, was killed or hung"),
         (_, Some(EndCause::Expired)) => (Lost, "the lease expired without a release"),
         (_, Some(EndCause::Reported)) => (Lost, "the holder reported that it lost the lock"),
         (ClaimEnd::Lost, Some(EndCause::Outage)) => (Lost, "the lease expired during an outage"),
@@ -330,27 +348,20 @@ fn step(step: &WaitsFor) -> DeadlockStep {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::monitor::fixtures::{claim, lock_of, snapshot};
     use leasehold::{ClaimId, ClaimInfo};
 
     /// Returns one lock with this holder, and this many waiters.
     fn lock(holder: Option<u64>, waiters: u64) -> Vec<Inspection> {
-        let claim = |number| {
-            let mut info = ClaimInfo::default();
-            info.claim = Some(ClaimId::new(1, number));
-            info
-        };
-        let mut lock = Inspection::free(ResourceName::new("a").unwrap());
-        lock.holders.extend(holder.map(claim));
-        lock.waiters.extend((1000..1000 + waiters).map(claim));
-        vec![lock]
+        let of = |serial| claim(1, serial, [0, 0]);
+        let waiters = (1000..1000 + waiters).map(of).collect();
+        vec![lock_of("a", Vec::from_iter(holder.map(of)), waiters)]
     }
 
     fn records(looks: &[(u64, Vec<Inspection>)]) -> Records {
         let mut records = Records::new(Duration::from_secs(1), Kept::default());
         for (seconds, all) in looks {
-            let at = Duration::from_secs(*seconds);
-            let when = SnapshotTime { requested: at, answered: at };
-            records.absorb(&Snapshot { when, all: all.clone(), ..Snapshot::default() });
+            records.absorb(&snapshot(seconds * 1000, all.clone()));
         }
         records
     }
@@ -360,10 +371,12 @@ mod tests {
     }
 
     #[test]
-    fn many_waiters_are_a_trouble_until_they_are_few() {
-        let mut looks = vec![(1, lock(Some(1), 10))];
+    fn many_waiters_are_a_trouble_until_they_are_few_unless_they_may_be_standbys() {
+        let mut looks = vec![(1, lock(Some(1), 10)), (2, lock(Some(2), 10))];
+        assert_eq!(troubles(&records(&looks)), []);
+        looks.extend([3, 4].map(|at| (at, lock(Some(at), 10))));
         assert_eq!(troubles(&records(&looks)), [(TroubleKind::ManyWait, true)]);
-        looks.push((2, lock(Some(1), 9)));
+        looks.push((5, lock(Some(4), 9)));
         assert_eq!(troubles(&records(&looks)), [(TroubleKind::ManyWait, false)]);
     }
 
@@ -389,19 +402,14 @@ mod tests {
         let mut records = records(&[(1, lock(Some(1), 0)), (2, lock(Some(2), 0))]);
         let notices = vec![(Notice::Revoked(ClaimId::new(1, 1)), ClaimInfo::default())];
 
-        for at in [3, 4].map(Duration::from_secs) {
-            let (when, notices) = (SnapshotTime { requested: at, answered: at }, notices.clone());
-            records.absorb(&Snapshot {
-                when,
-                notices,
-                all: lock(Some(2), 0),
-                ..Snapshot::default()
-            });
+        for ms in [3000, 4000] {
+            let notices = notices.clone();
+            records.absorb(&Snapshot { notices, ..snapshot(ms, lock(Some(2), 0)) });
         }
 
         assert_eq!(records.past.of("a").next().unwrap().end, Some(ClaimEnd::Revoked));
         assert_eq!(troubles(&records), [(TroubleKind::Revoked, false)]);
-        assert_eq!((records.samples.lost(), records.history.of_all(Duration::ZERO).1), (1, 1));
+        assert_eq!((records.samples.lost(), records.history.ran_out), (1, 1));
     }
 
     #[test]
@@ -415,10 +423,8 @@ mod tests {
                 lock.resource = ResourceName::new(&format!("stock:{number}")).unwrap();
                 lock
             });
-            let at = Duration::from_secs(look * 216);
-            let when = SnapshotTime { requested: at, answered: at };
-            records.absorb(&Snapshot { when, all: all.collect(), ..Snapshot::default() });
-            room.push(records.past.all().values().map(|bars| bars.len()).sum::<usize>());
+            records.absorb(&snapshot(look * 216_000, all.collect()));
+            room.push(records.past.locks.values().map(|bars| bars.len()).sum::<usize>());
         }
         assert_eq!((room[250], room[399]), (40_000, 40_000));
     }

@@ -25,7 +25,7 @@ pub struct Sample {
 }
 
 /// The samples of the last hour, the oldest first. There are none while the store is down.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Samples(VecDeque<Sample>);
 
 impl Samples {

@@ -3,50 +3,69 @@
 
 use super::monitor::StoreSnapshot;
 use super::records::Records;
-use crate::monitor::{ClaimEnd, EndCause, Ending};
+use crate::monitor::{ClaimEnd, EndCause, Ending, LockHistory, SeenClaim};
 use crate::output::metrics::{label, rendered as render, set_gauge};
 use leasehold::{ClaimInfo, Inspection};
 use metrics::{Label, counter, describe_counter};
 use std::cmp::Reverse;
 use std::time::Duration;
 
+const HAND_OFFS: &str = "Lower bound of holds: those that Redis clients report, or that polls see";
+const RAN_OUT: &str = "Lower bound of lost or revoked holds: polls miss short ones";
+
 /// Returns the metrics of all locks, and the figures that `records` have of their past. Shows at most
 /// `max` locks one by one.
-pub fn rendered(snapshot: &StoreSnapshot, records: &Records, max: usize) -> String {
+pub fn rendered(snapshot: StoreSnapshot, records: &Records, max: usize, now: Duration) -> String {
     render(|| {
         let (is_up, took) = (u8::from(snapshot.seen.is_ok()), snapshot.took.as_secs_f64());
         set_gauge("leasehold_store_up", "1 if the store answered this look", &[], is_up.into());
-        set_gauge(
-            "leasehold_store_look_seconds",
-            "How long this look into the store took",
-            &[],
-            took,
-        );
+        let meaning = "How long this look into the store took";
+        set_gauge("leasehold_store_look_seconds", meaning, &[], took);
         let version = [label("version", env!("CARGO_PKG_VERSION"))];
         set_gauge("leasehold_build_info", "1, with the version of this program", &version, 1.0);
         past(records);
         endings(records);
-        if let Ok(seen) = &snapshot.seen {
-            let mut locks: Vec<&Inspection> = seen.iter().collect();
-            totals(&locks, max);
-            deadlocks(records, max);
-            // If there are too many locks, those with waiters matter more.
-            locks.sort_by_key(|lock| Reverse(lock.waiters.len()));
-            for lock in locks.into_iter().take(max) {
-                let name = [label("resource", lock.resource.as_str())];
-                one(lock, &name);
-                past_of(lock, &name, records);
+        let (mut locks, age) = match (snapshot.seen, records.last) {
+            (Ok(Some(locks)), _) => (locks, Duration::ZERO),
+            (Ok(None), Some((when, _))) => (last_listing(records), now - when.requested.min(now)),
+            _ => return,
+        };
+        let meaning = "Age of the figures of the locks; above 0 if listing them is slow";
+        set_gauge("leasehold_store_listing_age_seconds", meaning, &[], age.as_secs_f64());
+        totals(&locks, max);
+        deadlocks(records, max);
+        // If there are too many locks, those with waiters matter more.
+        locks.sort_by_key(|lock| Reverse(lock.waiters.len()));
+        locks.truncate(max);
+        // A busy lock may be free at this moment.
+        let is_busy = |it: &(_, &LockHistory)| it.1.rate.per_second >= 1.0;
+        for (resource, _) in records.history.locks().filter(is_busy) {
+            if locks.len() < max && locks.iter().all(|lock| lock.resource != *resource) {
+                locks.push(Inspection::free(resource.clone()));
             }
+        }
+        for lock in &locks {
+            let name = [label("resource", lock.resource.as_str())];
+            one(lock, &name);
+            past_of(lock, &name, records);
         }
     })
 }
 
+fn last_listing(records: &Records) -> Vec<Inspection> {
+    let infos = |claims: &[SeenClaim]| claims.iter().map(|claim| claim.info.clone()).collect();
+    let used = records.history.locks().filter(|(_, lock)| !lock.is_free());
+    Vec::from_iter(used.map(|(resource, lock)| {
+        let mut seen = Inspection::free(resource.clone());
+        (seen.holders, seen.waiters) = (infos(&lock.holds), infos(&lock.waits));
+        seen
+    }))
+}
+
 /// Counts what changed between the looks of the page, whose figures are the same.
-fn past(records: &Records) {
-    let meaning = "Changes of a lock's holder or token, at most one for each lock and look";
-    set_counter("leasehold_store_hand_offs_total", meaning, &[], records.history.hand_offs());
-    let (_, ran_out) = records.history.of_all(Duration::ZERO);
-    set_counter("leasehold_store_ran_out_total", "Holds that were lost or revoked", &[], ran_out);
+fn past(Records { history, .. }: &Records) {
+    set_counter("leasehold_store_hand_offs_total", HAND_OFFS, &[], history.hand_offs());
+    set_counter("leasehold_store_ran_out_total", RAN_OUT, &[], history.ran_out);
 }
 
 fn endings(records: &Records) {
@@ -54,7 +73,7 @@ fn endings(records: &Records) {
         let wanted = records.endings.iter().filter(|(ending, _)| is_wanted(*ending));
         wanted.map(|(_, count)| count).sum()
     };
-    let meaning = "Holds that were lost or revoked, by cause";
+    let meaning = "Lower bound of lost or revoked holds, by cause: polls miss short ones";
     for (cause, ending) in [
         ("expired", ClaimEnd::Lost.by(EndCause::Expired)),
         ("outage", ClaimEnd::Lost.by(EndCause::Outage)),
@@ -72,7 +91,7 @@ fn endings(records: &Records) {
 }
 
 fn deadlocks(records: &Records, max: usize) {
-    let meaning = "Likely deadlocks: cycles of waiting processes";
+    let meaning = "Lower bound of deadlocks: only cycles of `leasehold run` are detected";
     set_gauge("leasehold_store_deadlocks", meaning, &[], records.deadlocks.len() as f64);
     for step in records.deadlocks.iter().flatten().take(max) {
         let meaning = "1 if the lock is in a likely deadlock";
@@ -81,18 +100,19 @@ fn deadlocks(records: &Records, max: usize) {
 }
 
 fn past_of(lock: &Inspection, name: &[Label], records: &Records) {
+    let blocked = lock.waiters.iter().filter(|it| records.detector.is_blocked(it)).count();
+    let meaning = "Waiters that are known to be blocked; the others may be standbys";
+    set_gauge("leasehold_resource_blocked_waiters", meaning, name, blocked as f64);
     let Some(history) = records.history.lock(&lock.resource) else { return };
-    let meaning = "Changes of the lock's holder or token, at most one for each look";
-    set_counter("leasehold_resource_hand_offs_total", meaning, name, history.hand_offs);
-    let meaning = "Holds of the lock that were lost or revoked";
-    set_counter("leasehold_resource_ran_out_total", meaning, name, history.ran_out.into());
+    set_counter("leasehold_resource_hand_offs_total", HAND_OFFS, name, history.hand_offs());
+    set_counter("leasehold_resource_ran_out_total", RAN_OUT, name, history.ran_out.into());
 }
 
-fn totals(locks: &[&Inspection], max: usize) {
+fn totals(locks: &[Inspection], max: usize) {
     let set = |metric, meaning, count: usize| set_gauge(metric, meaning, &[], count as f64);
     let holders = locks.iter().map(|lock| lock.holders.len()).sum();
     let waiters = locks.iter().map(|lock| lock.waiters.len()).sum();
-    set("leasehold_store_resources", "Locks that are held or waited for", locks.len());
+    set("leasehold_store_resources", "Locks in use; Redis lists them up to 1 s late", locks.len());
     set("leasehold_store_holders", "Claims that hold, of all locks", holders);
     set("leasehold_store_waiters", "Claims that wait, of all locks", waiters);
     let meaning = "Locks beyond --max, which are in the totals only";
@@ -102,7 +122,7 @@ fn totals(locks: &[&Inspection], max: usize) {
 fn one(Inspection { holders, waiters, .. }: &Inspection, name: &[Label]) {
     let set = |metric, meaning, count: usize| set_gauge(metric, meaning, name, count as f64);
     set("leasehold_resource_held", "1 if the lock is held", holders.len().min(1));
-    set("leasehold_resource_waiters", "Claims in line for the lock", waiters.len());
+    set("leasehold_resource_waiters", "Clients in line, often capped at 1000", waiters.len());
     let set_longest = |metric, meaning, claims: &[ClaimInfo], of: fn(&ClaimInfo) -> _| {
         if let Some(longest) = claims.iter().filter_map(of).max() {
             set_gauge(metric, meaning, name, Duration::as_secs_f64(&longest));

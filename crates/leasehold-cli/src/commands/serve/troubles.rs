@@ -29,7 +29,7 @@ pub enum TroubleKind {
     Deadlock,
     /// A hold ended without a release.
     Lost,
-    /// A holder exited without releasing, or hung.
+    /// A holder crashed, was killed or hung.
     Crashed,
     /// An operator force-released a lock.
     Revoked,

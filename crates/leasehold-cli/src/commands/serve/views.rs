@@ -5,10 +5,10 @@ use super::order::in_order;
 use super::past::UsualTime;
 use super::records::{DeadlockStep, Records};
 use super::troubles::{Trouble, TroubleGroup, TroubleKind, grouped};
-use crate::monitor::{ChangeRate, ClaimRole, Filter, LockHistory};
+use crate::monitor::{ChangeRate, ClaimRole, Filter, LockHistory, Progress, SeenClaim};
 use crate::output::view::millis;
-use leasehold::ResourceName;
 use leasehold::diagnose::text;
+use leasehold::{LockUsage, ResourceName};
 use serde::Serialize;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -42,7 +42,8 @@ pub struct Overview<'r> {
     locks: usize,
     held: usize,
     waiting: usize,
-    hand_offs: RateView,
+    hand_offs: ChangeRate,
+    hottest: Option<&'r str>,
     lost: u64,
     troubles: Vec<&'r Trouble>,
     more_troubles: usize,
@@ -55,13 +56,6 @@ pub struct Overview<'r> {
     rows: Vec<LockRow<'r>>,
 }
 
-/// A rate per second.
-#[derive(Debug, Serialize)]
-pub struct RateView {
-    per_second: f64,
-    is_least: bool,
-}
-
 /// One of all locks.
 #[derive(Debug, Serialize)]
 pub struct LockRow<'r> {
@@ -72,7 +66,7 @@ pub struct LockRow<'r> {
     /// The first waiters, in queue order.
     waiters: Vec<ClaimBar>,
     waiting: usize,
-    hand_offs: RateView,
+    hand_offs: ChangeRate,
     lost: u32,
     permits: Option<u32>,
     /// The permits of all holders.
@@ -83,27 +77,19 @@ pub struct LockRow<'r> {
 /// One lock.
 #[derive(Debug, Serialize)]
 pub struct LockPage<'r> {
-    name: &'r str,
-    holders: Vec<ClaimBar>,
-    waiters: Vec<ClaimBar>,
+    #[serde(flatten)]
+    row: LockRow<'r>,
     /// Ended holds and waits, the newest first.
     past: Vec<&'r ClaimBar>,
     holds: Option<UsualTime>,
     waits: Option<UsualTime>,
-    hand_offs: RateView,
-    lost: u32,
-    permits: Option<u32>,
-    permits_held: u32,
+    /// The sums of the holds that clients have reported.
+    reported: LockUsage,
+    complete_since: [u64; 2],
     troubles: Vec<&'r Trouble>,
     deadlocks: Vec<&'r [DeadlockStep]>,
     /// The command that force-releases the lock.
     release: String,
-}
-
-impl From<ChangeRate> for RateView {
-    fn from(rate: ChangeRate) -> RateView {
-        RateView { per_second: (rate.per_second * 10.0).round() / 10.0, is_least: rate.is_least }
-    }
 }
 
 impl<'r> Overview<'r> {
@@ -124,93 +110,65 @@ impl<'r> Overview<'r> {
         let mut events = grouped(&troubles);
         events.truncate(TROUBLES);
         let search = Filter::new(&wanted.search);
-        let found: Vec<Found> = records
-            .history
-            .locks()
-            .map(|(resource, lock)| (resource.as_str(), lock))
-            .filter(|(name, lock)| {
-                let claims = lock.holds.iter().chain(&lock.waits);
-                search.matches(name, claims.map(|claim| &claim.info))
-            })
-            .map(|(name, lock)| Found {
-                name,
-                lock,
-                trouble: worst.get(name).copied(),
-                hand_offs: records.history.rate_of(lock, now),
-            })
-            .collect();
-        let found = in_order(found, |one| (one.rank(&wanted.sort), one.name));
+        let found = records.history.locks().map(|(resource, lock)| (resource.as_str(), lock));
+        let found = found.filter(|(name, lock)| {
+            search.matches(name, lock.holds.iter().chain(&lock.waits).map(|claim| &claim.info))
+        });
+        let found = in_order(found.collect(), |&(name, lock)| {
+            (rank(lock, worst.get(name).copied(), &wanted.sort), name)
+        });
+        let row = |(name, lock)| LockRow::new(name, lock, worst.get(name).copied(), NAMED);
         let matching = found.len();
         let (held, waiting) = records.totals();
-        let (hand_offs, lost) = records.history.of_all(now);
         Overview {
-            locks: records.history.locks().count(),
+            locks: records.history.locks().filter(|(_, lock)| !lock.is_free()).count(),
             held,
             waiting,
-            hand_offs: hand_offs.into(),
-            lost,
+            hand_offs: records.history.rate,
+            hottest: records.history.hottest().map(ResourceName::as_str),
+            lost: records.history.ran_out,
             events,
             deadlocks: &records.deadlocks[..records.deadlocks.len().min(TROUBLES)],
             lost_last_hour: records.samples.lost(),
             more_troubles: troubles.len().saturating_sub(TROUBLES),
             troubles: troubles.into_iter().take(TROUBLES).collect(),
             matching,
-            rows: found.into_iter().take(wanted.rows).map(Found::row).collect(),
+            rows: found.into_iter().take(wanted.rows).map(row).collect(),
         }
     }
 }
 
-/// A lock that matches a search.
-#[derive(Clone, Copy)]
-struct Found<'r> {
-    name: &'r str,
-    lock: &'r LockHistory,
-    trouble: Option<TroubleKind>,
-    hand_offs: ChangeRate,
+/// Returns the place of a lock in this order: the smallest comes first.
+fn rank(lock: &LockHistory, trouble: Option<TroubleKind>, sort: &str) -> [u64; 2] {
+    let waiting = u64::MAX - lock.waits.len() as u64;
+    match sort {
+        "name" => [0, 0],
+        "held" => [lock.holds.iter().map(|hold| millis(hold.began)).min().unwrap_or(u64::MAX), 0],
+        "waiting" => [waiting, 0],
+        "hand-offs" => [u64::MAX - (lock.rate.per_second * 1000.0) as u64, 0],
+        _ => [trouble.map_or(u64::MAX, |kind| kind as u64), waiting],
+    }
 }
 
-impl<'r> Found<'r> {
-    /// Returns the place of the lock in this order: the smallest comes first.
-    fn rank(&self, sort: &str) -> [u64; 2] {
-        let waiting = u64::MAX - self.lock.waits.len() as u64;
-        match sort {
-            "name" => [0, 0],
-            "held" => {
-                let begun = self.lock.holds.iter().map(|hold| millis(hold.began)).min();
-                [begun.unwrap_or(u64::MAX), 0]
-            }
-            "waiting" => [waiting, 0],
-            "hand-offs" => [u64::MAX - (self.hand_offs.per_second * 1000.0) as u64, 0],
-            _ => [self.trouble.map_or(u64::MAX, |kind| kind as u64), waiting],
-        }
-    }
-
-    fn row(self) -> LockRow<'r> {
+impl<'r> LockRow<'r> {
+    /// Names at `most` so many holders, and as many waiters.
+    fn new(name: &'r str, lock: &LockHistory, trouble: Option<TroubleKind>, most: usize) -> Self {
+        let bars = |role, claims: &[SeenClaim]| {
+            claims.iter().take(most).map(|claim| ClaimBar::of(role, claim)).collect()
+        };
         LockRow {
-            name: self.name,
-            holders: holders(self.lock, NAMED),
-            held: self.lock.holds.len(),
-            waiters: waiters(self.lock, NAMED),
-            waiting: self.lock.waits.len(),
-            hand_offs: self.hand_offs.into(),
-            lost: self.lock.ran_out,
-            permits: self.lock.permits,
-            permits_held: permits_held(self.lock),
-            trouble: self.trouble,
+            name,
+            holders: bars(ClaimRole::Holds, &lock.holds),
+            held: lock.holds.len(),
+            waiters: bars(ClaimRole::Waits, &lock.waits),
+            waiting: lock.waits.len(),
+            hand_offs: lock.rate,
+            lost: lock.ran_out,
+            permits: lock.permits,
+            permits_held: lock.holds.iter().map(|hold| hold.info.permits.unwrap_or(1)).sum(),
+            trouble,
         }
     }
-}
-
-fn permits_held(lock: &LockHistory) -> u32 {
-    lock.holds.iter().map(|hold| hold.info.permits.unwrap_or(1)).sum()
-}
-
-fn holders(lock: &LockHistory, most: usize) -> Vec<ClaimBar> {
-    lock.holds.iter().take(most).map(|hold| ClaimBar::of(ClaimRole::Holds, hold)).collect()
-}
-
-fn waiters(lock: &LockHistory, most: usize) -> Vec<ClaimBar> {
-    lock.waits.iter().take(most).map(|wait| ClaimBar::of(ClaimRole::Waits, wait)).collect()
 }
 
 impl<'r> LockPage<'r> {
@@ -219,21 +177,16 @@ impl<'r> LockPage<'r> {
         let name = resource.as_str();
         let free = LockHistory::default();
         let lock = records.history.lock(resource).unwrap_or(&free);
-        let now = records.last.map_or(Duration::ZERO, |(when, _)| when.answered);
         let troubles = records.troubles.sorted();
         let cycles = records.deadlocks.iter().map(Vec::as_slice);
         LockPage {
-            name,
-            holders: holders(lock, BARS),
-            waiters: waiters(lock, BARS),
+            row: LockRow::new(name, lock, None, BARS),
             past: records.past.of(name).take(BARS).collect(),
             holds: records.past.usual(name, ClaimRole::Holds),
             waits: records.past.usual(name, ClaimRole::Waits),
-            hand_offs: records.history.rate_of(lock, now).into(),
-            lost: lock.ran_out,
-            permits: lock.permits,
+            reported: lock.reported.clone(),
+            complete_since: records.past.complete_since,
             troubles: troubles.into_iter().filter(|trouble| trouble.name == name).collect(),
-            permits_held: permits_held(lock),
             deadlocks: cycles.filter(|cycle| cycle.iter().any(|step| step.name == name)).collect(),
             release: release_command(url, name),
         }
@@ -257,6 +210,7 @@ pub struct StoreView<'r> {
     seen: Option<u64>,
     took: Option<u64>,
     round_trip: Option<f64>,
+    progress: Option<Progress>,
     down_since: Option<u64>,
     why: Option<&'r str>,
     /// The start and the end of the last outages that are over.
@@ -272,6 +226,7 @@ impl<'r> StoreView<'r> {
             seen: last.map(|(when, _)| millis(when.answered)),
             took: last.map(|(when, _)| millis(when.answered.saturating_sub(when.requested))),
             round_trip: last.map(|(_, trip)| (trip.as_secs_f64() * 10_000.0).round() / 10.0),
+            progress: records.progress,
             down_since: records.down.as_ref().map(|(since, _)| millis(*since)),
             outages: records.troubles.outages().take(TROUBLES).collect(),
             why: records.down.as_ref().map(|(_, why)| why.as_str()),
@@ -283,27 +238,17 @@ impl<'r> StoreView<'r> {
 mod tests {
     use super::*;
     use crate::commands::serve::records::Kept;
-    use crate::monitor::{Snapshot, SnapshotTime};
-    use leasehold::{ClaimId, ClaimInfo, Inspection};
+    use crate::monitor::fixtures::{claim, lock_of, snapshot};
+    use leasehold::Inspection;
 
     fn lock(name: &str, age: u64, waiters: u64) -> Inspection {
-        let claim = |number| {
-            let mut info = ClaimInfo::default();
-            info.claim = Some(ClaimId::new(1, number));
-            info.since = Some(Duration::from_secs(age));
-            info
-        };
-        let mut lock = Inspection::free(ResourceName::new(name).unwrap());
-        lock.holders.push(claim(0));
-        lock.waiters.extend((1..=waiters).map(claim));
-        lock
+        let of = |serial| claim(1, serial, [age * 1000, 0]);
+        lock_of(name, vec![of(0)], (1..=waiters).map(of).collect())
     }
 
     fn records(all: Vec<Inspection>) -> Records {
         let mut records = Records::new(Duration::from_secs(1), Kept::default());
-        let at = Duration::from_secs(1000);
-        let when = SnapshotTime { requested: at, answered: at };
-        records.absorb(&Snapshot { when, all, ..Snapshot::default() });
+        records.absorb(&snapshot(1_000_000, all));
         records
     }
 

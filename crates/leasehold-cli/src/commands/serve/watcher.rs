@@ -3,7 +3,7 @@
 use super::history_file::HistoryFile;
 use super::monitor::StoreMonitor;
 use super::records::Records;
-use crate::monitor::{SnapshotTime, matches};
+use crate::monitor::{Snapshot, SnapshotTime, look, matches};
 use crate::os;
 use crate::output::fault::Fault;
 use leasehold::{Instant, ResourceName};
@@ -168,10 +168,8 @@ impl Watcher {
     /// Inspects all locks. Returns how long the store has to rest.
     async fn look(&self) -> Duration {
         let requested = self.clock.now();
-        let answer = self.monitor.look(self.clock).await;
-        let rest = match answer {
-            Ok(mut snapshot) => {
-                snapshot.all.retain(|lock| self.shows(lock.resource.as_str()));
+        let rest = match self.snapshot().await {
+            Ok(snapshot) => {
                 self.records().absorb(&snapshot);
                 snapshot.rest()
             }
@@ -182,6 +180,25 @@ impl Watcher {
         };
         self.tell_pages();
         EVERY.saturating_sub(self.clock.now().saturating_sub(requested)).max(rest)
+    }
+
+    /// Returns the locks that are shown, or the reason why the store does not answer.
+    async fn snapshot(&self) -> Result<Snapshot, String> {
+        let progress = |progress| {
+            self.records().progress = Some(progress);
+            self.tell_pages();
+        };
+        let snapshot = look(&self.monitor.client()?, || self.clock.now(), progress).await;
+        let mut snapshot = snapshot.map_err(|error| Fault::from(error).message)?;
+        snapshot.all.retain(|lock| self.shows(lock.resource.as_str()));
+        if let (Some(usage), Some(_)) = (&mut snapshot.usage, &self.pattern) {
+            usage.uncounted.retain(|name| self.shows(name.as_str()));
+            for (_, report) in &mut usage.clients {
+                report.holds = 0;
+                report.locks.retain(|lock| self.shows(&lock.name));
+            }
+        }
+        Ok(snapshot)
     }
 
     fn tell_pages(&self) {

@@ -85,7 +85,7 @@ impl Cells {
                 true => view::permits_text(&row.lock, holders),
                 false => String::new(),
             },
-            short_rate(row.hand_offs),
+            if row.hand_offs.per_second == 0.0 { "0".into() } else { short_rate(row.hand_offs) },
             if row.ran_out == 0 { dash() } else { row.ran_out.to_string() },
             holder
                 .and_then(|holder| holder.claim)
@@ -151,7 +151,6 @@ pub fn columns(width: u16, cells: &[Cells]) -> Vec<Column> {
 
 /// Formats a number of waiters.
 pub fn count(waiters: usize) -> String {
-    // Some stores return no more than this number.
     if waiters == MOST_WAITERS { format!("≥{waiters}") } else { waiters.to_string() }
 }
 
@@ -162,9 +161,6 @@ fn short_claim(claim: &str) -> String {
 
 /// Formats a number per second, marked if the true rate may be higher.
 pub fn short_rate(rate: ChangeRate) -> String {
-    match rate {
-        ChangeRate { per_second: 0.0, .. } => "0".into(),
-        ChangeRate { per_second, is_least: false } => format!("{per_second:.1}"),
-        ChangeRate { per_second, is_least: true } => format!("≥{per_second:.1}"),
-    }
+    let decimals = usize::from(rate.per_second > 0.0 && rate.per_second < 100.0);
+    format!("{}{:.decimals$}", if rate.is_least { "≥" } else { "" }, rate.per_second)
 }

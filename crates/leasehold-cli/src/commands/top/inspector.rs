@@ -121,5 +121,5 @@ async fn inspect(setup: &InspectorSetup, client: &mut Option<Client>) -> Result<
         Some(client) => client,
         None => client.insert(setup.store.connect_read_only().await?),
     };
-    look(client, || setup.begun.elapsed()).await
+    look(client, || setup.begun.elapsed(), |it| drop(setup.sender.send(Event::Listing(it)))).await
 }

@@ -7,7 +7,7 @@ mod screen;
 mod view;
 
 use crate::args::Top;
-use crate::monitor::Snapshot;
+use crate::monitor::{Progress, Snapshot};
 use crate::os::signals::{self, ReceivedSignal};
 use crate::output::exit::{self, Code};
 use crate::output::fault::{Fault, refused};
@@ -40,6 +40,8 @@ const TICK: Duration = Duration::from_secs(1);
 pub enum Event {
     /// The result of an inspection.
     Seen(Snapshot),
+    /// An inspection takes a while.
+    Listing(Progress),
     /// An inspection, begun then, failed for this reason.
     Failed(Duration, String),
     /// The store refuses us, or its URL is wrong: further inspections are useless.
@@ -65,7 +67,6 @@ pub fn top(args: Top) -> Result<Code, Fault> {
         store: format!("{store:?}"),
         clock: String::new(),
         now: Duration::ZERO,
-        every: args.every,
         colours: std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()),
     };
     let setup = InspectorSetup { store, every: args.every, begun, sender: sender.clone() };
@@ -141,6 +142,7 @@ impl App {
         match event {
             // The result of an inspection that began before the pause is not shown.
             Event::Seen(_) | Event::Failed(..) if self.model.is_paused => {}
+            Event::Listing(progress) => self.model.health.progress = Some(progress),
             Event::Seen(look) => self.model.absorb(look),
             Event::Failed(requested, why) => self.model.fail(requested, why),
             Event::Refused(fault) => return Some(Err(fault)),

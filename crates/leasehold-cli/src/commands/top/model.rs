@@ -1,7 +1,7 @@
 //! The state of the screen and the effects of keys: rows, filter, sort, selection.
 //! Pure: uses neither a terminal nor a store.
 
-use crate::monitor::{ChangeRate, Filter, History, Snapshot, SnapshotTime};
+use crate::monitor::{ChangeRate, Filter, History, Progress, Snapshot, SnapshotTime};
 use leasehold::ResourceName;
 use leasehold::engine::Inspection;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
@@ -17,7 +17,7 @@ const FILTER_MAX: usize = 200;
 pub struct Row {
     /// The lock as it was inspected.
     pub lock: Inspection,
-    /// Observed changes of its holder or token per second.
+    /// Its holds per second.
     pub hand_offs: ChangeRate,
     /// How often it was lost or revoked.
     pub ran_out: u32,
@@ -73,6 +73,8 @@ pub struct StoreHealth {
     pub last: Option<(SnapshotTime, Duration)>,
     /// Since when inspections fail, and the reason.
     pub down: Option<(Duration, String)>,
+    /// The progress of a slow inspection.
+    pub progress: Option<Progress>,
 }
 
 /// The state of the program.
@@ -80,7 +82,8 @@ pub struct StoreHealth {
 pub struct Model {
     rows: Vec<Row>,
     shown: Vec<usize>,
-    history: History,
+    /// The figures of all locks.
+    pub history: History,
     chosen: Option<ResourceName>,
     cursor: usize,
     offset: usize,
@@ -111,15 +114,18 @@ impl Model {
     }
 
     /// Takes the result of an inspection.
-    pub fn absorb(&mut self, look: Snapshot) {
+    pub fn absorb(&mut self, mut look: Snapshot) {
         self.history.absorb(&look);
-        self.health = StoreHealth { last: Some((look.when, look.round_trip)), down: None };
+        self.health = StoreHealth { last: Some((look.when, look.round_trip)), ..<_>::default() };
         if let Pane::Lock(seen) = &mut self.pane {
             let now = look.all.iter().find(|lock| lock.resource == seen.resource);
             *seen = now.cloned().unwrap_or_else(|| Inspection::free(seen.resource.clone()));
         }
+        let busy = self.history.locks().filter(|(_, lock)| lock.is_free());
+        look.all.extend(busy.map(|(resource, _)| Inspection::free(resource.clone())));
         let row = |lock: Inspection| {
-            let (hand_offs, ran_out) = self.history.of(&lock.resource, look.when.answered);
+            let past = self.history.lock(&lock.resource).map(|it| (it.rate, it.ran_out));
+            let (hand_offs, ran_out) = past.unwrap_or_default();
             Row { lock, hand_offs, ran_out }
         };
         self.rows = look.all.into_iter().map(row).collect();
@@ -137,11 +143,6 @@ impl Model {
     pub fn totals(&self) -> (usize, usize) {
         let held = self.rows.iter().filter(|row| !row.lock.holders.is_empty()).count();
         (held, self.rows.iter().map(|row| row.lock.waiters.len()).sum())
-    }
-
-    /// Returns hand-offs per second and expired leases, over all locks.
-    pub fn past_of_all(&self) -> (ChangeRate, u64) {
-        self.history.of_all(self.health.last.map_or(Duration::ZERO, |(when, _)| when.answered))
     }
 
     /// Returns how many rows match the filter.
@@ -338,28 +339,14 @@ impl Sort {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use leasehold::{ClaimId, ClaimInfo, ClientInfo};
+    use crate::monitor::fixtures::{claim, lock_of, snapshot as look};
+    use leasehold::{ClaimInfo, ClientInfo};
 
     fn lock(name: &str, age: u64, waiters: usize) -> Inspection {
-        let mut holder = ClaimInfo::default();
-        holder.claim = Some(ClaimId::new(1, age));
-        holder.since = Some(Duration::from_secs(age));
+        let mut holder = claim(1, age, [age * 1000, 0]);
         holder.about =
             Some(ClientInfo { host: "Host-7".into(), pid: 7, program: "p".into(), label: None });
-        let mut lock = Inspection::free(ResourceName::new(name).unwrap());
-        lock.holders.push(holder);
-        lock.waiters = vec![ClaimInfo::default(); waiters];
-        lock
-    }
-
-    fn look(seconds: u64, all: Vec<Inspection>) -> Snapshot {
-        let at = Duration::from_secs(seconds);
-        Snapshot {
-            when: SnapshotTime { requested: at, answered: at },
-            round_trip: Duration::from_millis(1),
-            all,
-            ..Snapshot::default()
-        }
+        lock_of(name, vec![holder], vec![ClaimInfo::default(); waiters])
     }
 
     fn model() -> Model {
@@ -392,7 +379,7 @@ mod tests {
     #[test]
     fn rows_are_sorted_by_name_age_waiters_and_hand_offs() {
         let mut model = model();
-        model.absorb(look(1, vec![lock("a:1", 5, 0), lock("a:2", 50, 2), lock("b:1", 1, 1)]));
+        model.absorb(look(1000, vec![lock("a:1", 5, 0), lock("a:2", 50, 2), lock("b:1", 1, 1)]));
         let mut orders = Vec::new();
         for _ in 0..5 {
             orders.push((model.sort.name(), names(&mut model).join(" ")));
@@ -454,9 +441,9 @@ mod tests {
         assert_eq!(selected(&mut model), "b:1");
         press(&mut model, "s");
         assert_eq!((model.sort, selected(&mut model).as_str()), (Sort::Name, "b:1"));
-        model.absorb(look(1, vec![lock("a:1", 5, 0)]));
+        model.absorb(look(1000, vec![lock("a:1", 5, 0)]));
         assert_eq!(selected(&mut model), "a:1");
-        model.absorb(look(2, vec![]));
+        model.absorb(look(2000, vec![]));
         assert_eq!(model.visible(10).0.len(), 0);
         press(&mut model, "jk\n");
         assert_eq!(model.pane, Pane::None);
@@ -478,11 +465,8 @@ mod tests {
                 let _ = model.press(KeyEvent::from(key));
             }
             let (rows, at) = model.visible(height);
-            assert!(
-                rows.len() <= height && (height == 0 || at < rows.len()),
-                "{height}: {at} of {}",
-                rows.len()
-            );
+            let count = rows.len();
+            assert!(count <= height && (height == 0 || at < count), "{height}: {at} of {count}");
         }
     }
 
@@ -491,7 +475,7 @@ mod tests {
         let mut model = model();
         press(&mut model, "j\n");
         assert!(matches!(&model.pane, Pane::Lock(seen) if seen.waiters.len() == 2));
-        model.absorb(look(1, vec![lock("a:1", 6, 0)]));
+        model.absorb(look(1000, vec![lock("a:1", 6, 0)]));
         assert_eq!(model.pane, Pane::Lock(Inspection::free(ResourceName::new("a:2").unwrap())));
         press(&mut model, "\u{1b}");
         assert_eq!(model.pane, Pane::None);
@@ -504,7 +488,7 @@ mod tests {
         model.fail(Duration::from_secs(4), "y".into());
         assert_eq!(model.health.down, Some((Duration::from_secs(3), "y".into())));
         assert_eq!((names(&mut model).len(), model.totals()), (3, (3, 3)));
-        model.absorb(look(5, vec![]));
+        model.absorb(look(5000, vec![]));
         assert_eq!(model.health.down, None);
     }
 

@@ -3,7 +3,6 @@
 use super::columns::{Cells, columns, count, short_rate};
 use super::model::{Model, Pane};
 use crate::args::COLUMNS;
-use crate::monitor::SnapshotTime;
 use crate::output::stderr::printable;
 use crate::output::view;
 use leasehold::diagnose::text::humane;
@@ -24,8 +23,6 @@ pub struct ScreenContext {
     pub clock: String,
     /// The current time, on the clock of the inspections.
     pub now: Duration,
-    /// The time between two inspections.
-    pub every: Duration,
     /// True if colours are used.
     pub colours: bool,
 }
@@ -103,10 +100,8 @@ fn take_bottom(rest: &mut Rect, lines: u16) -> Rect {
 
 /// Returns the first lines. A low screen has only the most important ones.
 fn header(model: &Model, context: &ScreenContext, height: u16) -> Vec<(String, TextKind)> {
-    let title = (
-        format!("leasehold top  {}  {}", context.clock, printable(&context.store)),
-        TextKind::Title,
-    );
+    let title = format!("leasehold top  {}  {}", context.clock, printable(&context.store));
+    let title = (title, TextKind::Title);
     let counts = (counts(model), TextKind::Plain);
     let alert = alert(model, context);
     match height {
@@ -119,16 +114,16 @@ fn header(model: &Model, context: &ScreenContext, height: u16) -> Vec<(String, T
 fn counts(model: &Model) -> String {
     let Some((when, round_trip)) = model.health.last else { return "nothing was seen yet".into() };
     let (held, waiting) = model.totals();
-    let (rate, ran_out) = model.past_of_all();
-    let mut text = format!("{held} held · {waiting} waiting · {} hand-offs/s", short_rate(rate));
+    let (rate, ran_out) = (short_rate(model.history.rate), model.history.ran_out);
+    let mut text = format!("{held} held · {waiting} waiting · {rate} hand-offs/s");
+    if let Some(hottest) = model.history.hottest() {
+        text += &format!(", most on {}", printable(hottest.as_str()));
+    }
     if ran_out > 0 {
         text += &format!(" · {ran_out} ran out");
     }
-    text + &format!(
-        " · round trip {} · look {}",
-        fine(round_trip),
-        fine(when.answered - when.requested)
-    )
+    let took = fine(when.answered - when.requested);
+    text + &format!(" · round trip {} · look {took}", fine(round_trip))
 }
 
 /// Returns the status line if the rows are not up to date. It is more important than the counts.
@@ -142,16 +137,12 @@ fn alert(model: &Model, context: &ScreenContext) -> Option<(String, TextKind)> {
         let text = format!("store down since {}: {}{old}", humane(age(*since)), printable(why));
         return Some((text, TextKind::Bad));
     }
-    // The pause after an inspection is up to ten times as long as the inspection.
-    let is_late = |when: SnapshotTime| {
-        let pause = context.every.max((when.answered - when.requested) * 10);
-        age(when.answered) > pause * 2 + Duration::from_secs(2)
-    };
-    let text = match seen {
-        None => "asking the store for the first time …".into(),
-        Some(_) if model.is_paused => format!("paused{old}; p goes on"),
-        Some(when) if is_late(when) => format!("the store takes its time{old}"),
-        Some(_) => return None,
+    let text = match (seen, model.health.progress) {
+        (Some(_), _) if model.is_paused => format!("paused{old}; p goes on"),
+        (_, Some((read, all @ 1..))) => format!("listing the locks: {read} of {all}{old}"),
+        (None, _) => "asking the store for the first time …".into(),
+        (_, Some(_)) => format!("listing the locks …{old}"),
+        _ => return None,
     };
     Some((text, TextKind::Note))
 }
@@ -169,36 +160,23 @@ fn order(model: &Model) -> String {
 /// Returns the last lines: the keys that work now.
 fn footer(model: &Model, area: Rect) -> Vec<String> {
     if model.is_typing {
+        let width = usize::from(area.width).saturating_sub(28).max(4);
         return vec![format!(
             "/{}▏ Enter keeps · Esc clears",
-            tail(&printable(&model.filter), usize::from(area.width).saturating_sub(28).max(4))
+            tail(&printable(&model.filter), width)
         )];
     }
     let pause = if model.is_paused { "p go on" } else { "p pause" };
-    let words: Vec<&str> = match model.pane {
-        Pane::None => {
-            vec![
-                "q quit",
-                "? help",
-                "↑↓ select",
-                "/ filter",
-                "s sort",
-                "r reverse",
-                "⏎ inspect",
-                pause,
-                "PgUp PgDn page",
-                "Esc back",
-            ]
-        }
-        _ => vec!["Esc close", "q quit", "↑↓ scroll", pause, "PgUp PgDn page"],
+    let browsing = "q quit,? help,↑↓ select,/ filter,s sort,r reverse,⏎ inspect";
+    let words = match model.pane {
+        Pane::None => format!("{browsing},{pause},PgUp PgDn page,Esc back"),
+        _ => format!("Esc close,q quit,↑↓ scroll,{pause},PgUp PgDn page"),
     };
     let mut lines = vec![String::new()];
-    for word in words {
+    for word in words.split(',') {
         let line = lines.last_mut().expect("there is a line from the start");
         let gap = if line.is_empty() { "" } else { " · " };
-        if Span::raw(line.as_str()).width() + Span::raw(gap).width() + Span::raw(word).width()
-            <= usize::from(area.width)
-        {
+        if Span::raw(format!("{line}{gap}{word}")).width() <= usize::from(area.width) {
             *line += gap;
             *line += word;
         } else {
@@ -321,48 +299,29 @@ fn tail(text: &str, width: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::monitor::{Snapshot, SnapshotTime};
-    use leasehold::{ClaimId, ClaimInfo, ClientInfo, ResourceName, Token};
+    use crate::monitor::Snapshot;
+    use crate::monitor::fixtures::{claim, lock_of, snapshot};
+    use leasehold::{ClaimId, ClientInfo, Token};
     use ratatui::crossterm::event::{KeyCode, KeyEvent};
 
     fn lock(name: &str, waiters: usize) -> Inspection {
-        let mut lock = Inspection::free(ResourceName::new(name).unwrap());
-        let mut info = ClaimInfo::default();
-        info.claim = Some(ClaimId::new(0xabcd << 48, 0x1234));
+        let mut info = claim(0xabcd << 48, 0x1234, [75_000, 20_000]);
         info.token = Token::new(0, 1_764_000_000_000_042);
-        info.since = Some(Duration::from_secs(75));
-        info.lease_left = Some(Duration::from_secs(20));
-        info.about = Some(ClientInfo {
-            host: "h\u{1b}[31m".into(),
-            pid: 7,
-            program: "p".into(),
-            label: Some("l\n".into()),
-        });
-        lock.holders.push(info.clone());
-        lock.waiters = vec![info; waiters];
-        lock
+        let (host, label) = ("h\u{1b}[31m".into(), Some("l\n".into()));
+        info.about = Some(ClientInfo { host, pid: 7, program: "p".into(), label });
+        lock_of(name, vec![info.clone()], vec![info; waiters])
     }
 
     fn model(all: Vec<Inspection>) -> Model {
         let mut model = Model::new(Duration::from_secs(1));
-        model.absorb(Snapshot {
-            when: SnapshotTime::default(),
-            round_trip: Duration::from_micros(250),
-            all,
-            ..Snapshot::default()
-        });
+        let round_trip = Duration::from_micros(250);
+        model.absorb(Snapshot { round_trip, all, ..Snapshot::default() });
         model
     }
 
     fn context() -> ScreenContext {
         let (store, clock) = ("redis://h:1/0".into(), "12:00:00 UTC".into());
-        ScreenContext {
-            store,
-            clock,
-            now: Duration::from_secs(1),
-            every: Duration::from_secs(1),
-            colours: true,
-        }
+        ScreenContext { store, clock, now: Duration::from_secs(1), colours: true }
     }
 
     fn drawn(model: &mut Model, (width, height): (u16, u16), context: &ScreenContext) -> Buffer {
@@ -384,7 +343,7 @@ mod tests {
     fn a_wide_screen_shows_all_columns() {
         let lines = text(&drawn(&mut model(vec![lock("order:1", 2)]), (150, 12), &context()));
         assert_eq!(lines[0], "leasehold top  12:00:00 UTC  redis://h:1/0");
-        assert_eq!(lines[1], "1 held · 2 waiting · 0 hand-offs/s · round trip 0.2ms · look 0.0ms");
+        assert_eq!(lines[1], "1 held · 2 waiting · ≥0 hand-offs/s · round trip 0.2ms · look 0.0ms");
         assert_eq!(lines[2], "sorted by name");
         let words =
             |line: &str| line.split_whitespace().map(str::to_string).collect::<Vec<_>>().join(" ");
@@ -412,11 +371,8 @@ mod tests {
                 for keys in ["", "/鎖", "?", "\nj", "j"] {
                     let mut model = model(locks());
                     for key in keys.chars() {
-                        let _ = model.press(KeyEvent::from(if key == '\n' {
-                            KeyCode::Enter
-                        } else {
-                            KeyCode::Char(key)
-                        }));
+                        let code = if key == '\n' { KeyCode::Enter } else { KeyCode::Char(key) };
+                        let _ = model.press(KeyEvent::from(code));
                     }
                     let _ = drawn(&mut model, (width, height), &context());
                     model.fail(Duration::ZERO, "refused\u{1b}c".into());
@@ -448,14 +404,9 @@ mod tests {
                 "store down since 12s: connection refused — shown is what was seen 13s ago";
             assert_eq!(text(&buffer)[line as usize], expected);
             assert_eq!(buffer[(0, line)].fg, Color::Red);
-            let printable = drawn(&mut model, size, &ScreenContext { colours: false, ..context });
-            assert!(
-                printable
-                    .content()
-                    .iter()
-                    .all(|cell| cell.fg == Color::Reset && cell.bg == Color::Reset)
-            );
-            assert!(printable[(0, line)].modifier.contains(Modifier::BOLD));
+            let plain = drawn(&mut model, size, &ScreenContext { colours: false, ..context });
+            assert!(plain.content().iter().all(|cell| [cell.fg, cell.bg] == [Color::Reset; 2]));
+            assert!(plain[(0, line)].modifier.contains(Modifier::BOLD));
         }
     }
 
@@ -478,20 +429,22 @@ mod tests {
         for at in 0..4 {
             let mut all = vec![lock("a", 0)];
             all[0].holders[0].claim = Some(ClaimId::new(1, at));
-            let at = Duration::from_secs(at);
-            model.absorb(Snapshot {
-                when: SnapshotTime { requested: at, answered: at },
-                round_trip: Duration::ZERO,
-                all,
-                ..Snapshot::default()
-            });
+            model.absorb(snapshot(at * 1000, all));
         }
         let lines = text(&drawn(&mut model, (120, 24), &context()));
-        assert!(lines[1].contains(" · ≥1.0 hand-offs/s"), "{lines:?}");
+        assert!(lines[1].contains(" · ≥1.0 hand-offs/s, most on a"), "{lines:?}");
         assert!(
             lines.iter().any(|line| line.starts_with("a ") && line.contains(" ≥1.0 ")),
             "{lines:?}"
         );
+    }
+
+    #[test]
+    fn a_slow_listing_shows_its_progress() {
+        let mut model = Model::new(Duration::from_secs(1));
+        model.health.progress = Some((500, 9000));
+        let lines = text(&drawn(&mut model, (80, 24), &context()));
+        assert_eq!(lines[2], "listing the locks: 500 of 9000");
     }
 
     #[test]

@@ -57,7 +57,7 @@ fn prepare(plan: &RunPlan, report: &mut RunReport) -> Result<Code, Fault> {
     on_runtime(async {
         loop {
             let code = run_locked(plan, &store, mask.clone(), report).await?;
-            if !(plan.is_candidate && report.may_stand_again(code)) {
+            if !(plan.request.is_candidate && report.may_stand_again(code)) {
                 return Ok(code);
             }
             *report = RunReport::begin(&plan.names);

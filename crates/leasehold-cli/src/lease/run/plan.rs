@@ -36,8 +36,6 @@ pub struct RunPlan {
     pub report: Option<PathBuf>,
     /// The file for the metrics.
     pub metrics_file: Option<PathBuf>,
-    /// True for `leasehold elect`: after a lost lock, the run begins again.
-    pub is_candidate: bool,
 }
 
 /// What happens to processes that outlive the command.

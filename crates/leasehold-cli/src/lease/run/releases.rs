@@ -2,6 +2,7 @@
 
 use super::plan::RunPlan;
 use super::report::RunReport;
+use crate::keeper::messages::CommandEnd;
 use crate::lease::acquire::LockClient;
 use crate::lease::set::{Lease, LeaseSet, LeaseSource};
 use crate::os::now;
@@ -28,6 +29,9 @@ const RETRY: Duration = Duration::from_millis(100);
 
 /// How many locks are released at a time. More would time out in the queue of a slow connection.
 const CONCURRENT: usize = 8;
+
+/// The usual end of a command whose output is piped into `head`.
+const SIGPIPE: i32 = 13;
 
 /// The name of a lock whose cooldown is not stored yet. Its drop warns, also if a signal has cancelled
 /// the release.
@@ -76,7 +80,7 @@ pub async fn release_leases(
 }
 
 /// Returns the notices for a run whose releases would look like ordinary ones to a monitor: it has
-/// lost locks, or it was a leader whose command crashed.
+/// lost locks, its command was killed or timed out, or it was a leader whose command failed.
 pub fn notices_of_end(
     plan: &RunPlan,
     set: &LeaseSet,
@@ -93,7 +97,11 @@ pub fn notices_of_end(
         return notices::of_loss(own.filter(|guard| owns_all || guard.remaining().is_zero()));
     }
     let has_failed = ![exit::OK, Code::CTRL_C, Code::CTRL_C_FOR_JOB].contains(&code);
-    let has_crashed = plan.is_candidate && has_failed && !report.told_to_end;
+    let was_killed =
+        matches!(report.command, Some(CommandEnd::Killed(signal)) if signal != SIGPIPE);
+    let has_crashed =
+        (plan.request.is_candidate || was_killed) && has_failed && !report.told_to_end;
+    let has_crashed = has_crashed || report.timed_out;
     own.filter(|_| has_crashed).map(|guard| Notice::Abandoned(guard.claim())).collect()
 }
 

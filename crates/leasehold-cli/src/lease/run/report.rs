@@ -46,6 +46,9 @@ pub struct RunReport {
     /// True once a signal told the command to end.
     #[serde(skip)]
     pub told_to_end: bool,
+    /// True once the command has reached `--max-runtime`.
+    #[serde(skip)]
+    pub timed_out: bool,
     /// How long the run waited for the lock, granted or not.
     #[serde(skip)]
     pub waited: Option<Duration>,

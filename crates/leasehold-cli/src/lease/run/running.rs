@@ -39,8 +39,6 @@ pub struct RunningCommand<'a> {
 pub struct RunState {
     /// True once the keeper told the tree to end because of the lease.
     ending: bool,
-    /// True once the command has reached `--max-runtime`.
-    timed_out: bool,
     /// True if the command shares our process group.
     shared: bool,
     /// True if another process sent a SIGINT, which is no Ctrl-C.
@@ -60,7 +58,7 @@ impl RunningCommand<'_> {
         loop {
             let to_sweep = self.report.command.is_some()
                 && !self.state.swept
-                && !self.state.timed_out
+                && !self.report.timed_out
                 && self.plan.leftovers != Leftovers::Await;
             tokio::select! {
                 // A Ctrl-C from before the command's start has not reached it. So it must be seen
@@ -121,10 +119,10 @@ impl RunningCommand<'_> {
                 let limit = humane(self.plan.max_runtime.unwrap_or_default());
                 let why = format!("--max-runtime {limit} is reached");
                 print_message(format_args!("{why}: terminating the command"));
-                (self.state.timed_out, self.report.error) = (true, Some(why));
+                (self.report.timed_out, self.report.error) = (true, Some(why));
             }
             KeeperEvent::Killing => {
-                if self.state.ending || self.state.timed_out {
+                if self.state.ending || self.report.timed_out {
                     print_message("killing what is left of the command");
                 }
             }
@@ -195,7 +193,7 @@ impl RunningCommand<'_> {
         self.report.ended_at = Some(timestamp());
         let with_failures = !self.plan.reopen_on_failure && !self.report.told_to_end;
         let is_done = !lost
-            && !self.state.timed_out
+            && !self.report.timed_out
             && self.report.command.is_some_and(|end| end.is_done(with_failures));
         self.report.leaves_open &= !is_done;
         if lost && self.report.command.is_none() && !self.state.ending {
@@ -206,13 +204,16 @@ impl RunningCommand<'_> {
         }
         if !self.state.left_running.is_empty() && !self.plan.store.quiet {
             // `elect` has no such option.
-            let advice =
-                if self.plan.is_candidate { "" } else { "; --leave-tree spares such processes" };
+            let advice = if self.plan.request.is_candidate {
+                ""
+            } else {
+                "; --leave-tree spares such processes"
+            };
             print_message(left_running_text(&self.state.left_running) + advice);
         }
         match self.report.command {
             _ if lost => exit::LOST,
-            _ if self.state.timed_out => exit::TIMED_OUT,
+            _ if self.report.timed_out => exit::TIMED_OUT,
             Some(CommandEnd::Exited(code)) => Code::new(code),
             Some(CommandEnd::Killed(signal)) => {
                 self.state.by_ctrl_c.unwrap_or(Code::of_signal(signal))

@@ -1,6 +1,7 @@
 //! The dashboard of a busy and healthy service: no false alarms, and little cost.
 
 use super::Site;
+use super::figures::leaders_that_stand_by;
 use crate::support::metrics::Served;
 use crate::support::until;
 use leasehold::{Client, Lock};
@@ -14,7 +15,7 @@ use tokio::sync::oneshot;
 
 /// Two clients with a task for each lock, so each of them always holds some locks and waits for the
 /// other's. They work until the result is dropped.
-fn busy_service(url: String, locks: u64, hold: Duration) -> oneshot::Sender<()> {
+pub(super) fn busy_service(url: String, locks: u64, hold: Duration) -> oneshot::Sender<()> {
     async fn work(lock: Lock, hold: Duration) {
         loop {
             let _guard = lock.acquire().await;
@@ -39,15 +40,16 @@ fn busy_service(url: String, locks: u64, hold: Duration) -> oneshot::Sender<()> 
 }
 
 /// Reads the stream of the overview, as an open dashboard does.
-fn watch(served: &Served) {
+pub(super) fn watch(served: &Served) {
     let mut stream = TcpStream::connect(served.address).unwrap();
     write!(stream, "GET /events HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
     thread::spawn(move || io::copy(&mut stream, &mut io::sink()));
 }
 
 #[test]
-fn a_busy_service_causes_neither_deadlocks_nor_losses() {
+fn a_busy_service_and_standbys_cause_neither_deadlocks_nor_losses() {
     let site = Site::new();
+    let _leaders = leaders_that_stand_by(&site);
     let served = site.serve(&[]);
     watch(&served);
     let _service = busy_service(site.redis.url(), 20, Duration::from_millis(100));
@@ -61,6 +63,24 @@ fn a_busy_service_causes_neither_deadlocks_nor_losses() {
         assert_eq!(metrics.find("leasehold_store_deadlocks", None).unwrap_or(0.0), 0.0);
         assert_eq!(metrics.get("leasehold_store_ran_out_total"), 0.0);
     }
+}
+
+#[test]
+fn a_run_that_holds_its_first_lock_and_waits_for_the_next_can_be_in_a_deadlock() {
+    let site = Site::new();
+    let served = site.serve(&[]);
+    let script =
+        r#"echo held; until [ -e go ]; do sleep 0.2; done; exec "$LEASEHOLD" run a -- true"#;
+    let outer = site.start("outer", &["run", "b", "--ttl", "5m", "--", "sh", "-c", script]);
+    site.until_held("outer");
+    let both = site.start("both", &["run", "a", "b", "--ttl", "5m", "--", "true"]);
+    until("the wait", || served.metrics().of("leasehold_resource_held", "a"));
+
+    fs::write(site.place.path("go"), "").unwrap();
+
+    until("the deadlock", || served.metrics().of("leasehold_resource_deadlocked", "a"));
+    assert_eq!(served.metrics().of("leasehold_resource_blocked_waiters", "b"), Some(1.0));
+    [both, outer].into_iter().for_each(super::end);
 }
 
 #[test]

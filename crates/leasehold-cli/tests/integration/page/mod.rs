@@ -1,5 +1,6 @@
 //! The dashboard of `leasehold serve`: in a real browser, and for requests that must not get through.
 
+mod figures;
 mod incident;
 mod load;
 mod losses;

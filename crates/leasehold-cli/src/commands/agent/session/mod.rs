@@ -1,6 +1,5 @@
 //! One connection of a client: its requests, its waits and its locks, which all end with it.
 
-mod concurrency;
 mod handover;
 mod hello;
 mod supervisor;
@@ -57,8 +56,6 @@ pub struct Session {
     /// When [`Session::supervise`] runs next, unless it is woken.
     wakes_at: Cell<Instant>,
     wake: Notify,
-    /// The claim of the latest grant.
-    last_grant: Cell<Option<ClaimId>>,
     /// The task that posts the latest notices.
     poster: Cell<Option<JoinHandle<()>>>,
     /// The task of the `credentials` request that waits. A later one replaces it.
@@ -117,7 +114,6 @@ impl Session {
             losses,
             wakes_at: Cell::new(Instant::FAR),
             wake: Notify::new(),
-            last_grant: Cell::new(None),
             poster: Cell::new(None),
             supplier: Cell::new(None),
         }
@@ -260,7 +256,6 @@ impl Session {
         let first =
             guards.iter().find(|guard| named.is_some_and(|it| it == guard.resource().as_str()));
         let first = first.unwrap_or(&guards[0]);
-        self.last_grant.set(Some(first.claim()));
         let of_set = || guards.iter().filter(|_| named.is_some());
         let answer = GrantAnswer {
             token: AsText(first.token()),

@@ -1,13 +1,12 @@
 //! Watches over the holds of a connection between its requests: losses, timeouts, and its process.
 
 use super::Session;
-use super::concurrency::ConcurrencyProbe;
 use crate::commands::agent::claims::SessionClaim;
 use crate::commands::agent::hold::{LossReason, abandon_all};
 use crate::os::now;
 use crate::os::peer::{ClientProcess, ProcessState};
 use crate::os::service::state_of;
-use leasehold::{Client, Instant, LostWhy, Notice};
+use leasehold::{Client, Instant, LostWhy};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -28,7 +27,6 @@ impl Session {
         mut losses: UnboundedReceiver<(u64, LostWhy)>,
     ) {
         let (mut ran_at, mut look_at) = (now(), now());
-        let mut probe = ConcurrencyProbe::new(now());
         loop {
             let (now, is_idle) = (now(), self.claims.borrow().is_empty());
             if *closes.borrow_and_update() && is_idle {
@@ -47,11 +45,6 @@ impl Session {
                 look_at = now + LOOK;
             }
             self.give_up_overdue(now, looks.then_some(ran_at));
-            let sample = || self.claims.borrow().first_hold_and_wait().zip(self.last_grant.get());
-            if let Some(claim) = probe.check(now, sample) {
-                // A client that is inside itself uses locks concurrently.
-                self.post(vec![Notice::Inside(claim)]);
-            }
             // An idle connection costs no wake-ups, and a busy one two a second.
             let next = self.claims.borrow().next_end().min(look_at);
             self.wakes_at.set(if is_idle && looks { Instant::FAR } else { next });

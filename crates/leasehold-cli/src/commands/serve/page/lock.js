@@ -6,32 +6,37 @@ import { badge, cell, count, find, lockKind, make, permits, printable, process, 
 /** @typedef {import("./show.js").Bar} Bar */
 /** @typedef {{count: number, median: number, p99: number}} Usual */
 /**
- * @typedef {{name: string, holders: Bar[], waiters: Bar[], past: Bar[], holds: Usual | null, waits: Usual | null,
+ * @typedef {{name: string, holders: Bar[], held: number, waiters: Bar[], past: Bar[], holds: Usual | null, waits: Usual | null,
+ *   reported: {holds: number, held_us: number, waited_us: number}, complete_since: [number, number],
  *   hand_offs: import("./show.js").Rate, lost: number, permits: number | null, permits_held: number,
  *   troubles: import("./events.js").Trouble[], deadlocks: import("./events.js").Cycle[], release: string}} LockPage
  */
 
 /**
- * @param {string} label
- * @param {Usual | null} times
+ * Shows the mean of the holds that clients have reported. Polls miss short holds and see the end of others late.
+ * @param {"hold" | "wait"} what
+ * @param {Usual | null} polled
+ * @param {LockPage["reported"]} reported
  */
-function usualTile(label, times) {
-  return times ? tile(label, span(times.median), `p99 ${span(times.p99)} · last ${count(times.count)}`) : tile(label, "–", "no data yet");
+function timeTile(what, polled, { holds, held_us: held, waited_us: waited }) {
+  const mean = (what === "hold" ? held : waited) / holds;
+  if (holds) return tile(`Mean ${what}`, mean < 10_000 ? `${count(Math.round(mean))}µs` : span(mean / 1000), `of ${count(holds)} reported holds`);
+  return tile(`Median ${what}`, polled ? `≤ ${span(polled.median)}` : "–", polled ? `last ${count(polled.count)} seen by polls` : "no data yet");
 }
 
 /** @param {LockPage} view */
 export function showLock(view) {
   update(find("name", HTMLElement), [new Text(printable(view.name))]);
-  const kind = view.holders.length ? lockKind({ ...view, held: view.holders.length }) : [];
+  const kind = view.holders.length ? lockKind(view) : [];
   update(find("badges", HTMLElement), [stateBadge(view.holders[0]), ...kind]);
   const losses = view.past.filter((bar) => bar.end === "lost" || bar.end === "revoked").length;
   update(find("figures", HTMLElement), [
     tile("Holders", count(view.holders.length), "right now"),
     tile("Waiters", count(view.waiters.length), "right now"),
-    tile("Hand-offs", rate(view.hand_offs) || "0", "per second"),
+    tile("Hand-offs", rate(view.hand_offs), "per second"),
     tile("Lost", count(losses), "in this history", losses > 0),
-    usualTile("Median hold", view.holds),
-    usualTile("Median wait", view.waits),
+    timeTile("hold", view.holds, view.reported),
+    timeTile("wait", view.waits, view.reported),
   ]);
   update(find("own-deadlocks", HTMLElement), view.deadlocks.map(deadlockCard));
   update(find("own-events", HTMLElement), view.troubles.map(eventItem));

@@ -261,21 +261,14 @@ impl ServerState {
         let (sender, checked) = oneshot::channel();
         // A thread of the runtime would delay the end of the server.
         thread::spawn(move || sender.send(checkup::checks(&store, true)));
-        let checked = checked.await;
-        let (findings, error) = match checked {
-            Ok(Ok(mut findings)) => {
-                findings.retain(|finding| finding.severity > Severity::Ok);
-                (findings, None)
-            }
+        let (mut findings, error) = match checked.await {
+            Ok(Ok(findings)) => (findings, None),
             Ok(Err(fault)) => (Vec::new(), Some(fault.message)),
             Err(error) => (Vec::new(), Some(error.to_string())),
         };
-        CheckedStore {
-            title: self.store.title(),
-            allows_release: self.access.allows_release,
-            findings,
-            error,
-        }
+        findings.retain(|finding| finding.severity > Severity::Ok);
+        let (title, allows_release) = (self.store.title(), self.access.allows_release);
+        CheckedStore { title, allows_release, findings, error }
     }
 }
 

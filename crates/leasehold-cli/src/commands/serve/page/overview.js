@@ -1,7 +1,7 @@
 // The overview: tiles, deadlocks, events and the table of all locks.
 
 import { deadlockCard, eventItems, problemBadge } from "./events.js";
-import { cell, count, find, lockKind, lockLink, make, process, processText, rate, stateBadge, ticking, tile, update } from "./show.js";
+import { cell, count, find, lockKind, lockLink, make, printable, process, processText, rate, stateBadge, ticking, tile, update } from "./show.js";
 
 /** @typedef {import("./show.js").Bar} Bar */
 /** @typedef {import("./show.js").Rate} Rate */
@@ -10,7 +10,7 @@ import { cell, count, find, lockKind, lockLink, make, process, processText, rate
  *   permits: number | null, permits_held: number, trouble: import("./events.js").Kind | null}} Row
  */
 /**
- * @typedef {{locks: number, held: number, waiting: number, hand_offs: Rate, lost_last_hour: number, matching: number,
+ * @typedef {{locks: number, held: number, waiting: number, hand_offs: Rate, hottest: string | null, lost_last_hour: number, matching: number,
  *   events: import("./events.js").Group[], deadlocks: import("./events.js").Cycle[], rows: Row[]}} Overview
  */
 
@@ -48,9 +48,9 @@ export function showTiles(view, { down_since: downSince, round_trip: trip }) {
   update(find("tiles", HTMLElement), [
     tile("Held", known(count(view.held)), "locks right now"),
     tile("Waiting", known(count(view.waiting)), "clients in queues"),
-    tile("Hand-offs", known(rate(view.hand_offs) || "0"), "per second"),
+    tile("Hand-offs", known(rate(view.hand_offs)), view.hottest === null ? "per second" : `per second, most on ${printable(view.hottest)}`),
     tile("Lost", count(view.lost_last_hour), "in the last hour", view.lost_last_hour > 0),
-    tile("Deadlocks", known(count(view.deadlocks.length)), "right now", view.deadlocks.length > 0),
+    tile("Deadlocks", known(count(view.deadlocks.length)), "detected right now", view.deadlocks.length > 0),
     tile("Store latency", downSince ? "Down" : latency, "round trip", downSince !== null),
   ]);
 }
@@ -102,7 +102,7 @@ function lockRow(view) {
     cell("Held for", first ? ticking("since", first.from) : "", "number"),
     cell("Lease left", first ? ticking("until", first.to) : "", "number"),
     waiters,
-    cell("Hand-offs/s", rate(view.hand_offs), "number"),
+    cell("Hand-offs/s", view.hand_offs.per_second ? rate(view.hand_offs) : "", "number"),
   );
   return row;
 }

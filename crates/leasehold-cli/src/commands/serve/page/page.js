@@ -12,8 +12,8 @@ import { drawTimeline } from "./timeline.js";
 /** @typedef {import("./lock.js").LockPage} LockPage */
 /** @typedef {import("./chart.js").Sample} Sample */
 /**
- * @typedef {{now: number, seen: number | null, round_trip: number | null, down_since: number | null, why: string | null,
- *   outages: [number, number][]}} Store
+ * @typedef {{now: number, seen: number | null, took: number | null, round_trip: number | null, down_since: number | null,
+ *   why: string | null, progress: [number, number] | null, outages: [number, number][]}} Store
  */
 /**
  * @typedef {{title: string, allows_release: boolean, error: string | null,
@@ -110,7 +110,7 @@ function fail(problem) {
 function refresh() {
   const now = Date.now() + ahead;
   const silence = heard ? Date.now() - heard : 0;
-  const isOffline = error !== "" || (!document.hidden && Boolean(store?.seen) && silence > 5000 + 3 * interval);
+  const isOffline = error !== "" || (!document.hidden && Boolean(store?.seen) && silence > 5000 + 3 * interval + 10 * (store?.took ?? 0));
   const shown = store?.seen ? ` Showing the state at ${clock(store.seen)}.` : "";
   let text = "";
   if (isOffline) {
@@ -124,7 +124,8 @@ function refresh() {
   for (const part of [all, one]) part.classList.toggle("old", text !== "" || !store?.seen);
   const fault = isOffline ? "Disconnected" : text && "Store down";
   const status = find("state", HTMLElement);
-  const live = store?.seen ? `Live${interval ? ` · polling every ${(interval / 1000).toFixed(1)} s` : ""}` : "Live · reading the store…";
+  const listing = store?.progress?.[1] ? ` · listing the locks: ${store.progress.map(count).join(" of ")}` : " · reading the store…";
+  const live = `Live${!store?.seen || store.progress ? listing : interval ? ` · polling every ${(interval / 1000).toFixed(1)} s` : ""}`;
   update(status, [new Text(login.hidden ? fault || (store ? live : "Connecting…") : "Signed out")]);
   status.classList.toggle("live", !fault && store !== undefined);
   showTitle(fault);
@@ -132,7 +133,7 @@ function refresh() {
   /** @type {[number, number][]} */
   const outages = store.down_since ? [[store.down_since, now], ...store.outages] : store.outages;
   if ("release" in view) {
-    drawTimeline([...view.holders, ...view.waiters, ...view.past], outages, now);
+    drawTimeline([...view.holders, ...view.waiters, ...view.past], outages, now, view.complete_since);
   } else {
     showTiles(view, store);
     drawChart(samples, outages, now);

@@ -220,7 +220,7 @@ export function tile(label, value, unit, isBad = false) {
  * @param {{per_second: number, is_least: boolean}} rate
  */
 export function rate(rate) {
-  return rate.per_second === 0 ? "" : (rate.is_least ? "≥ " : "") + (rate.per_second < 100 ? rate.per_second.toFixed(1) : count(Math.round(rate.per_second)));
+  return (rate.is_least ? "≥ " : "") + (rate.per_second > 0 && rate.per_second < 100 ? rate.per_second.toFixed(1) : count(Math.round(rate.per_second)));
 }
 
 /**

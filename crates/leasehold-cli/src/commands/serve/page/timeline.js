@@ -54,8 +54,9 @@ function byClaim(bars, from, now) {
  * @param {Bar[]} bars Holders, waiters, then ended claims with the latest first.
  * @param {[number, number][]} outages
  * @param {number} now
+ * @param {[number, number]} completeSince Of all holds, and of long or lost ones.
  */
-export function drawTimeline(bars, outages, now) {
+export function drawTimeline(bars, outages, now, [all, long]) {
   const range = Number(find("range", HTMLSelectElement).value);
   const claims = byClaim(bars, range ? now - range : 0, now);
   const shown = claims.slice(0, ROWS);
@@ -92,7 +93,8 @@ export function drawTimeline(bars, outages, now) {
   if (body) update(body, rows);
   const period = shown.length ? `${clock(from)} to ${clock(to)} ${zone()}.` : "No holds in this range.";
   const earlier = claims.length > ROWS ? ` ${count(claims.length - ROWS)} more claims are not shown.` : "";
-  update(find("gap", HTMLElement), [new Text(`${period}${earlier} Holds shorter than the polling interval may be missing.`)]);
+  const complete = all ? ` History is complete since ${clock(all)}${long < all ? `, and for long or lost holds since ${clock(long)}` : ""}.` : "";
+  update(find("gap", HTMLElement), [new Text(`${period}${earlier}${complete} Polls miss short holds, and see the end of others late.`)]);
 }
 
 /**
@@ -118,7 +120,7 @@ function outcome(bar, now) {
 function claimRow(own, track, now) {
   const sum = (/** @type {Bar["role"]} */ role) => {
     const times = own.filter((bar) => bar.role === role).map((bar) => end(bar, now) - bar.from);
-    return times.length ? span(times.reduce((sum, time) => sum + time, 0)) : "";
+    return times.length ? (own.every((bar) => bar.end) ? "≤ " : "") + span(times.reduce((sum, time) => sum + time, 0)) : "";
   };
   const last = own.reduce((last, bar) => (last.end && last.role === "waits" && bar.role === "holds" ? bar : last));
   const ending = cell("", "", "badges");

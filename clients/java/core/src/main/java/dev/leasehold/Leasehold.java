@@ -249,7 +249,7 @@ public final class Leasehold implements AutoCloseable {
     return client.inspect(name);
   }
 
-  /** Returns every lock that has a holder or a waiter, sorted by name. */
+  /** Returns every lock with a holder or a waiter, by name; on Redis, up to a second late. */
   public List<LockInfo> list() {
     return client.ask("\"do\":\"list\"").list("locks", Message.class).stream()
         .map(LockInfo::of)

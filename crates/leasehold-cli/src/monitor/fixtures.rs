@@ -1,0 +1,26 @@
+//! Inspections for tests.
+
+use super::look::{Snapshot, SnapshotTime};
+use leasehold::{ClaimId, ClaimInfo, Inspection, ResourceName};
+use std::time::Duration;
+
+/// Returns an inspection that took no time, at this millisecond.
+pub fn snapshot(ms: u64, all: Vec<Inspection>) -> Snapshot {
+    let [requested, answered] = [Duration::from_millis(ms); 2];
+    Snapshot { when: SnapshotTime { requested, answered }, all, ..Snapshot::default() }
+}
+
+/// Returns a claim whose age and remaining lease are known if they are not zero, in milliseconds.
+pub fn claim(client: u64, serial: u64, [age, left]: [u64; 2]) -> ClaimInfo {
+    let mut info = ClaimInfo::default();
+    info.claim = Some(ClaimId::new(client, serial));
+    [info.since, info.lease_left] =
+        [age, left].map(|ms| (ms > 0).then(|| Duration::from_millis(ms)));
+    info
+}
+
+pub fn lock_of(name: &str, holders: Vec<ClaimInfo>, waiters: Vec<ClaimInfo>) -> Inspection {
+    let mut lock = Inspection::free(ResourceName::new(name).expect("the name is legal"));
+    (lock.holders, lock.waiters) = (holders, waiters);
+    lock
+}

@@ -1,0 +1,82 @@
+//! Turns the cumulative counts that clients report into the holds of the last seconds. Pure.
+
+use super::lock_history::LockHistory;
+use leasehold::{ClientUsage, LockUsage, ResourceName};
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+/// A busy client reports within this time. After it, the client counts as idle.
+const IDLE: Duration = Duration::from_millis(1500);
+
+/// The reports of one client.
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    last: ClientUsage,
+    /// When `last` was first seen.
+    pub seen: Duration,
+    steps: VecDeque<Step>,
+}
+
+/// The holds between two reports. Times are on the client's clock.
+#[derive(Debug)]
+struct Step {
+    from_ms: u64,
+    to_ms: u64,
+    holds: u64,
+    locks: Vec<(ResourceName, u64)>,
+}
+
+type Locks = HashMap<ResourceName, LockHistory>;
+
+impl Reports {
+    /// Starts without the holds up to this report.
+    pub fn after(last: ClientUsage, seen: Duration) -> Reports {
+        Reports { last, seen, steps: VecDeque::new() }
+    }
+
+    /// Adds the new holds of a report to `locks`, and returns their number.
+    pub fn absorb(&mut self, report: &ClientUsage, now: Duration, locks: &mut Locks) -> u64 {
+        if report.at_ms <= self.last.at_ms {
+            return 0;
+        }
+        let (mut named, none) = (Vec::new(), LockUsage::default());
+        for new in &report.locks {
+            let is_same = |old: &&LockUsage| (&old.name, old.since_ms) == (&new.name, new.since_ms);
+            let old = self.last.locks.iter().find(is_same).unwrap_or(&none);
+            let holds = new.holds.saturating_sub(old.holds);
+            let (Ok(resource), 1..) = (ResourceName::new(&new.name), holds) else { continue };
+            let lock = locks.entry(resource.clone()).or_default();
+            let add = |sum: u64, new: u64, old| sum.saturating_add(new.saturating_sub(old));
+            lock.reported.holds = lock.reported.holds.saturating_add(holds);
+            lock.reported.held_us = add(lock.reported.held_us, new.held_us, old.held_us);
+            lock.reported.waited_us = add(lock.reported.waited_us, new.waited_us, old.waited_us);
+            lock.seen = now;
+            if report.is_partial && old.holds == 0 {
+                lock.uncounted = Some(now);
+            }
+            named.push((resource, holds));
+        }
+        let least = named.iter().fold(0_u64, |sum, (_, holds)| sum.saturating_add(*holds));
+        let holds = report.holds.saturating_sub(self.last.holds).max(least);
+        let (from_ms, to_ms) = (self.last.at_ms, report.at_ms);
+        self.steps.push_back(Step { from_ms, to_ms, holds, locks: named });
+        (self.last, self.seen) = (report.clone(), now);
+        holds
+    }
+
+    /// Adds the holds of the last `window` to the recent ones of `locks`, and returns their number.
+    pub fn add_recent(&mut self, now: Duration, window: Duration, locks: &mut Locks) -> f64 {
+        let end = Duration::from_millis(self.last.at_ms) + now.saturating_sub(self.seen + IDLE);
+        let start_ms = end.saturating_sub(window).as_millis() as u64;
+        self.steps.retain(|step| step.to_ms > start_ms);
+        let mut all = 0.0;
+        for Step { from_ms, to_ms, holds, locks: named } in &self.steps {
+            let share = (to_ms - start_ms.max(*from_ms)) as f64 / (to_ms - from_ms) as f64;
+            all += *holds as f64 * share;
+            for (resource, holds) in named {
+                locks.entry(resource.clone()).or_default().recent += *holds as f64 * share;
+            }
+        }
+        all
+    }
+}

@@ -1,0 +1,167 @@
+//! The dashboard's figures are true: rates, hold times, the state of a large store, and no false alarms.
+
+use super::load::{busy_service, watch};
+use super::{Site, end, hold_many, open};
+use crate::support::agent::Agent;
+use crate::support::metrics::Served;
+use crate::support::{LONG, until};
+use leasehold::Client;
+use serde_json::{Value, json};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+/// Returns the next event of the overview.
+fn overview(served: &Served) -> Value {
+    let mut socket = TcpStream::connect(served.address).unwrap();
+    socket.set_read_timeout(Some(LONG)).unwrap();
+    write!(socket, "GET /events HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
+    let mut lines = BufReader::new(socket).lines().map(Result::unwrap);
+    lines.find_map(|line| serde_json::from_str(line.strip_prefix("data: ")?).ok()).unwrap()
+}
+
+/// Starts a server, and waits for its first listing.
+fn serve(site: &Site) -> Served {
+    let served = site.serve(&[]);
+    until("a listing", || overview(&served)["store"]["seen"].as_u64());
+    served
+}
+
+/// Holds the locks `name(0)`, `name(1)`, … briefly, at most `rate` a second, and counts the holds
+/// until the counter is dropped.
+fn hot_service(url: String, rate: u32, name: fn(u64) -> String) -> Arc<AtomicU64> {
+    let counter = Arc::new(AtomicU64::new(0));
+    let weak = Arc::downgrade(&counter);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let service = async move {
+        let client = Client::connect(&url).await.unwrap();
+        let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
+        while let Some(counter) = weak.upgrade() {
+            let lock = client.mutex(name(counter.load(Ordering::Relaxed))).unwrap();
+            let _ = lock.acquire().await.unwrap().release().await;
+            counter.fetch_add(1, Ordering::Relaxed);
+            ticks.tick().await;
+        }
+    };
+    thread::spawn(move || runtime.block_on(service));
+    counter
+}
+
+/// Starts two services that each lead one role and stand by for the other.
+pub(super) fn leaders_that_stand_by(site: &Site) -> [Agent; 2] {
+    let mut agents = [0; 2].map(|_| Agent::start(&site.place, &site.redis.url()));
+    let roles =
+        ["leader:mailer", "leader:billing"].map(|it| json!({"name": it, "ttl_ms": 300_000}));
+    for at in 0..2 {
+        agents[at].acquire(roles[at].clone());
+    }
+    for at in 0..2 {
+        agents[at].send("acquire", roles[1 - at].clone());
+    }
+    agents
+}
+
+#[test]
+fn holds_between_two_polls_are_counted_and_timed_by_their_client() {
+    let site = Site::new();
+    let served = serve(&site);
+    let mut browser = open(&site, &served);
+    let mut agent = Agent::start(&site.place, &site.redis.url());
+
+    for _ in 0..200 {
+        let grant = agent.acquire(json!({"name": "hot"}));
+        agent.release(&grant);
+    }
+
+    let holds = || served.metrics().get("leasehold_store_hand_offs_total");
+    until("all holds", || (holds() == 200.0).then_some(()));
+    browser.expect(&["per second, most on hot"]);
+    browser.open(&format!("http://{}/#lock=hot", served.address));
+    browser.expect(&["Mean hold", "of 200 reported holds", "History is complete since"]);
+    assert_eq!(browser.errors, Vec::<String>::new());
+}
+
+#[test]
+#[ignore = "run by `cargo xtask test --long`"]
+fn the_rate_of_a_lock_with_2000_holds_a_second_is_within_a_tenth() {
+    let site = Site::new();
+    let served = serve(&site);
+    let holds = hot_service(site.redis.url(), 2000, |_| "hot".into());
+    sleep(Duration::from_secs(5));
+    let (begun, before) = (Instant::now(), holds.load(Ordering::Relaxed));
+    watch(&served);
+    sleep(Duration::from_secs(10));
+
+    let real = (holds.load(Ordering::Relaxed) - before) as f64 / begun.elapsed().as_secs_f64();
+    let view = &overview(&served)["view"];
+
+    println!("{real:.0} holds a second, shown as {}", view["hand_offs"]);
+    for rate in [&view["hand_offs"], &view["rows"][0]["hand_offs"]] {
+        assert!((rate["per_second"].as_f64().unwrap() / real - 1.0).abs() < 0.1, "{real}: {rate}");
+        assert_eq!(rate["is_least"], false);
+    }
+    assert_eq!(view["hottest"], "hot");
+}
+
+#[test]
+#[ignore = "run by `cargo xtask test --long`"]
+fn a_store_with_100_000_locks_is_up_and_shows_the_progress_of_its_listing() {
+    let site = Site::new();
+    let _held = hold_many(&site, 100_000);
+    let served = site.serve(&[]);
+    let (begun, mut progress) = (Instant::now(), Value::Null);
+
+    let metrics = loop {
+        let (metrics, store) = (served.metrics(), overview(&served)["store"].take());
+        assert_eq!(metrics.get("leasehold_store_up"), 1.0);
+        assert!(store["down_since"].is_null() && begun.elapsed().as_secs() < 300, "{store}");
+        if store["progress"][1] == 100_000 {
+            progress = store["progress"].clone();
+        }
+        if let Some(took) = store["took"].as_u64() {
+            println!("listed in {took} ms; the last progress was {progress}");
+            assert!(took < 10_000 || !progress.is_null(), "{store}");
+            break served.metrics();
+        }
+        sleep(Duration::from_millis(500));
+    };
+
+    assert_eq!(metrics.get("leasehold_store_resources"), 100_000.0);
+}
+
+#[test]
+#[ignore = "run by `cargo xtask test --long`"]
+fn a_healthy_mixed_workload_raises_no_event_and_no_alert_in_ten_minutes() {
+    let site = Site::new();
+    let (served, url) = (serve(&site), site.redis.url());
+    watch(&served);
+    let _agents = leaders_that_stand_by(&site);
+    let elect = ["elect", "leader:scheduler", "--ttl", "5m", "--", "sleep", "3600"];
+    let candidates = Vec::from_iter((0..12).map(|at| site.start(&format!("node{at}"), &elect)));
+    let _busy = busy_service(url.clone(), 20, Duration::from_millis(100));
+    let _hot = [0; 2].map(|_| hot_service(url.clone(), 50, |_| "hot".into()));
+    let _orders = hot_service(url, 50, |at| format!("payment:{at}"));
+
+    let begun = Instant::now();
+    while begun.elapsed() < Duration::from_secs(600) {
+        sleep(Duration::from_secs(5));
+        let (metrics, view) = (served.metrics(), overview(&served)["view"].take());
+        assert_eq!(view["events"], json!([]));
+        // These are the inputs of the alerts of the group `leasehold-store`.
+        let store = |name| metrics.get(&format!("leasehold_store_{name}"));
+        assert_eq!(["up", "deadlocks", "ran_out_total"].map(store), [1.0, 0.0, 0.0]);
+        for role in ["leader:mailer", "leader:billing", "leader:scheduler"] {
+            let lock = |name| metrics.of(&format!("leasehold_resource_{name}"), role);
+            assert!(lock("blocked_waiters") <= Some(0.0) && lock("hand_offs_total") <= Some(1.0));
+        }
+    }
+
+    let metrics = served.metrics();
+    println!("{} holds", metrics.get("leasehold_store_hand_offs_total"));
+    assert_eq!(metrics.of("leasehold_resource_waiters", "leader:scheduler"), Some(11.0));
+    assert!(metrics.of("leasehold_resource_hand_offs_total", "hot") > Some(6000.0));
+    candidates.into_iter().for_each(end);
+}
