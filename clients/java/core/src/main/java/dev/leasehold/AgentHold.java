@@ -560,6 +560,9 @@ final class AgentHold implements Hold {
         Threads.await(pending, DETACH_TIMEOUT)
             ? pending.join()
             : Message.unavailable("the agent did not confirm that \"" + name + "\" is detached");
+    if (answer.isError()) {
+      connection.release(id, released -> {}); // no caller would get a late ticket
+    }
     finish(onDetachAnswer(answer));
     if (answer.isError()) {
       throw answer.toException();

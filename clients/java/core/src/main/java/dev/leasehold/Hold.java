@@ -77,7 +77,7 @@ public interface Hold extends AutoCloseable {
    *     lock more than once; the hold then stays held. Also if it has over 100 names; it is then
    *     released
    * @throws UnsupportedRequestException if the client has a fallback; the hold stays held
-   * @throws UnavailableException if the store did not confirm it; the hold has ended
+   * @throws UnavailableException if the store did not confirm it; the lock is then released
    */
   default String detach(Duration ttl) {
     throw new UnsupportedRequestException("this hold cannot be detached");

@@ -73,7 +73,10 @@ public interface LeaseLock extends Lock {
    */
   boolean isLocked();
 
-  /** Returns whether this thread certainly holds the lock now, without asking the store. */
+  /**
+   * Returns whether this thread certainly holds the lock now, without asking the store. Call {@link
+   * #unlock} even if it is false: until then, or until its TTL, a lost lock may keep others out.
+   */
   boolean isHeldByCurrentThread();
 
   /** Returns whether the thread of this JVM with this id certainly holds the lock now. */

@@ -231,7 +231,7 @@ public final class Leasehold implements AutoCloseable {
    * @throws InvalidRequestException if this is no ticket, or this client holds it already
    * @throws UnavailableException if the store is down; this does not wait for it, so try again
    * @throws UnsupportedRequestException if the client has a fallback
-   * @throws InterruptedException if the thread was interrupted; the lock may then be released
+   * @throws InterruptedException if the thread was interrupted; the ticket stays valid
    */
   public Hold resume(String ticket) throws InterruptedException {
     if (Thread.interrupted()) {

@@ -89,14 +89,22 @@ final class Resumption {
   private boolean cancel() {
     boolean isCancelled = result.cancel(false);
     if (isCancelled) {
-      connection.release(id, answer -> {});
+      abandon();
     }
     return isCancelled;
   }
 
+  /** Keeps the lock for its ticket, whether or not the agent has resumed it. Never releases it. */
+  private void abandon() {
+    connection.holds().remove(id);
+    connection.send("\"do\":\"detach\",\"hold\":" + id + ",\"ttl_ms\":400", answer -> {});
+  }
+
   private void onAnswer(Message answer) {
     if (answer.isError()) {
-      connection.release(id, released -> {}); // a silent agent may still grant it
+      if (!result.isDone()) {
+        abandon(); // a silent agent may still grant it
+      }
       boolean isLost = "lost".equals(answer.text("error"));
       result.completeExceptionally(
           isLost ? new LockLostException(answer.text("message", "")) : answer.toException());
@@ -116,6 +124,10 @@ final class Resumption {
     AgentHold hold = new AgentHold(client, connection, id, answer.text("name", ""), options);
     // This thread reads the next message, so the hold is there before its loss.
     connection.holds().put(id, hold);
+    if (result.isDone()) {
+      hold.forget();
+      return;
+    }
     hold.onGrant(answer, sent);
     if (hold.left() > Acquisition.LEAST_LEFT) {
       finish(hold);
@@ -127,9 +139,7 @@ final class Resumption {
   private void finish(AgentHold hold) {
     if (hold.isHeld()) {
       hold.startSupervision();
-      if (!result.complete(hold)) {
-        hold.forget(); // the cancellation releases it
-      }
+      result.complete(hold);
     } else {
       connection.loseIfEnded(hold);
       hold.lose(LossReason.EXPIRED, "it expired before it could be used");

@@ -24,6 +24,7 @@ import java.util.regex.Pattern;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Order;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -77,6 +78,7 @@ class TroubleTest extends Fixture {
     result(lossOf(job));
     until(() -> ProcessHandle.of(killed).isEmpty());
 
+    assertThat(lock.isLocked() && lock.isHeldByCurrentThread()).isFalse();
     assertThat(locks.tryAcquire(name)).as("while the work may go on").isEmpty();
     assertThatThrownBy(lock::unlock).hasCauseInstanceOf(LockLostException.class);
     assertThatThrownBy(() -> result(both.releaseAsync()))
@@ -87,6 +89,59 @@ class TroubleTest extends Fixture {
     until(() -> rival.inspect(job.name()).holders().get(0).state().equals("cooldown"));
     assertThat(rival.inspect(job.name()).holders().get(0).leaseLeft())
         .isGreaterThan(Duration.ofMinutes(110));
+  }
+
+  @Test
+  void anInterruptedResumeKeepsTheLockForItsTicket() throws Exception {
+    Leasehold locks = tracedClient();
+    String ticket = locks.acquire(name).detach(Duration.ofHours(1));
+    FutureTask<Hold> resume = new FutureTask<>(() -> locks.resume(ticket));
+    Thread worker = Threads.daemon("test", resume);
+
+    Child.signal("STOP", agent());
+    worker.start();
+    until(() -> worker.getState() == Thread.State.TIMED_WAITING);
+    worker.interrupt();
+    assertThatThrownBy(() -> result(resume)).hasCauseInstanceOf(InterruptedException.class);
+    Child.signal("CONT", agent());
+
+    assertThat(locks.tryAcquire(name)).isEmpty();
+    locks.close(); // would release a hold that the agent still had
+    client().resume(ticket).release();
+  }
+
+  @Test
+  @Tag("long")
+  void aResumeThatTimesOutKeepsTheLockAndADetachThatTimesOutReleasesIt() throws Exception {
+    Leasehold locks = tracedClient();
+    LockOptions options = DEFAULTS.ttl(Duration.ofHours(1));
+    Hold bystander = locks.acquire(name + "held", options); // keeps the agent from being replaced
+    String ticket = locks.acquire(name + "resumed").detach(Duration.ofHours(1));
+    Hold hold = locks.acquire(name, options);
+
+    Child.signal("STOP", agent());
+    Future<Hold> resume = spawn(() -> locks.resume(ticket));
+    assertThatThrownBy(() -> hold.detach(Duration.ofHours(1)))
+        .isInstanceOf(UnavailableException.class);
+    assertThatThrownBy(() -> result(resume)).hasCauseInstanceOf(UnavailableException.class);
+    Child.signal("CONT", agent());
+
+    client().acquire(name, DEFAULTS.timeout(Duration.ofSeconds(LIMIT)));
+    bystander.release();
+    locks.close();
+    client().resume(ticket).release();
+  }
+
+  @Test
+  void anInterruptDoesNotAbandonADetach() throws Exception {
+    Leasehold locks = client();
+    Hold hold = locks.acquire(name);
+
+    Thread.currentThread().interrupt();
+    String ticket = hold.detach(Duration.ofHours(1));
+
+    assertThat(Thread.interrupted()).isTrue();
+    locks.resume(ticket).release();
   }
 
   @Test
