@@ -1,7 +1,9 @@
 package dev.leasehold.spring;
 
 import dev.leasehold.Hold;
+import dev.leasehold.spring.Turn.Gate;
 import java.util.List;
+import java.util.Map;
 import java.util.Objects;
 import kotlin.Unit;
 import kotlin.coroutines.AbstractCoroutineContextElement;
@@ -18,23 +20,25 @@ import org.springframework.aop.ProxyMethodInvocation;
  * coroutine has completed: a cancelled one runs on to its next suspension.
  */
 final class CoroutineHolds extends AbstractCoroutineContextElement
-    implements ThreadContextElement<List<Hold>> {
+    implements ThreadContextElement<Runnable> {
   private static final CoroutineContext.Key<CoroutineHolds> KEY = new CoroutineContext.Key<>() {};
 
   private final List<Hold> holds;
+  private final Map<String, Gate> gates;
 
   /** Null until the coroutine has started. One that is cancelled before then never runs. */
   private volatile @Nullable Job job;
 
-  private CoroutineHolds(List<Hold> holds) {
+  private CoroutineHolds(List<Hold> holds, Map<String, Gate> gates) {
     super(KEY);
     this.holds = holds;
+    this.gates = gates;
   }
 
   /** Returns a copy of the call. Spring takes the coroutine's context from its last argument. */
   static MethodInvocation attach(
       ProxyMethodInvocation call, List<Hold> holds, ReactiveSection section) {
-    CoroutineHolds element = new CoroutineHolds(holds);
+    CoroutineHolds element = new CoroutineHolds(holds, section.currentGates());
     section.releaseThrough(element::whenComplete);
     @Nullable Object[] arguments = call.getArguments().clone();
     int last = arguments.length - 1;
@@ -57,16 +61,21 @@ final class CoroutineHolds extends AbstractCoroutineContextElement
   }
 
   @Override
-  public List<Hold> updateThreadContext(CoroutineContext context) {
+  public Runnable updateThreadContext(CoroutineContext context) {
     if (job == null) {
       job = context.get(Job.Key); // later contexts may be those of its children
     }
-    return CurrentLock.replace(holds);
+    List<Hold> outerHolds = CurrentLock.replace(holds);
+    Map<String, Gate> outerGates = Turn.replaceGates(gates);
+    return () -> {
+      CurrentLock.replace(outerHolds);
+      Turn.replaceGates(outerGates);
+    };
   }
 
   @Override
-  public void restoreThreadContext(CoroutineContext context, List<Hold> outer) {
-    CurrentLock.replace(outer);
+  public void restoreThreadContext(CoroutineContext context, Runnable restore) {
+    restore.run();
   }
 
   private record WithContext(Continuation<?> caller, CoroutineContext context)

@@ -1,12 +1,14 @@
 package dev.leasehold.spring;
 
-import static java.util.concurrent.TimeUnit.SECONDS;
+import static java.util.concurrent.TimeUnit.NANOSECONDS;
 
 import dev.leasehold.Hold;
 import dev.leasehold.LeaseLock;
 import dev.leasehold.Leasehold;
 import dev.leasehold.LockBusyException;
 import dev.leasehold.LockLostException;
+import dev.leasehold.spring.Turn.Gate;
+import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CancellationException;
@@ -28,7 +30,7 @@ final class LockedCall {
   private static final Log LOG = LogFactory.getLog(Locked.class);
 
   /** How long a call waits for a future that its method has not declared. */
-  private static final long FUTURE_TIMEOUT_SECONDS = 30;
+  private static final Duration FUTURE_TIMEOUT = Duration.ofSeconds(30);
 
   private final Leasehold locks;
   private final LockedMethod method;
@@ -42,7 +44,32 @@ final class LockedCall {
     this.names = method.evaluateNames(call);
   }
 
+  /** Takes turns with the other coroutines of a reactive method whose locks this call re-enters. */
   @Nullable Object run() throws Throwable {
+    List<Gate> gates =
+        names.stream()
+            .filter(name -> CurrentLock.holds().stream().anyMatch(it -> HoldGroup.covers(it, name)))
+            .map(Turn.currentGates()::get)
+            .filter(gate -> gate != null && !gate.isHeldByCurrentThread())
+            .toList();
+    if (gates.isEmpty()) {
+      return runInTurn();
+    }
+    Turn turn = new Turn(Thread.currentThread());
+    boolean hasTurn = false;
+    try {
+      hasTurn = await(() -> completes(turn.enter(gates), method.timeout));
+      return hasTurn ? runInTurn() : skipOrThrow();
+    } finally {
+      if (hasTurn && TransactionGuard.isActive()) {
+        TransactionGuard.register(List.of(), turn::leave);
+      } else {
+        turn.leave();
+      }
+    }
+  }
+
+  private @Nullable Object runInTurn() throws Throwable {
     List<Hold> outer = CurrentLock.holds();
     List<String> missing = HoldGroup.missing(names, outer);
     List<String> reentered = names.stream().filter(name -> !missing.contains(name)).toList();
@@ -91,6 +118,11 @@ final class LockedCall {
   private Object cover(Object result) throws InterruptedException {
     Class<?> declared = call.getMethod().getReturnType();
     Optional<Object> copy = Sequences.read(result, declared);
+    Optional<Class<?>> task =
+        declared == Object.class ? ResultKind.taskTypeOf(result) : Optional.empty();
+    if (task.isPresent()) {
+      throw refusal(task.get());
+    }
     if (copy.isPresent() || !ResultKind.isDeferred(result.getClass())) {
       return copy.orElse(result);
     }
@@ -98,16 +130,20 @@ final class LockedCall {
     if (kind.isReactive() && declared == Object.class) {
       return new ReactiveCall(locks, method, names).wrap(kind, result);
     }
-    if (result instanceof Future<?> future && await(() -> completes(future))) {
+    if (result instanceof Future<?> future && await(() -> completes(future, FUTURE_TIMEOUT))) {
       return result;
     }
-    String reason = String.valueOf(ResultKind.deferred(result.getClass()).getMessage());
-    throw LockedAdvisor.refusal(call.getMethod(), reason);
+    throw refusal(result.getClass());
   }
 
-  private static boolean completes(Future<?> future) throws InterruptedException {
+  private IllegalStateException refusal(Class<?> deferred) {
+    String reason = String.valueOf(ResultKind.deferred(deferred).getMessage());
+    return LockedAdvisor.refusal(call.getMethod(), reason);
+  }
+
+  private static boolean completes(Future<?> future, Duration timeout) throws InterruptedException {
     try {
-      future.get(FUTURE_TIMEOUT_SECONDS, SECONDS);
+      future.get(NANOSECONDS.convert(timeout), NANOSECONDS);
       return true;
     } catch (ExecutionException | CancellationException forTheCaller) {
       return true;

@@ -7,6 +7,8 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import org.apache.commons.logging.LogFactory;
+import org.jspecify.annotations.Nullable;
 import org.springframework.aop.Advisor;
 import org.springframework.aop.framework.Advised;
 import org.springframework.aop.framework.AopProxyUtils;
@@ -114,9 +116,28 @@ final class LockedVerifier implements BeanPostProcessor, SmartInitializingSingle
       SelfCall call, Map<String, Method> locked, LockedAdvisor advisor) {
     Method callee = locked.get(call.callee());
     Method caller = locked.get(call.caller());
-    if (callee == null || (call.isSuper() && callee.equals(caller))) {
+    if (callee == null) {
       return;
     }
+    if (!(call.isSuper() && callee.equals(caller))) {
+      verifyNames(call, callee, caller, advisor);
+    }
+    String problem =
+        call.callerName()
+            + "() calls it on `this`, which bypasses the proxy, from a lambda or local class that"
+            + " may run after the lock is released: move it to another bean";
+    if (call.timing() == Timing.LATER) {
+      throw LockedAdvisor.refusal(callee, problem);
+    } else if (call.timing() == Timing.UNKNOWN) {
+      LogFactory.getLog(Locked.class)
+          .warn(
+              "@Locked may not take effect on %s: %s"
+                  .formatted(ClassUtils.getQualifiedMethodName(callee), problem));
+    }
+  }
+
+  private static void verifyNames(
+      SelfCall call, Method callee, @Nullable Method caller, LockedAdvisor advisor) {
     List<LockName> held = caller == null ? List.of() : advisor.settings(caller).names;
     for (LockName name : advisor.settings(callee).names) {
       if (held.stream().noneMatch(it -> name.isSameAs(it, call.arguments()))) {

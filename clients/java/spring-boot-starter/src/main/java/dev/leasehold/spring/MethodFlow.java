@@ -7,6 +7,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.function.Consumer;
+import java.util.regex.Pattern;
+import java.util.stream.Collectors;
 import org.jspecify.annotations.Nullable;
 import org.springframework.asm.ConstantDynamic;
 import org.springframework.asm.Handle;
@@ -20,11 +22,16 @@ import org.springframework.asm.Type;
  * Follows the values in one method's bytecode, to learn where the arguments of its calls come from.
  *
  * <p>The <em>origin</em> of a value is {@link #THIS}, the name of a parameter or captured variable,
- * or {@link #UNKNOWN}. An origin is known only if it is the same on every path.
+ * a <em>task</em>, or {@link #UNKNOWN}. A task is a lambda or a new object, and the origin of a
+ * future or publisher contains the tasks it was made from. An origin is known only if it is the
+ * same on every path.
  */
 final class MethodFlow extends MethodVisitor {
   static final String THIS = "<this>";
   static final String UNKNOWN = "<unknown>";
+
+  private static final String TASK = "<task ";
+  private static final Pattern ASYNC_TYPE = Pattern.compile(".*(Future|Stage|Task|/Mono|/Flux);");
 
   /** The slots that the opcodes from {@code I2L} to {@code DCMPG} pop and push. */
   private static final String CONVERSION_POPS = "11122211122211142244";
@@ -36,8 +43,24 @@ final class MethodFlow extends MethodVisitor {
    *
    * @param signature the name and the descriptor of the called method
    * @param arguments the origins, beginning with the receiver's; a lambda has only captured ones
+   * @param task the origin of the lambda or method reference, or null for a direct call
    */
-  record Call(int opcode, String owner, String signature, List<String> arguments) {}
+  record Call(
+      int opcode, String owner, String signature, List<String> arguments, @Nullable String task) {
+    /** Returns the owner and the name, as in {@code java/util/List.add}. */
+    String method() {
+      return owner + "." + signature.substring(0, signature.indexOf('('));
+    }
+
+    boolean hasReceiver() {
+      return task == null && opcode != Opcodes.INVOKESTATIC && !isReturn();
+    }
+
+    /** Returning an object counts as a call that passes it on. */
+    boolean isReturn() {
+      return opcode == Opcodes.ARETURN;
+    }
+  }
 
   private record TryBlock(Label start, Label end, Label handler) {}
 
@@ -188,6 +211,9 @@ final class MethodFlow extends MethodVisitor {
       step(it -> Collections.swap(it.stack, it.stack.size() - 1, it.stack.size() - 2));
     } else if (opcode == Opcodes.I2L) {
       step(it -> it.push(2, it.pop(1)));
+    } else if (opcode == Opcodes.ARETURN) {
+      step(it -> calls.add(new Call(opcode, "", "return()V", List.of(it.pop(1)), null)));
+      endPath();
     } else if ((opcode >= Opcodes.IRETURN && opcode <= Opcodes.RETURN)
         || opcode == Opcodes.ATHROW) {
       compute(0, 0);
@@ -265,9 +291,16 @@ final class MethodFlow extends MethodVisitor {
 
   @Override
   public void visitTypeInsn(int opcode, String type) {
-    if (opcode != Opcodes.CHECKCAST) {
-      compute(opcode == Opcodes.NEW ? 0 : 1, 1);
+    if (opcode == Opcodes.NEW) {
+      String task = newTask();
+      step(it -> it.push(1, task));
+    } else if (opcode != Opcodes.CHECKCAST) {
+      compute(1, 1);
     }
+  }
+
+  private String newTask() {
+    return TASK + methodName + " " + steps.size() + ">";
   }
 
   @Override
@@ -307,14 +340,21 @@ final class MethodFlow extends MethodVisitor {
     step(
         it -> {
           List<String> arguments = it.popArguments(descriptor, opcode != Opcodes.INVOKESTATIC);
-          calls.add(new Call(opcode, owner, name + descriptor, arguments));
-          it.push(Type.getReturnType(descriptor).getSize(), isBoxing ? arguments.get(0) : UNKNOWN);
+          calls.add(new Call(opcode, owner, name + descriptor, arguments, null));
+          String origin = isBoxing ? arguments.get(0) : originOfResult(descriptor, arguments);
+          it.push(Type.getReturnType(descriptor).getSize(), origin);
         });
+  }
+
+  private static String originOfResult(String descriptor, List<String> arguments) {
+    String tasks = arguments.stream().filter(it -> it.contains(TASK)).collect(Collectors.joining());
+    return tasks.isEmpty() || !ASYNC_TYPE.matcher(descriptor).matches() ? UNKNOWN : "+" + tasks;
   }
 
   @Override
   public void visitInvokeDynamicInsn(
       String name, String descriptor, Handle bootstrap, Object... constants) {
+    String task = newTask();
     step(
         it -> {
           List<String> captured = it.popArguments(descriptor, false);
@@ -323,9 +363,10 @@ final class MethodFlow extends MethodVisitor {
               && body.getTag() != Opcodes.H_NEWINVOKESPECIAL) {
             boolean isStatic = body.getTag() == Opcodes.H_INVOKESTATIC;
             int opcode = isStatic ? Opcodes.INVOKESTATIC : Opcodes.INVOKEVIRTUAL;
-            calls.add(new Call(opcode, body.getOwner(), body.getName() + body.getDesc(), captured));
+            calls.add(
+                new Call(opcode, body.getOwner(), body.getName() + body.getDesc(), captured, task));
           }
-          it.push(Type.getReturnType(descriptor).getSize(), UNKNOWN);
+          it.push(Type.getReturnType(descriptor).getSize(), task);
         });
   }
 

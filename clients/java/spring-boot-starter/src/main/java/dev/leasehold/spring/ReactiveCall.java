@@ -3,8 +3,10 @@ package dev.leasehold.spring;
 import dev.leasehold.Hold;
 import dev.leasehold.Leasehold;
 import dev.leasehold.LockBusyException;
+import dev.leasehold.spring.Turn.Gate;
 import io.micrometer.observation.Observation;
 import java.util.List;
+import java.util.Map;
 import org.aopalliance.intercept.MethodInvocation;
 import org.jspecify.annotations.Nullable;
 import org.reactivestreams.Publisher;
@@ -59,12 +61,12 @@ final class ReactiveCall {
 
   private static Flux<Object> guard(ReactiveSection section, Work work) {
     return Flux.<Object>from(subscriber -> subscribe(section, work, subscriber))
-        .takeUntilOther(section.loss())
+        .takeUntilOther(Mono.defer(section::loss))
         .contextWrite(section::addTo);
   }
 
   private Flux<Object> run(ReactiveSection section, Flux<Object> guarded) {
-    return Mono.defer(() -> section.acquire(locks, method.options))
+    return Mono.defer(() -> section.acquire(locks, method.options, method.timeout))
         .onErrorResume(LockBusyException.class, this::skipOrFail)
         .flatMapMany(granted -> guarded)
         .onErrorResume(section::fail)
@@ -82,9 +84,11 @@ final class ReactiveCall {
       Operators.complete(subscriber);
       return;
     }
+    Map<String, Gate> outer = Turn.replaceGates(section.currentGates());
     try (Observation.Scope scope = section.openObservation()) {
       start(section, work).subscribe(subscriber);
     } finally {
+      Turn.replaceGates(outer);
       section.release();
     }
   }

@@ -1,14 +1,24 @@
 package dev.leasehold.spring;
 
+import static java.util.Objects.requireNonNull;
+import static java.util.concurrent.TimeUnit.NANOSECONDS;
+
 import dev.leasehold.Hold;
 import dev.leasehold.Leasehold;
+import dev.leasehold.LockBusyException;
 import dev.leasehold.LockLostException;
 import dev.leasehold.LockOptions;
+import dev.leasehold.spring.ReactiveTransactions.Enclosing;
+import dev.leasehold.spring.Turn.Gate;
 import io.micrometer.observation.Observation;
+import java.time.Duration;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
@@ -16,6 +26,7 @@ import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 import reactor.core.publisher.Mono;
 import reactor.core.publisher.Sinks;
+import reactor.core.scheduler.Schedulers;
 import reactor.util.context.Context;
 import reactor.util.context.ContextView;
 
@@ -24,25 +35,60 @@ import reactor.util.context.ContextView;
  *
  * <p>They are released when the last user has left: the subscriber, code that is running, a nested
  * method that re-enters them, or a transaction.
+ *
+ * <p>A nested section borrows each lock from the innermost section that has it, and takes turns
+ * with the others that do so. Like the lock, a turn lasts until the caller's transaction completes.
+ * The sections of one transaction share both, so among them a turn lasts only as long as the work.
  */
 @SuppressWarnings("FutureReturnValueIgnored") // each dependent stage reports through a sink
 final class ReactiveSection {
   /** Where Micrometer keeps the current observation in a Reactor context. */
   private static final String OBSERVATION = "micrometer.observation";
 
+  /** Counts the users of something, and runs an action when the last one has left. */
+  private record Users(AtomicInteger count, Runnable onLastLeft) {
+    Users(Runnable onLastLeft) {
+      this(new AtomicInteger(1), onLastLeft);
+    }
+
+    /** Adds a user, unless the last one has left. */
+    boolean retain() {
+      return count.getAndUpdate(it -> it == 0 ? 0 : it + 1) > 0;
+    }
+
+    void release() {
+      if (count.decrementAndGet() == 0) {
+        onLastLeft.run();
+      }
+    }
+  }
+
   private final List<String> names;
   private final ContextView context;
-  private final AtomicInteger users = new AtomicInteger(1);
+  private final @Nullable Enclosing transaction;
   private final AtomicBoolean hasLeft = new AtomicBoolean();
+  private final CompletableFuture<Boolean> workEnded = new CompletableFuture<>();
   private final CompletableFuture<Boolean> unused = new CompletableFuture<>();
   private final Sinks.One<Boolean> lost = Sinks.one();
+  private final Turn turnInTransaction = new Turn(null);
+  private final Turn turn = new Turn(null);
+
+  /** The subscriber, running code and nested sections. Together they are one user of the locks. */
+  private final Users workers = new Users(this::onLastWorkerLeft);
+
+  private final Users lockUsers = new Users(this::onUnused);
+
+  /** By lock name: where nested calls take turns. */
+  private final Map<String, Gate> gates = new HashMap<>();
+
+  /** By lock name: the innermost section around this one that has the lock. */
+  private final Map<String, ReactiveSection> parents = new HashMap<>();
 
   /** The sections whose locks this one re-enters. */
-  private final List<ReactiveSection> borrowed = new ArrayList<>();
+  private final List<ReactiveSection> borrowed = new CopyOnWriteArrayList<>();
 
   private volatile CompletableFuture<?> released = CompletableFuture.completedFuture(true);
   private volatile Consumer<Runnable> afterWork = Runnable::run;
-  private volatile @Nullable CompletableFuture<Boolean> transaction;
 
   /** Null until the grant. */
   private volatile @Nullable Hold hold;
@@ -53,18 +99,23 @@ final class ReactiveSection {
   ReactiveSection(List<String> names, ContextView context) {
     this.names = names;
     this.context = context;
-    Stream.concat(of(context).stream(), ReactiveTransactions.sections(context).stream())
-        .distinct()
-        .filter(outer -> HoldGroup.missing(names, outer.holds()).size() < names.size())
-        .filter(ReactiveSection::retain)
-        .forEach(borrowed::add);
+    this.transaction = ReactiveTransactions.enclosing(context);
+    List<ReactiveSection> outer = of(context);
+    for (String name : names) {
+      gates.put(name, new Gate());
+      for (int i = outer.size() - 1; i >= 0 && !parents.containsKey(name); i--) {
+        if (outer.get(i).gates.containsKey(name) && outer.get(i).retain()) {
+          parents.put(name, outer.get(i));
+        }
+      }
+    }
   }
 
   /** Returns the sections around a subscriber that have not ended, outermost first. */
   static List<ReactiveSection> of(ContextView context) {
     List<ReactiveSection> all =
         context.<List<ReactiveSection>>getOrEmpty(ReactiveSection.class).orElse(List.of());
-    return all.stream().filter(section -> section.users.get() > 0).toList();
+    return all.stream().filter(section -> section.workers.count().get() > 0).toList();
   }
 
   Context addTo(Context inner) {
@@ -78,11 +129,72 @@ final class ReactiveSection {
     return LeaseholdObservations.open(own);
   }
 
-  /** Starts to wait for the locks that no outer section has. */
-  Mono<Boolean> acquire(Leasehold locks, LockOptions options) {
+  /** Waits for this section's turn, and then for the locks that no outer section has. */
+  Mono<Boolean> acquire(Leasehold locks, LockOptions options, Duration timeout) {
+    if (parents.isEmpty() && transaction == null) {
+      return acquireMissing(locks, options);
+    }
+    long deadline = System.nanoTime() + NANOSECONDS.convert(timeout);
+    return await(turnInTransaction.enter(gatesInTransaction()), deadline)
+        .then(Mono.defer(() -> await(turn.enter(borrow()), deadline)))
+        .then(Mono.defer(() -> acquireMissing(locks, options.timeout(until(deadline)))));
+  }
+
+  private static Duration until(long deadline) {
+    return Duration.ofNanos(Math.max(deadline - System.nanoTime(), 0));
+  }
+
+  private Mono<Boolean> await(CompletableFuture<Boolean> granted, long deadline) {
+    if (granted.isDone()) {
+      return Mono.just(true);
+    }
+    String busy = "a parallel call under the same @Locked method or transaction holds " + names;
+    return Mono.fromFuture(granted, true)
+        .timeout(until(deadline), Mono.error(() -> new LockBusyException(busy)))
+        .publishOn(Schedulers.boundedElastic()); // not on the stack of all earlier turns
+  }
+
+  private List<Gate> gatesInTransaction() {
+    List<Gate> needed = new ArrayList<>();
+    if (transaction != null) {
+      for (String name : names) {
+        ReactiveSection parent = parents.get(name);
+        boolean isInside = parent != null && transaction.equals(parent.transaction);
+        needed.add(isInside ? requireNonNull(parent).gate(name) : transaction.gate(name));
+      }
+    }
+    return needed;
+  }
+
+  /** Borrows the locks that the transaction or a parent has, and returns the gates to pass. */
+  private List<Gate> borrow() {
+    List<Gate> needed = new ArrayList<>();
+    for (String name : names) {
+      ReactiveSection keeper = transaction == null ? null : transaction.keeperOf(name);
+      ReactiveSection parent = parents.get(name);
+      if ((keeper == null || !borrowFrom(keeper)) && parent != null && borrowFrom(parent)) {
+        needed.add(parent.gate(name));
+      }
+    }
+    return needed;
+  }
+
+  private boolean borrowFrom(ReactiveSection lender) {
+    boolean isHeld = lender.retainLocks();
+    if (isHeld) {
+      borrowed.add(lender);
+      unused.thenRun(lender::releaseLocks);
+    }
+    return isHeld;
+  }
+
+  private Gate gate(String name) {
+    return requireNonNull(gates.get(name));
+  }
+
+  private Mono<Boolean> acquireMissing(Leasehold locks, LockOptions options) {
     List<Hold> outer = borrowed.stream().flatMap(section -> section.holds().stream()).toList();
     List<String> missing = HoldGroup.missing(names, outer);
-    transaction = ReactiveTransactions.join(context, this).orElse(null);
     if (missing.isEmpty()) {
       hold = HoldGroup.of(names, outer);
       return Mono.just(true);
@@ -109,6 +221,9 @@ final class ReactiveSection {
             granted.tryEmitError(error);
           }
         });
+    if (hasLeft.get()) {
+      released.cancel(false); // the subscriber left as its turn began
+    }
     return granted.asMono();
   }
 
@@ -124,9 +239,8 @@ final class ReactiveSection {
   /** Precedes the work, whose locks the caller's transaction then keeps until it completes. */
   void begin() {
     check();
-    CompletableFuture<Boolean> outer = transaction;
-    if (outer != null && retain()) {
-      outer.thenRun(this::release);
+    if (transaction != null && retainLocks()) {
+      transaction.keep(this, names);
     }
   }
 
@@ -142,6 +256,14 @@ final class ReactiveSection {
         .toList();
   }
 
+  /** Returns the gates for the blocking calls that this section's code makes. */
+  Map<String, Gate> currentGates() {
+    Map<String, Gate> innermost = new HashMap<>();
+    of(context).forEach(outer -> innermost.putAll(outer.gates));
+    innermost.putAll(gates);
+    return innermost;
+  }
+
   private List<Hold> holds() {
     Hold granted = hold;
     return granted == null ? List.of() : List.of(granted);
@@ -151,19 +273,37 @@ final class ReactiveSection {
     holds().forEach(Hold::check);
   }
 
-  /** Adds a user, unless the last one has left. */
+  /** Keeps the locks and the turn, unless the work has ended. */
   boolean retain() {
-    return users.getAndUpdate(count -> count == 0 ? 0 : count + 1) > 0;
+    return workers.retain();
   }
 
   void release() {
-    if (users.decrementAndGet() == 0) {
-      afterWork.accept(
-          () -> {
-            unused.complete(true);
-            borrowed.forEach(ReactiveSection::release);
-          });
-    }
+    workers.release();
+  }
+
+  /** Keeps the locks beyond the work, unless they were released. */
+  boolean retainLocks() {
+    return lockUsers.retain();
+  }
+
+  void releaseLocks() {
+    lockUsers.release();
+  }
+
+  private void onLastWorkerLeft() {
+    afterWork.accept(
+        () -> {
+          releaseLocks();
+          turnInTransaction.leave();
+          parents.values().forEach(ReactiveSection::release);
+          workEnded.complete(true);
+        });
+  }
+
+  private void onUnused() {
+    turn.leave();
+    unused.complete(true);
   }
 
   /** The subscriber is gone, so a wait leaves the queue. */
@@ -196,13 +336,14 @@ final class ReactiveSection {
 
   private Mono<Optional<Throwable>> end() {
     Optional<Throwable> known = knownLoss();
-    CompletableFuture<Boolean> outer = transaction;
     // The caller's transaction completes only after this method has.
-    boolean awaitsRelease = hold != null && (outer == null || outer.isDone());
+    boolean awaitsRelease = hold != null && (transaction == null || transaction.isComplete());
     releaseSubscriber();
-    return awaitsRelease
-        ? Mono.fromFuture(released.handle((value, error) -> known.or(() -> lossIn(error))))
-        : Mono.just(known);
+    CompletableFuture<?> release = awaitsRelease ? released : workEnded;
+    // The caller's next call must find the turn free.
+    return Mono.fromFuture(
+        workEnded.thenCompose(
+            ended -> release.handle((value, error) -> known.or(() -> lossIn(error)))));
   }
 
   private static Optional<Throwable> lossIn(@Nullable Throwable error) {

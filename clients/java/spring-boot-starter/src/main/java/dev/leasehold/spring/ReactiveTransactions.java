@@ -1,11 +1,15 @@
 package dev.leasehold.spring;
 
 import dev.leasehold.LeaseholdException;
+import dev.leasehold.spring.Turn.Gate;
 import java.lang.reflect.Method;
 import java.util.ArrayList;
 import java.util.List;
-import java.util.Optional;
+import java.util.Map;
+import java.util.Queue;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ConcurrentLinkedQueue;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
 import org.jspecify.annotations.Nullable;
@@ -67,36 +71,33 @@ final class ReactiveTransactions extends StaticMethodMatcherPointcutAdvisor {
     return work;
   }
 
-  /** Returns a future that completes with the subscriber's transaction, if there is one. */
-  static Optional<CompletableFuture<Boolean>> join(ContextView context, ReactiveSection section) {
-    Enclosing enclosing = new Enclosing(section, new CompletableFuture<>());
-    return register(context, enclosing) ? Optional.of(enclosing.completed) : Optional.empty();
-  }
-
-  /** Returns the sections that have joined the subscriber's transaction. */
-  static List<ReactiveSection> sections(ContextView context) {
+  /** Returns the subscriber's transaction, if there is one. */
+  static @Nullable Enclosing enclosing(ContextView context) {
     TransactionContext transaction = transaction(context);
     if (transaction == null) {
-      return List.of();
+      return null;
     }
     synchronized (transaction) {
-      return new TransactionSynchronizationManager(transaction)
-          .getSynchronizations().stream()
-              .filter(Enclosing.class::isInstance)
-              .map(it -> ((Enclosing) it).section)
-              .toList();
+      TransactionSynchronizationManager manager =
+          new TransactionSynchronizationManager(transaction);
+      for (TransactionSynchronization each : manager.getSynchronizations()) {
+        if (each instanceof Enclosing known) {
+          return known;
+        }
+      }
+      Enclosing enclosing = new Enclosing();
+      manager.registerSynchronization(enclosing);
+      return enclosing;
     }
   }
 
-  private static boolean register(ContextView context, TransactionSynchronization callbacks) {
+  private static void register(ContextView context, TransactionSynchronization callbacks) {
     TransactionContext transaction = transaction(context);
-    if (transaction == null) {
-      return false;
+    if (transaction != null) {
+      synchronized (transaction) {
+        new TransactionSynchronizationManager(transaction).registerSynchronization(callbacks);
+      }
     }
-    synchronized (transaction) {
-      new TransactionSynchronizationManager(transaction).registerSynchronization(callbacks);
-    }
-    return true;
   }
 
   private static @Nullable TransactionContext transaction(ContextView context) {
@@ -106,19 +107,37 @@ final class ReactiveTransactions extends StaticMethodMatcherPointcutAdvisor {
         .orElse(null);
   }
 
-  /** A transaction around a {@link Locked} method. */
-  private record Enclosing(ReactiveSection section, CompletableFuture<Boolean> completed)
-      implements TransactionSynchronization {
+  /** A transaction around {@link Locked} methods. */
+  @SuppressWarnings("FutureReturnValueIgnored") // a release does not fail
+  static final class Enclosing implements TransactionSynchronization {
+    private final Map<String, Gate> gates = new ConcurrentHashMap<>();
+    private final Map<String, ReactiveSection> keepers = new ConcurrentHashMap<>();
+    private final Queue<ReactiveSection> sections = new ConcurrentLinkedQueue<>();
+    private final CompletableFuture<Boolean> completed = new CompletableFuture<>();
+
+    Gate gate(String name) {
+      return gates.computeIfAbsent(name, it -> new Gate());
+    }
+
+    /** Returns the section through which this transaction has the lock. */
+    @Nullable ReactiveSection keeperOf(String name) {
+      return keepers.get(name);
+    }
+
+    /** Takes over one user of the section's locks. */
+    void keep(ReactiveSection section, List<String> names) {
+      sections.add(section);
+      names.forEach(name -> keepers.putIfAbsent(name, section));
+      completed.thenRun(section::releaseLocks);
+    }
+
+    boolean isComplete() {
+      return completed.isDone();
+    }
+
     @Override
     public Mono<Void> beforeCommit(boolean readOnly) {
-      return Mono.fromRunnable(
-          () -> {
-            // A section that ended before its work began has no part in the transaction.
-            if (section.retain()) {
-              section.release();
-              section.check();
-            }
-          });
+      return Mono.fromRunnable(() -> sections.forEach(ReactiveSection::check));
     }
 
     @Override
@@ -142,7 +161,7 @@ final class ReactiveTransactions extends StaticMethodMatcherPointcutAdvisor {
     }
 
     private void retain(ReactiveSection section) {
-      if (!section.retain()) {
+      if (!section.retainLocks()) {
         throw new LeaseholdException("the @Locked method around this transaction has ended");
       }
       retained.add(section);
@@ -153,7 +172,7 @@ final class ReactiveTransactions extends StaticMethodMatcherPointcutAdvisor {
     public Mono<Void> afterCompletion(int status) {
       return Mono.fromRunnable(
           () -> {
-            retained.forEach(ReactiveSection::release);
+            retained.forEach(ReactiveSection::releaseLocks);
             retained.clear();
           });
     }

@@ -1,8 +1,10 @@
 package dev.leasehold.spring;
 
 import java.lang.reflect.Method;
+import java.lang.reflect.RecordComponent;
 import java.util.Arrays;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
@@ -58,7 +60,7 @@ enum ResultKind {
     if (KotlinDetector.isSuspendingFunction(method)) {
       require("kotlinx.coroutines.reactor.MonoKt", "kotlinx-coroutines-reactor", method);
       require("kotlin.reflect.full.KClasses", "kotlin-reflect", method);
-      rejectDeferred(suspendedResult(method), MAX_NESTING);
+      rejectDeferred(suspendedResult(method));
       return SUSPEND;
     }
     ResolvableType result = ResolvableType.forMethodReturnType(method);
@@ -72,11 +74,9 @@ enum ResultKind {
         };
     if (kind.isReactive()) {
       require(FLUX_CLASS, "reactor-core", method);
-    } else if (LAZY.contains(type)) {
-      throw deferred(type);
     }
     boolean isCovered = kind != VALUE || Sequences.isSequence(type);
-    rejectDeferred(isCovered ? result.getGeneric(0) : result, MAX_NESTING);
+    rejectDeferred(isCovered ? result.getGeneric(0) : result);
     return kind;
   }
 
@@ -90,6 +90,24 @@ enum ResultKind {
       }
     }
     return VALUE;
+  }
+
+  /** Returns the interface through which a value would run later. Spring MVC runs any callable. */
+  static Optional<Class<?>> taskTypeOf(Object value) {
+    if (isDeferred(value.getClass())) {
+      return Optional.empty(); // some publishers are callables too
+    }
+    if (value instanceof Callable) {
+      return Optional.of(Callable.class);
+    }
+    return isUnnamed(value.getClass())
+        ? LAZY.stream().filter(type -> type.isInstance(value)).findAny()
+        : Optional.empty();
+  }
+
+  /** Returns whether this is the class of a lambda, or an anonymous one. */
+  static boolean isUnnamed(Class<?> type) {
+    return type.isSynthetic() || type.isAnonymousClass();
   }
 
   boolean isReactive() {
@@ -115,15 +133,26 @@ enum ResultKind {
     }
   }
 
-  /** Also looks into containers, such as {@code ResponseEntity<Flux<T>>}. */
-  private static void rejectDeferred(ResolvableType result, int depth) {
+  private static void rejectDeferred(ResolvableType result) {
+    rejectDeferred(result, LAZY, MAX_NESTING);
+  }
+
+  /** Also looks into records and containers, such as {@code ResponseEntity<Flux<T>>}. */
+  private static void rejectDeferred(ResolvableType result, Set<Class<?>> lazy, int depth) {
     Class<?> type = result.toClass();
-    if (isDeferred(type)) {
+    if (isDeferred(type) || lazy.contains(type)) {
       throw deferred(type);
     }
-    if (depth > 0 && type != Class.class && !result.equals(ResolvableType.NONE)) {
-      rejectDeferred(result.getComponentType(), depth - 1);
-      Arrays.stream(result.getGenerics()).forEach(inner -> rejectDeferred(inner, depth - 1));
+    if (depth == 0 || type == Class.class || result.equals(ResolvableType.NONE)) {
+      return;
+    }
+    rejectDeferred(result.getComponentType(), lazy, depth - 1);
+    Arrays.stream(result.getGenerics()).forEach(inner -> rejectDeferred(inner, lazy, depth - 1));
+    if (type.isRecord()) {
+      for (RecordComponent part : type.getRecordComponents()) {
+        // A function in a record is more often a callback than the method's work.
+        rejectDeferred(ResolvableType.forType(part.getGenericType()), Set.of(), depth - 1);
+      }
     }
   }
 

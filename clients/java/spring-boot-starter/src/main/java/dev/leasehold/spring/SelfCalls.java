@@ -7,12 +7,14 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.lang.reflect.Method;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
+import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 import org.springframework.asm.ClassReader;
 import org.springframework.asm.ClassVisitor;
@@ -34,16 +36,25 @@ final class SelfCalls {
    *
    * @param caller the method whose source code contains the call
    * @param arguments their {@linkplain MethodFlow origins}; the caller's parameters are p0, p1, …
+   * @param timing that of the lambdas and local classes around the call
    */
-  record SelfCall(String caller, String callee, boolean isSuper, List<String> arguments) {
+  record SelfCall(
+      String caller, String callee, boolean isSuper, List<String> arguments, Timing timing) {
     String callerName() {
       return caller.substring(0, caller.indexOf('('));
     }
   }
 
+  /** Matches the signature of a method whose lock can last until its result completes. */
+  private static final Pattern COVERS_RESULT =
+      Pattern.compile(".*\\)L.*/(CompletableFuture|CompletionStage|Mono|Flux|Publisher|Object);");
+
   private final Map<String, Class<?>> beanTypes = new LinkedHashMap<>();
   private final Map<String, ClassFile> classes = new LinkedHashMap<>();
   private final List<SelfCall> found = new ArrayList<>();
+
+  /** By class name. An outer class is searched before the local classes that it creates. */
+  private final Map<String, Timing> localClasses = new HashMap<>();
 
   private SelfCalls() {}
 
@@ -121,23 +132,55 @@ final class SelfCalls {
       } else {
         caller = Objects.requireNonNullElse(file.enclosingMethod, file.simpleName() + "." + caller);
       }
-      search(caller, method, origins, Set.of(method));
+      Timing timing = localClasses.getOrDefault(file.name, Timing.DURING);
+      boolean mayWait = !isBean || mayWait(method, new HashSet<>());
+      search(new Caller(caller, mayWait), method, origins, timing, Set.of(method));
     }
   }
 
+  private record Caller(String signature, boolean mayWait) {
+    Timing timingOf(String task, List<MethodFlow.Call> calls) {
+      return Timing.of(task, calls, COVERS_RESULT.matcher(signature).matches(), mayWait);
+    }
+  }
+
+  /** Returns whether the method, or code of the bean that it calls, waits for another thread. */
+  private boolean mayWait(MethodFlow method, Set<MethodFlow> seen) {
+    if (!seen.add(method)) {
+      return false;
+    }
+    for (MethodFlow.Call call : method.calls(List.of())) {
+      ClassFile file = classes.get(call.owner());
+      MethodFlow target = file == null ? null : file.methods.get(call.signature());
+      if (Timing.mayWait(call) || (target != null && mayWait(target, seen))) {
+        return true;
+      }
+    }
+    return false;
+  }
+
   private void search(
-      String caller, MethodFlow method, List<String> origins, Set<MethodFlow> path) {
-    for (MethodFlow.Call call : method.calls(origins)) {
+      Caller caller, MethodFlow method, List<String> origins, Timing outer, Set<MethodFlow> path) {
+    List<MethodFlow.Call> calls = method.calls(origins);
+    for (MethodFlow.Call call : calls) {
+      if (call.isReturn()) {
+        continue;
+      }
+      String task = call.task();
+      Timing timing = task == null ? outer : outer.orLater(caller.timingOf(task, calls));
       ClassFile file = classes.get(call.owner());
       MethodFlow target = file == null ? null : file.methods.get(call.signature());
       List<String> arguments = call.arguments();
       boolean isStatic = call.opcode() == Opcodes.INVOKESTATIC;
-      if (target != null && (isLambda(target) || (isStatic && arguments.contains(THIS)))) {
+      if (file != null && file.enclosingMethod != null && call.method().endsWith(".<init>")) {
+        Timing ofObject = timing.orLater(caller.timingOf(arguments.get(0), calls));
+        localClasses.merge(file.name, ofObject, Timing::orLater);
+      } else if (target != null && (isLambda(target) || (isStatic && arguments.contains(THIS)))) {
         // A Kotlin continuation only resumes its function, which is searched by itself.
         boolean isResumption = origins.isEmpty() && target.methodName.endsWith("$suspendImpl");
         Set<MethodFlow> longer = new HashSet<>(path);
         if (!isResumption && longer.add(target)) {
-          search(caller, target, arguments, longer);
+          search(caller, target, arguments, timing, longer);
         }
       } else if (!isStatic && !arguments.isEmpty() && arguments.get(0).equals(THIS)) {
         boolean isSuper = call.opcode() == Opcodes.INVOKESPECIAL;
@@ -146,7 +189,7 @@ final class SelfCalls {
         while (passed.size() < Type.getArgumentTypes(descriptor).length) {
           passed.add(UNKNOWN); // a method reference gets them later
         }
-        found.add(new SelfCall(caller, call.signature(), isSuper, passed));
+        found.add(new SelfCall(caller.signature(), call.signature(), isSuper, passed, timing));
       }
     }
   }

@@ -1,6 +1,7 @@
 package dev.leasehold.spring;
 
 import java.util.ArrayList;
+import java.util.Collection;
 import java.util.Collections;
 import java.util.Iterator;
 import java.util.List;
@@ -31,6 +32,11 @@ final class Sequences {
       // Removing from the copy would silently leave the original unchanged.
       return Optional.of(Collections.unmodifiableList(elements).iterator());
     }
+    if (result instanceof Iterable<?> iterable && isLazy(iterable, declared)) {
+      List<Object> elements = new ArrayList<>();
+      iterable.forEach(elements::add);
+      return Optional.of(Collections.unmodifiableList(elements));
+    }
     if (result instanceof BaseStream<?, ?> stream
         && (isSequence(declared) || declared.isAssignableFrom(BaseStream.class))) {
       try (stream) {
@@ -38,6 +44,15 @@ final class Sequences {
       }
     }
     return Optional.empty();
+  }
+
+  /** A named class, such as Spring Data's page, is a value that its caller may cast. */
+  private static boolean isLazy(Iterable<?> result, Class<?> declared) {
+    Class<?> type = result.getClass();
+    boolean isOnlyIterable = List.of(type.getInterfaces()).equals(List.of(Iterable.class));
+    return ResultKind.isUnnamed(type)
+        && !(result instanceof Collection)
+        && (declared == Iterable.class || (declared == Object.class && isOnlyIterable));
   }
 
   private static Optional<Object> read(BaseStream<?, ?> stream) {

@@ -10,6 +10,7 @@ import dev.leasehold.LockLostException;
 import dev.leasehold.LockOptions;
 import dev.leasehold.LossReason;
 import java.io.IOException;
+import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Iterator;
@@ -24,6 +25,7 @@ import java.util.concurrent.Future;
 import java.util.concurrent.SubmissionPublisher;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Lock;
+import java.util.function.Supplier;
 import java.util.stream.IntStream;
 import java.util.stream.LongStream;
 import java.util.stream.Stream;
@@ -41,6 +43,8 @@ class LockedTest {
   private static Service service;
 
   record Order(long id) {}
+
+  record Tree(List<Tree> children, Runnable undo) {}
 
   interface Contract {
     @Locked("contract:#{#declared}")
@@ -108,6 +112,16 @@ class LockedTest {
     @Locked("stream")
     public Iterator<Boolean> iterator() {
       return Stream.of("stream").map(LockedTest::isLocked).iterator();
+    }
+
+    @Locked("stream")
+    public <T> Iterable<T> iterable(Iterable<T> result) {
+      return result;
+    }
+
+    @Locked("tree")
+    public Tree tree() {
+      return new Tree(List.of(), () -> {});
     }
 
     @Async
@@ -367,6 +381,29 @@ class LockedTest {
     assertThat(service.run("j", () -> Mono.fromSupplier(() -> isLocked("j"))).block()).isTrue();
     assertThatThrownBy(() -> service.run("k", SubmissionPublisher::new))
         .hasMessageContaining("goes on");
+  }
+
+  @Test
+  void aLazyIterableIsReadUnderTheLockAndANamedOneIsKept() throws Exception {
+    Iterable<Boolean> lazy = () -> Stream.of("stream").map(LockedTest::isLocked).iterator();
+    Iterable<Path> named = Path.of("a");
+
+    assertThat(service.iterable(lazy)).containsExactly(true);
+    assertThat(service.run("stream", () -> lazy)).containsExactly(true);
+    assertThat(service.iterable(named)).isSameAs(named);
+    assertThat(service.tree().children()).isEmpty();
+  }
+
+  @Test
+  void anUndeclaredTaskIsRejected() throws Exception {
+    Callable<String> callable = () -> "";
+    Supplier<String> supplier = () -> "";
+    Thread value = new Thread();
+
+    assertThatThrownBy(() -> service.run("l", () -> callable)).hasMessageContaining("its Callable");
+    assertThatThrownBy(() -> service.run("l", () -> supplier)).hasMessageContaining("its Supplier");
+    assertThat(service.run("l", () -> value)).isSameAs(value);
+    assertThat(isLocked("l")).isFalse();
   }
 
   private static boolean isLocked(String name) {

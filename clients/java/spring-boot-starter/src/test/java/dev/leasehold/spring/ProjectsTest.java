@@ -61,6 +61,7 @@ class ProjectsTest {
       assertThat(Files.readString(log))
           .contains("Started ", "locks are stored in redis://127.0.0.1:" + redisPort);
       assertThat(get(port, "suspend/0")).isEqualTo("order:0");
+      assertThat(get(port, "parallel")).isEqualTo("0 overlaps");
       assertThat(get(port, "loss")).isEqualTo("cancelled, LockLostException");
 
       browse(Integer.parseInt(port));

@@ -17,6 +17,7 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.Consumer;
+import java.util.function.IntFunction;
 import java.util.function.Supplier;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
@@ -34,6 +35,8 @@ import org.springframework.transaction.reactive.TransactionSynchronizationManage
 import reactor.core.Disposable;
 import reactor.core.publisher.Flux;
 import reactor.core.publisher.Mono;
+import reactor.core.publisher.Sinks;
+import reactor.util.context.ContextView;
 
 class ReactiveTest {
   private static final List<String> OUTCOMES = new CopyOnWriteArrayList<>();
@@ -47,7 +50,12 @@ class ReactiveTest {
   static class Transactions extends AbstractReactiveTransactionManager {
     @Override
     protected Object doGetTransaction(TransactionSynchronizationManager manager) {
-      return new Object();
+      return manager.isActualTransactionActive();
+    }
+
+    @Override
+    protected boolean isExistingTransaction(Object transaction) {
+      return (Boolean) transaction;
     }
 
     @Override
@@ -99,6 +107,11 @@ class ReactiveTest {
     @Locked(name = "busy", timeout = "0", skipIfBusy = true)
     public Mono<String> optional() {
       return Mono.just("ran");
+    }
+
+    @Locked(name = "busy", timeout = "0")
+    public String blocking(Supplier<String> body) {
+      return body.get();
     }
 
     @Transactional
@@ -238,6 +251,124 @@ class ReactiveTest {
                                 .map(outer::equals)));
 
     assertThat(isSame.block()).isTrue();
+  }
+
+  /** Reads a balance, and writes it a moment later. */
+  private static Mono<Integer> increment(AtomicInteger balance) {
+    return Mono.fromSupplier(balance::get)
+        .delayElement(Duration.ofMillis(2))
+        .doOnNext(read -> balance.set(read + 1));
+  }
+
+  private static Mono<Void> inParallel(int calls, IntFunction<Mono<?>> call) {
+    return Flux.range(0, calls).flatMap(call::apply, calls).then();
+  }
+
+  @Test
+  void parallelNestedCallsTakeTurnsAtEveryDepth() {
+    AtomicInteger balance = new AtomicInteger();
+    Mono<?> inner = service.mono("a", () -> increment(balance));
+    Mono<?> middle = service.mono("a", () -> inParallel(3, i -> inner));
+    Mono<?> underAnotherLock = service.mono("b", () -> inParallel(3, i -> inner));
+
+    service.mono("a", () -> inParallel(4, i -> i < 3 ? middle : underAnotherLock)).block();
+
+    assertThat(balance).hasValue(12);
+  }
+
+  @Test
+  void parallelNestedCallsWithSeveralNamesDoNotDeadlock() {
+    AtomicInteger balance = new AtomicInteger();
+    Mono<?> onlyA = service.mono("a", () -> increment(balance));
+    List<Mono<?>> calls =
+        List.of(
+            service.mono("b", () -> increment(new AtomicInteger()).then(onlyA)),
+            service.flux("a", "b", () -> increment(balance).flux()).then(),
+            service.flux("b", "a", () -> increment(balance).flux()).then(),
+            service.flux("c", "a", () -> increment(balance).flux()).then());
+
+    service.flux("a", "b", () -> inParallel(12, i -> calls.get(i % 4)).flux()).blockLast();
+
+    assertThat(balance).hasValue(12);
+  }
+
+  @Test
+  void aLongQueueOfNestedCallsDoesNotOverflowTheStack() {
+    AtomicInteger count = new AtomicInteger();
+    Sinks.Empty<Object> queued = Sinks.empty();
+    Mono<?> call =
+        service.mono("a", () -> queued.asMono().doOnSuccess(it -> count.incrementAndGet()));
+    Mono<?> open = Mono.fromRunnable(queued::tryEmitEmpty);
+
+    service.mono("a", () -> inParallel(1001, i -> i < 1000 ? call : open)).block();
+
+    assertThat(count).hasValue(1000);
+  }
+
+  @Test
+  void aNestedCallThatWaitsCanTimeOutOrBeCancelled() throws Exception {
+    CompletableFuture<ContextView> inside = new CompletableFuture<>();
+    Disposable outer =
+        service
+            .mono(
+                "busy",
+                () -> Mono.deferContextual(it -> Mono.never().doFirst(() -> inside.complete(it))))
+            .subscribe();
+    ContextView context = inside.get();
+    Mono<String> record = service.mono("busy", () -> Mono.just("" + OUTCOMES.add("ran")));
+    Disposable first = service.mono("busy", Mono::never).contextWrite(context).subscribe();
+
+    record.contextWrite(context).subscribe().dispose();
+    CompletableFuture<String> last = record.contextWrite(context).toFuture();
+
+    assertThatThrownBy(service.impatient().contextWrite(context)::block)
+        .isInstanceOf(LockBusyException.class);
+    assertThat(service.optional().contextWrite(context).block()).isNull();
+    assertThat(OUTCOMES).isEmpty();
+    first.dispose();
+    last.get();
+    assertThat(OUTCOMES).containsExactly("ran");
+    assertThat(service.impatient().repeat(2).contextWrite(context).count().block()).isEqualTo(3);
+    outer.dispose();
+  }
+
+  @Test
+  void aBlockingCallInAReactiveMethodReentersTheLock() {
+    Supplier<String> twice = () -> service.blocking(() -> service.blocking(() -> "ran"));
+
+    assertThat(service.mono("busy", () -> Mono.just(twice.get() + twice.get())).block())
+        .isEqualTo("ranran");
+  }
+
+  @Test
+  void aReactiveMethodDoesNotReenterTheLockOfABlockingOne() {
+    assertThatThrownBy(() -> service.blocking(() -> service.impatient().block()))
+        .isInstanceOf(LockBusyException.class);
+  }
+
+  @Test
+  void parallelCallsInOneTransactionTakeTurns() {
+    AtomicInteger balance = new AtomicInteger();
+    Mono<?> inner = service.mono("a", () -> service.transaction(increment(balance)));
+    Mono<?> outer = service.mono("a", () -> inParallel(2, i -> inner));
+    Mono<?> transaction = service.transaction(inParallel(4, i -> i % 2 == 0 ? inner : outer));
+
+    transaction.block();
+    service.mono("a", () -> transaction).block();
+
+    assertThat(balance).hasValue(12);
+    assertThat(OUTCOMES).containsExactly("commit", "commit");
+  }
+
+  @Test
+  void aTurnLastsUntilTheCallersTransactionCompletes() {
+    commit = Mono.delay(Duration.ofMillis(5)).doOnNext(it -> OUTCOMES.add("committed")).then();
+    Mono<?> call = service.transaction(service.mono("a", () -> Mono.just(OUTCOMES.add("work"))));
+
+    service.mono("a", () -> inParallel(2, i -> call)).block();
+
+    assertThat(OUTCOMES)
+        .containsExactly("work", "commit", "committed", "work", "commit", "committed");
   }
 
   @Test

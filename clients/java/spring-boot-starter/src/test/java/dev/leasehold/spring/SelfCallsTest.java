@@ -1,17 +1,29 @@
 package dev.leasehold.spring;
 
+import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatCode;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import dev.leasehold.spring.SelfCalls.SelfCall;
+import java.time.Duration;
 import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Executor;
+import java.util.concurrent.ExecutorService;
+import java.util.function.Consumer;
 import java.util.function.Function;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.beans.factory.support.BeanDefinitionRegistry;
 import org.springframework.beans.factory.support.RootBeanDefinition;
 import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.transaction.support.TransactionTemplate;
+import reactor.core.publisher.Mono;
 
 /** Which calls on {@code this} the check at start-up rejects. */
 class SelfCallsTest {
@@ -173,6 +185,150 @@ class SelfCallsTest {
     public Long apply(Long id) {
       return id;
     }
+  }
+
+  static class InAFuture extends Account {
+    @Locked("account:#{#id}")
+    public void place(long id) {
+      CompletableFuture.runAsync(() -> credit(id, 1));
+    }
+  }
+
+  static class InANestedLambda extends Account {
+    @Locked("account:#{#id}")
+    public void place(long id, List<Double> amounts, Executor pool) {
+      amounts.forEach(amount -> pool.execute(() -> credit(id, amount)));
+    }
+  }
+
+  static class InAThread extends Account {
+    @Locked("account:#{#id}")
+    public void place(long id) {
+      new Thread(() -> credit(id, 1)).start();
+    }
+  }
+
+  static class InAnAnonymousTask extends Account {
+    @Locked("account:#{#id}")
+    public void place(long id, Executor pool) {
+      pool.execute(
+          new Runnable() {
+            @Override
+            public void run() {
+              credit(id, 1);
+            }
+          });
+    }
+  }
+
+  static class InASubscription extends Account {
+    @Locked("account:#{#id}")
+    public void place(long id) {
+      Mono.delay(Duration.ZERO).doOnNext(amount -> credit(id, amount)).subscribe();
+    }
+  }
+
+  static class InAMethodReference {
+    @Locked("audit")
+    public void audit() {}
+
+    @Locked("audit")
+    public void place(ExecutorService pool) {
+      pool.submit(this::audit);
+    }
+  }
+
+  static class BeforeTheRelease extends Account {
+    @Locked("account:#{#id}")
+    public void each(long id, List<Double> amounts) {
+      amounts.stream().filter(it -> it > 0).forEach(it -> credit(id, it));
+    }
+
+    @Locked("account:#{#id}")
+    public void optional(long id, Optional<Double> amount) {
+      amount.ifPresent(it -> credit(id, it));
+    }
+
+    @Locked("account:#{#id}")
+    public void transaction(long id, TransactionTemplate template) {
+      template.executeWithoutResult(status -> credit(id, 1));
+    }
+
+    @Locked("account:#{#id}")
+    public void joined(long id) {
+      CompletableFuture.runAsync(() -> credit(id, 1)).thenRun(() -> credit(id, 2)).join();
+    }
+
+    @Locked("account:#{#id}")
+    public void submitted(long id, ExecutorService pool) throws Exception {
+      pool.submit(
+              new Runnable() {
+                @Override
+                public void run() {
+                  credit(id, 1);
+                }
+              })
+          .get();
+    }
+
+    @Locked("account:#{#id}")
+    public CompletableFuture<Void> future(long id) {
+      return CompletableFuture.runAsync(() -> credit(id, 1));
+    }
+
+    @Locked("account:#{#id}")
+    public Mono<Void> mono(long id) {
+      return Mono.just(1).flatMap(it -> Mono.fromRunnable(() -> credit(id, it))).then();
+    }
+  }
+
+  static class PerhapsBeforeTheRelease extends Account {
+    @Locked("account:#{#id}")
+    public void helper(long id, Consumer<Runnable> retry) {
+      retry.accept(() -> credit(id, 1));
+    }
+
+    @Locked("account:#{#id}")
+    public void collected(long id, List<CompletableFuture<Void>> all) {
+      all.add(CompletableFuture.runAsync(() -> credit(id, 1)));
+    }
+
+    @Locked("account:#{#id}")
+    public void latch(long id, Executor pool, CountDownLatch done) throws Exception {
+      pool.execute(() -> credit(id, 1));
+      done.await();
+    }
+  }
+
+  @ParameterizedTest
+  @ValueSource(
+      classes = {
+        InAFuture.class,
+        InANestedLambda.class,
+        InAThread.class,
+        InAnAnonymousTask.class,
+        InASubscription.class,
+        InAMethodReference.class
+      })
+  void aCallInATaskThatOutlivesTheLockIsRejected(Class<?> bean) {
+    assertThatThrownBy(() -> verify(bean)).hasMessageContaining("after the lock is released");
+  }
+
+  @Test
+  void aTaskThatMayEndBeforeTheReleaseIsAcceptedWithAWarningUnlessThatIsCertain() {
+    verify(BeforeTheRelease.class);
+    verify(PerhapsBeforeTheRelease.class);
+
+    assertThat(timings(BeforeTheRelease.class)).hasSize(8).containsOnly(Timing.DURING);
+    assertThat(timings(SameArgument.class)).containsOnly(Timing.DURING);
+    assertThat(timings(PerhapsBeforeTheRelease.class)).hasSize(3).containsOnly(Timing.UNKNOWN);
+  }
+
+  private static List<Timing> timings(Class<?> bean) {
+    return SelfCalls.of(bean).stream()
+        .filter(call -> call.callee().startsWith("credit"))
+        .map(SelfCall::timing)
+        .toList();
   }
 
   @BeforeAll

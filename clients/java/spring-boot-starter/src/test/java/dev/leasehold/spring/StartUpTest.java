@@ -114,6 +114,22 @@ class StartUpTest {
     }
   }
 
+  static class Tasks {
+    @Locked("a")
+    List<Callable<String>> run() {
+      return List.of();
+    }
+  }
+
+  record Receipt(CompletableFuture<String> done) {}
+
+  static class FutureInRecord {
+    @Locked("a")
+    Optional<Receipt> run() {
+      return Optional.empty();
+    }
+  }
+
   static class NameAndNames {
     @Locked(name = "a", names = "b")
     void run() {}
@@ -191,6 +207,8 @@ class StartUpTest {
         arguments(LazyNumbers.class, "its IntStream goes on"),
         arguments(Task.class, "its Callable goes on after it returns: finish the work"),
         arguments(Futures.class, "its CompletableFuture goes on"),
+        arguments(Tasks.class, "its Callable goes on"),
+        arguments(FutureInRecord.class, "its CompletableFuture goes on"),
         arguments(NameAndNames.class, "both name and names"),
         arguments(PlainFuture.class, "return a CompletableFuture"),
         arguments(JobWithoutMinHold.class, "needs a minHold"),

@@ -9,7 +9,9 @@ import java.util.concurrent.atomic.AtomicIntegerArray
 import kotlinx.coroutines.CompletableDeferred
 import kotlinx.coroutines.Dispatchers
 import kotlinx.coroutines.awaitCancellation
+import kotlinx.coroutines.coroutineScope
 import kotlinx.coroutines.delay
+import kotlinx.coroutines.launch
 import kotlinx.coroutines.withContext
 import org.springframework.boot.autoconfigure.SpringBootApplication
 import org.springframework.boot.runApplication
@@ -68,6 +70,14 @@ open class Orders(private val locks: Leasehold) {
   @Locked("order:#{#id}")
   open suspend fun around(id: Int, work: suspend () -> String): String = work()
 
+  @Locked("order:#{#id}")
+  open fun blocking(id: Int) {
+    enter(id)
+    Thread.sleep(4)
+    completed.incrementAndGet()
+    leave(id)
+  }
+
   @Locked("revoked")
   open suspend fun revoked(end: CompletableDeferred<String>) {
     try {
@@ -90,6 +100,18 @@ open class Shop(private val orders: Orders, private val locks: Leasehold) {
   @GetMapping("/suspend/{id}")
   suspend fun suspending(@PathVariable id: Int): String =
     if (id == 0) orders.around(id) { orders.suspending(id) } else orders.suspending(id)
+
+  @GetMapping("/parallel")
+  suspend fun parallel(): String =
+    orders.around(1) {
+      coroutineScope {
+        repeat(5) {
+          launch { orders.suspending(1) }
+          launch(Dispatchers.IO) { orders.blocking(1) }
+        }
+      }
+      "$overlaps overlaps"
+    }
 
   @GetMapping("/loss")
   suspend fun loss(): String {
