@@ -46,7 +46,8 @@ pub(crate) trait Store {
 /// When the lease of a claim expires, by a record whose times count from `base_us` since 1970.
 pub(crate) fn lease_in_record(text: &str, base_us: u64, claim: ClaimId) -> Option<Duration> {
     let record = Record::read(text, Instant::from_nanos(base_us * 1000), 1).ok()?;
-    let hold = record.holds.iter().find(|hold| hold.claim == claim)?;
+    // An earlier grant that never reached the client may still be in its `lock_delay`.
+    let hold = record.holds.iter().rfind(|hold| hold.claim == claim)?;
     Some(Duration::from_nanos(hold.lease_end.as_nanos()).saturating_sub(EPOCH))
 }
 

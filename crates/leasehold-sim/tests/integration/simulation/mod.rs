@@ -5,8 +5,8 @@ mod redis;
 
 use crate::support::{MS, SECOND, SMALL, non_blocking, one_shot, passing};
 use leasehold_sim::{
-    Campaign, Control, Host, Job, JobEnd, LockKind, LockOptions, Scene, Size, StoreKind, generate,
-    run,
+    Campaign, Control, Fault, FaultKind, Host, Job, JobEnd, LockKind, LockOptions, Scene, Size,
+    StoreKind, generate, run, run_traced,
 };
 use std::ops::Range;
 use std::time::Duration;
@@ -99,6 +99,28 @@ fn a_waiter_that_gave_up_is_never_granted_a_later_record() {
 
     let granted: Vec<bool> = history.attempts.iter().map(|it| it.granted().is_some()).collect();
     assert_eq!(granted, [true, false, true, true]);
+}
+
+/// The reply with the first grant is lost, and the retry arrives during that grant's `lock_delay`.
+#[test]
+fn a_permit_that_is_granted_twice_to_one_claim_is_kept() {
+    let options =
+        LockOptions { ttl: SECOND * 10, lock_delay: SECOND * 8, ..LockOptions::default() };
+    let job = Job { options, ..Job::new(LockKind::Permits(1), SECOND, SECOND * 30) };
+    let mut scene = Scene::new(StoreKind::Database, MS);
+    scene.add(Host::default(), [Job { name: 1, ..non_blocking(LockKind::Mutex, MS) }, job]);
+    scene.faults.push(Fault::new(FaultKind::LoseReplies, SECOND, MS * 100));
+    scene.faults.push(Fault::new(FaultKind::Partition, MS * 1100, SECOND * 10));
+    let mut double_grants = 0;
+
+    for seed in 0..8 {
+        let history = run_traced(&Scene { seed, ..scene.clone() });
+
+        assert_eq!(history.violations, [], "seed {seed}");
+        let has_two_holds = history.events.iter().any(|it| it.text.matches("\\nh ").count() == 2);
+        double_grants += u32::from(has_two_holds && history.attempts[1].lost.is_none());
+    }
+    assert!(double_grants > 0);
 }
 
 #[test]
