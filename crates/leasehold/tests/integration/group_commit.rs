@@ -170,6 +170,44 @@ async fn a_lost_batch_leaves_no_lock_behind(database: &Database) {
         .await;
 }
 
+/// Otherwise the backend of each retry would wait until the transaction ends.
+#[tokio::test]
+async fn a_wait_for_a_row_ends_behind_a_pooler() {
+    let database = Database::pooled();
+    let holder = Client::connect(&database.url()).await.unwrap();
+    let guards = acquire_all(&mutexes(&holder, "a", 1)).await;
+    let _transaction = database.block(&guards).await;
+    let rival = Client::connect(&database.url()).await.unwrap();
+
+    let claim = mutexes(&rival, "a", 1)[0].try_acquire().await;
+    let release = rival.revoke("a:0", true).await;
+
+    assert!(claim.is_err() && release.is_err());
+    rival.shutdown().await;
+    let waiting = "SELECT pid FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
+    until("no backend waits", async || database.query(waiting).is_empty()).await;
+}
+
+/// The server sends rows before it commits, and a frozen client does not read them.
+#[tokio::test]
+async fn a_batch_on_postgres_reads_large_records_after_its_commit() {
+    let database = Database::postgres();
+    let holder = Client::connect(&database.url()).await.unwrap();
+    let _guards = acquire_all(&mutexes(&holder, "a", 40)).await;
+    database.query("UPDATE {table} SET body = body || 'i 0 ' || repeat('x', 30000) || E'\\n'");
+    // Only a read that is not part of a write needs this statement.
+    let reads = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE '-- Reads records%'";
+    let rival = Client::connect(&database.url()).await.unwrap();
+    let locks = mutexes(&rival, "a", 40);
+
+    until("a batch is followed by a read", async || {
+        let results = join_all(locks.iter().map(Lock::try_acquire)).await;
+        assert!(results.iter().all(|result| matches!(result, Ok(None))), "{results:?}");
+        database.query(reads) != ["0"]
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_batch_on_postgres_notifies_each_waiter() {
     let database = Database::postgres();

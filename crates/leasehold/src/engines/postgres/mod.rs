@@ -139,7 +139,7 @@ impl RecordStore for Postgres {
 
     async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
         let rows = self.batcher.database.query(self.batcher.link(), sql::LIST, &[&after]).await?;
-        rows.iter().map(|row| Ok((row.try_get(6).map_err(foreign)?, stored(row)?))).collect()
+        rows.iter().map(|row| Ok((statements::name(row)?.to_owned(), stored(row)?))).collect()
     }
 
     async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {

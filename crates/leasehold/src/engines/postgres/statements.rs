@@ -35,12 +35,25 @@ impl BatchDatabase for Door {
             Err(error) if errors::is_rolled_back(&error) => Err(BatchError::RolledBack(error))?,
             rows => rows?,
         };
-        let by_name = rows.iter().map(|row| Ok((row.try_get(6).map_err(foreign)?, row)));
-        let by_name: FxHashMap<&str, &Row> = by_name.collect::<Result<_, Error>>()?;
-        let result = |statement: &&Statement| {
-            batch_result(statement, by_name.get(statement.name.as_str()).copied())
-        };
-        Ok(statements.iter().map(result).collect::<Result<_, Error>>()?)
+        let mut by_name: FxHashMap<&str, (u8, Stored)> = FxHashMap::default();
+        let mut large = Vec::new();
+        for row in &rows {
+            let (name, outcome) = (name(row)?, row.try_get::<_, i8>(0).map_err(foreign)?);
+            let has_body = row.try_get::<_, Option<&str>>(4).map_err(foreign)?.is_some();
+            large.extend((!has_body).then_some(name));
+            let stored = if has_body { stored(row)? } else { Stored::absent() };
+            by_name.insert(name, (outcome.cast_unsigned(), stored));
+        }
+        if !large.is_empty() {
+            // A later state serves as well: the engine checks whether a record has a claim's place.
+            let loaded = self.query(link, sql::LOAD_MANY, &[&large]).await;
+            for row in loaded.map_err(Error::maybe_done)? {
+                if let Some((_, record)) = by_name.get_mut(name(&row)?) {
+                    *record = stored(&row)?;
+                }
+            }
+        }
+        Ok(statements.iter().map(|it| batch_result(it, by_name.get(it.name.as_str()))).collect())
     }
 }
 
@@ -124,7 +137,8 @@ impl Door {
         let rows = match session.statements.get(index) {
             Some(statement) => session.client.query(statement, values).await,
             None => {
-                let (sql, types) = &self.target.sql.statements[index];
+                let (sql, (_, types)) =
+                    (&self.target.sql.unprepared[index], &self.target.sql.statements[index]);
                 let typed: Vec<_> = values.iter().copied().zip(types.iter().cloned()).collect();
                 session.client.query_typed(sql, &typed).await
             }
@@ -178,13 +192,10 @@ pub(super) fn channel(client: u64) -> String {
     format!("leasehold_{client:016x}")
 }
 
-/// Reads the row that `batch.sql` has returned for a statement. `None` if it was skipped.
-fn batch_result(statement: &Statement, row: Option<&Row>) -> Result<Option<Write>, Error> {
-    let (outcome, stored) = match row {
-        Some(row) => (row.try_get::<_, i8>(0).map_err(foreign)?.cast_unsigned(), stored(row)?),
-        None => (b's', Stored::absent()),
-    };
-    Ok(match (outcome, statement.kind) {
+/// Interprets the outcome and the record that `batch.sql` has returned. `None` if it has skipped the row.
+fn batch_result(statement: &Statement, row: Option<&(u8, Stored)>) -> Option<Write> {
+    let (outcome, stored) = row.cloned().unwrap_or_else(|| (b's', Stored::absent()));
+    match (outcome, statement.kind) {
         (b'd', _) => Some(Write::Done(stored.version)),
         (b'a', _) => Some(Write::Appended(stored)),
         (b'c', _) | (_, StatementKind::Load) => Some(Write::Conflict(stored)),
@@ -192,7 +203,11 @@ fn batch_result(statement: &Statement, row: Option<&Row>) -> Result<Option<Write
             Some(Write::Conflict(stored))
         }
         _ => None,
-    })
+    }
+}
+
+pub(super) fn name(row: &Row) -> Result<&str, Error> {
+    row.try_get(6).map_err(foreign)
 }
 
 /// Reads a row of `create.sql` or `swap.sql`.

@@ -2,12 +2,13 @@
 -- $1 names, $2 versions (0 to create, NULL to load), $3 time bases, $4 records, $5 µs of validity, $6 places;
 -- for the notifications: $7 names, $8 channels, $9 messages, $10 places of their tokens in the write.
 -- Each existing row comes back with its outcome: d(one), a(ppended), c(onflict), or s(een without its lock).
+-- Rows are sent before the commit, so a frozen client could block it. Bodies that may not fit into a socket's buffer are NULL.
 --
 -- Only the insert can wait, for another client's commit. It runs first and in the order of the names, so batches
 -- cannot deadlock. The update draws each version under the row's lock, so that an older token never comes later.
 -- It misses a row that has changed since the statement began, which is then only seen.
 WITH request AS (
-  SELECT * FROM unnest($1, $2, $3, $4, $5, $6) AS r(name, version, time_base, body, valid_for, place)
+  SELECT * FROM unnest({first}, $2, $3, $4, $5, $6) AS r(name, version, time_base, body, valid_for, place)
   WHERE version IS NOT NULL
 ), inserted AS (
   INSERT INTO {schema}.lock (name, version, time_base, body)
@@ -42,6 +43,8 @@ WITH request AS (
   UNION ALL
   SELECT outcome, version, time_base, now, body, coalesce(token_base, version), name FROM locked WHERE outcome = 'c'
 )
-SELECT * FROM executed
-UNION ALL
-SELECT 's', {row}, name FROM {schema}.lock WHERE name = ANY (ARRAY(SELECT unnest($1) COLLATE "C" EXCEPT SELECT name FROM executed))
+SELECT outcome, version, time_base, now, CASE WHEN octet_length(body) <= 65536 / cardinality($1) THEN body END, token_base, name FROM (
+  SELECT * FROM executed
+  UNION ALL
+  SELECT 's', {row}, name FROM {schema}.lock WHERE name = ANY (ARRAY(SELECT unnest($1) COLLATE "C" EXCEPT SELECT name FROM executed))
+) AS result(outcome, version, time_base, now, body, token_base, name)

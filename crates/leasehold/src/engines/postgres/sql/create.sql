@@ -2,7 +2,7 @@
 -- No row comes back if nothing was written.
 -- DO UPDATE draws the version under the row's lock, so that an older token never comes later.
 INSERT INTO {schema}.lock AS l (name, version, time_base, body)
-VALUES ($1, nextval('{schema}.version'), {now}, $2)
+VALUES ({first}, nextval('{schema}.version'), {now}, $2)
 ON CONFLICT (name) DO UPDATE SET
   version = nextval('{schema}.version'),
   time_base = CASE WHEN l.body = '' THEN {now} ELSE l.time_base END,

@@ -15,6 +15,10 @@ const NOW: &str = "(extract(epoch from clock_timestamp()) * 1000000)::int8";
 /// The columns that [`Stored`](super::Stored) is read from.
 const ROW: &str = "version, time_base, {now}, body, coalesce(token_base, version)";
 
+/// The first parameter of a write behind a pooler, which drops the session's `lock_timeout`. Without
+/// one, each retry for a blocked row would leave another backend waiting.
+const FIRST_WITH_LOCK_TIMEOUT: &str = "(SELECT $1 FROM set_config('lock_timeout', '1s', true))";
+
 pub(super) const CREATE: usize = 0;
 pub(super) const SWAP: usize = 1;
 pub(super) const LOAD: usize = 2;
@@ -68,6 +72,8 @@ pub(super) const SETTINGS: &str = include_str!("settings.sql");
 pub(super) struct Sql {
     /// Each with the types of its values, by [`CREATE`] and so on.
     pub(super) statements: [(String, Vec<Type>); 8],
+    /// Their texts for a session behind a pooler.
+    pub(super) unprepared: [String; 8],
     /// Raises the tokens to the server's clock.
     pub(super) floor: String,
     /// Fails unless a claim holds.
@@ -92,8 +98,9 @@ impl Sql {
         };
         let user = format!("\"{}\"", user.replace('"', "\"\""));
         let for_user = |text: &str| pasteable(&fill(text)).replace("{user}", &user);
-        Sql {
-            statements: [
+        let statements = |first: &str| {
+            let fill = |text: &str| fill(text).replace("{first}", first);
+            [
                 (fill(include_str!("create.sql")), vec![Type::TEXT; 3]),
                 (fill(include_str!("swap.sql")), SWAPPED.to_vec()),
                 (fill(include_str!("load.sql")), vec![Type::TEXT]),
@@ -102,7 +109,11 @@ impl Sql {
                 (with_timeline(&fill(include_str!("create.sql"))), vec![Type::TEXT; 3]),
                 (fill(include_str!("batch.sql")), BATCH_TYPES.to_vec()),
                 (fill(include_str!("load_many.sql")), vec![Type::TEXT_ARRAY]),
-            ],
+            ]
+        };
+        Sql {
+            statements: statements("$1"),
+            unprepared: statements(FIRST_WITH_LOCK_TIMEOUT).map(|(text, _)| text),
             floor: fill(concat!(include_str!("alone.sql"), include_str!("floor.sql"))),
             holds: fill(include_str!("holds.sql")),
             schema_name: schema.to_owned(),
