@@ -2,9 +2,8 @@
 
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
-use crate::engines::record::batch::{
-    self, BatchDatabase, BatchError, Batcher, Scheduler, StatementKind,
-};
+use crate::engines::record::batch::{BatchDatabase, BatchError, Batcher, Scheduler};
+use crate::engines::record::batch_statement::{self as batch, StatementKind};
 use crate::engines::record::link::{Link, Opener, Work};
 use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
 use crate::error::Error;

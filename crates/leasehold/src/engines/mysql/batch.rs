@@ -6,7 +6,8 @@
 
 use super::session::{Executed, ScriptError, Session};
 use super::{NOW, SAME_FORMAT, TOKENS, WRITABLE, column, errors, not_replaced, select, stored};
-use crate::engines::record::batch::{BatchError, Statement, StatementKind};
+use crate::engines::record::batch::BatchError;
+use crate::engines::record::batch_statement::{Statement, StatementKind};
 use crate::engines::record::store::{Change, Stored, Write};
 use crate::error::Error;
 use rustc_hash::{FxHashMap, FxHashSet};

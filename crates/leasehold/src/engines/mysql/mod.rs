@@ -12,7 +12,8 @@ mod socket;
 
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
-use crate::engines::record::batch::{BatchDatabase, BatchError, Batcher, Scheduler, Statement};
+use crate::engines::record::batch::{BatchDatabase, BatchError, Batcher, Scheduler};
+use crate::engines::record::batch_statement::Statement;
 use crate::engines::record::link::{Link, Opener, Work};
 use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
 use crate::error::Error;

@@ -12,7 +12,8 @@ mod tls;
 
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
-use crate::engines::record::batch::{Batcher, Scheduler, Statement};
+use crate::engines::record::batch::{Batcher, Scheduler};
+use crate::engines::record::batch_statement::Statement;
 use crate::engines::record::link::{Opener, Work, driven};
 use crate::engines::record::store::{Change, Claims, RecordStore, Stored, Write};
 use crate::error::Error;

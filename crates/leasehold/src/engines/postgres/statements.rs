@@ -1,7 +1,8 @@
 //! Executes the reads and writes of records, one at a time or in batches.
 
 use super::{Door, Session, errors, sql};
-use crate::engines::record::batch::{BatchDatabase, BatchError, Statement, StatementKind};
+use crate::engines::record::batch::{BatchDatabase, BatchError};
+use crate::engines::record::batch_statement::{Statement, StatementKind};
 use crate::engines::record::link::Link;
 use crate::engines::record::store::{Stored, Write};
 use crate::error::{Error, ErrorKind};

@@ -4,9 +4,8 @@
 //! transactions have locked. A skipped statement is retried alone, on a connection that carries no
 //! renewals, and waits for its row there.
 
-pub(crate) use super::batch_statement::{Statement, StatementKind};
-
 use super::batch_queue::{Class, MAX_BATCH_SIZE, Pending, Queue, Response, Role};
+use super::batch_statement::Statement;
 use super::link::{Link, Links, MAX_CONNECTIONS, Opener};
 use super::store::{Claims, Stored, Write};
 use crate::error::Error;

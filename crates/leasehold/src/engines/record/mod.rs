@@ -10,7 +10,7 @@ mod alone;
 mod apply;
 pub(super) mod batch;
 mod batch_queue;
-mod batch_statement;
+pub(super) mod batch_statement;
 pub(crate) mod durable;
 mod follow;
 mod known;
