@@ -4,6 +4,8 @@ package dev
 
 import (
 	"context"
+	"strconv"
+	"sync"
 	"syscall"
 	"testing"
 
@@ -32,11 +34,19 @@ func measureCPU(b *testing.B, opts ...leasehold.ClientOption) {
 	defer client.Close()
 	b.ReportAllocs()
 	began := cpuNanos(b)
-	for b.Loop() {
-		if err := client.Do(context.Background(), "cost", func(context.Context, *leasehold.Hold) error { return nil }); err != nil {
-			b.Fatal(err)
-		}
+	var callers sync.WaitGroup
+	for caller := range 64 {
+		callers.Go(func() {
+			name := strconv.Itoa(caller)
+			for cycle := caller; cycle < b.N; cycle += 64 {
+				if err := client.Do(context.Background(), name, func(context.Context, *leasehold.Hold) error { return nil }); err != nil {
+					b.Error(err)
+					return
+				}
+			}
+		})
 	}
+	callers.Wait()
 	b.ReportMetric(float64(cpuNanos(b)-began)/1000/float64(b.N), "cpu-µs/op")
 }
 

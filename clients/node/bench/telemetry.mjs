@@ -2,7 +2,7 @@
 
 import { connect } from "leasehold-lock";
 
-const [CYCLES, WARM_UP_ROUNDS, ROUNDS] = [500, 15, 21];
+const [TASKS, CYCLES, WARM_UP_ROUNDS, ROUNDS] = [64, 60, 8, 15];
 
 /** Records every span, and discards it in batches. */
 async function instrument() {
@@ -22,11 +22,15 @@ async function instrument() {
 }
 
 const locks = connect("memory:", process.argv[2] === "on" ? { listener: await instrument() } : {});
+async function cycles(_, task) {
+  for (let cycle = 0; cycle < CYCLES; cycle++) await locks.using(`cost:${task}`, () => {});
+}
+
 const times = [];
 for (let round = -WARM_UP_ROUNDS; round < ROUNDS; round++) {
   const began = process.cpuUsage();
-  for (let cycle = 0; cycle < CYCLES; cycle++) await locks.using("cost", () => {});
+  await Promise.all(Array.from({ length: TASKS }, cycles));
   const { user, system } = process.cpuUsage(began);
-  if (round >= 0) times.push((user + system) / CYCLES);
+  if (round >= 0) times.push((user + system) / TASKS / CYCLES);
 }
 console.log(`${times.sort((a, b) => a - b)[ROUNDS >> 1].toFixed(1)} µs`);

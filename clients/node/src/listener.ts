@@ -88,9 +88,9 @@ export class Report {
   }
 
   /** Starts `work` exactly once, whatever the listener does. */
-  perform<T>(work: () => T | PromiseLike<T>): Promise<T> {
+  perform<Lock, T>(work: (lock: Lock) => T | PromiseLike<T>, lock: Lock): Promise<T> {
     let result: Promise<T> | undefined;
-    const start = (): Promise<T> => (result ??= new Promise((resolve) => resolve(work())));
+    const start = (): Promise<T> => (result ??= new Promise((resolve) => resolve(work(lock))));
     guard(() => this.#listener.aroundWork?.(this.#attempt, () => void start()));
     return start();
   }

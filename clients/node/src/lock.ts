@@ -76,7 +76,7 @@ export async function perform<T>(work: Work<T>, hold: Hold, connection: Connecti
   let result: T;
   connection.ref(); // `work` may wait for nothing but the loss
   try {
-    result = await (hold.report ? hold.report.perform(() => work(hold)) : work(hold));
+    result = await (hold.report ? hold.report.perform(work, hold) : work(hold));
   } catch (error) {
     // Node's own functions wrap the reason of a signal in an `AbortError`.
     const { name, cause } = Object(error) as Partial<Error>;

@@ -14,33 +14,52 @@ import io.opentelemetry.sdk.trace.SdkTracerProvider;
 import io.opentelemetry.sdk.trace.export.BatchSpanProcessor;
 import io.opentelemetry.sdk.trace.export.SpanExporter;
 import java.lang.management.ManagementFactory;
-import java.util.Arrays;
+import java.util.List;
+import java.util.concurrent.Callable;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
+import java.util.stream.IntStream;
 
 /** Prints the CPU time of this JVM per acquire and release: {@code TelemetryCost URL [on]}. */
 final class TelemetryCost {
-  private static final int CYCLES = 2000;
+  private static final int THREADS = 64;
+  private static final int CYCLES = 50;
   private static final int WARM_UP_ROUNDS = 15;
   private static final int ROUNDS = 11;
 
   private TelemetryCost() {}
 
-  public static void main(String[] arguments) throws InterruptedException {
+  public static void main(String[] arguments) throws Exception {
     OperatingSystemMXBean system = ManagementFactory.getPlatformMXBean(OperatingSystemMXBean.class);
-    double[] micros = new double[ROUNDS];
+    ExecutorService threads = Executors.newFixedThreadPool(THREADS);
     try (Leasehold locks = Leasehold.connect(arguments[0])) {
       if (arguments.length > 1) {
         instrument(locks);
       }
+      List<Callable<Boolean>> callers =
+          IntStream.range(0, THREADS).mapToObj(it -> cycles(locks, "cost:" + it)).toList();
+      long began = 0;
       for (int round = -WARM_UP_ROUNDS; round < ROUNDS; round++) {
-        long began = system.getProcessCpuTime();
-        for (int cycle = 0; cycle < CYCLES; cycle++) {
-          locks.withLock("cost", LockOptions.defaults(), Hold::token);
+        began = round == 0 ? system.getProcessCpuTime() : began;
+        for (Future<Boolean> done : threads.invokeAll(callers)) {
+          done.get();
         }
-        micros[Math.max(round, 0)] = (system.getProcessCpuTime() - began) / 1e3 / CYCLES;
       }
+      double micros = (system.getProcessCpuTime() - began) / 1e3;
+      System.out.printf("%.1f us%n", micros / ROUNDS / THREADS / CYCLES);
+    } finally {
+      threads.shutdown();
     }
-    Arrays.sort(micros);
-    System.out.printf("%.1f us%n", micros[ROUNDS / 2]);
+  }
+
+  private static Callable<Boolean> cycles(Leasehold locks, String name) {
+    return () -> {
+      for (int cycle = 0; cycle < CYCLES; cycle++) {
+        locks.withLock(name, LockOptions.defaults(), Hold::token);
+      }
+      return true;
+    };
   }
 
   /** Records every span, and discards it in batches. */
