@@ -18,7 +18,16 @@ if used and not (claim == ARGV[1] and ballot + 0 >= used) then
   if largest + 0 < used then redis.pcall('HSET', BALLOTS, ARGV[3], ARGV[2]) end
 end
 local is_ours = claim == ARGV[1] and not (used and ballot + 0 > used)
-if value and not is_ours then return { 3, call('PTTL', LOCK), value } end
+local function first_waiter() return string.match(call('GET', KEYS[3]) or '', '^(%x+)%+') end
+-- Without the right to publish, the waiter finds the lock free by its next request.
+local function wake(waiter)
+  redis.pcall('PUBLISH', ARGV[4] .. string.sub(waiter, 1, 16), 'again ' .. waiter)
+end
+if value and not is_ours then
+  -- The first waiter may have this node's vote, while the released claim had the other nodes'.
+  if claim and claim ~= ARGV[1] and claim == first_waiter() then wake(claim) end
+  return { 3, call('PTTL', LOCK), value }
+end
 if is_ours then
   if mode == 'revoke' or mode == 'now' then
     local sent = redis.pcall('PUBLISH', ARGV[4] .. string.sub(claim, 1, 16), 'revoked ' .. claim)
@@ -40,8 +49,7 @@ if is_ours then
   call('DEL', LOCK)
 end
 -- The claim may have had the votes of other nodes only, and the first waiter hears of it here.
-local next = string.match(call('GET', KEYS[3]) or '', '^(%x+)%+')
+local next = first_waiter()
 if not next or next == ARGV[1] then return is_ours and 1 or 2 end
--- Without the right to publish, the waiter finds the lock free by its next request.
-redis.pcall('PUBLISH', ARGV[4] .. string.sub(next, 1, 16), 'again ' .. next)
+wake(next)
 return is_ours and 4 or 5

@@ -1,6 +1,6 @@
 //! Fixed scenes on Redis, most of them swept over the moment of their fault.
 
-use crate::support::{MS, SECOND, mutex, non_blocking, one_shot, passing};
+use crate::support::{MS, SECOND, SMALL, mutex, non_blocking, one_shot, passing};
 use leasehold_sim::{Fault, FaultKind, Host, Job, LockKind, LockOptions, Scene, StoreKind};
 use std::time::Duration;
 
@@ -37,6 +37,15 @@ fn a_release_hands_off_a_lock_with_a_lock_delay() {
     let attempts = passing(&scene).attempts;
 
     assert!(attempts[1].granted().unwrap() < attempts[0].released.unwrap() + MS * 10);
+}
+
+/// The release reaches the server with the queue just after the first waiter got that server's vote.
+#[test]
+fn a_redlock_release_wakes_a_waiter_that_has_a_minority_of_votes() {
+    let scene = SMALL.scene(33_313);
+    assert_eq!(scene.store, StoreKind::Redlock);
+
+    passing(&scene);
 }
 
 #[test]
