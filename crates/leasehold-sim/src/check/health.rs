@@ -9,6 +9,9 @@ use std::time::Duration;
 /// A message may arrive this long after the end of its fault.
 const MAX_MESSAGE_DELAY: Duration = Duration::from_secs(25);
 
+/// How often a client of a healthy Cluster reads its slots.
+const SLOT_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+
 /// A store is healthy only if this many round trips fit into a heartbeat interval.
 const ROUND_TRIPS_PER_HEARTBEAT: u32 = 12;
 
@@ -97,7 +100,13 @@ impl Checker<'_> {
         let heartbeat = heartbeats(self.scene).max().unwrap_or_default().mul_f64(1.1);
         let faults = self.scene.faults.iter().filter(|fault| fault.kind != FaultKind::Crash);
         faults.filter_map(move |fault| {
-            let span = fault.from..fault.until + SECOND + heartbeat + self.reconnect_time();
+            // An idle Cluster client finds out by its next request, or when it reads the slots again.
+            let is_silent =
+                self.scene.store == StoreKind::Cluster && fault.kind == FaultKind::PrimaryVanishes;
+            let unnoticed = fault.until..fault.until + SLOT_REFRESH_INTERVAL;
+            let began = attempt.began.filter(|at| is_silent && unnoticed.contains(at));
+            let end = began.unwrap_or(fault.until);
+            let span = fault.from..end + SECOND + heartbeat + self.reconnect_time();
             let may_leave_claim = |rival: &Attempt| {
                 let end = rival.finished.or(self.crash(rival)).unwrap_or(NEVER) + self.slack();
                 // A client that keeps running retries its releases.

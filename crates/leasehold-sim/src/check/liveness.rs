@@ -115,12 +115,13 @@ impl Checker<'_> {
         });
         let mut excused: Vec<_> =
             holds.chain(withdrawals).chain(self.recoveries(attempt)).collect();
-        // So does a force-release of such a grant.
+        // So does a force-release of such a grant, once its waiter has noticed.
+        let noticed = if self.scene.store.is_http() { SECOND * 2 } else { Duration::ZERO };
         excused.extend(
             self.history
                 .interventions
                 .iter()
-                .map(|it| it.span.start..it.span.end.min(it.span.start + self.slack())),
+                .map(|it| it.span.start..it.span.end.min(it.span.start + self.slack()) + noticed),
         );
         excused.push(wait.end..NEVER);
         excused.sort_by_key(|span| span.start);

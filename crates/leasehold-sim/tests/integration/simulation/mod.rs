@@ -63,6 +63,19 @@ fn seeds_that_found_a_fault_pass() {
 }
 
 #[test]
+fn delays_that_the_manual_admits_pass() {
+    let seeds = [
+        (34_653, StoreKind::Bucket, "a force-release hit the grant of a waiter that polls"),
+        (43_131, StoreKind::Cluster, "an idle client had not noticed a vanished primary"),
+    ];
+
+    for (seed, store, delay) in seeds {
+        let scene = SMALL.scene(seed);
+        assert_eq!((scene.store, run(&scene).violations), (store, vec![]), "{delay}");
+    }
+}
+
+#[test]
 fn one_seed_always_gives_the_same_run() {
     let digests = || (0..30).map(|seed| run(&SMALL.scene(seed)).digest()).collect::<Vec<_>>();
 
