@@ -170,6 +170,23 @@ async fn a_lost_batch_leaves_no_lock_behind(database: &Database) {
         .await;
 }
 
+#[tokio::test]
+async fn an_insert_into_a_locked_gap_on_mysql_locks_no_other_row() {
+    let database = Database::mysql();
+    let holder = Client::connect(&database.url()).await.unwrap();
+    let _guards = acquire_all(&mutexes(&holder, "a", 10)).await;
+    let rival = Client::connect(&database.url()).await.unwrap();
+    let _transaction = database.block(&[]).await;
+
+    let locks = [mutexes(&rival, "a", 10), mutexes(&rival, "gap", 10)].concat();
+    let claims = tokio::spawn(async move { join_all(locks.iter().map(Lock::try_acquire)).await });
+
+    let waits = "SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_current_waits'";
+    until("an insert waits", async || !database.query(waits)[0].ends_with("\t0")).await;
+    database.query("SELECT name FROM {table} WHERE name = 'a:5' FOR UPDATE NOWAIT");
+    claims.abort();
+}
+
 /// Otherwise the backend of each retry would wait until the transaction ends.
 #[tokio::test]
 async fn a_wait_for_a_row_ends_behind_a_pooler() {

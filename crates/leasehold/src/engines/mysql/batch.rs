@@ -2,7 +2,8 @@
 //!
 //! The write is a single statement, so no row lock outlives it, even after an error. An `INSERT`
 //! cannot skip rows, so a guard runs first in the same round trip. If that finds a locked row, the
-//! batch is sent again without such rows.
+//! batch is sent again without such rows. New rows are written apart from existing ones: an insert
+//! can wait for a gap lock, and must not keep other holders' rows locked meanwhile.
 
 use super::session::{Executed, ScriptError, Session};
 use super::{NOW, SAME_FORMAT, TOKENS, WRITABLE, column, errors, not_replaced, select, stored};
@@ -17,26 +18,40 @@ pub(super) async fn execute(
     session: &Session,
     statements: &[&Statement],
 ) -> Result<Vec<Option<Write>>, BatchError> {
-    let mut writes: Vec<&Statement> =
-        statements.iter().copied().filter(|it| it.is_write()).collect();
+    let writes: Vec<&Statement> = statements.iter().copied().filter(|it| it.is_write()).collect();
     let read = select(&format!("name IN ({})", names(statements)));
-    let mut guard = Some(guard(&writes));
-    let outcome = loop {
-        // The second attempt has no guard. Rows that were unlocked a moment ago are worth a wait,
-        // since a busy table always has some that another client is committing.
-        if let Some(outcome) = write(session, guard.take(), &writes, &read).await? {
-            break outcome;
-        }
-        let unlocked = fill(include_str!("sql/unlocked.sql"), &[("{names}", &names(&writes))]);
-        let results = session.run_script(vec![unlocked, read.clone()]).await.map_err(failed)?;
-        let (unlocked, records) = (names_in(&results[0])?, records_in(&results[1])?);
-        writes.retain(|it| {
-            let name = it.name.as_str();
-            unlocked.contains(name)
-                || it.kind == StatementKind::Create && !records.contains_key(name)
-        });
+    if let Some(outcome) = write(session, Some(guard(&writes)), &writes, &read).await? {
+        return Ok(statements.iter().map(|it| outcome.result(it, &writes)).collect());
+    }
+
+    let unlocked = fill(include_str!("sql/unlocked.sql"), &[("{names}", &names(&writes))]);
+    let found = session.run_script(vec![unlocked, read.clone()]).await.map_err(failed)?;
+    let (unlocked, records) = (names_in(&found[0])?, records_in(&found[1])?);
+    let is_new = |it: &Statement| {
+        it.kind == StatementKind::Create && !records.contains_key(it.name.as_str())
     };
-    Ok(statements.iter().map(|statement| outcome.result(statement, &writes)).collect())
+    let (new, mut existing): (Vec<&Statement>, Vec<_>) = writes.iter().partition(|it| is_new(it));
+    existing.retain(|it| unlocked.contains(it.name.as_str()));
+    // Rows that were unlocked a moment ago are worth a wait, since a busy table always has some that
+    // another client is committing.
+    let unguarded = async |writes: &[&Statement]| {
+        let outcome = write(session, None, writes, &read).await?;
+        Ok::<_, BatchError>(outcome.expect("only a guard stops a script"))
+    };
+    let updated = unguarded(&existing).await?;
+    let inserted = match &new[..] {
+        [] => None,
+        new => match unguarded(new).await {
+            // The first part is committed, so only the new rows are retried.
+            Err(BatchError::RolledBack(_)) if !existing.is_empty() => None,
+            outcome => Some(outcome?),
+        },
+    };
+    let result = |it: &&Statement| match &inserted {
+        Some(inserted) if is_new(it) => inserted.result(it, &new),
+        _ => updated.result(it, &existing),
+    };
+    Ok(statements.iter().map(result).collect())
 }
 
 /// What a script has written and read.
@@ -108,9 +123,10 @@ fn failed(ScriptError { error, .. }: ScriptError) -> BatchError {
 }
 
 fn guard(writes: &[&Statement]) -> String {
-    // A swap of a missing row would insert it, and could block on a gap.
-    let swaps = writes.iter().filter(|it| it.kind == StatementKind::Swap).count().to_string();
-    fill(include_str!("sql/guard.sql"), &[("{swaps}", &swaps), ("{names}", &names(writes))])
+    // A swap of a missing row would insert it.
+    let has_swaps = writes.iter().any(|it| it.kind == StatementKind::Swap);
+    let counts = format!("{}{}", if has_swaps { "" } else { "0, " }, writes.len());
+    fill(include_str!("sql/guard.sql"), &[("{counts}", &counts), ("{names}", &names(writes))])
 }
 
 fn put(writes: &[&Statement]) -> String {
