@@ -42,7 +42,7 @@ pub(super) async fn checks(url: &str, database: &str) -> Result<Vec<Finding>, Er
         }
     }];
     checks.extend(strangers(&client, url).await);
-    finish(client, &name).await;
+    let _ = finish(client, &name).await;
     Ok(checks)
 }
 

@@ -70,7 +70,8 @@ pub(super) async fn checks(url: &str, world: &World) -> Result<Vec<Finding>, Fai
     };
     let checked = checked.await;
     second.shutdown().await;
-    finish(first, &name).await;
+    // The latency check reports a missing privilege.
+    let _ = finish(first, &name).await;
     checked
 }
 

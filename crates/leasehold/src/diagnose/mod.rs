@@ -261,7 +261,20 @@ async fn measure(url: &str, id: &'static str) -> Result<Finding, Error> {
         }
         times.push(world::boottime().since(begun));
     }
-    finish(client, &name).await;
+    // Without this privilege, the table of a database would keep every name for ever.
+    let is_database = id.starts_with("postgres.") || id.starts_with("mysql.");
+    if let Err(error) = finish(client, &name).await
+        && is_database
+        && error.kind() == ErrorKind::Permission
+    {
+        return Ok(Finding::warning(
+            "table.cleanup",
+            "free locks cannot be deleted",
+            error.to_string(),
+        )
+        .means("Locks work, but the table keeps a row for every name that was ever locked.")
+        .remedy("Grant DELETE on the table of the locks."));
+    }
     times.sort();
     let (median, longest) = (times[times.len() / 2], times[times.len() - 1]);
     let seen = format!("a lock and its release took {median:.1?}, and {longest:.1?} at most");
@@ -278,10 +291,13 @@ async fn connect(url: &str) -> Result<Client, Error> {
 }
 
 /// Deletes the record of a client's test lock, and disconnects.
-async fn finish(client: Client, name: &str) {
-    // Locks on object storage need no permission to delete, so a failure is not a finding.
-    let _ = client.discard(name).await;
+///
+/// # Errors
+/// The record stays. Locks on object storage need no permission to delete it.
+async fn finish(client: Client, name: &str) -> Result<(), Error> {
+    let discarded = client.discard(name).await;
     client.shutdown().await;
+    discarded
 }
 
 /// Returns a new name for a test lock.

@@ -429,3 +429,20 @@ async fn a_second_schema_with_locks_is_found() {
         "this URL uses the schema leasehold; lock tables are in leasehold, public"
     );
 }
+
+#[cfg(feature = "diagnose")]
+#[tokio::test]
+async fn a_diagnosis_warns_of_a_user_who_may_not_delete() {
+    use leasehold::diagnose::{Severity, diagnose};
+    let server = PostgresServer::start();
+    Client::connect(&server.url()).await.unwrap();
+    server.query(
+        "CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA leasehold TO app;
+         GRANT SELECT, INSERT, UPDATE ON leasehold.lock TO app; GRANT ALL ON leasehold.version TO app",
+    );
+
+    let findings = diagnose(&server.url().replace("postgres@", "app@"), None).await.unwrap();
+
+    let cleanup = findings.iter().find(|finding| finding.id == "table.cleanup");
+    assert_eq!(cleanup.map(|finding| finding.severity), Some(Severity::Warning), "{findings:?}");
+}

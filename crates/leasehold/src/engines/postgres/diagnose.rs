@@ -1,7 +1,8 @@
 //! The checks of a PostgreSQL server.
 
 use super::config::Target;
-use super::{Door, Postgres, closed, errors, foreign, sql};
+use super::statements::foreign;
+use super::{Door, Postgres, closed, errors, sql};
 use crate::engine::EventSender;
 use crate::engines::record::link::{Opener, driven};
 use crate::engines::record::store::{Claims, RecordStore};

@@ -25,7 +25,7 @@ use futures_util::StreamExt;
 use futures_util::future::{poll_fn, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::ResourceName;
-use statements::{channel, foreign, stored};
+use statements::{channel, stored};
 use std::cmp::Reverse;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
