@@ -213,6 +213,17 @@ impl World {
         tokio::spawn(future);
     }
 
+    /// Lets other threads and the runtime's other tasks run. Only inside work given to [`World::spawn`].
+    pub(crate) async fn yield_now() {
+        #[cfg(feature = "_simulation")]
+        if simulation::current().is_some() {
+            return;
+        }
+        // A thread that this one has just woken often waits for the same core.
+        thread::yield_now();
+        tokio::task::yield_now().await;
+    }
+
     /// Waits for `span`. Only inside work given to [`World::spawn`].
     ///
     /// # Cancel safety

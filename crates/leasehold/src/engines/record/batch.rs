@@ -1,6 +1,6 @@
 //! Group commit: the statements that arrive while a connection is busy share its next commit.
 //!
-//! There is no timer, so an idle connection sends a statement at once. A batch skips rows that other
+//! There is no timer, so the statement of a single task is sent at once. A batch skips rows that other
 //! transactions have locked. A skipped statement is retried alone, on a connection that carries no
 //! renewals, and waits for its row there.
 
@@ -27,6 +27,9 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(128);
 /// How long a batch in flight may still take after a request has timed out. Then its connection is
 /// replaced.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often a connection yields without a new statement before it sends an incomplete batch.
+const MAX_IDLE_YIELDS: u32 = 2;
 
 /// A database that can commit the writes of many records at once.
 pub(crate) trait BatchDatabase: Opener {
@@ -227,6 +230,7 @@ impl<D: BatchDatabase> Batcher<D> {
     /// Runs as a task of its own, so that the tasks that are ready first add their statements.
     async fn run_batch(self: Arc<Self>, connection: usize, reserved_role: Role) {
         let link = self.links.at(connection);
+        self.gather().await;
         // The batch is formed afterwards, since callers may give up while a connection opens.
         let session = D::session(link).await;
         let role = self.roles()[connection];
@@ -242,6 +246,18 @@ impl<D: BatchDatabase> Batcher<D> {
             return;
         }
         self.dispatch();
+    }
+
+    /// Yields while statements keep arriving, so that the tasks that the last batch has answered can
+    /// join the next one. A client with a single task expects no other statement, and does not yield.
+    async fn gather(&self) {
+        let (mut last_size, mut idle_yields) = (0, 0);
+        while idle_yields < MAX_IDLE_YIELDS {
+            let Some(size) = self.scheduler.queue.locked().incomplete_size() else { return };
+            idle_yields = if size > last_size { 0 } else { idle_yields + 1 };
+            last_size = last_size.max(size);
+            World::yield_now().await;
+        }
     }
 
     async fn send(

@@ -75,8 +75,8 @@ pub(super) struct Queue {
     connections: [Activity; MAX_CONNECTIONS],
     /// How many batches have ended.
     finished: u64,
-    /// Half of the statements that were queued or in flight when the last batch ended.
-    fair_share: usize,
+    /// How many statements were recently queued or in flight at once.
+    expected_size: usize,
     /// For each class, the value of `finished` since when an idle connection has left it waiting.
     postponed_since: [Option<u64>; 3],
 }
@@ -164,16 +164,26 @@ impl Queue {
 
     /// True if an idle connection should send the statements of this class now.
     ///
-    /// While another connection is busy, they wait for a fair share of the load, or until that batch
-    /// ends. Otherwise the first task that a batch has answered would take a whole commit for its next
+    /// While another connection is busy, they wait until there are as many as expected, or until that
+    /// batch ends. Otherwise the first task that a batch has answered would take a whole commit for its next
     /// request, and the others would have to wait for the one after.
     fn is_due(&mut self, class: Class) -> bool {
         let (queued, finished) = (self.by_class[class as usize].len(), self.finished);
         queued > 0
             && (class == Class::Renewal
-                || queued >= self.fair_share
+                || queued >= self.expected_size
                 || !self.connections.contains(&Activity::Busy)
                 || *self.postponed_since[class as usize].get_or_insert(finished) < finished)
+    }
+
+    /// The number of queued statements, if more are expected and no renewal is among them.
+    pub(super) fn incomplete_size(&self) -> Option<usize> {
+        let has_renewals = !self.by_class[Class::Renewal as usize].is_empty();
+        Some(self.queued()).filter(|queued| *queued < self.expected_size && !has_renewals)
+    }
+
+    fn queued(&self) -> usize {
+        self.by_class.iter().map(VecDeque::len).sum()
     }
 
     /// Takes the next batch of a reserved connection. If it is empty, the connection is idle again.
@@ -207,8 +217,8 @@ impl Queue {
 
     /// Marks a connection as idle once its batch has ended.
     pub(super) fn finish(&mut self, connection: usize) {
-        let queued: usize = self.by_class.iter().map(VecDeque::len).sum();
-        self.fair_share = MAX_BATCH_SIZE.min((queued + self.writing.len()) / 2);
+        let load = self.queued() + self.writing.len();
+        self.expected_size = load.max(self.expected_size * 7 / 8).min(MAX_BATCH_SIZE);
         self.finished += 1;
         self.writing.retain(|_, used| *used != connection);
         self.connections[connection] = Activity::Idle;
