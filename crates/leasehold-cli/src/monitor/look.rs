@@ -15,10 +15,10 @@ const ROUND_TRIPS: u32 = 3;
 const REST: u32 = 9;
 
 /// The time between two reports of progress.
-const TICK: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A silent store fails an inspection sooner than this.
-const SLOW: Duration = Duration::from_secs(5);
+const SLOW_LISTING_DELAY: Duration = Duration::from_secs(5);
 
 /// How many locks a slow inspection has read, and of how many. Zero if that is unknown.
 pub type Progress = (usize, usize);
@@ -73,14 +73,14 @@ pub async fn look(
         client.inspect(PROBE).await?;
         let (requested, mut survey) = (clock(), pin!(client.survey()));
         let result = loop {
-            match timeout(TICK, &mut survey).await {
+            match timeout(PROGRESS_INTERVAL, &mut survey).await {
                 Ok(result) => break result,
                 Err(_) => progress(client.list_progress()),
             }
         };
         let when = SnapshotTime { requested, answered: clock() };
         // A long listing may time out on a healthy store, so the next probe decides.
-        let is_slow = when.answered - requested > SLOW;
+        let is_slow = when.answered - requested > SLOW_LISTING_DELAY;
         if !result.as_ref().is_err_and(|error| is_slow && error.kind() == ErrorKind::Unavailable) {
             let Survey { locks: all, notices, generation, usage, .. } = result?;
             let round_trip = requested - begun;

@@ -6,7 +6,7 @@ use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 /// A busy client reports within this time. After it, the client counts as idle.
-const IDLE: Duration = Duration::from_millis(1500);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The reports of one client.
 #[derive(Debug, Default)]
@@ -66,7 +66,8 @@ impl Reports {
 
     /// Adds the holds of the last `window` to the recent ones of `locks`, and returns their number.
     pub fn add_recent(&mut self, now: Duration, window: Duration, locks: &mut Locks) -> f64 {
-        let end = Duration::from_millis(self.last.at_ms) + now.saturating_sub(self.seen + IDLE);
+        let end =
+            Duration::from_millis(self.last.at_ms) + now.saturating_sub(self.seen + IDLE_TIMEOUT);
         let start_ms = end.saturating_sub(window).as_millis() as u64;
         self.steps.retain(|step| step.to_ms > start_ms);
         let mut all = 0.0;

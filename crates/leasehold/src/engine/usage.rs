@@ -15,10 +15,10 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 /// The most locks in a report.
-const MOST_REPORTED: usize = 32;
+const MAX_REPORTED_LOCKS: usize = 32;
 
 /// The most locks that are counted by name between two reports.
-const MOST_COUNTED: usize = 1024;
+const MAX_COUNTED_LOCKS: usize = 1024;
 
 /// How long a hold waits for its report. A process that exits right after its work writes none.
 const DELAY: Duration = Duration::from_millis(500);
@@ -112,7 +112,7 @@ impl UsageCounter {
         state.holds += 1;
         if let Some((lock, _)) = state.locks.get_mut(name) {
             add(lock);
-        } else if state.locks.len() < MOST_COUNTED {
+        } else if state.locks.len() < MAX_COUNTED_LOCKS {
             let mut lock = LockUsage { since_ms: state.report.at_ms, ..LockUsage::default() };
             add(&mut lock);
             state.locks.insert(name.clone(), (lock, 0));
@@ -137,7 +137,7 @@ impl UsageCounter {
         }
         let mut locks: Vec<_> = state.locks.drain().collect();
         locks.sort_unstable_by_key(|(_, (lock, old))| (Reverse(lock.holds - old), Reverse(*old)));
-        locks.truncate(MOST_REPORTED);
+        locks.truncate(MAX_REPORTED_LOCKS);
         let named: u64 = locks.iter().map(|(_, (lock, old))| lock.holds - old).sum();
         let mut report = ClientUsage {
             at_ms: now.since(state.first_hold.unwrap_or(now)).as_millis() as u64,
@@ -192,7 +192,7 @@ mod tests {
         assert_eq!((report.at_ms, report.holds, report.is_partial), (3_000, 30_000, true));
         let LockUsage { name, holds, held_us, waited_us, .. } = &report.locks[0];
         assert_eq!((&**name, *holds, *held_us, *waited_us), ("hot", 15_000, 45_000, 75_000));
-        assert_eq!(report.locks.len(), MOST_REPORTED);
+        assert_eq!(report.locks.len(), MAX_REPORTED_LOCKS);
         let earlier = |json| serde_json::from_str::<ClientInfo>(json).unwrap();
         assert_eq!(earlier(&stored), earlier(ABOUT));
     }

@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The time between two sweeps.
-const PAUSE: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest time between two checks of a detached hold, which any process may renew or release.
-const RECHECK: Duration = Duration::from_secs(60);
+const MAX_RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The entries of this client's registry that no open claim removes.
 #[derive(Debug, Default)]
@@ -43,9 +43,9 @@ impl Locks {
             return;
         }
         let is_detached = matches!(request.operation, Operation::Renew { .. });
-        let life = if is_detached { life.min(RECHECK) } else { life };
+        let life = if is_detached { life.min(MAX_RECHECK_INTERVAL) } else { life };
         let detached = is_detached.then(|| (request.resource.clone(), life));
-        let due = self.world.now() + life + PAUSE;
+        let due = self.world.now() + life + SWEEP_INTERVAL;
         let mut expiries = self.expiries.locked();
         expiries.entries.insert(request.claim, Expiry { due, detached });
         if !std::mem::replace(&mut expiries.is_sweeping, true) {
@@ -57,7 +57,7 @@ impl Locks {
 /// Runs until no entry is left, or the engine closes.
 async fn sweep(locks: Arc<Locks>) {
     while !locks.is_closing() {
-        locks.world.sleep(PAUSE).await;
+        locks.world.sleep(SWEEP_INTERVAL).await;
         let now = locks.world.now();
         let due: Vec<(ClaimId, Expiry)> = {
             let mut expiries = locks.expiries.locked();

@@ -20,7 +20,7 @@ use std::time::Duration;
 const PACE: Duration = Duration::from_secs(1);
 
 /// The least life of a registry with new counts: longer than a monitor pauses between two lists.
-const USAGE_LIFE: Duration = Duration::from_secs(6);
+const MIN_USAGE_TTL: Duration = Duration::from_secs(6);
 
 /// How many entries one script call writes: while it runs, the server serves no other client.
 const MOST_AT_ONCE: usize = 500;
@@ -57,7 +57,7 @@ pub(crate) async fn keep(locks: Arc<Locks>) {
         }
         last_write = Some(now);
         refresh_at = delta.life.map_or(Instant::FAR, |life| now + life / 3);
-        let longest = delta.life.max(has_counts.then_some(USAGE_LIFE));
+        let longest = delta.life.max(has_counts.then_some(MIN_USAGE_TTL));
         match write(&locks, &by, &delta, longest).await {
             // One field does not belong to a claim.
             Ok(Some(fields)) if fields <= delta.entries => {
