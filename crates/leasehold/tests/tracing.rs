@@ -1,4 +1,8 @@
 //! The events of the tracing adapter, with their levels and fields.
+#![cfg_attr(
+    windows,
+    allow(clippy::missing_const_for_thread_local, reason = "it misses `const` on this target")
+)]
 
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::memory::MemoryStore;
