@@ -2,9 +2,9 @@
 
 use crate::executor::now;
 use crate::promise::Violation;
-use crate::scene::{Intervention, Job, OperatorAction, Scene};
+use crate::scene::{Fault, Intervention, Job, OperatorAction, Scene};
 use crate::writes::Writes;
-use leasehold::{ClaimId, LostWhy};
+use leasehold::{ClaimId, LostWhy, Token};
 use std::cell::RefCell;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
@@ -32,7 +32,7 @@ pub struct History {
     /// The requests that operators have sent.
     pub(crate) interventions: Vec<InterventionRecord>,
     /// When Redis lost writes, or had two primaries.
-    pub(crate) data_losses: Vec<Range<Duration>>,
+    pub(crate) data_losses: Vec<DataLoss>,
     /// How many jobs have neither finished nor crashed.
     pub(crate) unfinished: usize,
     is_traced: bool,
@@ -66,11 +66,21 @@ pub(crate) struct HoldRecord {
     pub(crate) job: usize,
     pub(crate) name: usize,
     pub(crate) claim: ClaimId,
+    pub(crate) token: Token,
+    /// The earliest time at which its client can have requested the claim.
+    pub(crate) requested: Duration,
     pub(crate) granted: Duration,
     /// The last deadline that the holder knew.
     pub(crate) deadline: Duration,
     /// When the store had confirmed that it is detached.
     pub(crate) detached: Option<Duration>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct DataLoss {
+    pub(crate) cause: Fault,
+    /// Until one primary serves all clients again.
+    pub(crate) span: Range<Duration>,
 }
 
 #[derive(Clone, Debug)]
@@ -116,17 +126,28 @@ impl History {
         self.hasher.finish()
     }
 
-    /// True if lost data can explain what happens to a hold at this time. The store may have
-    /// forgotten a claim that is older than the loss, and its holder finds out within one TTL.
-    pub(crate) fn may_be_forgotten(&self, hold: &HoldRecord, at: Duration) -> bool {
-        let job = &self.attempts[hold.job].job;
-        // Tasks of one client share a claim, which is as old as the first of them.
-        let tasks = self.attempts.iter().filter(|it| it.job.host == job.host && it.job.meets(job));
-        let Some(began) = tasks.filter_map(|it| it.began).min() else { return false };
-        let lease = (job.options.ttl + job.options.lock_delay).mul_f64(1.01);
-        let explains =
-            |loss: &Range<_>| began <= loss.end && (loss.start..loss.end + lease).contains(&at);
-        self.data_losses.iter().any(explains)
+    /// The earliest time at which a client can have requested the claim that a job has just got.
+    /// Tasks that overlap in a local queue inherit each other's claims.
+    pub(crate) fn requested(
+        &self,
+        scene: &Scene,
+        job: usize,
+        name: usize,
+        claim: ClaimId,
+    ) -> Duration {
+        let own = &self.attempts[job];
+        let shares = |it: &Attempt| it.job.uses(name) && scene.share_a_claim(&it.job, &own.job);
+        let overlapping = |since: &Duration| {
+            let tasks = self.attempts.iter().filter(|it| shares(it));
+            let active = tasks.filter(|it| it.finished.is_none_or(|at| *since <= at));
+            active.filter_map(|it| it.began).filter(|began| began < since).min()
+        };
+        let began = std::iter::successors(own.began, overlapping).last().unwrap_or_default();
+        // A local queue has one claim at a time.
+        let is_previous = |it: &&HoldRecord| {
+            it.name == name && it.claim != claim && shares(&self.attempts[it.job])
+        };
+        self.holds.iter().rfind(is_previous).map_or(began, |it| it.granted.max(began))
     }
 
     /// The highest limit that a semaphore may have had up to this time.
@@ -199,6 +220,6 @@ pub(crate) fn trace(host: usize, describe: impl FnOnce() -> String) {
     }
 }
 
-pub(crate) fn lose_data(span: Range<Duration>) {
-    with(|history| history.data_losses.push(span));
+pub(crate) fn lose_data(cause: Fault, span: Range<Duration>) {
+    with(|history| history.data_losses.push(DataLoss { cause, span }));
 }

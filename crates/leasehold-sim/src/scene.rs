@@ -270,6 +270,15 @@ impl Scene {
         self.jobs.extend(jobs.into_iter().map(|job| Job { host: index, ..job }));
     }
 
+    /// True if the tasks of two jobs wait in one local queue.
+    pub(crate) fn share_a_claim(&self, one: &Job, other: &Job) -> bool {
+        let is_one_client = one.host == other.host && !self.hosts[one.host].is_one_shot;
+        is_one_client
+            && one.joins_local_queue()
+            && other.joins_local_queue()
+            && one.options == other.options
+    }
+
     /// One-shot clients that arrive five times a second and want one mutex. The first one holds it
     /// for 100 s, and each of the others for `work`.
     pub fn crowd(store: StoreKind, round_trip: Duration, waiters: u32, work: Duration) -> Scene {
@@ -340,6 +349,13 @@ impl Job {
 
     pub(crate) fn meets(&self, other: &Job) -> bool {
         self.uses(other.name) || other.uses(self.name)
+    }
+
+    /// A candidate of an election and a non-blocking acquire have claims of their own.
+    fn joins_local_queue(&self) -> bool {
+        let is_candidate =
+            self.kind == LockKind::Leader && (self.timeout.is_none() || self.cancels);
+        self.kind.is_mutex() && !is_candidate && self.timeout != Some(Duration::ZERO)
     }
 }
 

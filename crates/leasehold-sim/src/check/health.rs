@@ -3,6 +3,7 @@
 use super::{Checker, NEVER, SECOND, overlap};
 use crate::history::Attempt;
 use crate::scene::{Fault, FaultKind, Job, JobEnd, OperatorAction, Scene, StoreKind};
+use crate::stores::MAX_TTL;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -11,6 +12,9 @@ const MAX_MESSAGE_DELAY: Duration = Duration::from_secs(25);
 
 /// How often a client of a healthy Cluster reads its slots.
 const SLOT_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long a Redlock server that has restarted does not vote: `1.01 × max_ttl + 1 s`.
+const QUARANTINE: Duration = Duration::from_millis(MAX_TTL.as_secs() * 1010 + 1000);
 
 /// A store is healthy only if this many round trips fit into a heartbeat interval.
 const ROUND_TRIPS_PER_HEARTBEAT: u32 = 12;
@@ -25,6 +29,8 @@ enum Impact {
     Outage,
     /// Anything, until the aftermath is over.
     Disruption,
+    /// Anything, until the quarantine of Redlock's servers is over.
+    Quarantine,
     /// Anything, for longer than a scene lasts.
     Lasting,
 }
@@ -72,11 +78,18 @@ impl Checker<'_> {
         faults.iter().all(|fault| self.impact(fault) == Impact::Outage).then_some(hull)
     }
 
-    /// True if the store may have dropped a cooldown, or a limit, by this time.
-    pub(super) fn may_have_forgotten(&self, at: Duration) -> bool {
-        let is_lasting = |fault: &Fault| fault.from <= at && self.impact(fault) == Impact::Lasting;
-        self.scene.faults.iter().any(is_lasting)
-            || self.history.data_losses.iter().any(|loss| loss.start <= at)
+    /// The faults that may keep a request of a host, or its reply, from arriving in this time.
+    pub(super) fn obstacles(
+        &self,
+        host: usize,
+        span: Range<Duration>,
+    ) -> impl Iterator<Item = &Fault> {
+        self.scene.faults.iter().filter(move |fault| {
+            fault.affects(host)
+                && fault.kind != FaultKind::Flush
+                && self.impact(fault) != Impact::None
+                && overlap(&(fault.from..fault.until + MAX_MESSAGE_DELAY), &span)
+        })
     }
 
     /// True if a force-release of a job's lock may have reached the store in this time.
@@ -120,7 +133,10 @@ impl Checker<'_> {
             match self.impact(fault) {
                 Impact::None => None,
                 Impact::Outage if is_clean && self.scene.store.has_clock() => Some(span),
-                _ => Some(fault.from..fault.until + self.aftermath(fault) + self.recovery(longest)),
+                _ => {
+                    let expired = fault.until + MAX_MESSAGE_DELAY + self.recovery(longest);
+                    Some(fault.from..expired.max(self.end_of_aftermath(fault)))
+                }
             }
         })
     }
@@ -131,17 +147,39 @@ impl Checker<'_> {
         self.scene.faults.iter().filter(move |fault| {
             (is_shared || fault.affects(host))
                 && self.impact(fault) != Impact::None
-                && overlap(&(fault.from..fault.until + self.aftermath(fault)), span)
+                && overlap(&(fault.from..self.end_of_aftermath(fault)), span)
         })
     }
 
-    fn aftermath(&self, fault: &Fault) -> Duration {
+    fn end_of_aftermath(&self, fault: &Fault) -> Duration {
         match self.impact(fault) {
             Impact::Lasting => NEVER,
-            // The quarantine of a server begins when a client first sees it.
-            Impact::Minority if fault.kind != FaultKind::Unreachable => NEVER,
-            _ => MAX_MESSAGE_DELAY,
+            Impact::Minority | Impact::Quarantine if fault.kind != FaultKind::Unreachable => {
+                *self.end_of_quarantine.get_or_init(|| self.find_end_of_quarantine())
+            }
+            _ => fault.until + MAX_MESSAGE_DELAY,
         }
+    }
+
+    /// The quarantine of a server begins when a client first reaches it. After the last fault, an
+    /// acquire does so within a heartbeat.
+    fn find_end_of_quarantine(&self) -> Duration {
+        use FaultKind::{DelayReplies, DelayRequests, LoseReplies};
+        let faults = self.scene.faults.iter().filter(|it| self.impact(it) != Impact::None);
+        let ends = faults.map(|fault| match fault.kind {
+            DelayRequests | DelayReplies | LoseReplies => fault.until + MAX_MESSAGE_DELAY,
+            _ => fault.until,
+        });
+        let calm = ends.max().unwrap_or_default();
+        let heartbeat = heartbeats(self.scene).max().unwrap_or_default().mul_f64(1.1);
+        let reached = self.history.attempts.iter().filter_map(|attempt| {
+            let wait = self.wait(attempt)?;
+            let at = wait.start.max(calm) + SECOND + heartbeat + self.reconnect_time();
+            let is_running = self.history.crashes[attempt.job.host].is_none_or(|crash| at < crash);
+            let is_served = calm <= wait.start && attempt.granted().is_some();
+            (at <= wait.end || is_served && is_running).then_some(at)
+        });
+        reached.min().map_or(NEVER, |at| at + QUARANTINE + heartbeat + self.slack())
     }
 
     fn impact(&self, fault: &Fault) -> Impact {
@@ -157,7 +195,7 @@ impl Checker<'_> {
             // Locks move back to the first store some minutes later.
             (_, store) if store.has_fallback() => Impact::Lasting,
             (_, StoreKind::Redlock) if hits_server(fault) && is_alone => Impact::Minority,
-            (Flush | Restart | RestartEmpty, StoreKind::Redlock) => Impact::Lasting,
+            (Flush | Restart | RestartEmpty, StoreKind::Redlock) => Impact::Quarantine,
             (ReplicationLag, _) if !is_durable => Impact::None,
             (PrimaryKilled | PrimaryVanishes | SplitBrain, _) if is_durable => Impact::Outage,
             (PrimaryKilled | PrimaryVanishes, _) if !self.loses_data(fault) => Impact::Outage,
@@ -167,6 +205,6 @@ impl Checker<'_> {
     }
 
     fn loses_data(&self, fault: &Fault) -> bool {
-        self.history.data_losses.iter().any(|loss| overlap(loss, &(fault.from..fault.until)))
+        self.history.data_losses.iter().any(|loss| overlap(&loss.span, &(fault.from..fault.until)))
     }
 }

@@ -1,8 +1,8 @@
-//! Checks how leases end: cooldowns, `max_hold`, force-releases and lost data.
+//! Checks how leases end: cooldowns, `max_hold` and force-releases.
 
 use super::{Breach, Checker, SECOND};
 use crate::history::HoldRecord;
-use crate::scene::{FaultKind, JobEnd, LockKind, OperatorAction, StoreKind};
+use crate::scene::{JobEnd, LockKind, OperatorAction};
 use leasehold::LostWhy;
 use std::ops::Range;
 use std::time::Duration;
@@ -59,9 +59,11 @@ impl Checker<'_> {
         let (at, kind) = (hold.granted, self.attempt(hold).job.kind);
         let earlier = self.history.holds.iter().take_while(|old| !std::ptr::eq(*old, hold));
         let (cooling, others): (Vec<_>, Vec<_>) = earlier
-            .filter(|old| old.name == hold.name)
+            .filter(|old| old.name == hold.name && !self.may_be_forgotten(old, at))
+            // A cooldown does not survive the switch of a fallback, which begins a new epoch.
+            .filter(|old| old.token.epoch() == hold.token.epoch())
             .partition(|old| cooldown(old).is_some_and(|span| span.contains(&at)));
-        let first = cooling.first().filter(|_| !self.may_have_forgotten(at))?;
+        let first = cooling.first().filter(|_| !self.may_be_stale(hold, at))?;
         let held = others.iter().filter(|old| at < self.held_until(old));
         let kinds = cooling.iter().chain(held).map(|old| match self.attempt(old).job.kind {
             LockKind::Downgrade => LockKind::Read,
@@ -120,44 +122,39 @@ impl Checker<'_> {
                 it.intervention.action == OperatorAction::Revoke && it.has_succeeded;
             is_revocation && it.intervention.name == hold.name && hold.granted < it.span.start
         })?;
-        let is_seen = self.is_undisturbed(revocation.intervention.host, &revocation.span);
-        let at = self
-            .outlived(hold, revocation.span.end)
-            .filter(|at| is_seen && !self.may_have_forgotten(*at))?;
-        Some((at, "still holds after a force-release".to_owned()))
-    }
-
-    pub(super) fn outlived_flush(&self, hold: &HoldRecord) -> Breach {
-        let [flush] = self.scene.faults[..] else { return None };
-        let is_flushed = flush.kind == FaultKind::Flush && hold.granted < flush.from;
-        let is_alone = self.scene.store == StoreKind::Redis;
-        let at =
-            self.outlived_without_faults(hold, flush.from).filter(|_| is_flushed && is_alone)?;
-        Some((at, "still holds after a flush".to_owned()))
+        let (operator, span) = (revocation.intervention.host, revocation.span.clone());
+        let at = self.outlived(hold, span.end)?;
+        let is_seen = self.obstacles(operator, span).next().is_none();
+        (is_seen && !self.may_be_forgotten(hold, at))
+            .then(|| (at, "still holds after a force-release".to_owned()))
     }
 
     /// When a hold that the store has ended at `ended` should have been lost, if it was not. Faults
     /// can delay the news until the lease expires.
     fn outlived(&self, hold: &HoldRecord, ended: Duration) -> Option<Duration> {
         let job = self.attempt(hold).job;
+        let is_answered = |at: &Duration| self.obstacles(job.host, ended..*at).next().is_none();
         let expiry = ended + job.options.ttl.mul_f64(1.005);
-        let noticed = self.outlived_without_faults(hold, ended);
-        noticed
-            .filter(|at| self.is_undisturbed(job.host, &(ended..*at)))
-            .or(Some(expiry).filter(|at| *at < self.held_until(hold)))
+        let noticed = self.next_renewal(hold, ended).filter(is_answered).unwrap_or(expiry);
+        let renewed = self.renewed_by_claim_after(hold, ended).filter(is_answered);
+        renewed.or(Some(noticed.min(expiry)).filter(|at| *at < self.held_until(hold)))
     }
 
-    fn outlived_without_faults(&self, hold: &HoldRecord, ended: Duration) -> Option<Duration> {
+    /// When another client renewed a detached hold, if it began to after this time.
+    pub(super) fn renewed_by_claim_after(
+        &self,
+        hold: &HoldRecord,
+        at: Duration,
+    ) -> Option<Duration> {
+        let (renewal, true) = self.attempt(hold).renewal.clone()? else { return None };
+        (at < renewal.start).then_some(renewal.end)
+    }
+
+    /// By when a healthy store has answered a renewal that was sent after this time, if one is sent.
+    pub(super) fn next_renewal(&self, hold: &HoldRecord, after: Duration) -> Option<Duration> {
         let (attempt, options) = (self.attempt(hold), self.attempt(hold).job.options);
-        if let Some((renewal, true)) = &attempt.renewal
-            && ended < renewal.start
-        {
-            return Some(renewal.end);
-        }
-        let is_renewed =
-            options.renews && options.max_hold.is_none() && self.crash(attempt).is_none();
-        let until = self.held_until(hold).min(hold.detached.unwrap_or(Duration::MAX));
-        Some(ended + options.ttl.mul_f64(0.34) + self.slack())
-            .filter(|at| is_renewed && *at < until)
+        let at = after + options.ttl.mul_f64(0.34) + self.slack();
+        let stops = self.crash(attempt).into_iter().chain(hold.detached).any(|stop| stop <= at);
+        (options.renews && options.max_hold.is_none() && !stops).then_some(at)
     }
 }

@@ -11,7 +11,9 @@ impl Checker<'_> {
         let (attempt, at) = (self.attempt(hold), hold.granted);
         let (resize, limit) = self.limit_at(hold.name, at)?;
         let holds = self.history.holds.iter().filter(|it| it.name == hold.name);
-        let held = holds.filter(|it| (it.granted..self.held_until(it)).contains(&at));
+        let held = holds.filter(|it| {
+            (it.granted..self.held_until(it)).contains(&at) && !self.may_be_stale(it, at)
+        });
         let is_later =
             resize.end < attempt.began? && matches!(attempt.job.kind, LockKind::Permits(_));
         (is_later && !LockKind::fit(held.map(|it| self.attempt(it).job.kind), limit))
@@ -55,9 +57,9 @@ impl Checker<'_> {
                 && hold.name == name
                 && hold.granted < resize.span.start
                 && at < self.held_until(hold)
+                && !self.may_be_forgotten(hold, at)
         };
-        let is_in_force = resizes.next().is_none() && !self.may_have_forgotten(at);
-        (is_in_force && self.history.holds.iter().any(keeps_it))
+        (resizes.next().is_none() && self.history.holds.iter().any(keeps_it))
             .then(|| (resize.span.clone(), limit))
     }
 }

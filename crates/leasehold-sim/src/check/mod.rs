@@ -4,6 +4,7 @@ mod health;
 mod leases;
 mod limits;
 mod liveness;
+mod losses;
 mod order;
 pub(crate) mod safety;
 
@@ -12,6 +13,7 @@ pub(crate) use health::is_fast_enough;
 use crate::history::{Attempt, History, HoldRecord};
 use crate::promise::{Promise, Violation};
 use crate::scene::Scene;
+use std::cell::OnceCell;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -23,18 +25,18 @@ const NEVER: Duration = Duration::from_secs(1_000_000);
 /// When a promise was broken, and how.
 type Breach = Option<(Duration, String)>;
 
-/// A finished run.
+/// A run, as far as it has been played.
 struct Checker<'a> {
     scene: &'a Scene,
     history: &'a History,
     /// The shortest of the scene.
     heartbeat: Duration,
+    end_of_quarantine: OnceCell<Duration>,
 }
 
 /// The promises that a finished run has broken, besides those that [`safety`] has reported.
 pub(crate) fn finished_run(scene: &Scene, history: &History) -> Vec<Violation> {
-    let run =
-        Checker { scene, history, heartbeat: health::heartbeats(scene).min().unwrap_or(NEVER) };
+    let run = Checker::new(scene, history);
     let mut violations = Vec::new();
     let mut report = |job: usize, promise, breach: Breach| {
         let violation = |(at, what)| Violation { promise, at, details: format!("#{job} {what}") };
@@ -70,6 +72,11 @@ pub(crate) fn finished_run(scene: &Scene, history: &History) -> Vec<Violation> {
 }
 
 impl Checker<'_> {
+    fn new<'a>(scene: &'a Scene, history: &'a History) -> Checker<'a> {
+        let heartbeat = health::heartbeats(scene).min().unwrap_or(NEVER);
+        Checker { scene, history, heartbeat, end_of_quarantine: OnceCell::new() }
+    }
+
     fn attempt(&self, hold: &HoldRecord) -> &Attempt {
         &self.history.attempts[hold.job]
     }

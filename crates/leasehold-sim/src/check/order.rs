@@ -2,7 +2,7 @@
 
 use super::{Breach, Checker, NEVER, SECOND, overlap};
 use crate::history::{Attempt, HoldRecord};
-use crate::scene::{Job, LockKind, StoreKind};
+use crate::scene::{LockKind, StoreKind};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
@@ -123,19 +123,7 @@ impl Checker<'_> {
         self.slack() + if self.scene.store.is_http() { SECOND } else { Duration::ZERO }
     }
 
-    /// True if the tasks of two attempts wait in one local queue.
     fn share_a_claim(&self, one: &Attempt, other: &Attempt) -> bool {
-        let (one, other) = (one.job, other.job);
-        let is_one_client = one.host == other.host && !self.scene.hosts[one.host].is_one_shot;
-        is_one_client
-            && joins_local_queue(&one)
-            && joins_local_queue(&other)
-            && one.options == other.options
+        self.scene.share_a_claim(&one.job, &other.job)
     }
-}
-
-/// A candidate of an election and a non-blocking acquire have claims of their own.
-fn joins_local_queue(job: &Job) -> bool {
-    let is_candidate = job.kind == LockKind::Leader && (job.timeout.is_none() || job.cancels);
-    job.kind.is_mutex() && !is_candidate && job.timeout != Some(Duration::ZERO)
 }

@@ -1,11 +1,11 @@
 //! Checks each grant against the guards that exist at that moment. These hold under all faults.
 
-use super::{Promise, Violation};
+use super::{Checker, Promise, Violation};
 use crate::executor::{self, now};
 use crate::history::{self, HoldRecord};
 use crate::scene::{LockKind, NAMES, Scene, StoreKind, lock_index};
 use crate::{network, redis};
-use leasehold::{Guard, Instant, Token};
+use leasehold::{Guard, Instant};
 use std::cell::RefCell;
 use std::time::Duration;
 
@@ -23,7 +23,6 @@ struct OpenHold {
 #[derive(Clone, Copy)]
 struct PastGrant {
     record: HoldRecord,
-    token: Token,
     is_exclusive: bool,
 }
 
@@ -49,14 +48,16 @@ pub(crate) fn grant(job: usize, scene: &Scene, guard: &Guard) {
     }
     let name = lock_index(guard.resource().as_str());
     let (claim, deadline) = (guard.claim(), executor::true_time(host, guard.deadline()));
-    let record = HoldRecord { job, name, claim, granted: now(), deadline, detached: None };
+    let requested = history::with(|history| history.requested(scene, job, name, claim));
+    let (token, granted) = (guard.token(), now());
+    let record =
+        HoldRecord { job, name, claim, token, requested, granted, deadline, detached: None };
     history::with(|history| history.holds.push(record));
     if scene.jobs[job].options.is_durable && !redis::is_replicated(guard.resource().as_str(), claim)
     {
         report(Promise::Durability, format!("#{job} holds a lock that no replica has"));
     }
-    let token = guard.token();
-    check_token(scene, PastGrant { record, token, is_exclusive: kind.is_exclusive() });
+    check_token(scene, PastGrant { record, is_exclusive: kind.is_exclusive() });
     HOLDS.with_borrow_mut(|holds| {
         holds.push(OpenHold {
             record,
@@ -68,7 +69,9 @@ pub(crate) fn grant(job: usize, scene: &Scene, guard: &Guard) {
         let capacity = history::with(|history| history.max_permits(scene, now()));
         let on_name = holds.iter_mut().filter(|hold| hold.record.name == name);
         let (mut held, expired): (Vec<_>, Vec<_>) = on_name.partition(|hold| hold.is_held());
-        held.retain(|hold| !may_be_forgotten(scene, &hold.record));
+        held.retain(|OpenHold { record, .. }| {
+            !is_excused(scene, record.job, |run| run.may_be_stale(record, now()))
+        });
         if !LockKind::fit(held.iter().map(|hold| hold.kind), capacity) {
             let jobs: Vec<_> =
                 held.iter().map(|it| format!("#{} {:?}", it.record.job, it.kind)).collect();
@@ -98,10 +101,12 @@ pub(crate) fn check_lease(job: usize, scene: &Scene, guard: &Guard) {
         _ => None,
     };
     let deadline = executor::true_time(scene.jobs[job].host, guard.deadline());
-    let is_kept =
-        scene.jobs[job].options.is_durable || history::with(|it| it.data_losses.is_empty());
-    if let Some(end) = end.filter(|end| *end < deadline && is_kept && !guard.remaining().is_zero())
-    {
+    let is_forgotten = |run: &Checker| {
+        let mut own = run.history.holds.iter().filter(|it| (it.job, it.claim) == (job, claim));
+        own.any(|hold| run.may_be_forgotten(hold, now()))
+    };
+    let end = end.filter(|end| *end < deadline && !guard.remaining().is_zero());
+    if let Some(end) = end.filter(|_| !is_excused(scene, job, is_forgotten)) {
         let details =
             format!("#{job} holds until {deadline:.3?}, and the store's lease ends at {end:.3?}");
         report(Promise::StoreKeepsLease, details);
@@ -190,39 +195,34 @@ impl OpenHold {
     }
 }
 
-/// A durable lock survives the loss of its primary.
-fn may_be_forgotten(scene: &Scene, hold: &HoldRecord) -> bool {
-    !scene.jobs[hold.job].options.is_durable && history::with(|it| it.may_be_forgotten(hold, now()))
+/// True if lost data excuses what happens to a job. A durable lock survives the loss of its primary.
+fn is_excused(scene: &Scene, job: usize, excuse: impl FnOnce(&Checker) -> bool) -> bool {
+    !scene.jobs[job].options.is_durable
+        && history::with(|it| !it.data_losses.is_empty() && excuse(&Checker::new(scene, it)))
 }
 
-fn check_token(scene: &Scene, new: PastGrant) {
-    use StoreKind::{Database, Etcd, Kubernetes, OldKubernetes, Redis, Sentinel};
-    let has_one_order =
-        matches!(scene.store, Database | Etcd | Kubernetes | OldKubernetes | Redis | Sentinel);
-    // A task may get its token from another task of its client.
-    let began = history::with(|history| {
-        let host = scene.jobs[new.record.job].host;
-        let tasks = history.attempts.iter().filter(|it| it.job.host == host);
-        tasks.filter_map(|it| it.began).min().unwrap_or_default()
-    });
-    let is_wrong = |old: &&PastGrant| {
-        if old.record.name != new.record.name {
-            return has_one_order && old.record.granted < began && old.token >= new.token;
-        }
-        // Holders that share a lock may receive their grants in any order.
-        old.token == new.token || old.token > new.token && (old.is_exclusive || new.is_exclusive)
+fn check_token(scene: &Scene, grant: PastGrant) {
+    use StoreKind::{Bucket, BucketWithoutTimes, Cluster, Redlock};
+    let has_one_order = !matches!(scene.store, Bucket | BucketWithoutTimes | Cluster | Redlock);
+    let new = &grant.record;
+    let is_wrong = |PastGrant { record: old, is_exclusive }: &&PastGrant| {
+        let is_out_of_order = if old.name == new.name {
+            // Holders that share a lock may receive their grants in any order.
+            old.token == new.token || old.token > new.token && (*is_exclusive || grant.is_exclusive)
+        } else {
+            has_one_order && old.granted < new.requested && old.token >= new.token
+        };
+        is_out_of_order && !is_excused(scene, new.job, |run| run.excuses_token(old, new))
     };
     GRANTS.with_borrow_mut(|grants| {
-        if let Some(old) =
-            grants.iter().find(is_wrong).filter(|_| !may_be_forgotten(scene, &new.record))
-        {
-            let (job, earlier) = (new.record.job, old.record.job);
+        if let Some(PastGrant { record: old, .. }) = grants.iter().find(is_wrong) {
+            let (job, earlier) = (new.job, old.job);
             report(
                 Promise::TokensRise,
                 format!("#{job} has {} after #{earlier} had {}", new.token, old.token),
             );
         }
-        grants.push(new);
+        grants.push(grant);
     });
 }
 

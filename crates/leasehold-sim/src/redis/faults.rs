@@ -26,7 +26,7 @@ pub(crate) async fn inject(fault: Fault) {
     match fault.kind {
         _ if !is_running => {}
         FaultKind::ForgetScripts => with(|it| it.server_mut(at).scripts.clear()),
-        FaultKind::Flush => with(|it| it.flush_keys(at)),
+        FaultKind::Flush => with(|it| it.flush_keys(at, fault)),
         FaultKind::Restart | FaultKind::RestartEmpty => restart(at, fault).await,
         FaultKind::PrimaryKilled | FaultKind::PrimaryVanishes if has_replicas => {
             fail_over(at, fault).await;
@@ -42,7 +42,7 @@ async fn restart(at: ServerId, fault: Fault) {
     sleep_until(fault.until).await;
     with(|it| {
         if fault.kind == FaultKind::RestartEmpty {
-            it.flush_keys(at);
+            it.flush_keys(at, fault);
         }
         it.server_mut(at).state = ServerState::Running;
     });
@@ -52,7 +52,7 @@ async fn fail_over(old: ServerId, fault: Fault) {
     let is_killed = fault.kind == FaultKind::PrimaryKilled;
     with(|it| it.stop(old, if is_killed { ServerState::Killed } else { ServerState::Vanished }));
     if with(|it| it.shards[old.shard].stop_replication()) {
-        history::lose_data(fault.from..fault.until);
+        history::lose_data(fault, fault.from..fault.until);
     }
     sleep_until(fault.until).await;
     promote(old.shard).await;
@@ -62,7 +62,7 @@ async fn fail_over(old: ServerId, fault: Fault) {
 
 async fn split(old: ServerId, fault: Fault) {
     with(|it| it.shards[old.shard].stop_replication());
-    history::lose_data(fault.from..fault.until + MAX_ANNOUNCEMENT_DELAY);
+    history::lose_data(fault, fault.from..fault.until + MAX_ANNOUNCEMENT_DELAY);
     promote(old.shard).await;
     sleep_until(fault.until).await;
     with(|it| it.demote(old));
@@ -119,11 +119,11 @@ impl Deployment {
     }
 
     /// Redlock tolerates this until it has happened to all its servers.
-    fn flush_keys(&mut self, at: ServerId) {
+    fn flush_keys(&mut self, at: ServerId, cause: Fault) {
         self.server_mut(at).keys = Keyspace::default();
         self.flushed.insert(at.shard);
         if self.flushed.len() == self.shards.len() {
-            history::lose_data(now()..now());
+            history::lose_data(cause, now()..now());
         }
     }
 

@@ -21,6 +21,9 @@ pub(crate) const FIRST_DATABASE: &str = "simulated://first";
 /// The URL of a database that is used alone, or as the fallback.
 pub(crate) const DATABASE: &str = "simulated://database";
 
+/// The `max_ttl` in the URL of Redlock.
+pub(crate) const MAX_TTL: Duration = Duration::from_secs(90);
+
 /// A server.
 pub(crate) trait Store {
     fn execute(&mut self, request: &NetworkRequest) -> NetworkResponse;

@@ -19,8 +19,62 @@ fn every_control_is_caught() {
     assert_eq!(missed, []);
 }
 
+#[test]
+fn a_flush_excuses_no_later_hold() {
+    use Control::{
+        EarlyExpiry, IgnoredLockDelay, IgnoredMinHold, IgnoredResize, IgnoredRevocation,
+    };
+    for (control, promise) in [
+        (IgnoredMinHold, Promise::MinHold),
+        (IgnoredLockDelay, Promise::LockDelay),
+        (IgnoredRevocation, Promise::Revocation),
+        (IgnoredResize, Promise::LoweredLimit),
+        (EarlyExpiry, Promise::StoreKeepsLease),
+    ] {
+        let scene = with_fault(scene_for(control, promise), FaultKind::Flush, 0, 0);
+
+        assert!(is_caught_in(&scene, control, promise), "{promise:?}");
+    }
+}
+
+#[test]
+fn a_flush_excuses_two_holders_only_until_the_next_renewal() {
+    let scene = with_fault(scene_of([mutex(1, 90), mutex(14, 1)]), FaultKind::Flush, 2, 0);
+
+    assert!(is_caught_in(&scene, Control::FakedRenewal, Promise::Exclusion));
+}
+
+#[test]
+fn a_flush_excuses_no_lower_token() {
+    let scene = with_fault(scene_of([mutex(1, 5), mutex(2, 1)]), FaultKind::Flush, 3, 0);
+
+    assert!(is_caught_in(&scene, Control::WrappingTokens, Promise::TokensRise));
+}
+
+#[test]
+fn the_tokens_of_one_client_are_compared_across_locks() {
+    let mut scene = scene_of([]);
+    scene.add(Host::default(), (0..70).map(|at| Job { name: at as usize, ..mutex(at, 0) }));
+
+    assert!(is_caught_in(&scene, Control::WrappingTokens, Promise::TokensRise));
+}
+
+#[test]
+fn a_redlock_restart_excuses_nothing_after_the_quarantine() {
+    let mut scene = Scene { store: StoreKind::Redlock, ..scene_of([]) };
+    scene.add(Host::default(), [mutex(0, 0), mutex(5, 0), mutex(140, 60)]);
+    let restart = Fault::new(FaultKind::RestartEmpty, SECOND * 2, SECOND);
+    scene.faults.extend([0, 1].map(|server| Fault { server, ..restart }));
+
+    assert!(is_caught_in(&scene, Control::ForgottenRenewal, Promise::HolderKeepsLock));
+}
+
 fn is_caught(control: Control, promise: Promise) -> bool {
-    let scene = |seed| Scene { seed, control: Some(control), ..scene_for(control, promise) };
+    is_caught_in(&scene_for(control, promise), control, promise)
+}
+
+fn is_caught_in(scene: &Scene, control: Control, promise: Promise) -> bool {
+    let scene = |seed| Scene { seed, control: Some(control), ..scene.clone() };
     let catches = |scene: &Scene| run(scene).violations.iter().any(|it| it.promise == promise);
     let Some(scene) = (0..20).map(scene).find(catches) else { return false };
     passing(&Scene { control: None, ..scene });

@@ -49,6 +49,16 @@ fn a_redlock_release_wakes_a_waiter_that_has_a_minority_of_votes() {
 }
 
 #[test]
+fn the_known_limits_of_a_failover_are_excused() {
+    for (seed, store) in [(18_884, StoreKind::Sentinel), (20_425, StoreKind::Cluster)] {
+        let scene = SMALL.scene(seed);
+        assert_eq!(scene.store, store);
+
+        passing(&scene);
+    }
+}
+
+#[test]
 fn redlock_serves_its_waiters_whichever_server_dies() {
     for server in 0..3 {
         let mut scene = Scene::new(StoreKind::Redlock, MS * 5);

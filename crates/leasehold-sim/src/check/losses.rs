@@ -1,0 +1,93 @@
+//! Decides which holds a loss of data in Redis can affect, and for how long.
+
+use super::{Breach, Checker, SECOND};
+use crate::history::{DataLoss, HoldRecord};
+use crate::redis;
+use crate::scene::{FaultKind, LockKind, StoreKind, lock_name};
+use std::time::Duration;
+
+/// How many round trips a Sentinel client needs to reach a new primary, besides the TCP handshake.
+const ROUND_TRIPS_TO_NEW_PRIMARY: u32 = 5;
+
+impl Checker<'_> {
+    /// True if the store may have lost a hold, or its cooldown, by this time.
+    pub(super) fn may_be_forgotten(&self, hold: &HoldRecord, at: Duration) -> bool {
+        self.losses_of(hold, at).next().is_some()
+    }
+
+    /// True if the store may have lost a hold, and its holder need not know that yet.
+    pub(super) fn may_be_stale(&self, hold: &HoldRecord, at: Duration) -> bool {
+        self.losses_of(hold, at).any(|loss| at < self.noticed(hold, loss))
+    }
+
+    /// True if lost data explains why a grant has no larger token than an earlier one.
+    pub(super) fn excuses_token(&self, old: &HoldRecord, new: &HoldRecord) -> bool {
+        let has_two_primaries =
+            self.losses_of(old, old.granted).any(|it| it.cause.kind == FaultKind::SplitBrain);
+        // A token from before the loss may reach its holder after one that was issued later.
+        let is_overtaken = old.token != new.token && self.may_be_forgotten(new, old.granted);
+        // A known limit: a redirected write of a record does not raise the new primary's counter.
+        let may_be_redirected = self.scene.store == StoreKind::Cluster
+            && !self.attempt(new).job.kind.is_mutex()
+            && self.may_be_forgotten(old, new.granted);
+        has_two_primaries || is_overtaken || may_be_redirected
+    }
+
+    /// Only the flush of a single server is certain to end a hold.
+    pub(super) fn outlived_flush(&self, hold: &HoldRecord) -> Breach {
+        // With a fallback, the hold may be in the database.
+        let is_single = self.scene.store == StoreKind::Redis;
+        let flush = self.history.data_losses.iter().find(|it| hold.granted < it.span.start)?;
+        let at = self
+            .renewed_by_claim_after(hold, flush.span.end)
+            .or_else(|| Some(self.noticed(hold, flush)).filter(|at| *at < self.held_until(hold)))?;
+        is_single.then(|| (at, "still holds after a flush".to_owned()))
+    }
+
+    /// The losses up to this time that did not end before the store granted a hold's claim.
+    fn losses_of(&self, hold: &HoldRecord, at: Duration) -> impl Iterator<Item = &DataLoss> {
+        self.history.data_losses.iter().filter(move |loss| {
+            loss.span.start <= at
+                && self.is_on_server(hold.name, loss.cause.server)
+                && self.earliest_grant(hold, loss) <= loss.span.end
+        })
+    }
+
+    /// No scene that migrates a slot loses data.
+    fn is_on_server(&self, name: usize, server: usize) -> bool {
+        self.scene.store != StoreKind::Cluster || redis::first_shard_of(&lock_name(name)) == server
+    }
+
+    /// The earliest time at which the store can have confirmed the grant of a hold's claim.
+    fn earliest_grant(&self, hold: &HoldRecord, loss: &DataLoss) -> Duration {
+        let host = self.attempt(hold).job.host;
+        let first = self.history.holds.iter().find(|it| it.claim == hold.claim).unwrap_or(hold);
+        let sent = first.granted.saturating_sub(self.slack());
+        // A set holds its first lock while it waits, and may pass it on to another task.
+        let has_set = self.scene.jobs.iter().any(|it| it.host == host && it.kind == LockKind::Set);
+        let mut obstacles = self.obstacles(host, sent..first.granted);
+        let is_prompt = !has_set && obstacles.all(|it| *it == loss.cause);
+        if is_prompt { sent.max(first.requested) } else { first.requested }
+    }
+
+    /// By when a holder knows of a loss: at its next renewal, or else when its lease expires.
+    fn noticed(&self, hold: &HoldRecord, loss: &DataLoss) -> Duration {
+        let job = self.attempt(hold).job;
+        let expiry = loss.span.end + job.options.ttl.mul_f64(1.005);
+        // A known limit: each poll of the sentinels restarts an attempt to connect.
+        let is_too_slow = self.scene.store == StoreKind::Sentinel
+            && self.scene.round_trip * (self.scene.handshake + ROUND_TRIPS_TO_NEW_PRIMARY)
+                >= SECOND;
+        let reconnected = match loss.cause.kind {
+            _ if is_too_slow => return expiry,
+            FaultKind::SplitBrain => return expiry,
+            FaultKind::Flush => Duration::ZERO,
+            _ => SECOND + self.reconnect_time(),
+        };
+        let renewal = self.next_renewal(hold, loss.span.end + reconnected);
+        let is_answered = |at: &Duration| {
+            self.obstacles(job.host, loss.span.start..*at).all(|it| *it == loss.cause)
+        };
+        renewal.filter(is_answered).map_or(expiry, |at| at.min(expiry))
+    }
+}
