@@ -6,9 +6,6 @@ use crate::redis;
 use crate::scene::{FaultKind, LockKind, StoreKind, lock_name};
 use std::time::Duration;
 
-/// How many round trips a Sentinel client needs to reach a new primary, besides the TCP handshake.
-const ROUND_TRIPS_TO_NEW_PRIMARY: u32 = 5;
-
 impl Checker<'_> {
     /// True if the store may have lost a hold, or its cooldown, by this time.
     pub(super) fn may_be_forgotten(&self, hold: &HoldRecord, at: Duration) -> bool {
@@ -26,11 +23,7 @@ impl Checker<'_> {
             self.losses_of(old, old.granted).any(|it| it.cause.kind == FaultKind::SplitBrain);
         // A token from before the loss may reach its holder after one that was issued later.
         let is_overtaken = old.token != new.token && self.may_be_forgotten(new, old.granted);
-        // A known limit: a redirected write of a record does not raise the new primary's counter.
-        let may_be_redirected = self.scene.store == StoreKind::Cluster
-            && !self.attempt(new).job.kind.is_mutex()
-            && self.may_be_forgotten(old, new.granted);
-        has_two_primaries || is_overtaken || may_be_redirected
+        has_two_primaries || is_overtaken
     }
 
     /// Only the flush of a single server is certain to end a hold.
@@ -74,12 +67,7 @@ impl Checker<'_> {
     fn noticed(&self, hold: &HoldRecord, loss: &DataLoss) -> Duration {
         let job = self.attempt(hold).job;
         let expiry = loss.span.end + job.options.ttl.mul_f64(1.005);
-        // A known limit: each poll of the sentinels restarts an attempt to connect.
-        let is_too_slow = self.scene.store == StoreKind::Sentinel
-            && self.scene.round_trip * (self.scene.handshake + ROUND_TRIPS_TO_NEW_PRIMARY)
-                >= SECOND;
         let reconnected = match loss.cause.kind {
-            _ if is_too_slow => return expiry,
             FaultKind::SplitBrain => return expiry,
             FaultKind::Flush => Duration::ZERO,
             _ => SECOND + self.reconnect_time(),

@@ -48,8 +48,9 @@ fn a_redlock_release_wakes_a_waiter_that_has_a_minority_of_votes() {
     passing(&scene);
 }
 
+/// A slow client reaches the new primary, and a redirected write raises its token counter.
 #[test]
-fn the_known_limits_of_a_failover_are_excused() {
+fn a_failover_keeps_clients_and_the_order_of_tokens() {
     for (seed, store) in [(18_884, StoreKind::Sentinel), (20_425, StoreKind::Cluster)] {
         let scene = SMALL.scene(seed);
         assert_eq!(scene.store, store);

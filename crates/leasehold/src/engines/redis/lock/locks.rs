@@ -240,6 +240,17 @@ impl Locks {
         call: &Call,
         deadline: Instant,
     ) -> Result<Answer, CommandError> {
+        self.ask_after(by, call, deadline, |_| {}).await
+    }
+
+    /// Like [`Locks::ask`], but calls `prepare` first on each connection that a redirect leads to.
+    pub(crate) async fn ask_after(
+        &self,
+        by: &Arc<Connection>,
+        call: &Call,
+        deadline: Instant,
+        prepare: impl Fn(&Arc<Connection>),
+    ) -> Result<Answer, CommandError> {
         let name = call.script.name;
         // The request that this is for may be overdue already. A connection ends by an overdue
         // request.
@@ -250,6 +261,7 @@ impl Locks {
                 Err(error) if error.says("NOSCRIPT") && !whole => whole = true,
                 Err(error) => {
                     by = self.next_after(error, (&by, refusals), deadline).await?;
+                    prepare(&by);
                     refusals += 1;
                 }
                 reply => return reply,

@@ -167,7 +167,8 @@ impl Records {
         locks.raise_first(&by, name);
         locks.probe_publish(&by, name);
         let call = locks.declared(call(&locks));
-        let answer = locks.ask(&by, &call, locks.world.now() + CONNECT).await;
+        let raise = |by: &_| locks.raise_first(by, name);
+        let answer = locks.ask_after(&by, &call, locks.world.now() + CONNECT, raise).await;
         answer.and_then(|answer| Ok(read(&answer)?)).map_err(|error| error.into_error(&locks.space))
     }
 

@@ -105,7 +105,7 @@ impl Links {
 
 struct Link {
     connection: Arc<Connection>,
-    /// The server at the other end.
+    /// The server at the other end, or the primary for which this link was given up.
     server: String,
 }
 
@@ -290,14 +290,12 @@ impl Node {
     /// Closes each connection to another server than the primary, and connects to that at once.
     pub(crate) fn leave_all_but(&self, primary: &Address) {
         let primary = format!("{primary:?}");
-        let links = self.links.locked();
-        let old: Vec<_> = links
-            .open
-            .iter()
-            .flatten()
-            .filter(|link| link.server != primary)
-            .map(|link| Arc::clone(&link.connection))
-            .collect();
+        let (mut links, mut old) = (self.links.locked(), Vec::new());
+        for link in links.open.iter_mut().flatten().filter(|link| link.server != primary) {
+            // The link stays until its successor is open. The next poll must not restart that attempt.
+            link.server.clone_from(&primary);
+            old.push(Arc::clone(&link.connection));
+        }
         drop(links);
         if !old.is_empty() {
             old.iter().for_each(|connection| connection.abandon());
