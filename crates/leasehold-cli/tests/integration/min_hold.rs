@@ -102,9 +102,10 @@ fn a_lock_that_lock_delay_keeps_closed_is_not_opened() {
     let mut run = place.start("run", &words);
     let keeper = run.only_child();
     // Both are gone, as after a power cut, so nobody releases the lock.
-    send(keeper, "STOP");
-    run.signal("KILL");
+    // The keeper goes first: the kernel would continue a stopped keeper once it is orphaned.
+    run.signal("STOP");
     send(keeper, "KILL");
+    run.signal("KILL");
     run.end();
     until("the end of the lease", || {
         (place.inspect("cron")["holders"][0]["state"] == "cooldown").then_some(())
