@@ -48,6 +48,15 @@ KINDS: dict[str, MakeLock] = {
 """Each kind of lock, so that it has one holder at a time."""
 
 
+def has_exited(pid: int) -> bool:
+    """Return whether a process has closed its files, even if it was not reaped yet."""
+    try:
+        status = Path(f"/proc/{pid}/status").read_text()
+    except OSError:
+        return True
+    return "State:\tZ" in status and "Threads:\t1\n" in status
+
+
 def eventually(condition: Callable[[], object]) -> None:
     """Wait until a condition holds."""
     give_up = time.monotonic() + LIMIT

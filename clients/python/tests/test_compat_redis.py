@@ -23,7 +23,7 @@ from redis.backoff import NoBackoff
 from redis.exceptions import LockError, LockNotOwnedError
 from redis.retry import Retry
 
-from conftest import LIMIT, Start
+from conftest import LIMIT, Start, eventually, has_exited
 from leasehold_lock.compat.redis import Lock, url_of
 
 Client = redis.Redis
@@ -206,7 +206,10 @@ def test_a_release_after_the_agent_was_killed_deletes_the_key(start: Start, name
         say(lock.locked())
     """)
     child.says("in")
-    os.kill(child.agent(), signal.SIGKILL)
+    agent = child.agent()
+    os.kill(agent, signal.SIGKILL)
+    # A release that reaches a dying agent deletes nothing: the claim may have passed on.
+    eventually(lambda: has_exited(agent))
     child.kill(signal.SIGUSR1)
     child.says("False")
 

@@ -8,12 +8,11 @@ import signal
 import threading
 import time
 from collections.abc import AsyncGenerator, Coroutine
-from pathlib import Path
 
 import pytest
 
 import leasehold_lock
-from conftest import KINDS, LIMIT, Start, eventually
+from conftest import KINDS, LIMIT, Start, eventually, has_exited
 from leasehold_lock import AsyncHeld, InvalidRequest, Locks, Lost, Unsupported
 
 HOUR = 3600
@@ -219,11 +218,3 @@ def test_a_block_that_never_checks_frees_the_locks_of_its_dead_agent(
 
     child.says("agent")
     assert states(locks, name) == states(locks, f"{name}:too") == []
-
-
-def has_exited(pid: int) -> bool:
-    try:
-        status = Path(f"/proc/{pid}/status").read_text()
-    except OSError:
-        return True
-    return "State:\tZ" in status and "Threads:\t1\n" in status
