@@ -51,9 +51,27 @@ func (c *Client) acquire(ctx context.Context, target request, opts []Option) (*H
 		return nil, a.invalid
 	}
 	if c.listener != nil {
-		return c.reported(ctx, &a.request, a.timeout == 0, func() (*Hold, error) { return a.take(ctx) })
+		return a.takeReported(ctx)
 	}
 	return a.take(ctx)
+}
+
+// takeReported begins a new attempt whenever a grant is lost while the listener blocks.
+func (a *acquisition) takeReported(ctx context.Context) (*Hold, error) {
+	for {
+		hold, err := a.client.reported(ctx, &a.request, a.timeout == 0, func() (*Hold, error) { return a.take(ctx) })
+		if err != nil || hold.Check() == nil {
+			return hold, err
+		}
+		if inBubble() { // its timeout counts fake time, and cannot go on
+			return nil, hold.Release()
+		}
+		a.release(hold)
+		loss := hold.Release() // waits for OnEnded
+		if a.stale++; a.stale >= mostStale {
+			return nil, loss
+		}
+	}
 }
 
 func (a *acquisition) take(ctx context.Context) (*Hold, error) {
@@ -64,8 +82,10 @@ func (a *acquisition) take(ctx context.Context) (*Hold, error) {
 }
 
 func (a *acquisition) run(ctx context.Context) (*Hold, error) {
-	a.began = now()
-	a.until = min(a.began+a.timeout, never)
+	if a.stale == 0 { // otherwise the timeout is running
+		a.began = now()
+		a.until = min(a.began+a.timeout, never)
+	}
 	if deadline, ok := ctx.Deadline(); ok {
 		if until := now() + min(time.Until(deadline), longest); until < a.until {
 			a.until, a.endsWithContext = until, true

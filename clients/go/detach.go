@@ -77,10 +77,14 @@ func (h *Hold) detach(ttl time.Duration) (string, error) {
 //
 // Two processes can resume the same ticket, so a job that is delivered twice is not protected.
 func (c *Client) Resume(ctx context.Context, ticket string) (*Hold, error) {
-	if c.listener != nil {
-		return c.reported(ctx, &request{Ticket: &ticket}, false, func() (*Hold, error) { return c.resume(ctx, ticket) })
+	if c.listener == nil {
+		return c.resume(ctx, ticket)
 	}
-	return c.resume(ctx, ticket)
+	hold, err := c.reported(ctx, &request{Ticket: &ticket}, false, func() (*Hold, error) { return c.resume(ctx, ticket) })
+	if err == nil && hold.Check() != nil { // the listener may have blocked
+		return nil, hold.Release()
+	}
+	return hold, err
 }
 
 func (c *Client) resume(ctx context.Context, ticket string) (*Hold, error) {

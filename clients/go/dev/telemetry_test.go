@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -35,10 +36,13 @@ type backend struct {
 	reader   metric.Reader
 }
 
-func newBackend(t *testing.T, reader metric.Reader) *backend {
+func newBackend(t *testing.T, reader metric.Reader, processors ...sdktrace.SpanProcessor) *backend {
 	t.Parallel()
 	recorder := tracetest.NewSpanRecorder()
 	tracers := sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(recorder))
+	for _, processor := range processors {
+		tracers.RegisterSpanProcessor(processor)
+	}
 	listener := otelleasehold.NewListener(otelleasehold.WithTracerProvider(tracers),
 		otelleasehold.WithMeterProvider(metric.NewMeterProvider(metric.WithReader(reader))))
 	client := connect(t, testkit.NewRedis(t).URL(), leasehold.WithListener(listener))
@@ -229,6 +233,42 @@ func TestACancellationEndsTheSpanOfAWait(t *testing.T) {
 
 	b.want("leasehold.acquire", outcome, "granted", "cancelled")
 	b.wantMetrics(map[string]float64{"waiting": 0, "hold_seconds": 1})
+}
+
+// A slowProcessor blocks at the end of the next span, as a synchronous exporter may.
+type slowProcessor struct {
+	tracetest.SpanRecorder
+	next atomic.Pointer[func()]
+}
+
+func (p *slowProcessor) blockOnce(block func()) { p.next.Store(&block) }
+
+func (p *slowProcessor) OnEnd(sdktrace.ReadOnlySpan) {
+	if block := p.next.Swap(nil); block != nil {
+		(*block)()
+	}
+}
+
+func TestAGrantThatIsLostWhileTheListenerBlocksDoesNotReachTheCaller(t *testing.T) {
+	slow := &slowProcessor{}
+	b, ctx := newBackend(t, metric.NewManualReader(), slow), t.Context()
+	revoke := func() {
+		_, err := b.Revoke(ctx, "order")
+		ok(t, err)
+		time.Sleep(time.Second) // until the lease has expired
+	}
+
+	slow.blockOnce(revoke)
+	hold, err := b.Lock(ctx, "order", leasehold.WithTTL(time.Second))
+	ok(t, err)
+	ticket, err := hold.Detach(ctx, time.Minute)
+	ok(t, err)
+	slow.blockOnce(revoke)
+	_, err = b.Resume(ctx, ticket)
+
+	wantError(t, err, leasehold.ErrLost)
+	b.want("leasehold.hold", values("leasehold.outcome"), "lost", "detached", "lost")
+	b.wantMetrics(map[string]float64{"attempts_total": 3, "grants_total": 3, "waiting": 0, "held": 0})
 }
 
 // A brokenListener panics in each method that it does not have.

@@ -70,8 +70,7 @@ export class Acquisition {
     onBusy: () => T,
   ): Promise<T> {
     const stopListening = this.#session.onCancel(this.#options.signal, this.#cancel);
-    const { listener } = this.#session;
-    const report = listener && new Report(listener, JSON.parse(`{${this.#fields}}`) as Message);
+    let report = this.#newReport();
     try {
       for (;;) {
         this.#throwIfCancelled();
@@ -95,9 +94,13 @@ export class Acquisition {
         }
         if (isUsable) {
           hold.supervise(report, answer);
-          return onGrant(hold, connection); // eslint-disable-line @typescript-eslint/return-await
-        }
-        if (this.#mayBeTooShort(answer, connection)) this.#isNonBlocking = true;
+          // eslint-disable-next-line @typescript-eslint/return-await
+          if (!report || hold.left > 0) return onGrant(hold, connection);
+          // It was lost while the listener blocked, which gets the next wait as a new attempt.
+          hold.abandon(Boolean(this.#options.minHold));
+          this.#countStale(hold);
+          report = this.#newReport();
+        } else if (this.#mayBeTooShort(answer, connection)) this.#isNonBlocking = true;
         else if (answer.error) await this.#recover(answer, connection);
         else if (answer.token) this.#countStale(hold);
         else break;
@@ -110,6 +113,11 @@ export class Acquisition {
     } finally {
       stopListening();
     }
+  }
+
+  #newReport(): Report | undefined {
+    const { listener } = this.#session;
+    return listener && new Report(listener, JSON.parse(`{${this.#fields}}`) as Message);
   }
 
   readonly #cancel = (reason: unknown): void => {

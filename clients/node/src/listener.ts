@@ -87,10 +87,17 @@ export class Report {
     this.#emit("onFailed");
   }
 
-  /** Starts `work` exactly once, whatever the listener does. */
-  perform<Lock, T>(work: (lock: Lock) => T | PromiseLike<T>, lock: Lock): Promise<T> {
+  /** Starts `work` exactly once, whatever the listener does, unless the lock is lost by then. */
+  perform<Lock extends { check(): void }, T>(
+    work: (lock: Lock) => T | PromiseLike<T>,
+    lock: Lock,
+  ): Promise<T> {
     let result: Promise<T> | undefined;
-    const start = (): Promise<T> => (result ??= new Promise((resolve) => resolve(work(lock))));
+    const start = (): Promise<T> =>
+      (result ??= new Promise((resolve) => {
+        lock.check();
+        resolve(work(lock));
+      }));
     guard(() => this.#listener.aroundWork?.(this.#attempt, () => void start()));
     return start();
   }

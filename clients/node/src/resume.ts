@@ -48,6 +48,11 @@ export async function resume<T>(
     connection.unref();
   }
   hold.supervise(report, answer);
+  const loss = report && hold.error; // the listener may have blocked
+  if (loss) {
+    hold.abandon(false);
+    throw loss;
+  }
   return onGrant(hold, connection);
 }
 

@@ -1,6 +1,7 @@
 // Listeners, and the spans and metrics that the OpenTelemetry SDK receives.
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import fs from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
@@ -18,7 +19,7 @@ const { url } = await startRedis();
 context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
 
 /** Returns a client that reports to the SDK, and readers for its exporters. */
-function backend() {
+function backend(wrap = (listener) => listener) {
   const exporter = new tracing.InMemorySpanExporter();
   const spanProcessors = [new tracing.SimpleSpanProcessor(exporter)];
   const tracerProvider = new tracing.BasicTracerProvider({ spanProcessors });
@@ -28,7 +29,7 @@ function backend() {
   const parentOf = ({ parentSpanContext }) =>
     exporter.getFinishedSpans().find((it) => it.spanContext().spanId === parentSpanContext.spanId);
   return {
-    locks: connect(url, { listener: openTelemetry({ tracerProvider, meterProvider }) }),
+    locks: connect(url, { listener: wrap(openTelemetry({ tracerProvider, meterProvider })) }),
     inSpan: (name, work) =>
       tracerProvider.getTracer("test").startActiveSpan(name, async (span) => {
         await work?.();
@@ -177,6 +178,56 @@ test("a signal and a closed client end the span of a wait", async () => {
 
   assert.deepEqual(values("leasehold.acquire"), ["granted", "cancelled", "cancelled"]);
   assert.equal((await metrics()).waiting, 0);
+});
+
+const block = (time) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, time);
+
+/** Returns a backend whose listener calls `delay` before the first `event`. */
+function slowBackend(event, delay) {
+  let calls = 0;
+  return backend((listener) => ({
+    ...listener,
+    [event](...details) {
+      if (calls++ === 0) delay();
+      listener[event](...details);
+    },
+  }));
+}
+
+test("a grant that expires while a listener blocks is requested again", async () => {
+  const { locks, values, metrics } = slowBackend("onAcquired", () => block(400));
+
+  const held = await locks.acquire("slow", { maxHold: 300 });
+  await held.release().catch(() => {}); // on a slow machine, it may have expired too
+
+  assert.equal(values("leasehold.hold")[0], "lost");
+  assert.ok(held.token > BigInt(values("leasehold.hold", "leasehold.token")[0]));
+  const seen = await metrics();
+  const holds = values("leasehold.hold").length;
+  assert.deepEqual([seen.attempts_total, seen.waiting, seen.held], [holds, 0, 0]);
+});
+
+test("no work starts on a lock that expires while `aroundWork` blocks", async () => {
+  const { locks, values } = slowBackend("aroundWork", () => block(400));
+
+  await assert.rejects(
+    locks.using("slow:work", { maxHold: 300 }, () => assert.fail("it has started")),
+    LostError,
+  );
+
+  assert.equal(values("leasehold.hold").at(-1), "lost");
+});
+
+test("`resume` rejects if its lock is lost while a listener blocks", async () => {
+  const ticket = await (await connect(url).acquire("slow:resumed", { ttl: 1000 })).detach(60_000);
+  const { locks, values } = slowBackend("onAcquired", () => {
+    execFileSync("redis-cli", ["-u", url, "flushall"]);
+    block(1000); // until the lease has expired
+  });
+
+  await assert.rejects(locks.resume(ticket), LostError);
+
+  assert.deepEqual(values("leasehold.hold"), ["lost"]);
 });
 
 test("listeners add up, also if the SDK starts after them", async (t) => {

@@ -6,8 +6,10 @@ import asyncio
 import os
 import re
 import threading
+import time
 from collections.abc import Callable, Iterator
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, ExitStack, suppress
+from itertools import permutations
 from pathlib import Path
 from typing import Any
 
@@ -235,6 +237,99 @@ def test_only_a_block_in_the_callers_context_changes_its_span(
 
     assert backend.values("leasehold.hold") == ["released"] * 2
     assert not caplog.records
+
+
+def test_blocks_that_end_in_any_order_leave_no_hold_current(
+    backend: Backend, locks: Locks, name: str
+) -> None:
+    with backend.span("request") as request:
+        for order in permutations(range(3)):
+            blocks, spans = [ExitStack() for _ in order], {}
+            for index, block in enumerate(blocks):
+                block.enter_context(locks.lock(f"{name}:{index}"))
+                spans[index] = trace.get_current_span()
+            for index in order:
+                blocks[index].close()
+                del spans[index]
+                assert trace.get_current_span() is [request, *spans.values()][-1]
+
+
+def test_a_block_that_ends_in_another_span_or_task_leaves_no_hold_current(
+    backend: Backend, locks: Locks, name: str
+) -> None:
+    async def main() -> None:
+        block = AsyncExitStack()
+        await block.enter_async_context(locks.lock(name))
+        with backend.span("work"):
+            await block.aclose()
+        assert trace.get_current_span() is trace.INVALID_SPAN
+        await block.enter_async_context(locks.lock(name))
+        await asyncio.create_task(block.aclose())
+        assert trace.get_current_span() is trace.INVALID_SPAN
+
+    asyncio.run(main())
+
+
+@pytest.fixture
+def listener() -> Iterator[LockListener]:
+    listener = LockListener()
+    leasehold_lock.add_listener(listener)
+    yield listener
+    leasehold_lock.remove_listener(listener)
+
+
+@pytest.mark.parametrize("style", ["with", "acquire", "async with"])
+def test_a_grant_that_expires_while_a_listener_blocks_is_requested_again(
+    backend: Backend, locks: Locks, name: str, listener: Any, style: str
+) -> None:
+    lock, stale, used = locks.lock(name, max_hold=0.3), [], []
+
+    def block_once(attempt: Attempt) -> None:
+        del listener.on_acquired
+        stale.append(attempt.token)
+        time.sleep(0.4)
+
+    async def main() -> None:
+        async with lock as held:
+            used.append(held.token)
+
+    listener.on_acquired = block_once
+    with suppress(Lost):  # on a slow machine, the next hold may expire too
+        if style == "with":
+            with lock as held:
+                used.append(held.token)
+        elif style == "acquire":
+            lock.acquire()
+            used.append(lock.held.token)
+            lock.release()
+        else:
+            asyncio.run(main())
+
+    assert len(used) == 1
+    assert used != stale
+    assert backend.values("leasehold.hold")[0] == "lost"
+    metrics, holds = backend.metrics(), len(backend.spans("leasehold.hold"))
+    assert (metrics["attempts_total"], metrics["waiting"], metrics["held"]) == (holds, 0, 0)
+
+
+@pytest.mark.parametrize("event", ["on_acquired", "on_enter"])
+def test_no_block_begins_if_its_lock_is_lost_while_a_listener_blocks(
+    backend: Backend, locks: Locks, name: str, listener: Any, event: str
+) -> None:
+    with locks.lock(name, ttl=1) as held:
+        ticket = held.detach(60)
+
+    def block(_attempt: Attempt) -> None:
+        locks.revoke(name)
+        time.sleep(1)  # until the lease has expired
+
+    setattr(listener, event, block)
+    with pytest.raises(Lost), locks.resume(ticket):
+        pytest.fail("the block has begun")
+
+    assert backend.values("leasehold.hold")[-1] == "lost"
+    assert (backend.metrics()["waiting"], backend.metrics()["held"]) == (0, 0)
+    assert trace.get_current_span() is trace.INVALID_SPAN
 
 
 def test_the_lock_for_redis_py_is_reported(backend: Backend, url: str, name: str) -> None:

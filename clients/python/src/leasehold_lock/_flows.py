@@ -59,9 +59,19 @@ class Acquisition:
 
     def run(self) -> Flow[Hold | None]:
         """Return the hold, or `None` if the lock was busy. On any exception, call `abandon`."""
-        return self._run_reported(Report(self._request)) if listeners else self._run()
+        return self._run_reported() if listeners else self._run()
 
-    def _run_reported(self, report: Report) -> Flow[Hold | None]:
+    def _run_reported(self) -> Flow[Hold | None]:
+        """Begin a new attempt whenever a grant is lost while a listener blocks."""
+        request = self._request
+        while True:
+            report = Report(request)
+            hold = yield from self._attempt(report)
+            if hold is None or is_recent(hold, report.granted) or (yield from self._is_fresh(hold)):
+                return hold
+            self._shorten_wait()
+
+    def _attempt(self, report: Report) -> Flow[Hold | None]:
         try:
             report.begin()
             hold = yield from self._run()
@@ -223,6 +233,12 @@ class Acquisition:
         waited = now() - self._began
         text = "acquired the lock %r after %.3f s, with token %s"
         log.log(INFO if waited > _NOTABLE_WAIT else DEBUG, text, self._name, waited, grant["token"])
+
+
+def is_recent(hold: Hold, since: float) -> bool:
+    """Return whether a grant needs no check after the listeners that were called at `since`."""
+    when = now()
+    return when - since < LEAST_LEFT < hold.left(when)
 
 
 def names(request: Message) -> list[str]:

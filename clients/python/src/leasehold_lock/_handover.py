@@ -90,9 +90,14 @@ class Resumption(Acquisition):
         hold.ttl, hold.min_hold = answer["ttl_ms"] / 1000, answer["min_hold_ms"] / 1000
         hold.cools_until = now() + hold.min_hold
         if hold.left(now()) <= LEAST_LEFT:
-            yield from hold.check(0.0)
+            yield from self._is_fresh(hold)
         hold.grant_message, hold.is_granted = answer, True
         return hold
+
+    def _is_fresh(self, hold: Hold) -> Flow[bool]:
+        """Raise `Lost` if the grant is gone."""
+        yield from hold.check(0.0)
+        return True
 
 
 def free(hold: Hold, connect: Connect) -> Flow[None]:

@@ -92,7 +92,7 @@ class Report:
         self._busy = "held" if request.get("wait_ms") == 0 else "timeout"
         self._attempt = Attempt()
         self._describe(request)
-        self._began = self._granted = now()
+        self._began = self.granted = now()
         self._unended = [self._attempt]
 
     def begin(self) -> None:
@@ -108,8 +108,8 @@ class Report:
 
     def grant(self, answer: Message) -> None:
         """Report the grant."""
-        attempt, self._granted = self._attempt, now()
-        attempt.outcome, attempt.wait_time = "granted", self._granted - self._began
+        attempt, self.granted = self._attempt, now()
+        attempt.outcome, attempt.wait_time = "granted", self.granted - self._began
         attempt.token = int(answer["token"])
         if not attempt.names:
             self._describe(answer)
@@ -133,7 +133,7 @@ class Report:
         except IndexError:
             return
         answer = (ending and ending.answer) or {}
-        attempt.hold_time = (ending.sent if ending else now()) - self._granted
+        attempt.hold_time = (ending.sent if ending else now()) - self.granted
         if "ticket" in answer:
             attempt.outcome = "detached"
         elif loss:

@@ -22,7 +22,7 @@ from ._hold import Hold
 from ._lease import LOST
 from ._options import Duration, Terms, fields
 from ._pool import Pool
-from ._protocol import Message, log
+from ._protocol import Message, log, now
 from ._section import PairedExit, Section, task_owner, thread_owner
 from ._tasks import run_async
 from ._threads import Flow, run
@@ -109,6 +109,11 @@ class BaseLock:
             acquisition = self._acquisition(self._scope.pool, connect, self.name, request)
             try:
                 hold = section.hold = yield from acquisition.run()
+                if hold and hold.report and section.is_paired:
+                    entered = now()
+                    section.on_close = hold.report.enter()
+                    if not flows.is_recent(hold, entered):
+                        yield from hold.check(0.0)
             except BaseException:
                 acquisition.abandon()
                 raise
@@ -116,8 +121,6 @@ class BaseLock:
                 return False
             hold.sections.add(section)
             section.held = handle(hold)
-            if hold.report and section.is_paired:
-                section.on_close = hold.report.enter()
             if is_reentrant:
                 self._remember(section.owner(), section.held)
         if terms and (callback := terms.get("on_lost")):

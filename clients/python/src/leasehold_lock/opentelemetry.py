@@ -13,7 +13,7 @@ import os
 import threading
 from collections.abc import Callable, Iterable
 from functools import cache
-from typing import ClassVar
+from typing import Any, ClassVar
 
 from opentelemetry import context, metrics, trace
 from opentelemetry.metrics import CallbackOptions, Observation
@@ -67,6 +67,36 @@ class LeaseholdInstrumentor:
             remove_listener(self._listeners.pop())
 
 
+class _Block(context.Context):
+    """The context of a `with` block. Once the block has ended, it stands for the one around it.
+
+    Blocks may end in any order and in any task, so other code may still have or restore it.
+    """
+
+    def __init__(self, hold: trace.Span, outer: context.Context) -> None:
+        super().__init__(trace.set_span_in_context(hold, outer))
+        self._outer, self._has_ended = outer, False
+
+    def leave(self) -> None:
+        self._outer, self._has_ended = self._resolve(self._outer), True
+        # Not `detach`, which logs an error if another task or thread ends the block.
+        current = context.get_current()
+        if (outer := self._resolve(current)) is not current:
+            context.attach(outer)
+
+    def get(self, key: str, default: Any = None, /) -> Any:
+        return dict.get(self._resolve(self), key, default)
+
+    def copy(self) -> dict[str, object]:
+        return dict.copy(self._resolve(self))
+
+    @staticmethod
+    def _resolve(start: context.Context) -> context.Context:
+        while isinstance(start, _Block) and start._has_ended:
+            start = start._outer
+        return start
+
+
 class _Spans(LockListener):
     def __init__(self, tracer: trace.Tracer) -> None:
         self._tracer = tracer
@@ -95,16 +125,9 @@ class _Spans(LockListener):
     def on_enter(self, attempt: Attempt) -> Callable[[], None] | None:
         if (entry := self._open.get(attempt)) is None:
             return None  # it is lost already
-        outer = context.get_current()
-        inner = trace.set_span_in_context(entry[1], outer)
-        context.attach(inner)
-
-        def leave() -> None:
-            # Not `detach`, which logs an error if another task or thread ends the block.
-            if context.get_current() is inner:
-                context.attach(outer)
-
-        return leave
+        block = _Block(entry[1], context.get_current())
+        context.attach(block)
+        return block.leave
 
     def _start(self, name: str, attempt: Attempt, caller: context.Context) -> None:
         span = self._tracer.start_span(name, caller, attributes=_attributes(attempt))

@@ -75,6 +75,18 @@ final class Acquisition {
     this.impliedTtl = withinLimit(options.impliedTtl());
   }
 
+  /** Continues a wait whose grant was lost while a listener blocked, as a new attempt. */
+  private Acquisition(Acquisition earlier) {
+    this.client = earlier.client;
+    this.names = earlier.names;
+    this.name = earlier.name;
+    this.fields = earlier.fields;
+    this.options = earlier.options;
+    this.until = earlier.until;
+    this.impliedTtl = earlier.impliedTtl;
+    this.staleGrants = earlier.staleGrants;
+  }
+
   private long withinLimit(long ttl) {
     return Math.max(Math.min(ttl, client.maxTtl - options.lockDelayNanos()), 0);
   }
@@ -94,7 +106,10 @@ final class Acquisition {
     }
     try {
       start();
-      return deliver(result.get(), Thread.currentThread());
+      Optional<AgentHold> outcome = result.get();
+      if (deliver(outcome, Thread.currentThread())) {
+        return outcome;
+      }
     } catch (InterruptedException e) {
       cancel();
       throw e;
@@ -103,17 +118,22 @@ final class Acquisition {
     } catch (Error e) {
       throw abort(e);
     }
+    return new Acquisition(this).await();
   }
 
   Optional<AgentHold> awaitUninterruptibly() {
     try {
       start();
-      return deliver(result.join(), Thread.currentThread());
+      Optional<AgentHold> outcome = result.join();
+      if (deliver(outcome, Thread.currentThread())) {
+        return outcome;
+      }
     } catch (CompletionException e) {
       throw failed(Threads.unwrap(e));
     } catch (Error e) {
       throw abort(e);
     }
+    return new Acquisition(this).awaitUninterruptibly();
   }
 
   /** No caller will get the grant, which may be on its way. */
@@ -137,13 +157,13 @@ final class Acquisition {
     Runnable handOver = () -> orAbort(future, () -> handOver(future, convert));
     Runnable dispatch = () -> client.background.executeCallback(handOver);
     result.whenComplete((hold, error) -> orAbort(future, dispatch));
+    orAbort(future, this::start);
     future.whenComplete(
         (value, error) -> {
           if (result.cancel(false)) {
             cancel();
           }
         });
-    orAbort(future, this::start);
   }
 
   private void orAbort(CompletableFuture<?> future, Runnable step) {
@@ -159,13 +179,15 @@ final class Acquisition {
       return;
     }
     try {
-      Optional<AgentHold> hold = deliver(result.join(), null);
-      if (!future.complete(convert.apply(hold))) {
+      Optional<AgentHold> hold = result.join();
+      if (!deliver(hold, null)) {
+        new Acquisition(this).async(future, convert);
+      } else if (!future.complete(convert.apply(hold))) {
         hold.ifPresent(AgentHold::discard);
       }
     } catch (CompletionException e) {
       future.completeExceptionally(failed(Threads.unwrap(e)));
-    } catch (LockBusyException e) {
+    } catch (LockBusyException | LockLostException e) {
       future.completeExceptionally(e);
     }
   }
@@ -353,20 +375,29 @@ final class Acquisition {
     }
   }
 
-  /** Connects a hold with the user's callbacks, just before user code gets it. */
-  private Optional<AgentHold> deliver(Optional<AgentHold> outcome, @Nullable Thread thread) {
+  /**
+   * Reports the outcome, and connects a hold with the user's callbacks just before user code gets
+   * it. Returns false if the hold was lost while a listener blocked, and another wait must follow.
+   */
+  private boolean deliver(Optional<AgentHold> outcome, @Nullable Thread thread) {
     if (outcome.isEmpty()) {
       emitFailure(options.timeoutNanos() == 0 ? Failure.HELD : Failure.TIMEOUT);
-      return outcome;
+      return true;
     }
     AgentHold hold = outcome.get();
-    hold.reportTo(report);
+    if (!hold.reportTo(report)) {
+      hold.abandon();
+      if (++staleGrants < MOST_STALE) {
+        return false;
+      }
+      throw hold.lossException();
+    }
     options.getOnLost().ifPresent(hold::onLost);
     if (thread != null && options.isInterruptOnLoss()) {
       hold.setThread(thread, false);
       hold.whenLost(loss -> hold.interruptHolder());
     }
-    return outcome;
+    return true;
   }
 
   private <E extends Throwable> E failed(E error) {

@@ -162,14 +162,19 @@ final class AgentHold implements Hold {
     isThreadBound = isBound;
   }
 
-  /** Reports the grant, and later the end of the hold, if the client has listeners. */
-  void reportTo(@Nullable Report target) {
-    if (target != null) {
-      report = target;
-      target.grant(this);
-      onReleased(target::released);
-      whenLost(target::lost);
+  /**
+   * Reports the grant, and later the end of the hold, if the client has listeners. Returns false if
+   * the hold was lost before they returned.
+   */
+  boolean reportTo(@Nullable Report target) {
+    if (target == null) {
+      return true;
     }
+    report = target;
+    target.grant(this);
+    onReleased(target::released);
+    whenLost(target::lost);
+    return confirm();
   }
 
   /** Reports the start of a scoped call's work. */

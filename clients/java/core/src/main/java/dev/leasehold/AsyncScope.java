@@ -38,9 +38,9 @@ final class AsyncScope<T extends @Nullable Object> {
       return;
     }
     try {
-      hold.check(); // the callback executor may have been slow
       CompletionStage<T> stage;
       try (Report.Scope scope = hold.enter()) {
+        hold.check(); // the callback executor or a listener may have been slow
         stage = work.apply(hold);
       }
       Objects.requireNonNull(stage, "the function returned null instead of a stage")

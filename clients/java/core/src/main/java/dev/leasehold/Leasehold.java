@@ -70,6 +70,9 @@ public final class Leasehold implements AutoCloseable {
       String name, LockOptions options, HoldFunction<T, E> work) throws E, InterruptedException {
     try (AgentHold hold = (AgentHold) acquire(name, options);
         Report.Scope scope = hold.enter()) {
+      if (scope != null) {
+        hold.check(); // a listener may have blocked
+      }
       return work.apply(hold);
     }
   }

@@ -49,7 +49,7 @@ public interface LockListener {
   /** A hold was lost. */
   default void onLost(String name, LossReason reason, Duration held) {}
 
-  /** An attempt begins, on the caller's thread. */
+  /** An attempt begins, on the caller's thread unless it repeats an asynchronous one. */
   default void onWaitStarted(LockAttempt attempt) {}
 
   /** An attempt has succeeded or failed. */

@@ -34,7 +34,10 @@ final class Resumption {
       AgentHold hold = request(ticket);
       List<String> names = grant.list("names", String.class);
       report.describe(names.isEmpty() ? List.of(hold.name()) : names, kindOf(grant));
-      hold.reportTo(report);
+      if (!hold.reportTo(report)) {
+        hold.giveUp();
+        throw hold.lossException();
+      }
       return hold;
     } catch (InterruptedException | RuntimeException e) {
       report.fail(e);

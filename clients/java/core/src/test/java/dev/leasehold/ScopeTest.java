@@ -10,9 +10,12 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Random;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeoutException;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.LockSupport;
 import org.junit.jupiter.api.Test;
 
@@ -136,6 +139,83 @@ class ScopeTest extends Fixture {
     return result(
         client.withLockAsync(
             name, DEFAULTS, it -> completedFuture(Thread.currentThread().getName())));
+  }
+
+  @Test
+  void aGrantThatIsLostWhileAListenerBlocksIsRequestedAgain() throws Exception {
+    SlowListener listener = new SlowListener();
+    locks.addListener(listener);
+    LeaseLock lock = locks.getLock(name);
+
+    listener.blocksAtGrant.set(true);
+    locks.withLock(name, DEFAULTS, hold -> assertThat(hold.isHeld()).isTrue());
+    listener.blocksAtGrant.set(true);
+    result(locks.acquireAsync(name, DEFAULTS)).release();
+    listener.blocksAtGrant.set(true);
+    lock.lock();
+    lock.unlock();
+
+    until(() -> listener.ends.size() == 6);
+    assertThat(listener.ends).filteredOn("lost"::equals).hasSize(3);
+    assertThat(listener.attempts).hasValue(6);
+    assertThat(locks.list()).isEmpty();
+  }
+
+  @Test
+  void noWorkStartsOnALockThatIsLostWhileAListenerBlocks() throws Exception {
+    String ticket = locks.acquire(name).detach(Duration.ofMinutes(1));
+    SlowListener listener = new SlowListener();
+    locks.addListener(listener);
+    AtomicInteger calls = new AtomicInteger();
+
+    listener.blocksAtGrant.set(true);
+    assertThatThrownBy(() -> locks.resume(ticket)).isInstanceOf(LockLostException.class);
+    listener.blocksAtWork.set(true);
+    assertThatThrownBy(() -> locks.withLock(name, DEFAULTS, hold -> calls.incrementAndGet()))
+        .isInstanceOf(LockLostException.class);
+    listener.blocksAtWork.set(true);
+    CompletableFuture<Integer> scope =
+        locks.withLockAsync(name, DEFAULTS, hold -> completedFuture(calls.incrementAndGet()));
+    assertThatThrownBy(() -> result(scope)).hasCauseInstanceOf(LockLostException.class);
+
+    assertThat(calls).hasValue(0);
+    until(() -> listener.ends.equals(List.of("lost", "lost", "lost")));
+  }
+
+  /** Blocks once for each flag that is set, until the hold is lost. */
+  private final class SlowListener implements LockListener {
+    final AtomicBoolean blocksAtGrant = new AtomicBoolean();
+    final AtomicBoolean blocksAtWork = new AtomicBoolean();
+    final AtomicInteger attempts = new AtomicInteger();
+    final List<String> ends = new CopyOnWriteArrayList<>();
+
+    @Override
+    public void onWaitStarted(LockAttempt attempt) {
+      attempts.incrementAndGet();
+    }
+
+    @Override
+    public void onWaitEnded(LockAttempt attempt) {
+      block(blocksAtGrant, attempt);
+    }
+
+    @Override
+    public Runnable onWorkStarted(LockAttempt attempt) {
+      block(blocksAtWork, attempt);
+      return () -> {};
+    }
+
+    @Override
+    public void onHoldEnded(LockAttempt attempt) {
+      ends.add(attempt.outcome());
+    }
+
+    private void block(AtomicBoolean flag, LockAttempt attempt) {
+      if (flag.getAndSet(false)) {
+        locks.getLock(name).forceUnlock();
+        lossOf(attempt.hold().orElseThrow()).join();
+      }
+    }
   }
 
   @Test

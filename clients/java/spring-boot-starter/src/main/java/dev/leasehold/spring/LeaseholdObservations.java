@@ -90,6 +90,23 @@ public final class LeaseholdObservations implements LockListener {
     return null;
   }
 
+  /** Like {@link #open(Hold)}, but throws if the hold is lost while a handler blocks. */
+  static Observation.@Nullable Scope enter(Hold hold) {
+    Observation observation = of(hold);
+    if (observation == null) {
+      return null;
+    }
+    Observation.Scope scope = open(observation);
+    try {
+      hold.check();
+      return scope;
+    } catch (RuntimeException loss) {
+      try (scope) {
+        throw loss;
+      }
+    }
+  }
+
   /** Makes the observation of a hold this thread's current one. */
   static Observation.@Nullable Scope open(@Nullable Hold hold) {
     return open(of(hold));

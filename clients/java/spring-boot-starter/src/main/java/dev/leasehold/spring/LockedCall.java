@@ -106,7 +106,7 @@ final class LockedCall {
     Hold hold = HoldGroup.of(names, Stream.concat(own, CurrentLock.holds().stream()).toList());
     // A loss becomes a suppressed exception if the method throws one of its own.
     try (AutoCloseable release = () -> leave(lock, hold);
-        AutoCloseable scope = LeaseholdObservations.open(hold)) {
+        AutoCloseable scope = LeaseholdObservations.enter(hold)) {
       Object result = CurrentLock.proceed(call, hold);
       return result == null ? null : cover(result);
     }
@@ -178,7 +178,7 @@ final class LockedCall {
     }
     Supplier<CompletableFuture<Void>> release = releaseAfterTransaction(hold.get());
     Object result;
-    try (AutoCloseable scope = LeaseholdObservations.open(hold.get())) {
+    try (AutoCloseable scope = LeaseholdObservations.enter(hold.get())) {
       result = CurrentLock.proceed(call, hold.get());
     } catch (Throwable failure) {
       var unused = release.get();

@@ -1,6 +1,7 @@
 package dev.leasehold.spring;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatNoException;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import dev.leasehold.Hold;
@@ -11,6 +12,7 @@ import dev.leasehold.LockListener;
 import dev.leasehold.LockLostException;
 import dev.leasehold.LockOptions;
 import io.micrometer.observation.Observation;
+import io.micrometer.observation.ObservationHandler;
 import io.micrometer.observation.ObservationRegistry;
 import io.micrometer.prometheusmetrics.PrometheusMeterRegistry;
 import io.micrometer.tracing.handler.DefaultTracingObservationHandler;
@@ -28,6 +30,7 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.regex.MatchResult;
 import java.util.regex.Pattern;
 import java.util.stream.Collectors;
@@ -232,6 +235,40 @@ class TelemetryTest {
                   .toList());
       assertThat(app.values(WAIT, OUTCOME, "error.type")).hasSize(9).contains("lost lost");
       assertThat(app.scrape()).contains("leasehold_detached_total 4.0", "leasehold_held 0.0");
+    }
+  }
+
+  @Test
+  void noMethodStartsOnALockThatIsLostWhileAHandlerBlocks() throws Exception {
+    try (App app = new App()) {
+      app.registry.observationConfig().observationHandler(new SlowHandler(app.locks));
+      AtomicInteger calls = new AtomicInteger();
+
+      assertThatThrownBy(() -> app.service.run(calls::incrementAndGet))
+          .isInstanceOf(LockLostException.class);
+      assertThatThrownBy(() -> app.service.future(calls::incrementAndGet))
+          .isInstanceOf(LockLostException.class);
+      Mono<Boolean> work = Mono.fromSupplier(() -> calls.incrementAndGet() > 0);
+      assertThatThrownBy(() -> app.service.mono(work).block())
+          .isInstanceOf(LockLostException.class);
+
+      assertThat(calls).hasValue(0);
+      assertThat(app.registry.getCurrentObservation()).isNull();
+      Apps.await(() -> app.values(HOLD, OUTCOME).equals(List.of("lost", "lost", "lost")));
+    }
+  }
+
+  /** Blocks at the start of the work until its lock is lost. */
+  private record SlowHandler(Leasehold locks) implements ObservationHandler<Observation.Context> {
+    @Override
+    public boolean supportsContext(Observation.Context context) {
+      return "leasehold.span.hold".equals(context.getName());
+    }
+
+    @Override
+    public void onScopeOpened(Observation.Context context) {
+      locks.getLock("traced").forceUnlock();
+      assertThatNoException().isThrownBy(() -> Apps.await(() -> context.getError() != null));
     }
   }
 
