@@ -277,9 +277,12 @@ export class Hold implements Held, Subscriber {
       connection.release(this.#id, (answer) => {
         if (waits) connection.unref();
         warnOf(answer);
-        if (answer.for_ms === 0) this.#expire();
-        // Without a confirmation, the work was protected only if it finished before the deadline.
-        else if (answer.error && !wasCertain) this.#expire();
+        if (answer.for_ms === 0 && now() < this.#deadline) {
+          this.#lose("store", "the store no longer had it at its release");
+        } else if (answer.for_ms === 0 || (answer.error && !wasCertain)) {
+          // Without a confirmation, the work was protected only if it finished before the deadline.
+          this.#expire();
+        }
         this.report?.end(answer);
         resolve();
       });

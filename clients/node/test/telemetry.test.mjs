@@ -135,6 +135,15 @@ test("a grant, a timeout and a loss have the metrics of the manual", async () =>
   assert.deepEqual(new Set(families), new Set(shared.match(/(?<=`leasehold_)\w+/g)));
 });
 
+test("a flush that the release finds is a loss by the store", async () => {
+  const { locks, metrics } = backend();
+
+  const flushed = locks.using("flushed", () => execFileSync("redis-cli", ["-u", url, "flushall"]));
+
+  await assert.rejects(flushed, { reason: "store" });
+  assert.equal((await metrics())['losses_total{cause="store"}'], 1);
+});
+
 test("each kind survives detach and resume", async () => {
   const { locks, inSpan, values, parents, metrics } = backend();
   const kinds = {

@@ -171,6 +171,17 @@ def test_a_grant_a_timeout_and_a_loss_have_the_metrics_of_the_manual(
     assert families == set(re.findall(r"`leasehold_(\w+)`", shared))
 
 
+def test_a_deleted_lock_that_the_release_finds_is_a_loss_by_the_store(
+    backend: Backend, locks: Locks, url: str, name: str
+) -> None:
+    with redis.Redis.from_url(url) as client, pytest.raises(Lost), locks.lock(name):
+        for key in client.scan_iter(f"*{name}*"):
+            client.delete(key)
+
+    assert backend.values("leasehold.hold", "leasehold.loss.reason") == ["store"]
+    assert backend.metrics()['losses_total{cause="store"}'] == 1
+
+
 def test_each_kind_survives_detach_and_resume(backend: Backend, locks: Locks, name: str) -> None:
     kinds = {
         "semaphore": locks.semaphore(name, 2),

@@ -178,6 +178,8 @@ class Hold(Lease):
             self.pool.give_up(self.connection)
         elif call.answer.get("for_ms"):
             self.settle(True, 0.0)
+        elif "for_ms" in call.answer and now() < self.deadline:
+            self.report_loss("store", "the store no longer had it at its release")
         else:
             self._step(partial(self.settle, False))
         self.forget()
