@@ -40,8 +40,9 @@ groups:
           summary: "{{ $labels.instance }} cannot acquire locks: the store does not answer"
           description: "Locks that are held are lost unless it comes back in time. See docs/operations/on-call.md, 'Store outages'."
       - alert: LeaseholdAcquireSlow
+        # The range is shorter than `for`, so that the grant to a standby does not raise it.
         expr: |
-          histogram_quantile(0.99, sum by (job, le) (rate(leasehold_acquire_seconds_bucket{outcome="granted"}[10m]))) > 5
+          histogram_quantile(0.99, sum by (job, le) (rate(leasehold_acquire_seconds_bucket{outcome="granted"}[5m]))) > 5
         for: 10m
         labels:
           severity: warning
@@ -100,7 +101,10 @@ groups:
           summary: "Likely deadlock in the store of {{ $labels.instance }}"
           description: "The dashboard shows the cycle. See docs/operations/on-call.md, 'Deadlocks'."
       - alert: LeaseholdQueueLong
-        expr: leasehold_resource_waiters > 50
+        # The standbys of an election wait too, but none is blocked, and its leader rarely changes.
+        expr: |
+          leasehold_resource_waiters > 50
+            and on (instance, resource) (leasehold_resource_blocked_waiters > 0 or increase(leasehold_resource_hand_offs_total[5m]) > 10)
         for: 5m
         labels:
           severity: warning
@@ -108,7 +112,6 @@ groups:
           summary: "{{ $value }} clients wait for the lock {{ $labels.resource }}"
           description: "See docs/operations/on-call.md, 'Find the lock holder'."
       - alert: LeaseholdHeldLong
-        # The standbys of an election wait too, but none is blocked, and its leader rarely changes.
         expr: |
           leasehold_resource_hold_seconds > 3600
             and on (instance, resource) leasehold_resource_waiters > 0

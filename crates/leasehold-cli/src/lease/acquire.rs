@@ -14,8 +14,8 @@ use crate::store::client::disconnect;
 use crate::store::notices::MOST_NOTICES;
 use crate::store::outages::Outages;
 use leasehold::{
-    ClaimId, Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, Guard, HoldPolicy,
-    Inspection, Instant, Notice, Observed, Observer, What,
+    Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, Guard, HoldPolicy, Inspection,
+    Instant, Notice, Observed, Observer, What,
 };
 use std::convert::Infallible;
 use std::error::Error as _;
@@ -32,6 +32,9 @@ const WORTH_A_WORD: Duration = Duration::from_millis(300);
 /// How long a wait lasts before monitors learn that it blocks this process: if it holds other locks,
 /// and so may be deadlocked, and if not.
 const BLOCKED_AFTER: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(60)];
+
+/// How often a waiting nested run checks which outer runs it blocks.
+const NESTING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How much later than `--wait` a request may end if the store is silent. The end of the client adds
 /// 200 ms.
@@ -303,12 +306,11 @@ async fn report_wait<T>(
             ));
         }
         warn_of_deadlock(request, name, client).await;
-        let _posted = post_nesting(client).await;
-        pending().await
+        post_nesting(client).await
     };
     tokio::select! {
         done = work => done,
-        never = reporting => never,
+        never = reporting => match never {},
     }
 }
 
@@ -319,16 +321,24 @@ async fn post_blocked(client: &Client, delay: Duration) -> Infallible {
     pending().await
 }
 
-/// Tells monitors which runs wait for this one, so that they can find deadlocks among nested runs.
-async fn post_nesting(client: &Client) -> Vec<Guard> {
-    let claims = nested::outer_locks().iter().filter_map(|held| held.claim.parse().ok());
-    let mut outer_runs: Vec<ClaimId> = claims.collect();
-    outer_runs.dedup_by_key(|claim| claim.client());
-    let mut posted = Vec::new();
-    for claim in outer_runs.into_iter().take(MOST_NOTICES) {
-        posted.extend(client.post(Notice::Inside(claim)).await.ok().flatten());
+/// Tells monitors which outer runs this wait blocks, so that they can find deadlocks among them.
+async fn post_nesting(client: &Client) -> Infallible {
+    let (mut last, mut posted) = (Vec::new(), Vec::new());
+    while !nested::outer_locks().is_empty() {
+        let runs = nested::blocked_runs();
+        // One check is not enough: a script may be between two of its commands.
+        if runs != last {
+            posted.clear();
+        } else if posted.is_empty() && !runs.is_empty() {
+            let inside = runs.iter().take(MOST_NOTICES).copied().map(Notice::Inside);
+            for notice in inside.chain([Notice::Blocked]) {
+                posted.extend(client.post(notice).await.ok().flatten());
+            }
+        }
+        last = runs;
+        sleep(NESTING_INTERVAL).await;
     }
-    posted
+    pending().await
 }
 
 /// Names what the claim waits for: the holder, or what must have a durable lock first.

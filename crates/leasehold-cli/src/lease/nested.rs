@@ -154,6 +154,15 @@ pub fn is_outer(claim: ClaimId) -> bool {
         && tree::ancestors(own_pid()).into_iter().any(|pid| tree::keeps(pid, &claim))
 }
 
+/// Returns one claim of each outer run whose command does nothing but wait for this process.
+pub fn blocked_runs() -> Vec<ClaimId> {
+    let waiting = tree::waiting_ancestors();
+    let is_blocked = |held: &&OuterLock| waiting.iter().any(|&pid| tree::keeps(pid, &held.claim));
+    let mut runs: Vec<&OuterLock> = outer_locks().iter().collect();
+    runs.dedup_by_key(|held| held.claim.parse().ok().map(|claim: ClaimId| claim.client()));
+    runs.into_iter().filter(is_blocked).filter_map(|held| held.claim.parse().ok()).collect()
+}
+
 /// Waits until no inner run below `keeper` uses one of `claims`. May be dropped at any await.
 pub async fn inner_runs_ended(keeper: Pid, claims: &[String]) {
     // A run can be missed once, while its parent ends and it gets another.

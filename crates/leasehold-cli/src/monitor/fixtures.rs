@@ -1,7 +1,7 @@
 //! Inspections for tests.
 
 use super::look::{Snapshot, SnapshotTime};
-use leasehold::{ClaimId, ClaimInfo, Inspection, ResourceName};
+use leasehold::{ClaimId, ClaimInfo, Inspection, ResourceName, Usage};
 use std::time::Duration;
 
 /// Returns an inspection that took no time, at this millisecond.
@@ -17,6 +17,14 @@ pub fn claim(client: u64, serial: u64, [age, left]: [u64; 2]) -> ClaimInfo {
     [info.since, info.lease_left] =
         [age, left].map(|ms| (ms > 0).then(|| Duration::from_millis(ms)));
     info
+}
+
+/// Returns one client's report of its holds of the lock `a`.
+pub fn usage(at_ms: u64, holds: u64) -> Option<Usage> {
+    let report = serde_json::json!({"at_ms": at_ms, "locks": [{"name": "a", "holds": holds}]});
+    let mut usage = Usage::default();
+    usage.clients.push((1, serde_json::from_value(report).ok()?));
+    Some(usage)
 }
 
 pub fn lock_of(name: &str, holders: Vec<ClaimInfo>, waiters: Vec<ClaimInfo>) -> Inspection {

@@ -2,7 +2,7 @@
 
 use super::claims::EndedClaim;
 use super::ending::{ClaimEnd, Ending, Interval};
-use super::lock_history::{ChangeRate, LockHistory};
+use super::lock_history::LockHistory;
 use super::look::{Snapshot, SnapshotTime};
 use super::reports::Reports;
 use leasehold::{Inspection, ResourceName, Usage};
@@ -34,8 +34,8 @@ pub struct History {
     reports: HashMap<u64, Reports>,
     /// The holds that inspections have seen, and those that clients have reported.
     holds: [u64; 2],
-    /// The holds per second of all locks.
-    pub rate: ChangeRate,
+    /// A lower bound of the holds per second: a short-lived client is neither seen nor reports.
+    pub rate: f64,
     /// How many holds were lost or revoked.
     pub ran_out: u64,
     /// The end of the last inspection of all locks.
@@ -55,7 +55,7 @@ impl History {
     /// Compares an inspection with the one before, and returns the claims that have ended. The first
     /// inspection counts nothing.
     pub fn absorb(&mut self, snapshot: &Snapshot) -> Vec<EndedClaim> {
-        let (when, all) = (snapshot.when, &snapshot.all);
+        let (when, all, before) = (snapshot.when, &snapshot.all, self.answered);
         self.take_notices(snapshot);
         let interval = Interval { wiped: self.wiped(snapshot), ..self.interval_until(when) };
         (self.interval, self.answered) = (interval, when.answered);
@@ -84,7 +84,8 @@ impl History {
         }
         self.count(when, changes, &ended);
         forget(&mut self.changes, when.answered, self.window);
-        let reported = snapshot.usage.as_ref().map(|usage| self.take_reports(usage, is_first));
+        let usage = snapshot.usage.as_ref();
+        let reported = usage.map_or(0.0, |usage| self.take_reports(usage, is_first, before));
         self.set_rates(reported);
         self.traces.retain(|_, trace| !trace.is_free() || trace.seen + REMEMBERED > when.answered);
         if self.traces.len() > all.len() + MOST_GONE {
@@ -129,13 +130,19 @@ impl History {
 
     /// Returns the lock with the most holds, if it has at least one a second.
     pub fn hottest(&self) -> Option<&ResourceName> {
-        let busy = self.locks().filter(|(_, lock)| lock.rate.per_second >= 1.0);
-        Some(busy.max_by_key(|(name, lock)| ((lock.rate.per_second * 10.0) as u64, *name))?.0)
+        let busy = self.locks().filter(|(_, lock)| lock.rate >= 1.0);
+        Some(busy.max_by_key(|(name, lock)| ((lock.rate * 10.0) as u64, *name))?.0)
     }
 
     /// Returns the locks that are held or waited for, or busy between inspections.
     pub fn locks(&self) -> impl Iterator<Item = (&ResourceName, &LockHistory)> {
         self.traces.iter().filter(|(_, trace)| trace.is_shown())
+    }
+
+    /// Returns how many locks are held, and how many claims wait.
+    pub fn totals(&self) -> (usize, usize) {
+        let held = self.locks().filter(|(_, lock)| !lock.holds.is_empty()).count();
+        (held, self.locks().map(|(_, lock)| lock.waits.len()).sum())
     }
 
     /// Returns one lock, unless it is unknown or forgotten.
@@ -200,39 +207,29 @@ impl History {
     }
 
     /// Takes the clients' reports, and returns their holds within the window.
-    fn take_reports(&mut self, usage: &Usage, is_first: bool) -> f64 {
+    fn take_reports(&mut self, usage: &Usage, is_first: bool, before: Duration) -> f64 {
         let (now, window, locks) = (self.answered, self.window, &mut self.traces);
         for (client, report) in &usage.clients {
             let is_old = is_first || Duration::from_millis(report.at_ms) > window;
             let start =
                 || Reports::after(if is_old { report.clone() } else { <_>::default() }, now);
-            let holds =
-                self.reports.entry(*client).or_insert_with(start).absorb(report, now, locks);
+            let reports = self.reports.entry(*client).or_insert_with(start);
+            let holds = reports.absorb(report, [before, now], locks);
             self.holds[1] = self.holds[1].saturating_add(holds);
-        }
-        for resource in &usage.uncounted {
-            let lock = locks.entry(resource.clone()).or_default();
-            (lock.uncounted, lock.seen) = (Some(now), now);
         }
         self.reports.retain(|_, client| client.seen + window + REMEMBERED > now);
         self.reports.values_mut().map(|client| client.add_recent(now, window, locks)).sum()
     }
 
-    fn set_rates(&mut self, reported: Option<f64>) {
+    fn set_rates(&mut self, reported: f64) {
         let (now, window) = (self.answered, self.window);
         let span = now.saturating_sub(self.first.unwrap_or(now)).min(window).as_secs_f64();
         let rate = |holds: f64| (holds / span.max(1.0) * 10.0).round() / 10.0;
         let seen = |changes: &VecDeque<(_, u32)>| changes.iter().map(|it| f64::from(it.1)).sum();
-        let mut is_least = reported.is_none();
         for lock in self.traces.values_mut() {
-            let seen: f64 = seen(&lock.changes);
-            let has_gap = seen > lock.recent || lock.uncounted.is_some_and(|at| at + window > now);
-            let per_second = rate(seen.max(lock.recent));
-            lock.rate = ChangeRate { per_second, is_least: has_gap || lock.recent == 0.0 };
-            is_least |= has_gap;
+            lock.rate = rate(lock.recent.max(seen(&lock.changes)));
         }
-        let per_second = rate(reported.unwrap_or(0.0).max(seen(&self.changes)));
-        self.rate = ChangeRate { per_second, is_least };
+        self.rate = rate(reported.max(seen(&self.changes)));
     }
 }
 
@@ -254,7 +251,7 @@ fn forget(changes: &mut VecDeque<(Duration, u32)>, now: Duration, window: Durati
 mod tests {
     use super::*;
     use crate::monitor::ClaimRole;
-    use crate::monitor::fixtures::{claim, lock_of, snapshot};
+    use crate::monitor::fixtures::{claim, lock_of, snapshot, usage};
     use leasehold::{ClaimId, ClaimState, Token};
 
     fn name() -> ResourceName {
@@ -288,29 +285,40 @@ mod tests {
             (vec![(0, first.clone()), (1000, next.clone()), (10_000, next.clone())], 0.1),
             (vec![(0, first), (1000, next.clone()), (11_000, next)], 0.0),
         ] {
-            let (history, expected) = (history(&looks), ChangeRate { per_second, is_least: true });
-            assert_eq!([history.lock(&name()).unwrap().rate, history.rate], [expected; 2]);
+            let history = history(&looks);
+            assert_eq!([history.lock(&name()).unwrap().rate, history.rate], [per_second; 2]);
+        }
+    }
+
+    /// Takes an inspection at `ms` with one client's report, and returns the rate.
+    fn rate_after(history: &mut History, ms: u64, at_ms: u64, holds: u64) -> f64 {
+        history.absorb(&Snapshot { usage: usage(at_ms, holds), ..snapshot(ms, vec![]) });
+        history.rate
+    }
+
+    #[test]
+    fn a_steady_rate_is_exact_however_rare_the_polls_and_ends_with_its_client() {
+        for every in [2300, 30_000] {
+            let mut history = History::new(Duration::from_secs(2));
+            let times = (0..13).map(|at| (at * every, at * every / 1000 * 1000));
+            let rates =
+                Vec::from_iter(times.map(|(ms, at)| rate_after(&mut history, ms, at, at * 2)));
+
+            assert_eq!((&rates[5..], history.hottest()), (&[2000.0; 8][..], Some(&name())));
+            assert_eq!((rate_after(&mut history, 400_000, 0, 0), history.hottest()), (0.0, None));
         }
     }
 
     #[test]
-    fn reported_rates_are_exact_until_the_client_stops_or_an_earlier_version_takes_part() {
+    fn a_burst_is_not_spread_over_the_pause_before_it() {
         let mut history = History::new(Duration::from_secs(2));
-        let mut look = |ms: u64, uncounted| {
-            let (mut usage, mut report) = (Usage::default(), leasehold::ClientUsage::default());
-            report.at_ms = ms.min(30_000) / 1000 * 1000;
-            report.locks.push(<_>::default());
-            (report.locks[0].name, report.locks[0].holds) = ("a".into(), report.at_ms * 2);
-            (usage.clients, usage.uncounted) = (vec![(1, report)], uncounted);
-            history.absorb(&Snapshot { usage: Some(usage), ..snapshot(ms, vec![]) });
-            (history.rate.per_second, history.rate.is_least, history.hottest().is_some())
-        };
+        for ms in (0..=50_000).step_by(2000) {
+            rate_after(&mut history, ms, 500, 1);
+        }
 
-        let rates: Vec<_> = (0..13).map(|at| look(at * 2300, vec![])).collect();
+        let rates = [52_000, 54_000, 56_000].map(|ms| rate_after(&mut history, ms, 51_500, 201));
 
-        assert_eq!(rates[5..], [(2000.0, false, true); 8]);
-        assert_eq!(look(30_000, vec![name()]), (2000.0, true, true));
-        assert_eq!(look(42_000, vec![]), (0.0, false, false));
+        assert_eq!(rates, [20.0; 3]);
     }
 
     #[test]

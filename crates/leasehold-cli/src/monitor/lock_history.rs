@@ -7,15 +7,6 @@ use leasehold::{ClaimId, ClaimState, Inspection, LockUsage};
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-/// Holds per second.
-#[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize)]
-pub struct ChangeRate {
-    /// The known holds, to one decimal.
-    pub per_second: f64,
-    /// True unless clients have reported all holds: inspections miss those between them.
-    pub is_least: bool,
-}
-
 /// The history of one lock.
 #[derive(Debug, Default)]
 pub struct LockHistory {
@@ -27,14 +18,12 @@ pub struct LockHistory {
     pub idle: Option<Duration>,
     /// How many permits its holders share; `None` for a mutex.
     pub permits: Option<u32>,
-    /// Its holds per second.
-    pub rate: ChangeRate,
+    /// A lower bound of its holds per second.
+    pub rate: f64,
     /// The sums of the holds that clients have reported.
     pub reported: LockUsage,
     /// How many of those were within the time of a rate.
     pub(super) recent: f64,
-    /// When a client last used it without reporting that.
-    pub(super) uncounted: Option<Duration>,
     /// How often the holder or its token was seen to change.
     polled: u64,
     /// How often it was lost or revoked.
@@ -54,7 +43,7 @@ impl LockHistory {
 
     /// Returns true if it is in use, also if only between inspections.
     pub fn is_shown(&self) -> bool {
-        !self.is_free() || (self.recent > 0.0 && self.rate.per_second >= 1.0)
+        !self.is_free() || (self.recent > 0.0 && self.rate >= 1.0)
     }
 
     /// Returns a lower bound of its holds.

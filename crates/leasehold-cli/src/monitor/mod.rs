@@ -14,5 +14,5 @@ pub use claims::{ClaimRole, EndedClaim, SeenClaim};
 pub use ending::{ClaimEnd, EndCause, Ending};
 pub use filter::{Filter, matches};
 pub use history::History;
-pub use lock_history::{ChangeRate, LockHistory};
+pub use lock_history::LockHistory;
 pub use look::{Progress, Snapshot, SnapshotTime, look};

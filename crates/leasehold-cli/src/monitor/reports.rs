@@ -34,8 +34,9 @@ impl Reports {
         Reports { last, seen, steps: VecDeque::new() }
     }
 
-    /// Adds the new holds of a report to `locks`, and returns their number.
-    pub fn absorb(&mut self, report: &ClientUsage, now: Duration, locks: &mut Locks) -> u64 {
+    /// Adds the holds that were reported between two `polls` to `locks`, and returns their number.
+    pub fn absorb(&mut self, report: &ClientUsage, polls: [Duration; 2], locks: &mut Locks) -> u64 {
+        let [before, now] = polls;
         if report.at_ms <= self.last.at_ms {
             return 0;
         }
@@ -51,15 +52,14 @@ impl Reports {
             lock.reported.held_us = add(lock.reported.held_us, new.held_us, old.held_us);
             lock.reported.waited_us = add(lock.reported.waited_us, new.waited_us, old.waited_us);
             lock.seen = now;
-            if report.is_partial && old.holds == 0 {
-                lock.uncounted = Some(now);
-            }
             named.push((resource, holds));
         }
         let least = named.iter().fold(0_u64, |sum, (_, holds)| sum.saturating_add(*holds));
         let holds = report.holds.saturating_sub(self.last.holds).max(least);
-        let (from_ms, to_ms) = (self.last.at_ms, report.at_ms);
-        self.steps.push_back(Step { from_ms, to_ms, holds, locks: named });
+        // The earlier poll would have shown older holds, so the client was idle until then.
+        let active_ms = (now.saturating_sub(before) + IDLE_TIMEOUT).as_millis() as u64;
+        let from_ms = self.last.at_ms.max(report.at_ms.saturating_sub(active_ms));
+        self.steps.push_back(Step { from_ms, to_ms: report.at_ms, holds, locks: named });
         (self.last, self.seen) = (report.clone(), now);
         holds
     }

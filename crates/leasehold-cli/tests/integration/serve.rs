@@ -139,8 +139,14 @@ fn a_command_that_is_killed_or_runs_too_long_is_abandoned_and_one_that_fails_is_
         let script = format!("until [ -e go ]; do sleep 0.1; done; {last}");
         site.start(name, &["run", name, "--ttl", "5m", "--", "sh", "-c", &script])
     };
-    let mut runs = [start("failed", "exit 1"), start("killed", "kill -KILL $$")];
-    for name in ["failed", "killed"] {
+    let endings = [
+        ("failed", "exit 1"),
+        ("piped", "exit 141"),
+        ("killed", "kill -KILL $$"),
+        ("in-shell", "sh -c 'kill -KILL $$'; exit $?"),
+    ];
+    let mut runs = endings.map(|(name, last)| start(name, last));
+    for (name, _) in endings {
         until(name, || served.metrics().of("leasehold_resource_ran_out_total", name));
     }
     let crashed =
@@ -148,13 +154,13 @@ fn a_command_that_is_killed_or_runs_too_long_is_abandoned_and_one_that_fails_is_
 
     std::fs::write(site.place.path("go"), "").unwrap();
 
-    assert_eq!(runs.each_mut().map(|run| run.end().code()), [Some(1), Some(137)]);
-    until("the killed command", || (crashed() == Some(1.0)).then_some(()));
+    assert_eq!(runs.each_mut().map(|run| run.end().code()), [1, 141, 137, 137].map(Some));
+    until("the killed commands", || (crashed() == Some(2.0)).then_some(()));
     // A hold that no poll has seen is not counted.
     let words = ["run", "slow", "--ttl", "5m", "--max-runtime", "2500ms", "--", "sleep", "300"];
     until("the timeout", || {
         assert_eq!(site.start("slow", &words).end().code(), Some(124));
-        (crashed() > Some(1.0)).then_some(())
+        (crashed() > Some(2.0)).then_some(())
     });
 }
 

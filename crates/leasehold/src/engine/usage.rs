@@ -23,14 +23,13 @@ const MAX_COUNTED_LOCKS: usize = 1024;
 /// How long a hold waits for its report. A process that exits right after its work writes none.
 const DELAY: Duration = Duration::from_millis(500);
 
-/// What the clients of a store report about their holds.
+/// What the clients of a store report about their holds. The counts are lower bounds: a process
+/// that exits omits its last second, and earlier versions report nothing.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Usage {
     /// The latest report of each client, with the client's half of its claim ids.
     pub clients: Vec<(u64, ClientUsage)>,
-    /// Locks whose counts are incomplete, because a client uses them without reporting them.
-    pub uncounted: Vec<ResourceName>,
 }
 
 /// The holds that one client has ended. It reports at most once a second.
@@ -42,8 +41,6 @@ pub struct ClientUsage {
     pub at_ms: u64,
     /// The holds of all its locks.
     pub holds: u64,
-    /// True if it has used more locks since its previous report than fit into this one.
-    pub is_partial: bool,
     /// Its 32 busiest locks.
     pub locks: Vec<LockUsage>,
 }
@@ -138,13 +135,8 @@ impl UsageCounter {
         let mut locks: Vec<_> = state.locks.drain().collect();
         locks.sort_unstable_by_key(|(_, (lock, old))| (Reverse(lock.holds - old), Reverse(*old)));
         locks.truncate(MAX_REPORTED_LOCKS);
-        let named: u64 = locks.iter().map(|(_, (lock, old))| lock.holds - old).sum();
-        let mut report = ClientUsage {
-            at_ms: now.since(state.first_hold.unwrap_or(now)).as_millis() as u64,
-            holds: state.holds,
-            is_partial: named < state.holds - state.report.holds,
-            locks: Vec::new(),
-        };
+        let at_ms = now.since(state.first_hold.unwrap_or(now)).as_millis() as u64;
+        let mut report = ClientUsage { at_ms, holds: state.holds, locks: Vec::new() };
         for (name, (lock, _)) in locks {
             report.locks.push(LockUsage { name: name.to_string(), ..lock.clone() });
             let reported = lock.holds;
@@ -189,7 +181,7 @@ mod tests {
 
         let stored = counter.add_to(ABOUT).unwrap();
         let report = StoredClient::read(stored.as_bytes()).unwrap().usage.unwrap();
-        assert_eq!((report.at_ms, report.holds, report.is_partial), (3_000, 30_000, true));
+        assert_eq!((report.at_ms, report.holds), (3_000, 30_000));
         let LockUsage { name, holds, held_us, waited_us, .. } = &report.locks[0];
         assert_eq!((&**name, *holds, *held_us, *waited_us), ("hot", 15_000, 45_000, 75_000));
         assert_eq!(report.locks.len(), MAX_REPORTED_LOCKS);

@@ -194,7 +194,7 @@ async fn a_client_that_holds_nothing_reports_each_hold_also_of_its_local_queue()
 }
 
 #[tokio::test]
-async fn the_locks_of_a_client_without_reports_are_uncounted() {
+async fn a_client_of_an_earlier_version_has_no_report() {
     let server = RedisServer::start();
     let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
     let about = r#"{"host":"h","pid":1,"program":"earlier"}"#;
@@ -206,7 +206,7 @@ async fn the_locks_of_a_client_without_reports_are_uncounted() {
 
     let usage = client.survey().await.unwrap().usage.unwrap();
 
-    assert_eq!((usage.clients, usage.uncounted), (vec![], vec![name("hot")]));
+    assert_eq!(usage.clients, []);
 }
 
 /// Follows a free lock for 3 s, and then sees its first holder. Returns how often the follower read

@@ -51,16 +51,15 @@ struct WaitGraph<'h> {
 impl Deadlocks {
     /// Reads the notices of a snapshot.
     pub fn new(snapshot: &Snapshot) -> Deadlocks {
-        let mut blocked: HashMap<u64, Vec<u64>> = HashMap::new();
-        for (notice, poster) in &snapshot.notices {
-            let Some(own) = poster.claim.map(|claim| claim.client()) else { continue };
-            let outer = match notice {
-                Notice::Blocked => None,
-                // An earlier agent posts this about itself to say that it is not blocked.
-                Notice::Inside(outer) if outer.client() != own => Some(outer.client()),
-                _ => continue,
-            };
-            blocked.entry(own).or_insert_with(|| vec![own]).extend(outer);
+        let notices =
+            snapshot.notices.iter().filter_map(|(notice, by)| Some((notice, by.claim?.client())));
+        let posters = notices.clone().filter(|(notice, _)| **notice == Notice::Blocked);
+        let mut blocked: HashMap<_, _> = posters.map(|(_, own)| (own, vec![own])).collect();
+        for (notice, own) in notices {
+            // Earlier versions post this alone, also for a run in the background.
+            if let (Notice::Inside(outer), Some(all)) = (notice, blocked.get_mut(&own)) {
+                all.push(outer.client());
+            }
         }
         Deadlocks { blocked }
     }

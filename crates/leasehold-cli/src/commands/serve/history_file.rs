@@ -29,8 +29,6 @@ struct StoredHistory<'r> {
     samples: Samples,
     #[serde(default)]
     open_holds: Vec<(String, ClaimBar)>,
-    #[serde(default)]
-    complete_since: [u64; 2],
 }
 
 /// A file with the past of all locks.
@@ -67,8 +65,8 @@ impl HistoryFile {
         read.troubles.append(&mut read.other_troubles);
         let outage = read.troubles.iter().find(|it| it.kind == TroubleKind::StoreDown && it.is_now);
         let outage = outage.map(|it| [it.from, it.to].map(Duration::from_millis));
-        let StoredHistory { locks, complete_since, troubles, samples, open_holds, .. } = read;
-        let past = Past { locks: locks.into_owned(), complete_since };
+        let StoredHistory { locks, troubles, samples, open_holds, .. } = read;
+        let past = Past { locks: locks.into_owned(), ..Past::default() };
         Ok((file, Kept { past, troubles: Troubles::kept(troubles), samples, open_holds, outage }))
     }
 
@@ -77,9 +75,8 @@ impl HistoryFile {
         let troubles = records.troubles.sorted().into_iter().cloned();
         let (troubles, other_troubles) = troubles.partition(|one| one.kind.is_in_first_format());
         let (locks, samples) = (Cow::Borrowed(&records.past.locks), records.samples.clone());
-        let (open_holds, complete_since) = (records.open_holds(), records.past.complete_since);
-        let stored =
-            StoredHistory { locks, troubles, other_troubles, samples, open_holds, complete_since };
+        let open_holds = records.open_holds();
+        let stored = StoredHistory { locks, troubles, other_troubles, samples, open_holds };
         serde_json::to_vec(&stored).expect("texts and numbers always serialise")
     }
 

@@ -28,7 +28,7 @@ const MOST_LOCKS: usize = 10_000;
 pub struct Past {
     /// The bars.
     pub locks: HashMap<String, VecDeque<ClaimBar>>,
-    /// Since when no bar was dropped, and since when no long hold or loss; zero before the start.
+    /// Since when no bar was missed or dropped, and no long hold or loss; zero before the start.
     pub complete_since: [u64; 2],
 }
 
@@ -44,11 +44,9 @@ pub struct UsualTime {
 }
 
 impl Past {
-    /// Notes the time of an inspection, before which nothing is known unless a file has kept it.
-    pub fn begin(&mut self, now: Duration) {
-        let oldest = millis(now.saturating_sub(KEPT));
-        let begun = |since: u64| if since == 0 { millis(now) } else { since.max(oldest) };
-        self.complete_since = self.complete_since.map(begun);
+    /// Notes that holds before `time` may be missing.
+    pub fn begin(&mut self, time: Duration) {
+        self.complete_since = self.complete_since.map(|since| since.max(millis(time)));
     }
 
     /// Adds claims that have ended.

@@ -2,16 +2,15 @@
 
 use super::bars::ClaimBar;
 use super::deadlocks::{Deadlocks, WaitsFor};
-use super::past::Past;
+use super::past::{KEPT, Past};
 use super::samples::Samples;
 use super::troubles::{GAP, Sighting, TroubleKind, Troubles};
 use crate::monitor::{
-    ClaimEnd, ClaimRole, EndCause, EndedClaim, Ending, History, LockHistory, Progress, SeenClaim,
-    Snapshot, SnapshotTime,
+    ClaimEnd, ClaimRole, EndCause, EndedClaim, Ending, History, Progress, Snapshot, SnapshotTime,
 };
 use crate::output::view::{self, millis};
 use leasehold::diagnose::text::humane;
-use leasehold::{ClaimState, Inspection, Notice, ResourceName};
+use leasehold::{ClaimInfo, ClaimState, Inspection, Notice, ResourceName};
 use serde::Serialize;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -29,7 +28,10 @@ const LONG: Duration = Duration::from_secs(30);
 const FAR: u32 = 3;
 
 /// The least number of holds that say what is usual.
-const ENOUGH: usize = 5;
+const ENOUGH: u64 = 5;
+
+/// A lock with this many holds, nearly all shorter than [`LONG`], is no election.
+const MANY_HOLDS: u64 = 20;
 
 /// A shorter lease may run out between two slow inspections.
 const EXPIRING: Duration = Duration::from_secs(3);
@@ -71,7 +73,7 @@ pub struct Records {
     /// The progress of a slow inspection.
     pub progress: Option<Progress>,
     /// Knows which waiters are blocked.
-    pub detector: Deadlocks,
+    detector: Deadlocks,
     /// The notices of the last inspection.
     notices: HashSet<Notice>,
     /// [`Kept::open_holds`], until the first successful inspection.
@@ -109,14 +111,15 @@ impl Records {
         self.end_kept_holds(snapshot);
         self.add(now, &ended);
         self.take_late_notices(snapshot);
-        self.past.begin(now);
+        let has_gap = self.last.is_none() || self.down.is_some();
+        self.past.begin(if has_gap { now } else { now.saturating_sub(KEPT) });
         self.detector = Deadlocks::new(snapshot);
         let mut sightings = self.sightings(now);
         let cycles = self.detector.cycles(&self.history, now);
         sightings.extend(cycles.iter().map(|cycle| deadlock(cycle)));
         self.deadlocks = cycles.iter().map(|cycle| cycle.iter().map(step).collect()).collect();
         self.troubles.update(now, sightings);
-        let ((held, waiting), sample) = (self.totals(), self.samples.at(now));
+        let ((held, waiting), sample) = (self.history.totals(), self.samples.at(now));
         (sample.held, sample.waiting) = (sample.held.max(held), sample.waiting.max(waiting));
         self.last = Some((snapshot.when, snapshot.round_trip));
         (self.down, self.kept_outage, self.progress) = (None, None, None);
@@ -140,12 +143,6 @@ impl Records {
         self.history.fail();
     }
 
-    /// Returns how many locks are held, and how many claims wait.
-    pub fn totals(&self) -> (usize, usize) {
-        let held = self.history.locks().filter(|(_, lock)| !lock.holds.is_empty()).count();
-        (held, self.history.locks().map(|(_, lock)| lock.waits.len()).sum())
-    }
-
     /// Returns true if a late inspection could miss the expiry of a lease, or the end of an outage.
     pub fn is_urgent(&self) -> bool {
         let mut holds = self.history.locks().flat_map(|(_, lock)| &lock.holds);
@@ -157,6 +154,12 @@ impl Records {
     pub fn is_slow(&self) -> bool {
         let took = self.last.map(|(when, _)| when.answered - when.requested);
         self.progress.is_some() || took.is_some_and(|took| took > SLOW)
+    }
+
+    /// Counts the waiters that are no standbys: all, if the lock is usually held briefly.
+    pub fn blocked<'w>(&self, name: &str, waiters: impl Iterator<Item = &'w ClaimInfo>) -> usize {
+        let is_brief = self.usual_hold(name, MANY_HOLDS).is_some_and(|usual| usual < LONG);
+        waiters.filter(|waiter| is_brief || self.detector.is_blocked(waiter)).count()
     }
 
     /// Returns [`Kept::open_holds`] for a history file.
@@ -247,17 +250,19 @@ impl Records {
     fn sightings(&self, now: Duration) -> Vec<Sighting> {
         let mut found = Vec::new();
         for (resource, lock) in self.history.locks() {
-            let mut add = |kind, since, text| {
-                found.push(Sighting { kind, name: resource.to_string(), since, text });
-            };
+            let name = resource.as_str();
+            let mut add =
+                |kind, since, text| found.push(Sighting { kind, name: name.into(), since, text });
             // The candidates of an election wait for as long as its leader is healthy.
             let may_stand_by = !lock.waits.is_empty()
                 && lock.permits.is_none()
-                && !lock.waits.iter().any(|wait| self.detector.is_blocked(&wait.info));
-            let is_busy = lock.hand_offs() > 2 && lock.rate.per_second > 0.2;
-            let is_long = lock.waits.len() >= MANY && (is_busy || !may_stand_by);
-            if let Some(first) = lock.waits.first().filter(|_| is_long) {
-                add(TroubleKind::ManyWait, first.began, format!("{} waiters", lock.waits.len()));
+                && self.blocked(name, lock.waits.iter().map(|wait| &wait.info)) == 0;
+            if lock.waits.len() >= MANY && !may_stand_by {
+                add(
+                    TroubleKind::ManyWait,
+                    lock.waits[0].began,
+                    format!("{} waiters", lock.waits.len()),
+                );
             }
             if let Some(idle) = lock.idle.filter(|&idle| idle + SLOW <= now) {
                 let text = "the lock is free, but the first waiter has not acquired it".into();
@@ -267,37 +272,33 @@ impl Records {
                 let text = format!("{} has stopped renewing", view::client_text(&hold.info));
                 add(TroubleKind::NotRenewing, now, text);
             }
-            if let Some((hold, usual)) = self.held_too_long(resource, lock, now)
-                && (usual < LONG || !may_stand_by)
+            let at_work = lock.holds.iter().filter(|hold| hold.info.state != ClaimState::Cooldown);
+            if let Some(hold) = at_work.min_by_key(|hold| hold.began)
+                && hold.began + LONG <= now
+                && let Some(usual) = self.usual_hold(name, ENOUGH)
+                && now - hold.began > usual * FAR
+                && !may_stand_by
             {
-                let text = format!(
-                    "held for {} by {}; 99 % of its holds took less than {}",
-                    humane(now.saturating_sub(hold.began)),
-                    view::client_text(&hold.info),
-                    humane(usual)
-                );
+                let (age, usual) = (humane(now - hold.began), humane(usual));
+                let holder = view::client_text(&hold.info);
+                let text = format!("held for {age} by {holder}; holds usually take up to {usual}");
                 add(TroubleKind::HeldLong, hold.began, text);
             }
         }
         found
     }
 
-    /// Returns the oldest hold if it takes far longer than usual, and the usual time.
-    fn held_too_long<'r>(
-        &self,
-        resource: &ResourceName,
-        lock: &'r LockHistory,
-        now: Duration,
-    ) -> Option<(&'r SeenClaim, Duration)> {
-        let at_work = |hold: &&SeenClaim| hold.info.state != ClaimState::Cooldown;
-        let hold = lock.holds.iter().filter(at_work).min_by_key(|hold| hold.began)?;
-        let age = now.saturating_sub(hold.began);
-        if age < LONG {
-            return None;
-        }
-        let usual = self.past.usual(resource.as_str(), ClaimRole::Holds)?;
-        let most = Duration::from_millis(usual.p99);
-        (usual.count >= ENOUGH && age > most * FAR).then_some((hold, most))
+    /// Returns the 99th percentile of the holds that were not lost, if there were `enough`. Polls see
+    /// every long hold, and the reported mean stands for the others.
+    fn usual_hold(&self, name: &str, enough: u64) -> Option<Duration> {
+        let reported = &self.history.lock(&ResourceName::new(name).ok()?)?.reported;
+        let holds = self.past.of(name).filter(|bar| bar.role == ClaimRole::Holds && !bar.is_loss());
+        let mut times: Vec<u64> = holds.map(ClaimBar::lasted).collect();
+        times.sort_unstable();
+        let count = reported.holds.max(times.len() as u64);
+        let polled = times.into_iter().nth_back((count / 100) as usize).unwrap_or(0);
+        let mean = Duration::from_micros(reported.held_us / reported.holds.max(1));
+        (count >= enough).then(|| mean.max(Duration::from_millis(polled)))
     }
 }
 
@@ -348,8 +349,8 @@ fn step(step: &WaitsFor) -> DeadlockStep {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::monitor::fixtures::{claim, lock_of, snapshot};
-    use leasehold::{ClaimId, ClaimInfo};
+    use crate::monitor::fixtures::{claim, lock_of, snapshot, usage};
+    use leasehold::ClaimId;
 
     /// Returns one lock with this holder, and this many waiters.
     fn lock(holder: Option<u64>, waiters: u64) -> Vec<Inspection> {
@@ -374,9 +375,9 @@ mod tests {
     fn many_waiters_are_a_trouble_until_they_are_few_unless_they_may_be_standbys() {
         let mut looks = vec![(1, lock(Some(1), 10)), (2, lock(Some(2), 10))];
         assert_eq!(troubles(&records(&looks)), []);
-        looks.extend([3, 4].map(|at| (at, lock(Some(at), 10))));
+        looks.extend((3..=21).map(|at| (at, lock(Some(at), 10))));
         assert_eq!(troubles(&records(&looks)), [(TroubleKind::ManyWait, true)]);
-        looks.push((5, lock(Some(4), 9)));
+        looks.push((22, lock(Some(21), 9)));
         assert_eq!(troubles(&records(&looks)), [(TroubleKind::ManyWait, false)]);
     }
 
@@ -395,6 +396,20 @@ mod tests {
         assert_eq!(troubles(&records(&looks)), []);
         looks.push((120 + 61, lock(Some(6), 0)));
         assert_eq!(troubles(&records(&looks)), [(TroubleKind::HeldLong, true)]);
+    }
+
+    #[test]
+    fn a_hung_holder_is_found_by_reported_holds_but_a_leader_after_a_few_short_terms_is_not() {
+        let after = |holds| {
+            let mut records = records(&[(1, vec![])]);
+            records
+                .absorb(&Snapshot { usage: usage(1, holds), ..snapshot(2000, lock(Some(1), 1)) });
+            records.absorb(&snapshot(40_000, lock(Some(1), 1)));
+            (troubles(&records), records.blocked("a", [ClaimInfo::default()].iter()))
+        };
+
+        assert_eq!(after(25), (vec![(TroubleKind::HeldLong, true)], 1));
+        assert_eq!(after(9), (vec![], 0));
     }
 
     #[test]
@@ -438,9 +453,11 @@ mod tests {
         }
         assert_eq!(records.down, Some((Duration::from_secs(3), "refused".into())));
         assert_eq!(
-            (records.totals(), troubles(&records)),
+            (records.history.totals(), troubles(&records)),
             ((1, 2), vec![(TroubleKind::StoreDown, true)])
         );
+        records.absorb(&snapshot(6000, vec![]));
+        assert_eq!(records.past.complete_since, [6000; 2]);
     }
 
     #[test]

@@ -23,7 +23,8 @@ pub fn rendered(snapshot: StoreSnapshot, records: &Records, max: usize, now: Dur
         set_gauge("leasehold_store_look_seconds", meaning, &[], took);
         let version = [label("version", env!("CARGO_PKG_VERSION"))];
         set_gauge("leasehold_build_info", "1, with the version of this program", &version, 1.0);
-        past(records);
+        set_counter("leasehold_store_hand_offs_total", HAND_OFFS, &[], records.history.hand_offs());
+        set_counter("leasehold_store_ran_out_total", RAN_OUT, &[], records.history.ran_out);
         endings(records);
         let (mut locks, age) = match (snapshot.seen, records.last) {
             (Ok(Some(locks)), _) => (locks, Duration::ZERO),
@@ -38,7 +39,7 @@ pub fn rendered(snapshot: StoreSnapshot, records: &Records, max: usize, now: Dur
         locks.sort_by_key(|lock| Reverse(lock.waiters.len()));
         locks.truncate(max);
         // A busy lock may be free at this moment.
-        let is_busy = |it: &(_, &LockHistory)| it.1.rate.per_second >= 1.0;
+        let is_busy = |it: &(_, &LockHistory)| it.1.rate >= 1.0;
         for (resource, _) in records.history.locks().filter(is_busy) {
             if locks.len() < max && locks.iter().all(|lock| lock.resource != *resource) {
                 locks.push(Inspection::free(resource.clone()));
@@ -60,12 +61,6 @@ fn last_listing(records: &Records) -> Vec<Inspection> {
         (seen.holders, seen.waiters) = (infos(&lock.holds), infos(&lock.waits));
         seen
     }))
-}
-
-/// Counts what changed between the looks of the page, whose figures are the same.
-fn past(Records { history, .. }: &Records) {
-    set_counter("leasehold_store_hand_offs_total", HAND_OFFS, &[], history.hand_offs());
-    set_counter("leasehold_store_ran_out_total", RAN_OUT, &[], history.ran_out);
 }
 
 fn endings(records: &Records) {
@@ -100,7 +95,7 @@ fn deadlocks(records: &Records, max: usize) {
 }
 
 fn past_of(lock: &Inspection, name: &[Label], records: &Records) {
-    let blocked = lock.waiters.iter().filter(|it| records.detector.is_blocked(it)).count();
+    let blocked = records.blocked(lock.resource.as_str(), lock.waiters.iter());
     let meaning = "Waiters that are known to be blocked; the others may be standbys";
     set_gauge("leasehold_resource_blocked_waiters", meaning, name, blocked as f64);
     let Some(history) = records.history.lock(&lock.resource) else { return };

@@ -5,11 +5,11 @@ use super::order::in_order;
 use super::past::UsualTime;
 use super::records::{DeadlockStep, Records};
 use super::troubles::{Trouble, TroubleGroup, TroubleKind, grouped};
-use crate::monitor::{ChangeRate, ClaimRole, Filter, LockHistory, Progress, SeenClaim};
+use crate::monitor::{ClaimRole, Filter, LockHistory, Progress, SeenClaim};
 use crate::output::view::millis;
 use leasehold::diagnose::text;
 use leasehold::{LockUsage, ResourceName};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -22,8 +22,8 @@ const TROUBLES: usize = 30;
 /// A lock has a mark for this long after a loss.
 const LATELY: Duration = Duration::from_secs(600);
 
-/// The number of ended holds and waits that the page of a lock shows.
-const BARS: usize = 200;
+/// The number of holders and of waiters that the page of a lock shows.
+const MAX_CLAIMS: usize = 200;
 
 /// The rows that a page asks for.
 #[derive(Clone, Debug)]
@@ -42,7 +42,8 @@ pub struct Overview<'r> {
     locks: usize,
     held: usize,
     waiting: usize,
-    hand_offs: ChangeRate,
+    #[serde(serialize_with = "lower_bound")]
+    hand_offs: f64,
     hottest: Option<&'r str>,
     lost: u64,
     troubles: Vec<&'r Trouble>,
@@ -66,7 +67,8 @@ pub struct LockRow<'r> {
     /// The first waiters, in queue order.
     waiters: Vec<ClaimBar>,
     waiting: usize,
-    hand_offs: ChangeRate,
+    #[serde(serialize_with = "lower_bound")]
+    hand_offs: f64,
     lost: u32,
     permits: Option<u32>,
     /// The permits of all holders.
@@ -119,7 +121,7 @@ impl<'r> Overview<'r> {
         });
         let row = |(name, lock)| LockRow::new(name, lock, worst.get(name).copied(), NAMED);
         let matching = found.len();
-        let (held, waiting) = records.totals();
+        let (held, waiting) = records.history.totals();
         Overview {
             locks: records.history.locks().filter(|(_, lock)| !lock.is_free()).count(),
             held,
@@ -138,6 +140,10 @@ impl<'r> Overview<'r> {
     }
 }
 
+fn lower_bound<S: Serializer>(rate: &f64, serializer: S) -> Result<S::Ok, S::Error> {
+    serde_json::json!({"per_second": rate, "is_least": true}).serialize(serializer)
+}
+
 /// Returns the place of a lock in this order: the smallest comes first.
 fn rank(lock: &LockHistory, trouble: Option<TroubleKind>, sort: &str) -> [u64; 2] {
     let waiting = u64::MAX - lock.waits.len() as u64;
@@ -145,7 +151,7 @@ fn rank(lock: &LockHistory, trouble: Option<TroubleKind>, sort: &str) -> [u64; 2
         "name" => [0, 0],
         "held" => [lock.holds.iter().map(|hold| millis(hold.began)).min().unwrap_or(u64::MAX), 0],
         "waiting" => [waiting, 0],
-        "hand-offs" => [u64::MAX - (lock.rate.per_second * 1000.0) as u64, 0],
+        "hand-offs" => [u64::MAX - (lock.rate * 1000.0) as u64, 0],
         _ => [trouble.map_or(u64::MAX, |kind| kind as u64), waiting],
     }
 }
@@ -180,8 +186,8 @@ impl<'r> LockPage<'r> {
         let troubles = records.troubles.sorted();
         let cycles = records.deadlocks.iter().map(Vec::as_slice);
         LockPage {
-            row: LockRow::new(name, lock, None, BARS),
-            past: records.past.of(name).take(BARS).collect(),
+            row: LockRow::new(name, lock, None, MAX_CLAIMS),
+            past: records.past.of(name).collect(),
             holds: records.past.usual(name, ClaimRole::Holds),
             waits: records.past.usual(name, ClaimRole::Waits),
             reported: lock.reported.clone(),

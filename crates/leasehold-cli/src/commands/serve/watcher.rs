@@ -48,15 +48,6 @@ impl SteadyClock {
     }
 }
 
-/// What an open page is told.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PageNews {
-    /// The store was inspected.
-    Looked,
-    /// The server ends.
-    Ending,
-}
-
 /// Keeps the records of a store up to date.
 pub struct Watcher {
     /// The connection to the store.
@@ -65,7 +56,8 @@ pub struct Watcher {
     pub clock: SteadyClock,
     records: Mutex<Records>,
     pattern: Option<String>,
-    news: watch::Sender<PageNews>,
+    /// Notifies open pages of each inspection. Its value is true once the server ends.
+    news: watch::Sender<bool>,
     /// A page was opened.
     opened: Notify,
 }
@@ -86,7 +78,7 @@ impl Watcher {
             clock: SteadyClock::new(),
             records: Mutex::new(Records::new(EVERY * UNWATCHED, kept.unwrap_or_default())),
             pattern,
-            news: watch::Sender::new(PageNews::Looked),
+            news: watch::Sender::new(false),
             opened: Notify::new(),
         };
         Ok((Arc::new(watcher), file))
@@ -102,8 +94,8 @@ impl Watcher {
         self.pattern.as_deref().is_none_or(|pattern| matches(pattern, name))
     }
 
-    /// Returns the news for an open page, the first at once.
-    pub fn open_page(&self) -> watch::Receiver<PageNews> {
+    /// Returns the news for an open page, the first at once. `true` means that the server ends.
+    pub fn open_page(&self) -> watch::Receiver<bool> {
         let mut news = self.news.subscribe();
         news.mark_changed();
         self.opened.notify_one();
@@ -115,7 +107,7 @@ impl Watcher {
     pub async fn run(&self, mut file: Option<HistoryFile>) {
         let mut news = self.news.subscribe();
         tokio::select! {
-            _ = news.wait_for(|news| *news == PageNews::Ending) => {}
+            _ = news.wait_for(|is_ending| *is_ending) => {}
             () = self.look_forever(&mut file) => {}
         }
         self.save(&mut file).await;
@@ -123,7 +115,7 @@ impl Watcher {
 
     /// Ends the inspections, and all streams of pages.
     pub fn end(&self) {
-        self.news.send_replace(PageNews::Ending);
+        self.news.send_replace(true);
     }
 
     /// Inspects one lock whenever its holder changes, until the future is dropped.
@@ -192,7 +184,6 @@ impl Watcher {
         let mut snapshot = snapshot.map_err(|error| Fault::from(error).message)?;
         snapshot.all.retain(|lock| self.shows(lock.resource.as_str()));
         if let (Some(usage), Some(_)) = (&mut snapshot.usage, &self.pattern) {
-            usage.uncounted.retain(|name| self.shows(name.as_str()));
             for (_, report) in &mut usage.clients {
                 report.holds = 0;
                 report.locks.retain(|lock| self.shows(&lock.name));
@@ -202,7 +193,7 @@ impl Watcher {
     }
 
     fn tell_pages(&self) {
-        self.news.send_if_modified(|news| *news == PageNews::Looked);
+        self.news.send_if_modified(|is_ending| !*is_ending);
     }
 
     /// Waits this long; longer if no page is open and nothing is urgent.

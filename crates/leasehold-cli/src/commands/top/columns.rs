@@ -2,7 +2,6 @@
 
 use super::model::Row;
 use super::view::TextKind;
-use crate::monitor::ChangeRate;
 use crate::output::view;
 use leasehold::ClaimState;
 use ratatui::text::Span;
@@ -85,7 +84,7 @@ impl Cells {
                 true => view::permits_text(&row.lock, holders),
                 false => String::new(),
             },
-            if row.hand_offs.per_second == 0.0 { "0".into() } else { short_rate(row.hand_offs) },
+            if row.hand_offs == 0.0 { "0".into() } else { short_rate(row.hand_offs) },
             if row.ran_out == 0 { dash() } else { row.ran_out.to_string() },
             holder
                 .and_then(|holder| holder.claim)
@@ -159,8 +158,8 @@ fn short_claim(claim: &str) -> String {
     format!("{}…{}", &claim[..4], &claim[claim.len() - 4..])
 }
 
-/// Formats a number per second, marked if the true rate may be higher.
-pub fn short_rate(rate: ChangeRate) -> String {
-    let decimals = usize::from(rate.per_second > 0.0 && rate.per_second < 100.0);
-    format!("{}{:.decimals$}", if rate.is_least { "≥" } else { "" }, rate.per_second)
+/// Formats a rate, which is always a lower bound.
+pub fn short_rate(rate: f64) -> String {
+    let decimals = usize::from(rate > 0.0 && rate < 100.0);
+    format!("≥{rate:.decimals$}")
 }

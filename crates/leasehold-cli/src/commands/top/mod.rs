@@ -18,7 +18,7 @@ use model::{KeyEffect, Model};
 use ratatui::crossterm::event;
 use screen::Screen;
 use std::io::{self, IsTerminal};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 use view::ScreenContext;
@@ -114,13 +114,7 @@ impl App {
         loop {
             self.draw(&mut screen).map_err(terminal_gone)?;
             let since_tick = Duration::from_nanos(self.begun.elapsed().subsec_nanos().into());
-            let first = match events.recv_timeout(TICK.saturating_sub(since_tick)) {
-                Ok(event) => event,
-                Err(RecvTimeoutError::Timeout) => continue,
-                Err(RecvTimeoutError::Disconnected) => {
-                    unreachable!("the inspector lives as long as this")
-                }
-            };
+            let Ok(first) = events.recv_timeout(TICK.saturating_sub(since_tick)) else { continue };
             // All pending events are handled before one redraw.
             for event in std::iter::once(first).chain(events.try_iter()) {
                 if let Some(end) = self.handle(event, Some(&mut screen)) {

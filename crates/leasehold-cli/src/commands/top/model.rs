@@ -1,7 +1,7 @@
 //! The state of the screen and the effects of keys: rows, filter, sort, selection.
 //! Pure: uses neither a terminal nor a store.
 
-use crate::monitor::{ChangeRate, Filter, History, Progress, Snapshot, SnapshotTime};
+use crate::monitor::{Filter, History, Progress, Snapshot, SnapshotTime};
 use leasehold::ResourceName;
 use leasehold::engine::Inspection;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
@@ -17,8 +17,8 @@ const FILTER_MAX: usize = 200;
 pub struct Row {
     /// The lock as it was inspected.
     pub lock: Inspection,
-    /// Its holds per second.
-    pub hand_offs: ChangeRate,
+    /// A lower bound of its holds per second.
+    pub hand_offs: f64,
     /// How often it was lost or revoked.
     pub ran_out: u32,
 }
@@ -137,12 +137,6 @@ impl Model {
         let since = self.health.down.as_ref().map_or(requested, |(since, _)| *since);
         self.health.down = Some((since, why));
         self.history.fail();
-    }
-
-    /// Returns how many locks are held, and how many claims wait, in all.
-    pub fn totals(&self) -> (usize, usize) {
-        let held = self.rows.iter().filter(|row| !row.lock.holders.is_empty()).count();
-        (held, self.rows.iter().map(|row| row.lock.waiters.len()).sum())
     }
 
     /// Returns how many rows match the filter.
@@ -331,7 +325,7 @@ impl Sort {
             Sort::Name => a.lock.resource.cmp(&b.lock.resource),
             Sort::Age => age(b).cmp(&age(a)),
             Sort::Waiters => b.lock.waiters.len().cmp(&a.lock.waiters.len()),
-            Sort::HandOffs => b.hand_offs.per_second.total_cmp(&a.hand_offs.per_second),
+            Sort::HandOffs => b.hand_offs.total_cmp(&a.hand_offs),
         }
     }
 }
@@ -487,7 +481,7 @@ mod tests {
         model.fail(Duration::from_secs(3), "x".into());
         model.fail(Duration::from_secs(4), "y".into());
         assert_eq!(model.health.down, Some((Duration::from_secs(3), "y".into())));
-        assert_eq!((names(&mut model).len(), model.totals()), (3, (3, 3)));
+        assert_eq!((names(&mut model).len(), model.history.totals()), (3, (3, 3)));
         model.absorb(look(5000, vec![]));
         assert_eq!(model.health.down, None);
     }

@@ -113,7 +113,7 @@ fn header(model: &Model, context: &ScreenContext, height: u16) -> Vec<(String, T
 
 fn counts(model: &Model) -> String {
     let Some((when, round_trip)) = model.health.last else { return "nothing was seen yet".into() };
-    let (held, waiting) = model.totals();
+    let (held, waiting) = model.history.totals();
     let (rate, ran_out) = (short_rate(model.history.rate), model.history.ran_out);
     let mut text = format!("{held} held · {waiting} waiting · {rate} hand-offs/s");
     if let Some(hottest) = model.history.hottest() {

@@ -103,6 +103,25 @@ pub fn ancestors(pid: Pid) -> Vec<Pid> {
     }
 }
 
+/// Returns the nearest ancestors that only wait for this process: keepers and sleeping shells
+/// without another child, and the runs of those keepers. Any other program may be at work.
+pub fn waiting_ancestors() -> Vec<Pid> {
+    const SHELLS: [&str; 6] = ["sh", "ash", "bash", "dash", "ksh", "zsh"];
+    let mut is_above_keeper = false;
+    let waits = |pid: &Pid| {
+        let read = |name| fs::read(format!("/proc/{}/{name}", pid.as_raw_nonzero()));
+        let [command_line, stat] = ["cmdline", "stat"]
+            .map(|name| String::from_utf8_lossy(&read(name).unwrap_or_default()).into_owned());
+        let mut words = command_line.split('\0');
+        let program = words.next().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
+        let is_keeper = words.next() == Some(HIDDEN);
+        let is_asleep = stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with('S'));
+        let is_run = std::mem::replace(&mut is_above_keeper, is_keeper);
+        is_run || (is_keeper || is_asleep && SHELLS.contains(&program)) && children(*pid).len() == 1
+    };
+    ancestors(getpid()).into_iter().take_while(waits).collect()
+}
+
 /// Returns true while `keeper` lives above this process.
 pub fn is_above(keeper: Pid) -> bool {
     ancestors(getpid()).contains(&keeper)

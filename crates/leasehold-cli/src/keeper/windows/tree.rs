@@ -39,6 +39,11 @@ pub fn ancestors(pid: Pid) -> Vec<Pid> {
     above.into_iter().map(|(_, keeper)| keeper).collect()
 }
 
+/// Returns the keepers whose only process is this one.
+pub fn waiting_ancestors() -> Vec<Pid> {
+    ancestors(own_pid()).into_iter().filter(|keeper| names_below(*keeper).len() == 1).collect()
+}
+
 /// Returns true while `keeper` lives above this process.
 pub fn is_above(keeper: Pid) -> bool {
     let members = members(keeper);

@@ -6,6 +6,7 @@ use crate::keeper::messages::CommandEnd;
 use crate::lease::acquire::LockClient;
 use crate::lease::set::{Lease, LeaseSet, LeaseSource};
 use crate::os::now;
+use crate::os::signals::INTERRUPT;
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
 use crate::output::released::{no_cooldown, sentence, word};
@@ -97,8 +98,14 @@ pub fn notices_of_end(
         return notices::of_loss(own.filter(|guard| owns_all || guard.remaining().is_zero()));
     }
     let has_failed = ![exit::OK, Code::CTRL_C, Code::CTRL_C_FOR_JOB].contains(&code);
-    let was_killed =
-        matches!(report.command, Some(CommandEnd::Killed(signal)) if signal != SIGPIPE);
+    let was_killed = match report.command {
+        Some(CommandEnd::Killed(signal)) => signal != SIGPIPE,
+        // A shell exits with 128 plus the signal that killed its command.
+        Some(end @ CommandEnd::Exited(code)) => {
+            !end.is_done(true) && ![128 + SIGPIPE, 128 + INTERRUPT].contains(&code)
+        }
+        _ => false,
+    };
     let has_crashed =
         (plan.request.is_candidate || was_killed) && has_failed && !report.told_to_end;
     let has_crashed = has_crashed || report.timed_out;

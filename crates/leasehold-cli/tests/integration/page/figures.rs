@@ -12,13 +12,17 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, sleep};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Returns the next event of the overview.
 fn overview(served: &Served) -> Value {
+    event(served, "")
+}
+
+fn event(served: &Served, query: &str) -> Value {
     let mut socket = TcpStream::connect(served.address).unwrap();
     socket.set_read_timeout(Some(LONG)).unwrap();
-    write!(socket, "GET /events HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
+    write!(socket, "GET /events{query} HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
     let mut lines = BufReader::new(socket).lines().map(Result::unwrap);
     lines.find_map(|line| serde_json::from_str(line.strip_prefix("data: ")?).ok()).unwrap()
 }
@@ -78,10 +82,31 @@ fn holds_between_two_polls_are_counted_and_timed_by_their_client() {
 
     let holds = || served.metrics().get("leasehold_store_hand_offs_total");
     until("all holds", || (holds() == 200.0).then_some(()));
-    browser.expect(&["per second, most on hot"]);
+    browser.expect(&["Hand-offs ≥", "per second, most on hot"]);
     browser.open(&format!("http://{}/#lock=hot", served.address));
     browser.expect(&["Mean hold", "of 200 reported holds", "History is complete since"]);
+    let run = site.run("cron", "hot");
+    browser.expect_in("#past tr", &["cron", "Held"]);
+    end(run);
+    browser.expect(&["reported holds; median ≤", "seen by polls"]);
     assert_eq!(browser.errors, Vec::<String>::new());
+}
+
+#[test]
+fn after_a_restart_all_kept_holds_are_shown_and_the_history_is_complete_only_since_then() {
+    let site = Site::new();
+    let to = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64 - 1000;
+    let bar =
+        json!({"role": "holds", "from": to - 1, "to": to, "end": "released", "state": "live"});
+    let file = json!({"locks": {"a": vec![bar; 400]}, "troubles": [], "complete_since": [1, 1]});
+    std::fs::write(site.place.path("history.json"), file.to_string()).unwrap();
+
+    let served = site.serve(&["--history", "history.json"]);
+
+    until("a listing", || overview(&served)["store"]["seen"].as_u64());
+    let view = &event(&served, "?lock=a")["view"];
+    assert_eq!(view["past"].as_array().unwrap().len(), 400);
+    assert!(view["complete_since"][1].as_u64() > Some(to), "{}", view["complete_since"]);
 }
 
 #[test]
@@ -101,7 +126,6 @@ fn the_rate_of_a_lock_with_2000_holds_a_second_is_within_a_tenth() {
     println!("{real:.0} holds a second, shown as {}", view["hand_offs"]);
     for rate in [&view["hand_offs"], &view["rows"][0]["hand_offs"]] {
         assert!((rate["per_second"].as_f64().unwrap() / real - 1.0).abs() < 0.1, "{real}: {rate}");
-        assert_eq!(rate["is_least"], false);
     }
     assert_eq!(view["hottest"], "hot");
 }

@@ -84,6 +84,32 @@ fn a_run_that_holds_its_first_lock_and_waits_for_the_next_can_be_in_a_deadlock()
 }
 
 #[test]
+fn a_nested_run_blocks_a_script_that_waits_for_it_but_not_from_the_background() {
+    let site = Site::new();
+    let served = site.serve(&[]);
+    let holder = site.start("holder", &["run", "back", "front", "--", "sleep", "300"]);
+    let metric = |name, lock| served.metrics().of(&format!("leasehold_resource_{name}"), lock);
+    until("the holder", || metric("held", "front"));
+    let start = |(name, script): (&str, &str)| {
+        let script = script.replace("RUN", r#""$LEASEHOLD" run --ttl 3s"#);
+        site.start(name, &["run", name, "--", "sh", "-c", &script])
+    };
+    let background = [
+        ("sibling", "RUN back -- true & sleep 300; true"),
+        ("replaced", "RUN back -- true & exec sleep 300"),
+        ("orphan", "(RUN back -- true &); sleep 300; true"),
+    ]
+    .map(start);
+    until("the waiters", || (metric("waiters", "back") == Some(3.0)).then_some(()));
+
+    let foreground = start(("script", "RUN front -- true; true"));
+
+    until("the notice", || (metric("blocked_waiters", "front") == Some(1.0)).then_some(()));
+    assert_eq!(metric("blocked_waiters", "back"), Some(0.0));
+    background.into_iter().chain([foreground, holder]).for_each(super::end);
+}
+
+#[test]
 #[ignore = "run by `cargo xtask test --long`, with an optimized binary"]
 fn a_thousand_busy_locks_take_a_tenth_of_a_core_and_100_mb() {
     let site = Site::new();

@@ -13,15 +13,18 @@ import { badge, cell, count, find, lockKind, make, permits, printable, process, 
  */
 
 /**
- * Shows the mean of the holds that clients have reported. Polls miss short holds and see the end of others late.
+ * Shows the reported mean and the polled median, the one of more holds first. Each misses holds that the other has.
  * @param {"hold" | "wait"} what
  * @param {Usual | null} polled
  * @param {LockPage["reported"]} reported
  */
 function timeTile(what, polled, { holds, held_us: held, waited_us: waited }) {
   const mean = (what === "hold" ? held : waited) / holds;
-  if (holds) return tile(`Mean ${what}`, mean < 10_000 ? `${count(Math.round(mean))}µs` : span(mean / 1000), `of ${count(holds)} reported holds`);
-  return tile(`Median ${what}`, polled ? `≤ ${span(polled.median)}` : "–", polled ? `last ${count(polled.count)} seen by polls` : "no data yet");
+  const reported = { kind: "mean", time: mean < 10_000 ? `${count(Math.round(mean))}µs` : span(mean / 1000), source: `of ${count(holds)} reported holds` };
+  const seen = polled && { kind: "median", time: `≤ ${span(polled.median)}`, source: `of the last ${count(polled.count)} seen by polls` };
+  const [first, second] = holds > (polled?.count ?? 0) ? [reported, seen] : [seen, holds > 0 && reported];
+  const other = second ? `; ${second.kind} ${second.time} ${second.source}` : "";
+  return tile(`${first === reported ? "Mean" : "Median"} ${what}`, first?.time ?? "–", first ? first.source + other : "no data yet");
 }
 
 /** @param {LockPage} view */

@@ -5,7 +5,6 @@ use super::listener::Peer;
 use super::samples::Sample;
 use super::state::ServerState;
 use super::views::{LockPage, Overview, StoreView, Wanted};
-use super::watcher::PageNews;
 use crate::checkup;
 use crate::output::stderr::print_message;
 use crate::output::stdout::json;
@@ -127,7 +126,7 @@ enum PageView {
 /// The stream of one page.
 struct PageStream {
     server: Arc<ServerState>,
-    news: watch::Receiver<PageNews>,
+    ending: watch::Receiver<bool>,
     view: PageView,
     /// Follows the changes of one lock, as long as the stream is open.
     following: Pin<Box<dyn Future<Output = Infallible> + Send>>,
@@ -162,8 +161,8 @@ fn events(server: Arc<ServerState>, request: &Parts) -> Result<Response, Refusal
         PageView::All(_) => Box::pin(pending()),
         PageView::One(resource) => Box::pin(Arc::clone(&server.watcher).follow(resource.clone())),
     };
-    let news = server.watcher.open_page();
-    let stream = PageStream { server, news, view, following, sent: String::new(), sample: None };
+    let ending = server.watcher.open_page();
+    let stream = PageStream { server, ending, view, following, sent: String::new(), sample: None };
     let events = unfold(stream, |mut stream| async move {
         let event = stream.next().await?;
         Some((Ok::<_, Infallible>(event), stream))
@@ -180,7 +179,7 @@ impl PageStream {
         let pause = if self.sent.is_empty() { Duration::ZERO } else { EVENT_PAUSE };
         let news = async {
             sleep(pause).await;
-            timeout(SIGN_OF_LIFE, self.news.changed()).await
+            timeout(SIGN_OF_LIFE, self.ending.changed()).await
         };
         let changed = tokio::select! {
             changed = news => changed,
@@ -191,7 +190,7 @@ impl PageStream {
             // A comment tells the page, and the proxies on the way, that the stream is alive.
             Err(_) => return Some(":\n\n".into()),
         }
-        if *self.news.borrow_and_update() == PageNews::Ending {
+        if *self.ending.borrow_and_update() {
             return None;
         }
         let (store, view) = self.read();

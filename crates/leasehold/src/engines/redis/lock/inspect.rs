@@ -16,7 +16,7 @@ use leasehold_wire::{
     HoldState, Keys, Listed, LockView, Record, Reply, inspect, registry_claim, registry_field,
 };
 use redis::{Cmd, cmd};
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -120,22 +120,7 @@ fn usage(registries: &Registries) -> Usage {
         usage.clients.extend(report.map(|report| (*client, report)));
     }
     usage.clients.sort_unstable_by_key(|(client, _)| *client);
-    let locks = usage.clients.iter().flat_map(|(_, report)| &report.locks);
-    let reported: HashSet<&str> = locks.map(|lock| lock.name.as_str()).collect();
-    let mut uncounted = BTreeSet::new();
-    for registry in registries.values() {
-        let report = registry.about.as_ref().and_then(|about| about.usage.as_ref());
-        let is_uncounted = |name: &&ResourceName| match report {
-            Some(report) => {
-                reported.contains(name.as_str())
-                    && report.locks.iter().all(|lock| lock.name != name.as_str())
-            }
-            None => !name.as_str().starts_with(ResourceName::NOTICE),
-        };
-        let names = registry.claims.values().map(|listed| &listed.resource);
-        uncounted.extend(names.filter(is_uncounted).cloned());
-    }
-    Usage { uncounted: uncounted.into_iter().collect(), ..usage }
+    usage
 }
 
 /// What the clients have noted about a lock whose server does not answer.
