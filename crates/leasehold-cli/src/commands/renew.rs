@@ -1,7 +1,7 @@
 //! `leasehold renew`: extends a lock from `acquire`.
 
 use crate::args::{Renew, claim};
-use crate::lease::detached::ttl_of;
+use crate::lease::detached::{latest_hold, ttl_of};
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
 use crate::output::released::NOT_HELD;
@@ -43,7 +43,7 @@ async fn lengthen(
     claim: ClaimId,
 ) -> Result<Option<Duration>, Error> {
     let before = client.inspect(&args.name).await?;
-    let holder = before.holders.iter().find(|holder| holder.claim == Some(claim));
+    let holder = latest_hold(&before, claim);
     let ttl = args.ttl.unwrap_or_else(|| ttl_of(holder));
     let renewed = client.claimed(&args.name, claim)?.renew(ttl).await?;
     // The store keeps the remaining time of a longer lease.

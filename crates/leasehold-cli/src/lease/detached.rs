@@ -6,7 +6,7 @@ use crate::args::options::DEFAULT_TTL;
 use crate::output::exit;
 use crate::output::fault::Fault;
 use crate::output::released::NOT_HELD;
-use leasehold::{ClaimId, ClaimInfo, ClaimState, Client};
+use leasehold::{ClaimId, ClaimInfo, ClaimState, Client, Inspection};
 use std::time::Duration;
 
 /// The start of the program name that the store shows for a lock from `acquire`. The options
@@ -35,7 +35,7 @@ impl Resumption<'_> {
     pub async fn resume(self, client: &Client) -> Result<Lease, Fault> {
         let Resumption { name, claim, ttl, outer } = self;
         let seen = client.inspect(name).await?;
-        let holder = seen.holders.iter().find(|holder| holder.claim == Some(claim));
+        let holder = latest_hold(&seen, claim);
         // Another run uses this claim. Unless it waits for us, it would release the lock at its
         // end, while our command still runs.
         let is_running = |holder: &ClaimInfo| {
@@ -60,6 +60,11 @@ impl Resumption<'_> {
             source: LeaseSource::Resumed(guard, outer),
         })
     }
+}
+
+/// Returns the latest hold of a claim. An earlier one may still be in its `lock_delay`.
+pub fn latest_hold(lock: &Inspection, claim: ClaimId) -> Option<&ClaimInfo> {
+    lock.holders.iter().rfind(|holder| holder.claim == Some(claim))
 }
 
 /// Returns the TTL that `acquire` was given for this hold, or the default TTL if the store does not

@@ -29,7 +29,8 @@ pub(super) async fn confirm<S: RecordStore>(
     let waits = matches!(request.operation, Operation::Claim(options) if options.wait);
     *bound = match proven {
         Ok(proven) => proven,
-        // A waiting claim releases a grant without a lease, and starts again as a new claim.
+        // A waiting claim releases a grant without a lease, and starts again as a new claim. That
+        // one is held back while the replicas lag, and reports the error.
         Err(error) if waits && !error.is_permanent() => LeaseSpan::FromSend(Duration::ZERO),
         Err(error) => return request.refuse(error.on(S::NAME).maybe_done()),
     };
@@ -44,7 +45,8 @@ pub(crate) fn lost_before_durable() -> Error {
 /// Returns the time left of a claim's lease. `None` unless it holds, by `token` if there is one.
 fn lease_left(stored: &Stored, claim: ClaimId, token: Option<Token>) -> Option<Duration> {
     let record = text::read(stored).ok()?;
-    let hold = record.holds.iter().find(|hold| hold.claim == claim)?;
+    // An earlier hold of the claim may still be in its `lock_delay`.
+    let hold = record.holds.iter().rfind(|hold| hold.claim == claim)?;
     let is_held = matches!(hold.standing, HoldState::Live | HoldState::Detached);
     (is_held && token.is_none_or(|token| token == hold.token))
         .then(|| hold.lease_end.since(stored.now))
@@ -60,5 +62,22 @@ fn proven_lease(granted: LeaseSpan, left: Duration) -> Option<LeaseSpan> {
         }
         // The token identifies a grant from the queue, and its lease is never shortened.
         from_queue => Some(from_queue),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lease_of_a_claim_that_was_granted_twice_is_that_of_its_live_hold() {
+        let claim = ClaimId::new(1, 1);
+        let expired = format!("h {claim} 1 16 0 0 8000000 l 0");
+        let live = format!("h {claim} 1 32 0 9000000 8000000 l 0");
+        let stored = Stored { text: format!("1 2\n{expired}\n{live}\n"), ..Stored::absent() };
+
+        for token in [None, Token::new(0, 32)] {
+            assert_eq!(lease_left(&stored, claim, token), Some(Duration::from_secs(9)));
+        }
     }
 }
