@@ -136,6 +136,8 @@ impl Round {
         let strongest = holders.clone().map(|holder| (count(holder), holder)).max();
         let Some((nodes, by)) = strongest else { return (Blocker::default(), 0) };
         let mut free_in: Vec<Option<Duration>> = self.votes.iter().map(free_in).collect();
+        // A node that has not answered yet may be free.
+        free_in.resize(self.nodes, Some(Duration::ZERO));
         // A lease without an end comes last.
         free_in.sort_by_key(|left| left.unwrap_or(Duration::MAX));
         let lease_left = free_in.get(majority(self.nodes) - 1).copied().flatten();
@@ -192,7 +194,8 @@ mod tests {
         };
         assert_eq!(
             (by.by, by.lease_left),
-            (Some(ClaimId::new(1, 1)), Some(Duration::from_millis(70)))
+            (Some(ClaimId::new(1, 1)), Some(Duration::from_millis(50))),
+            "the third node may be free"
         );
         let Some(RoundOutcome::Held(by)) = outcome(3, &[Vote::Yes, held(1, 70), held(1, 50)])
         else {

@@ -57,6 +57,7 @@ impl Quorum {
                     quorum.correct_registries((&request, mode), is_own).await;
                 }
                 quorum.answer(&request, Reply::Release(reply));
+                releases.late(&quorum).await;
             });
         });
     }
@@ -145,7 +146,7 @@ impl Releases {
         }
     }
 
-    /// Reads the replies that came too late to matter.
+    /// Awaits the remaining servers. One that has lost the script gets the release only then.
     async fn late(&mut self, quorum: &Quorum) {
         while let Some((_, reply)) = self.answers.next().await {
             self.notice_waiters(quorum, &reply);
