@@ -49,6 +49,8 @@ pub(super) struct Hold {
     pub(super) next_renew: Option<Instant>,
     /// True once the grant was reported.
     pub(super) told: bool,
+    /// True if no other claim or task has made this one wait.
+    pub(super) is_uncontended: bool,
     /// True once the hold is to outlive its client.
     pub(super) detaching: bool,
     pub(super) granted_at: Instant,
@@ -147,6 +149,7 @@ impl<E: RequestError> Holder<E> {
     pub(super) fn hold(&mut self, now: Instant, grant: Grant, lease: Lease) -> Hold {
         let is_from_queue = matches!(grant.bound, LeaseSpan::FromClaim(_));
         let is_short = self.start.needs_full_ttl() && lease.span < self.start.policy.ttl;
+        let has_waited = matches!(self.obstacle(), Some(Failed::Held(_)));
         let mut hold = Hold {
             token: grant.token,
             needs_token: false,
@@ -160,6 +163,7 @@ impl<E: RequestError> Holder<E> {
             deadline: self.start.timing.deadline(lease.sent_at, lease.span),
             next_renew: Some(now),
             told: !is_from_queue && !is_short,
+            is_uncontended: !is_from_queue && !has_waited,
             detaching: false,
             granted_at: now,
             keep_until: None,
@@ -238,7 +242,7 @@ impl<E: RequestError> Holder<E> {
     pub(super) fn hand_on(&mut self, now: Instant) {
         let Phase::Held(hold) = &mut self.phase else { return };
         (hold.granted_at, hold.keep_until) = (now, None);
-        hold.in_doubt = false;
+        (hold.in_doubt, hold.is_uncontended) = (false, false);
         hold.needs_token = hold.take_token().is_none();
         if hold.needs_token && !hold.others_wait {
             hold.block = (hold.block * 2).min(LARGEST_BLOCK);

@@ -368,6 +368,12 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
+    /// True if the claim holds, unless it found the lock free and still waits for the renewal that
+    /// reports the grant.
+    pub(crate) fn shows_contention(&self) -> bool {
+        matches!(&self.phase, Phase::Held(hold) if hold.told || !hold.is_uncontended)
+    }
+
     /// The terms for the store.
     pub fn terms(&self) -> LeaseTerms {
         let policy = &self.start.policy;

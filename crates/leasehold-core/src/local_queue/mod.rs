@@ -364,7 +364,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         }
         match holder {
             // Until the store answers, assume that other claims still hold.
-            Some(holder) if holder.deadline().is_some() || self.held_before => {
+            Some(holder) if holder.shows_contention() || self.held_before => {
                 Failed::Held(Blocker { by: Some(holder.claim()), lease_left: None })
             }
             _ => Failed::Error(E::unanswered()),
