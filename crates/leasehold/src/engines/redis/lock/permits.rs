@@ -14,8 +14,8 @@ use crate::engines::redis::transport::node::CONNECT;
 use crate::error::Error;
 use leasehold_core::table::Record;
 use leasehold_core::{
-    Blocker, ClaimId, ClaimOptions, ClaimReply, Instant, ReleaseMode, ReleaseReply, ResourceName,
-    Want,
+    Blocker, ClaimId, ClaimOptions, ClaimReply, Durability, Instant, ReleaseMode, ReleaseReply,
+    ResourceName, Want,
 };
 use leasehold_wire::record::{
     FoundRecord, NewRecord, RecordMessage, RecordOutcome, RecordSwap, RecordValue, create, swap,
@@ -91,6 +91,11 @@ impl Locks {
                 if self.claims().lists(&request, state, None, now) {
                     self.registry.notify_one();
                 }
+                let is_durable = request.durability != Durability::Server;
+                if is_durable && self.lags(&request.resource) && !self.has_permits(request.claim) {
+                    self.claim_permits_once_durable(engine, request);
+                    return None;
+                }
                 None
             }
             Operation::Renew { detached: true, .. } => {
@@ -121,6 +126,29 @@ impl Locks {
         None
     }
 
+    /// Holds a new claim back until the replicas or the disk keep up again, so that it reports their
+    /// error and blocks no other client.
+    fn claim_permits_once_durable(self: &Arc<Locks>, engine: Arc<dyn Engine>, request: Request) {
+        let (locks, (sender, confirmed)) = (Arc::clone(self), tokio::sync::oneshot::channel());
+        self.once_following(request.clone(), |result| drop(sender.send(result)));
+        self.world.spawn(async move {
+            let confirmed = confirmed.await.unwrap_or_else(|_| Err(closed()));
+            // Sent under this lock, so that the claim cannot follow its own release.
+            let claims = locks.claims();
+            let reply = match confirmed {
+                Ok(()) if claims.is_open(request.claim) && claims.is_last(&request) => {
+                    engine.send(request.clone())
+                }
+                Ok(()) => Some(request.refuse(replaced())),
+                Err(error) => Some(request.refuse(error)),
+            };
+            drop(claims);
+            if let Some(reply) = reply {
+                locks.answer(&request, reply);
+            }
+        });
+    }
+
     /// A mutex's claim, which `by` has carried, has met a record: it takes part there.
     pub(crate) fn join_record(self: &Arc<Locks>, request: Request, by: &Arc<Connection>) {
         let now = self.world.now();
@@ -129,9 +157,7 @@ impl Locks {
         // Under the lock that a later request of the claim takes before it leaves: no claim may
         // follow its own release.
         let reply = match self.permits.get() {
-            Some(_) if !claims.is_last(&request) => {
-                Some(request.refuse(Error::unavailable("a later request replaced this one")))
-            }
+            Some(_) if !claims.is_last(&request) => Some(request.refuse(replaced())),
             Some(permits) => {
                 if claims.stands(request.claim, HoldState::Waiting, None, now) {
                     self.registry.notify_one();
@@ -208,6 +234,10 @@ impl Records {
             });
         }
     }
+}
+
+fn replaced() -> Error {
+    Error::unavailable("a later request replaced this one")
 }
 
 fn closed() -> Error {
