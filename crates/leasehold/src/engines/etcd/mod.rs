@@ -326,6 +326,7 @@ impl RecordStore for Etcd {
     const SWEEPS: Option<Duration> = None;
     /// Each request is a key until the next write of the record, which long leases delay.
     const APPENDS_UP_TO: Duration = Duration::from_secs(60);
+    const APPENDS_EXPIRE: bool = true;
 
     fn notifies(&self) -> bool {
         true

@@ -125,8 +125,9 @@ impl EtcdOpener {
         let session = Session::new(EtcdChannel::Simulated(pool), self.servers.login.clone())
             .await
             .map_err(explain)?;
-        let claims = self.claims.clone();
+        let (claims, ended) = (self.claims.clone(), session.ended().drop_guard());
         let work = Box::pin(async move {
+            let _ended = ended;
             while let Some(message) = stream.recv().await {
                 let response: WatchResponse = prost::Message::decode(&*message).unwrap_or_default();
                 deliver(&claims, response.events);

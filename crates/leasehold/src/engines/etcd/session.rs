@@ -106,7 +106,9 @@ impl Session {
     {
         #[cfg(feature = "_simulation")]
         if let EtcdChannel::Simulated(pool) = self.channel {
-            let response = pool.call(method, request.get_ref().encode_to_vec()).await;
+            let response = pool.call(method, request.get_ref().encode_to_vec());
+            let response = self.ended.run_until_cancelled(response).await;
+            let response = response.unwrap_or_else(|| Err(io::ErrorKind::ConnectionReset.into()));
             let response = response.map_err(|error| Status::unavailable(error.to_string()))?;
             return match response.status {
                 200 => {

@@ -5,7 +5,7 @@
 //! trip allows. The others stay outside: they read once per heartbeat, and have no order.
 
 use super::locks::Locks;
-use super::store::RecordStore;
+use super::store::{OpenClaim, RecordStore};
 use crate::engine::{Operation, Request};
 use crate::world::Unpoisoned;
 use leasehold_core::Instant;
@@ -112,11 +112,23 @@ impl<S: RecordStore> Locks<S> {
     }
 
     /// True if requests pause after a conflict. Renewals, releases and the claims that `record` has
-    /// granted go first.
+    /// granted go first, and so do requests that a renewal of this client is queued behind.
     pub(crate) fn gives_way(&self, requests: &[Request], record: &Record) -> bool {
         let holds = |request: &Request| record.holds.iter().any(|it| it.claim == request.claim);
         let is_claim = |request: &Request| matches!(request.operation, Operation::Claim(_));
-        requests.iter().all(|it| is_claim(it) && !holds(it)) && !self.is_out_of_time(&requests[0])
+        let renews = |open: &OpenClaim| open.is_renewing && open.name == requests[0].resource;
+        requests.iter().all(|it| is_claim(it) && !holds(it))
+            && !self.is_out_of_time(&requests[0])
+            && !self.claims.open().values().any(renews)
+    }
+
+    /// Notes that a renewal was handed over or answered. Ignores other requests.
+    pub(crate) fn set_renewing(&self, request: &Request, is_renewing: bool) {
+        if matches!(request.operation, Operation::Renew { .. })
+            && let Some(open) = self.claims.open().get_mut(&request.claim)
+        {
+            open.is_renewing = is_renewing;
+        }
     }
 
     /// A random pause after a conflict, which leaves the record to its holders.

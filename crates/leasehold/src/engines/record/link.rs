@@ -197,6 +197,7 @@ impl<O: Opener> Keeper<O> {
         let (mut pause, mut first) = (PAUSES[0], true);
         loop {
             let opened = dial::unless_stalled(&self.world, STEP_TIMEOUT, self.opener.open()).await;
+            let has_timed_out = opened.is_none();
             let silent = || dial::no_connection(&self.opener.place(), io::ErrorKind::TimedOut);
             match opened.unwrap_or_else(|| Err(silent())) {
                 Ok((session, work)) => {
@@ -220,7 +221,8 @@ impl<O: Opener> Keeper<O> {
                     self.state.send_replace(State::Down(error));
                     first = false;
                     let longest = if self.claims.hold_any() { PAUSE_OF_HOLDER } else { PAUSES[1] };
-                    self.pause(pause.min(longest)).await;
+                    // After a timeout, a pause would only prolong the outage.
+                    self.pause(if has_timed_out { PAUSES[0] } else { pause.min(longest) }).await;
                     pause = (pause * 2).min(PAUSES[1]);
                 }
             }

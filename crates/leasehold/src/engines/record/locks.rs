@@ -115,7 +115,7 @@ impl<S: RecordStore> Locks<S> {
         // An idle waiter appends its repeated requests too, in one round trip. One that looks for a
         // grant must not: each request that is appended delays the writes of others.
         let is_idle = last.is_some_and(|last| now.since(last) * 2 > terms.place_margin);
-        let may_append = terms.ttl <= S::APPENDS_UP_TO;
+        let may_append = terms.ttl <= S::APPENDS_UP_TO && !self.must_store_place(request, now);
         let appends = ask.first || (may_append && self.store.notifies() && ask.wait && is_idle);
         if !appends {
             return self.apply_one(request, None).await;
@@ -129,6 +129,10 @@ impl<S: RecordStore> Locks<S> {
             Write::Appended(stored) => stored,
         };
         self.round_trip.note(self.world.now().since(now));
+        if let Some(open) = self.claims.open().get_mut(&claim).filter(|_| S::APPENDS_EXPIRE) {
+            let first = if ask.first { Some((stored.token_base, now)) } else { open.first_append };
+            open.first_append = first.filter(|(write, _)| *write == stored.token_base);
+        }
         match self.appended(request, &wish, &stored) {
             Ok(Some(reply)) => Ok(vec![Reply::Claim(Ok(reply))]),
             Ok(None) => self.apply_one(request, Some((stored, now))).await,
@@ -136,6 +140,14 @@ impl<S: RecordStore> Locks<S> {
         }
         // The record has the waiter's place even if the next step fails.
         .map_err(Error::maybe_done)
+    }
+
+    /// True once for a waiter whose first appended request expires soon. That request determines its
+    /// position in the queue until a client writes the record.
+    fn must_store_place(&self, request: &Request, now: Instant) -> bool {
+        let is_old = |(_, sent): &mut (u64, Instant)| now.since(*sent) > request.terms.ttl * 2 / 3;
+        let mut claims = self.claims.open();
+        claims.get_mut(&request.claim).and_then(|open| open.first_append.take_if(is_old)).is_some()
     }
 
     /// Takes a free lock in one round trip.

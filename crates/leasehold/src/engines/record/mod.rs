@@ -136,6 +136,7 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         if matches!(request.operation, Operation::Claim(_)) {
             self.shared.locks.claims.begin(request.claim, &request.resource);
         }
+        self.shared.locks.set_renewing(&request, true);
         if let Some(queue) = queues.open.get_mut(&request.resource) {
             if let Some(scheduler) = self.shared.locks.store.scheduler()
                 && is_renewal(&request)
@@ -309,6 +310,7 @@ impl<S: RecordStore> Shared<S> {
 
     /// Answers a request, once a grant is as durable as the request wants.
     fn answer(self: &Arc<Self>, request: Request, reply: Reply) {
+        self.locks.set_renewing(&request, false);
         if request.durability == Durability::Server || !is_grant(&reply) {
             return self.reply(request, reply);
         }
@@ -329,7 +331,10 @@ impl<S: RecordStore> Shared<S> {
             }
             open.holds |= is_grant(&reply);
             let is_blocked = std::mem::take(&mut open.is_blocked);
-            is_notified &= !is_blocked;
+            // The release of a Leasehold mutex notifies its queue. That of another library does not.
+            let is_behind_claim =
+                matches!(&reply, Reply::Claim(Ok(ClaimReply::Queued(by))) if by.by.is_some());
+            is_notified &= !is_blocked || is_behind_claim;
             let is_in_record =
                 matches!(&reply, Reply::Claim(Ok(ClaimReply::Granted(_) | ClaimReply::Queued(_))));
             open.is_queued &= is_blocked || !is_in_record;

@@ -39,6 +39,9 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     /// [`create`](RecordStore::create). Zero if that appends nothing.
     const APPENDS_UP_TO: Duration = Duration::MAX;
 
+    /// True if an appended request may expire after its TTL, even though the record remains.
+    const APPENDS_EXPIRE: bool = false;
+
     /// True if tokens rise across all locks; otherwise from grant to grant of one lock.
     const ONE_TOKEN_ORDER: bool = true;
 
@@ -335,11 +338,14 @@ pub(crate) struct Claims {
 /// What this client knows of a claim that has not ended.
 #[derive(Debug)]
 pub(crate) struct OpenClaim {
-    name: ResourceName,
+    pub(super) name: ResourceName,
     /// The record, if this claim is alone in it.
     pub(super) alone: Option<Alone>,
     /// When it was requested last.
     pub(crate) requested: Option<Instant>,
+    /// While its place depends on its first appended request: the [`Stored::token_base`] of the
+    /// record, which changes with each write, and when that request was sent.
+    pub(crate) first_append: Option<(u64, Instant)>,
     /// A request of it was not answered, and may be executed later.
     pub(crate) unanswered: bool,
     /// Its last request has met a client of another engine, which may notify nobody here.
@@ -350,6 +356,8 @@ pub(crate) struct OpenClaim {
     pub(crate) is_outside: bool,
     /// It was granted.
     pub(crate) holds: bool,
+    /// Its renewal is queued or under way.
+    pub(crate) is_renewing: bool,
 }
 
 impl Claims {
@@ -365,11 +373,13 @@ impl Claims {
                 name: name.clone(),
                 alone: None,
                 requested: None,
+                first_append: None,
                 unanswered: false,
                 is_blocked: false,
                 is_queued: false,
                 is_outside: false,
                 holds: false,
+                is_renewing: false,
             }
         });
     }
