@@ -22,6 +22,9 @@ const IDLE: Duration = Duration::from_secs(5);
 /// The longest delay of a message.
 const LONGEST_DELAY: Duration = Duration::from_secs(12);
 
+/// How often TCP repeats an attempt to connect.
+pub(crate) const SYN_INTERVAL: Duration = Duration::from_secs(1);
+
 struct Network {
     scene: Rc<Scene>,
     store: Box<dyn Store>,
@@ -101,10 +104,24 @@ pub(crate) fn send(
     Box::pin(async move {
         sleep(with(|network| network.handshake(pool))).await;
         history::count_request(host, &request.method);
+        let connects = with(|network| network.connects(pool));
         let arrival = with(|network| network.arrival(route, pool));
         let (reply, response) = oneshot::channel();
         executor::spawn(None, async move {
             sleep_until(arrival).await;
+            let is_cut = || with(|network| network.is_cut(route));
+            // A partition rejects half of the new connections, and TCP retries the others.
+            if connects && is_cut() {
+                if with_random(|random| random.percent(50)) {
+                    return drop(reply.send(Err(io::ErrorKind::ConnectionRefused.into())));
+                }
+                while is_cut() {
+                    sleep(SYN_INTERVAL).await;
+                    if reply.is_closed() {
+                        return;
+                    }
+                }
+            }
             let Some(mut response) = with(|network| network.execute(route, &request)) else {
                 return;
             };
@@ -112,10 +129,10 @@ pub(crate) fn send(
             let arrival = committed + latency(route, FaultKind::DelayReplies);
             response.stream = response.stream.map(|stream| forward(route, stream, arrival));
             sleep_until(arrival).await;
-            let _ = reply.send(response);
+            let _ = reply.send(Ok(response));
         });
         match response.await {
-            Ok(response) => Ok(response),
+            Ok(response) => response,
             Err(_) if with_random(|random| random.percent(50)) => pending().await,
             Err(_) => Err(io::ErrorKind::ConnectionReset.into()),
         }
@@ -172,6 +189,11 @@ impl Network {
             _ => false,
         });
         cuts.filter(|fault| fault.affects(route.host)).map(|fault| fault.until).max()
+    }
+
+    /// True if the next request of a pool opens its long-lived connection.
+    fn connects(&self, pool: u64) -> bool {
+        !self.scene.store.is_http() && !self.arrivals.contains_key(&pool)
     }
 
     fn handshake(&self, pool: u64) -> Duration {

@@ -5,7 +5,7 @@ use super::shard::ServerState;
 use super::{Deployment, ServerId, with};
 use crate::executor::{self, now, sleep, sleep_until, with_random};
 use crate::history;
-use crate::network::{self, Route};
+use crate::network::{self, Route, SYN_INTERVAL};
 use crate::scene::FaultKind;
 use leasehold::simulation::Boxed;
 use std::io;
@@ -16,9 +16,6 @@ use tokio::sync::oneshot;
 
 /// After this time, TCP keepalive reports a connection whose other end has vanished.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// How often TCP repeats an attempt to connect.
-const SYN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Bytes, and when they arrive. An empty segment closes the connection.
 type Segment = (Duration, Vec<u8>);

@@ -3,7 +3,7 @@
 mod controls;
 mod redis;
 
-use crate::support::{MS, SECOND, SMALL, non_blocking, one_shot, passing};
+use crate::support::{MS, SECOND, SMALL, mutex, non_blocking, one_shot, passing};
 use leasehold_sim::{
     Campaign, Control, Fault, FaultKind, Host, Job, JobEnd, LockKind, LockOptions, Scene, Size,
     StoreKind, generate, run, run_traced,
@@ -204,5 +204,57 @@ fn waiters_that_fit_into_the_queue_are_served_in_order_of_arrival() {
         let history = passing(&Scene::crowd(store, MS * 10, 12, MS * 100));
 
         assert!(history.attempts.iter().map(|it| it.granted().unwrap()).is_sorted(), "{store:?}");
+    }
+}
+
+/// The holder never writes the record, and the etcd lease of the first waiter's requests is short.
+#[test]
+fn etcd_keeps_the_order_of_waiters_behind_a_long_lease() {
+    let with_ttl = |seconds, job| Job {
+        options: LockOptions { ttl: SECOND * seconds, ..LockOptions::default() },
+        ..job
+    };
+    let mut scene = Scene::new(StoreKind::Etcd, MS);
+    scene.add(Host::default(), [with_ttl(300, mutex(0, 60))]);
+    scene.add(Host::default(), [with_ttl(10, mutex(1, 1))]);
+    scene.add(Host::default(), [with_ttl(60, mutex(5, 1))]);
+
+    let attempts = passing(&scene).attempts;
+
+    assert!(attempts[1].granted().unwrap() < attempts[2].granted().unwrap());
+}
+
+/// The partition ends at each moment of an attempt to reconnect.
+#[test]
+fn a_waiter_reconnects_soon_after_a_partition() {
+    for store in [StoreKind::Database, StoreKind::Etcd] {
+        for step in 0..24 {
+            let mut scene = Scene { seed: step.into(), ..Scene::new(store, MS) };
+            let options = LockOptions { ttl: SECOND, ..LockOptions::default() };
+            scene.add(Host::default(), [Job { options, ..mutex(0, 3) }]);
+            scene.add(Host::default(), [Job { options, ..mutex(1, 0) }]);
+            let cut = Fault::new(FaultKind::Partition, SECOND * 2, SECOND * 5 + MS * 700 * step);
+            scene.faults.push(Fault { host: Some(1), ..cut });
+
+            let delay = passing(&scene).attempts[1].granted().unwrap() - cut.until;
+
+            assert!(delay < MS * 1400, "{store:?} at step {step}: {delay:?}");
+        }
+    }
+}
+
+#[test]
+fn a_holder_survives_a_partition_that_ends_while_it_reconnects() {
+    for step in 0..24 {
+        let mut scene = Scene { seed: step.into(), ..Scene::new(StoreKind::Etcd, MS * 5) };
+        let options = LockOptions { ttl: SECOND * 10, ..LockOptions::default() };
+        scene.add(Host::default(), [Job { options, ..mutex(0, 15) }]);
+        scene.faults.push(Fault::new(
+            FaultKind::Partition,
+            MS * 2900,
+            SECOND * 3 + MS * 100 * step,
+        ));
+
+        assert_eq!(passing(&scene).attempts[0].lost, None, "step {step}");
     }
 }

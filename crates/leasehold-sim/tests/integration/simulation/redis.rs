@@ -1,7 +1,9 @@
 //! Fixed scenes on Redis, most of them swept over the moment of their fault.
 
 use crate::support::{MS, SECOND, SMALL, mutex, non_blocking, one_shot, passing};
-use leasehold_sim::{Fault, FaultKind, Host, Job, LockKind, LockOptions, Scene, StoreKind};
+use leasehold_sim::{
+    AcquireAnswer, Fault, FaultKind, Host, Job, LockKind, LockOptions, Scene, StoreKind,
+};
 use std::time::Duration;
 
 fn on_server(server: usize, fault: Fault) -> Fault {
@@ -202,4 +204,76 @@ fn a_cluster_client_soon_finds_the_new_primary() {
 
         assert_eq!(passing(&scene).attempts[0].lost, None, "failover at {second} s");
     }
+}
+
+/// One server has lost its scripts, and may reply to the release after the two others.
+#[test]
+fn a_redlock_cooldown_ends_on_time_after_a_script_flush() {
+    for seed in 0..24 {
+        let mut scene = Scene { seed, ..Scene::new(StoreKind::Redlock, MS) };
+        let options = LockOptions { min_hold: SECOND * 5, ..LockOptions::default() };
+        let host = Host { is_one_shot: seed % 2 == 0, ..Host::default() };
+        scene.add(host, [Job { options, ..mutex(0, 1) }]);
+        scene.add(Host::default(), [mutex(2, 0)]);
+        scene.faults.push(Fault::new(FaultKind::ForgetScripts, MS * 500, Duration::ZERO));
+
+        let granted = passing(&scene).attempts[1].granted().unwrap();
+
+        assert!(granted < MS * 5200, "seed {seed}: {granted:?}");
+    }
+}
+
+#[test]
+fn a_reader_behind_a_mutex_does_not_poll() {
+    let mut scene = Scene::new(StoreKind::Redis, MS);
+    scene.add(one_shot(), [mutex(0, 101)]);
+    scene.add(one_shot(), [Job::new(LockKind::Read, SECOND, MS)]);
+
+    let reader = &passing(&scene).attempts[1];
+
+    assert!(reader.requests < 60, "{} requests in 50 heartbeats", reader.requests);
+}
+
+/// The timeout expires at each step between the claim and the renewal that starts the fixed lease.
+#[test]
+fn a_free_durable_lock_is_never_reported_as_busy() {
+    for step in 1..40 {
+        let mut scene = Scene::new(StoreKind::Sentinel, MS * 5);
+        let options = LockOptions { is_durable: true, renews: false, ..LockOptions::default() };
+        let job = |at| Job { options, ..Job::new(LockKind::Read, at, MS) };
+        scene.add(Host::default(), [job(MS), Job { timeout: Some(MS * step), ..job(SECOND) }]);
+
+        let answer = passing(&scene).attempts[1].answer.clone();
+
+        assert!(!matches!(answer, Some((_, AcquireAnswer::Busy))), "at {step} ms");
+    }
+}
+
+#[test]
+fn a_durable_waiter_reports_lagging_replicas_and_blocks_no_other_client() {
+    for kind in [LockKind::Mutex, LockKind::Write] {
+        let mut scene = Scene::new(StoreKind::Sentinel, MS);
+        let options = LockOptions { is_durable: true, ..LockOptions::default() };
+        let durable = Job { kind, options, timeout: Some(SECOND * 10), ..mutex(0, 0) };
+        scene.add(Host::default(), [durable, Job { timeout: None, at: SECOND * 11, ..durable }]);
+        scene.add(Host::default(), (2..9).map(|at| non_blocking(kind, SECOND * at)));
+        scene.faults.push(Fault::new(FaultKind::ReplicationLag, Duration::ZERO, SECOND * 15));
+
+        let attempts = passing(&scene).attempts;
+
+        let Some((_, AcquireAnswer::Failed(error))) = &attempts[0].answer else {
+            panic!("{kind:?}: {:?}", attempts[0].answer)
+        };
+        assert!(error.contains("replica"), "{kind:?}: {error}");
+        assert!(attempts[1..].iter().all(|it| it.granted().is_some()), "{kind:?}");
+    }
+}
+
+/// A burst of arrivals causes conflicts, while the holder's own client has two waiters.
+#[test]
+fn a_renewal_does_not_wait_for_the_backoff_of_its_own_waiters() {
+    let scene = SMALL.scene(9_254);
+    assert_eq!(scene.store, StoreKind::Sentinel);
+
+    passing(&scene);
 }
