@@ -104,22 +104,16 @@ pub(crate) fn send(
     Box::pin(async move {
         sleep(with(|network| network.handshake(pool))).await;
         history::count_request(host, &request.method);
-        let connects = with(|network| network.connects(pool));
+        let is_first = with(|network| !network.arrivals.contains_key(&pool));
         let arrival = with(|network| network.arrival(route, pool));
         let (reply, response) = oneshot::channel();
         executor::spawn(None, async move {
             sleep_until(arrival).await;
-            let is_cut = || with(|network| network.is_cut(route));
-            // A partition rejects half of the new connections, and TCP retries the others.
-            if connects && is_cut() {
-                if with_random(|random| random.percent(50)) {
-                    return drop(reply.send(Err(io::ErrorKind::ConnectionRefused.into())));
-                }
-                while is_cut() {
-                    sleep(SYN_INTERVAL).await;
-                    if reply.is_closed() {
-                        return;
-                    }
+            if with(|network| !network.scene.store.is_http() && network.is_cut(route)) {
+                let outlasts = outlasts_partition(route, || reply.is_closed()).await;
+                // Only an attempt to connect succeeds then: later requests may have overtaken this one.
+                if !(outlasts && is_first) {
+                    return drop(reply.send(Err(io::ErrorKind::ConnectionReset.into())));
                 }
             }
             let Some(mut response) = with(|network| network.execute(route, &request)) else {
@@ -137,6 +131,18 @@ pub(crate) fn send(
             Err(_) => Err(io::ErrorKind::ConnectionReset.into()),
         }
     })
+}
+
+/// A partition rejects half of the segments. TCP retries the others until it is over, unless their
+/// sender gives up.
+async fn outlasts_partition(route: Route, is_abandoned: impl Fn() -> bool) -> bool {
+    if with_random(|random| random.percent(50)) {
+        return false;
+    }
+    while with(|network| network.is_cut(route)) && !is_abandoned() {
+        sleep(SYN_INTERVAL).await;
+    }
+    !is_abandoned()
 }
 
 /// Delivers the messages of a subscription in order, none of them before `arrival`.
@@ -189,11 +195,6 @@ impl Network {
             _ => false,
         });
         cuts.filter(|fault| fault.affects(route.host)).map(|fault| fault.until).max()
-    }
-
-    /// True if the next request of a pool opens its long-lived connection.
-    fn connects(&self, pool: u64) -> bool {
-        !self.scene.store.is_http() && !self.arrivals.contains_key(&pool)
     }
 
     fn handshake(&self, pool: u64) -> Duration {
