@@ -16,7 +16,7 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: Compare the version and the address in the packages with the tag and this repository
@@ -32,18 +32,18 @@ jobs:
           grep -F "/clients/go $GITHUB_REF_NAME" clients/go/otelleasehold/go.mod
           grep -Fx "  \"version\": \"${GITHUB_REF_NAME#v}\"," clients/node/package.json
           grep -F "github.com/$GITHUB_REPOSITORY.git" clients/node/package.json
-      - uses: actions/setup-node@v5
+      - uses: actions/setup-node@v7
         with:
           node-version: 20
           package-manager-cache: false
       - name: Install Java. The last version is the default, and the other has virtual threads
-        uses: actions/setup-java@v5
+        uses: actions/setup-java@v6
         with:
           distribution: temurin
           java-version: |
             25
             17
-      - uses: actions/setup-go@v6
+      - uses: actions/setup-go@v7
         with:
           go-version-file: clients/go/dev/go.mod
           cache: false
@@ -51,7 +51,7 @@ jobs:
         run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
       - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt
       - name: Install micromamba, which brings actionlint and the servers for buckets and Kubernetes
-        uses: mamba-org/setup-micromamba@v2
+        uses: mamba-org/setup-micromamba@v3
       - name: Run all checks as root, since some tests act as other users
         run: sudo --preserve-env env "PATH=$PATH" .ci/run
 
@@ -69,10 +69,10 @@ jobs:
       LEASEHOLD_PROGRAM: ${{ github.workspace }}/target/debug/leasehold${{ startsWith(matrix.system, 'windows') && '.exe' || '' }}
     steps:
       - run: git config --global core.autocrlf false
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.12"
       - name: Run the unit tests
@@ -102,10 +102,10 @@ jobs:
   linux:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-go@v6
+      - uses: actions/setup-go@v7
         with:
           go-version-file: clients/go/dev/go.mod
           cache: false
@@ -120,7 +120,7 @@ jobs:
           cd files
           tar -czf leasehold-image.tar.gz -C ../target/dist image
           sha256sum leasehold-image.tar.gz > leasehold-image.tar.gz.sha256
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: linux
           path: files
@@ -141,14 +141,14 @@ jobs:
       TARGET: ${{ matrix.processor }}-apple-darwin
       PROGRAM: ${{ github.workspace }}/target/${{ matrix.processor }}-apple-darwin/dist/leasehold
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: rustup target add "$TARGET"
       - run: cargo build --locked --profile dist --package leasehold-cli --all-features --target "$TARGET"
       - name: Try it
         run: test "$("$PROGRAM" run --quiet x -- echo works)" = works
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           name: linux
           path: linux
@@ -169,7 +169,7 @@ jobs:
       - name: Write the sums
         working-directory: files
         run: for file in *; do shasum --algorithm 256 "$file" > "$file.sha256"; done
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: macos-${{ matrix.processor }}
           path: files
@@ -185,7 +185,7 @@ jobs:
       contents: read
       id-token: write
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: rust-lang/crates-io-auth-action@v1
@@ -207,7 +207,7 @@ jobs:
     permissions:
       id-token: write
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           path: files
           merge-multiple: true
@@ -222,17 +222,17 @@ jobs:
     runs-on: ubuntu-24.04
     environment: release
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-java@v5
+      - uses: actions/setup-java@v6
         with:
           distribution: temurin
           java-version: 17
           server-id: central
-          server-username: CENTRAL_USERNAME
-          server-password: CENTRAL_PASSWORD
-      - uses: actions/download-artifact@v5
+          server-username-env-var: CENTRAL_USERNAME
+          server-password-env-var: CENTRAL_PASSWORD
+      - uses: actions/download-artifact@v8
         with:
           path: files
           merge-multiple: true
@@ -264,14 +264,14 @@ jobs:
       contents: read
       id-token: write
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-node@v5
+      - uses: actions/setup-node@v7
         with:
           node-version: 24 # trusted publishing needs npm 11.5.1
           package-manager-cache: false
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           path: files
           merge-multiple: true
@@ -305,7 +305,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           path: files
           merge-multiple: true
@@ -339,14 +339,14 @@ jobs:
     runs-on: ubuntu-24.04
     environment: release
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-go@v6
+      - uses: actions/setup-go@v7
         with:
           go-version-file: clients/go/dev/go.mod
           cache: false
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           path: files
           merge-multiple: true
@@ -363,7 +363,7 @@ jobs:
           version=$(binaries/linux-x86_64/leasehold --version | cut -d ' ' -f 2)
           go run -C clients/go/dev ./pack -version "$version" "$PWD/proxy" "${binaries[@]}"
           unzip -j proxy/github.com/*/leasehold-go-binary/@v/*.zip -d module
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         if: github.event_name == 'push'
         with:
           repository: ${{ github.repository_owner }}/leasehold-go-binary
