@@ -50,7 +50,7 @@ jobs:
       - name: Allow user namespaces, in which some tests hide a part of the system
         run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
       - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt
-      - name: Install micromamba, which brings actionlint and the servers for buckets and Kubernetes
+      - name: Install micromamba, which brings actionlint and the servers for object storage and Kubernetes
         uses: mamba-org/setup-micromamba@v3
       - name: Run all checks as root, since some tests act as other users
         run: sudo --preserve-env env "PATH=$PATH" .ci/run
@@ -166,13 +166,50 @@ jobs:
           LEASEHOLD_WHEEL_PLATFORM: ${{ matrix.platform }}
         working-directory: clients/python
         run: pipx run --spec hatchling==1.33.0 hatchling build --target wheel --directory "$GITHUB_WORKSPACE/files"
-      - name: Write the sums
+      - name: Write the checksums
         working-directory: files
         run: for file in *; do shasum --algorithm 256 "$file" > "$file.sha256"; done
       - uses: actions/upload-artifact@v7
         with:
           name: macos-${{ matrix.processor }}
           path: files
+          if-no-files-found: error
+
+  # The npm packages. The registry and the release get the same files, so the checksums hold for both.
+  tarballs:
+    needs: [linux, macos]
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 24
+          package-manager-cache: false
+      - uses: actions/download-artifact@v8
+        with:
+          path: files
+          merge-multiple: true
+      - name: Pack the client, and the binaries of all platforms
+        run: |
+          binaries=()
+          for platform in linux-x86_64 linux-aarch64 macos-x86_64 macos-aarch64; do
+            mkdir -p "binaries/$platform"
+            tar -xzf files/leasehold-[0-9]*-"${platform#*-}-${platform%-*}".tar.gz --strip-components 1 -C "binaries/$platform"
+            binaries+=("$platform=binaries/$platform/leasehold")
+          done
+          unzip -j files/leasehold-*-x86_64-windows.zip -d binaries/windows-x86_64
+          binaries+=(windows-x86_64=binaries/windows-x86_64/leasehold.exe)
+          npm --prefix clients/node ci
+          npm --prefix clients/node run dist -- tarballs "${binaries[@]}"
+      - name: Write the checksums
+        working-directory: tarballs
+        run: for file in *.tgz; do sha256sum "$file" > "$file.sha256"; done
+      - uses: actions/upload-artifact@v7
+        with:
+          name: tarballs
+          path: tarballs
           if-no-files-found: error
 
   # Each of these can be run again by itself, if its service was down.
@@ -257,38 +294,22 @@ jobs:
           MAVEN_GPG_PASSPHRASE: ${{ secrets.MAVEN_GPG_PASSPHRASE }}
 
   npm:
-    needs: [test, native, linux, macos]
+    needs: [test, native, tarballs]
+    if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     environment: release
     permissions:
-      contents: read
       id-token: write
     steps:
-      - uses: actions/checkout@v7
-        with:
-          persist-credentials: false
       - uses: actions/setup-node@v7
         with:
           node-version: 24 # trusted publishing needs npm 11.5.1
           package-manager-cache: false
       - uses: actions/download-artifact@v8
         with:
-          path: files
-          merge-multiple: true
-      - name: Pack the client, and the binaries of all platforms
-        run: |
-          binaries=()
-          for platform in linux-x86_64 linux-aarch64 macos-x86_64 macos-aarch64; do
-            mkdir -p "binaries/$platform"
-            tar -xzf files/leasehold-[0-9]*-"${platform#*-}-${platform%-*}".tar.gz --strip-components 1 -C "binaries/$platform"
-            binaries+=("$platform=binaries/$platform/leasehold")
-          done
-          unzip -j files/leasehold-*-x86_64-windows.zip -d binaries/windows-x86_64
-          binaries+=(windows-x86_64=binaries/windows-x86_64/leasehold.exe)
-          npm --prefix clients/node ci
-          npm --prefix clients/node run dist -- tarballs "${binaries[@]}"
+          name: tarballs
+          path: tarballs
       - name: Publish the packages that are not there yet, the binaries first
-        if: github.event_name == 'push'
         run: |
           version=${GITHUB_REF_NAME#v}
           case $version in *-*) tag=next ;; *) tag=latest ;; esac
@@ -299,7 +320,7 @@ jobs:
           done
 
   files:
-    needs: [test, native, linux, macos]
+    needs: [test, native, linux, macos, tarballs]
     if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     permissions:
