@@ -1,10 +1,9 @@
-//! Claims: their ids, the permits that they ask for, and the numbers of their requests.
+//! Claims: their ids, the permits that they request, and their request numbers.
 
 use alloc::string::String;
 use core::fmt;
 use core::str::FromStr;
 
-/// The two hexadecimal digits of each byte.
 static PAIRS: [[u8; 2]; 256] = {
     let digits = b"0123456789abcdef";
     let mut pairs = [[0; 2]; 256];
@@ -16,8 +15,7 @@ static PAIRS: [[u8; 2]; 256] = {
     pairs
 };
 
-/// The 128-bit id of one attempt: 64 random bits of the client and 64 of the attempt's own. Never
-/// used twice.
+/// The 128-bit id of one attempt: 64 random bits per client and 64 per attempt. Never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClaimId {
     client: u64,
@@ -37,7 +35,7 @@ impl ClaimId {
 
     /// Returns the text that `Display` writes, in ASCII.
     pub fn digits(self) -> [u8; 32] {
-        // By hand: each lock writes its id twice, and a format string takes several times as long.
+        // Each lock encodes its id twice, and a format string would take several times as long.
         let mut digits = [0; 32];
         let bytes = ((u128::from(self.client) << 64) | u128::from(self.serial)).to_be_bytes();
         for (byte, pair) in bytes.into_iter().zip(digits.chunks_exact_mut(2)) {
@@ -46,13 +44,13 @@ impl ClaimId {
         digits
     }
 
-    /// The half of this attempt alone.
+    /// The half that is unique to this attempt.
     pub const fn serial(self) -> u64 {
         self.serial
     }
 }
 
-/// 32 lower-case hexadecimal digits, the client's half first; also the form on the wire.
+/// 32 lower-case hexadecimal digits, the client's half first. This is also the wire format.
 impl fmt::Display for ClaimId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(core::str::from_utf8(&self.digits()).expect("digits are ASCII"))
@@ -68,7 +66,7 @@ impl fmt::Debug for ClaimId {
 impl FromStr for ClaimId {
     type Err = ParseClaimIdError;
 
-    /// Reads exactly the form that `Display` writes.
+    /// Accepts only the exact format that `Display` writes.
     fn from_str(text: &str) -> Result<ClaimId, ParseClaimIdError> {
         let wrong = || ParseClaimIdError(String::from(text));
         let legal =
@@ -81,23 +79,23 @@ impl FromStr for ClaimId {
     }
 }
 
-/// A text that is not a claim's id.
+/// The error for text that is not a valid claim id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParseClaimIdError(String);
 
 impl fmt::Display for ParseClaimIdError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a claim is 32 lower-case hexadecimal digits, got {:?}", self.0)
+        write!(f, "a claim id must be 32 lower-case hexadecimal digits, got {:?}", self.0)
     }
 }
 
 impl core::error::Error for ParseClaimIdError {}
 
-/// The number of a request of one claim; rises by one with each request that the claim sends.
+/// The sequence number of a request. It increases by one with each request of a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReqNo(pub u32);
 
-/// The permits that a claim asks for: `permits` of the `capacity` permits of the resource.
+/// The permits that a claim requests: `permits` out of the resource's `capacity`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Want {
     permits: u32,
@@ -105,13 +103,13 @@ pub struct Want {
 }
 
 impl Want {
-    /// One of one: a mutex.
+    /// One permit out of one: a mutex.
     pub const ALL_OF_ONE: Want = Want { permits: 1, capacity: 1 };
 
-    /// The permits of each read-write lock, in every version: so many may read at the same time.
+    /// The capacity of every read-write lock, in all versions: the maximum number of readers.
     pub const READERS: u32 = 1 << 16;
 
-    /// In a renewal: the permits that the claim holds, however many these are.
+    /// In a renewal, keeps all permits that the claim holds.
     pub const AS_HELD: Want = Want { permits: u32::MAX, capacity: u32::MAX };
 
     /// `permits` of `capacity`; `None` unless 1 ≤ permits ≤ capacity.
@@ -122,32 +120,32 @@ impl Want {
         Some(Want { permits, capacity })
     }
 
-    /// How many permits are wanted.
+    /// The number of permits requested.
     pub const fn permits(self) -> u32 {
         self.permits
     }
 
-    /// How many permits the resource has in all.
+    /// The total number of permits of the resource.
     pub const fn capacity(self) -> u32 {
         self.capacity
     }
 
-    /// True if no other claim can hold beside this one.
+    /// True if no other claim can hold at the same time.
     pub const fn is_exclusive(self) -> bool {
         self.permits == self.capacity
     }
 
-    /// How many permits the claim gets where the resource has `capacity` in all. A claim for all of
-    /// them gets all. So does a semaphore's claim where a read-write lock is in use: as one of the
-    /// readers it would have no limit.
+    /// The number of permits that the claim gets if the capacity in use is `capacity`. An exclusive
+    /// claim gets all of them. So does a semaphore's claim while a read-write lock is in use,
+    /// because as a reader it would have no limit.
     pub const fn permits_of(self, capacity: u32) -> u32 {
         let is_among_readers = capacity == Want::READERS && self.capacity != Want::READERS;
         let gets_all = self.is_exclusive() || is_among_readers || self.permits > capacity;
         if gets_all { capacity } else { self.permits }
     }
 
-    /// True for a part of a semaphore where a read-write lock is in use, and for a reader where a
-    /// semaphore is. If such a claim is next once no claim holds, its own capacity counts.
+    /// True for a non-exclusive semaphore claim on a read-write lock, and for a reader on a
+    /// semaphore. If such a claim is next when the last holder leaves, its own capacity applies.
     pub const fn is_other_kind(self, capacity: u32) -> bool {
         !self.is_exclusive() && (self.capacity == Want::READERS) != (capacity == Want::READERS)
     }
@@ -194,6 +192,6 @@ mod tests {
             [1 << 16, 1],
             "a semaphore keeps its limit"
         );
-        assert!(Want::AS_HELD.is_exclusive(), "engines may ask whether a request is a mutex's");
+        assert!(Want::AS_HELD.is_exclusive(), "engines use this to recognise a mutex");
     }
 }

@@ -1,15 +1,14 @@
-//! Validity: until when a holder may believe that it holds.
+//! Lease deadlines: until when a holder may assume that it holds the lock.
 
 use crate::time::Instant;
 use core::time::Duration;
 
-/// How far the clocks of holder and store may differ in *rate*, and a fixed margin besides.
+/// How much the clocks of holder and store may differ in *rate*, plus a fixed safety margin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Bound on the ratio of the two clocks' rates, in parts per million; default 10 000, one per
-    /// cent.
+    /// The maximum difference in rate, in parts per million; default 10 000 (1 %).
     pub drift_ppm: u32,
-    /// Taken off every deadline, for clocks that count in milliseconds; default 2 ms.
+    /// Subtracted from every deadline, for clocks that count in milliseconds; default 2 ms.
     pub margin: Duration,
 }
 
@@ -20,10 +19,9 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// The holder's deadline for a lease of `span` that the store granted in answer to a request
-    /// sent at `sent_at`.
-    // Safe: the store began to count `span` after `sent_at`, and its clock is at most `drift_ppm`
-    // faster than ours.
+    /// The holder's deadline for a lease of `ttl`, granted to a request sent at `sent_at`.
+    // Safe: the store started to count `ttl` after `sent_at`, and its clock is at most `drift_ppm`
+    // faster than the local one.
     pub fn deadline(self, sent_at: Instant, span: Duration) -> Instant {
         let nanos =
             span.as_nanos().saturating_mul(u128::from(1_000_000u32.saturating_sub(self.drift_ppm)))

@@ -1,14 +1,14 @@
 //! The rules of Leasehold: which claim may hold a resource, and for how long.
 //!
-//! The model on one page. A **resource** is a name that processes take turns on. A **claim** is one
-//! attempt to get *k* of the resource's *n* **permits**; each attempt has a fresh 128-bit id.
-//! Claims stand in arrival order, and the **holders** are the longest prefix of that queue whose
-//! permits fit. A **grant** comes with a fencing **token**, larger than that of every grant before
-//! it, and with a **lease**: the holder's own deadline, counted from the moment the winning request
-//! was sent, so that it ends before the store can let a rival in.
+//! A **resource** is a name that processes lock. A **claim** is one attempt to acquire *k* of the
+//! resource's *n* **permits**, and has a fresh 128-bit id. Claims queue in arrival order, and the
+//! **holders** are the longest prefix of the queue whose permits fit. A **grant** comes with a
+//! fencing **token**, which is larger than that of every earlier grant, and with a **lease**. The
+//! holder computes the lease's deadline from the time at which it sent the successful request, so
+//! the deadline passes before the store can grant the lock to another client.
 //!
-//! Nothing here reads a clock, does I/O, spawns, waits or draws random numbers. Time and random
-//! seeds are arguments, so the simulator runs the code that ships.
+//! This crate never reads a clock, does I/O, spawns, waits or generates random numbers. Time and
+//! random seeds are arguments, so the simulator runs the production code.
 #![no_std]
 #![forbid(unsafe_code)]
 

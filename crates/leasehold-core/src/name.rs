@@ -1,4 +1,4 @@
-//! Resource names: parsed once at the edge, legal ever after.
+//! Resource names, which are validated once, on construction.
 
 use alloc::format;
 use alloc::string::String;
@@ -14,18 +14,18 @@ use core::fmt;
 pub struct ResourceName(Arc<str>);
 
 impl ResourceName {
-    /// The longest legal name, in bytes.
+    /// The maximum length of a name, in bytes.
     pub const MAX_BYTES: usize = 512;
 
-    /// The start of a notice's name. Earlier versions skip such a name as illegal, and the braces keep
-    /// all notices in one slot of a Redis Cluster.
+    /// The prefix of a notice's name. Earlier versions skip such a name as invalid, and the braces
+    /// keep all notices in one slot of a Redis Cluster.
     #[doc(hidden)]
     pub const NOTICE: &str = "\u{1}{notice}:";
 
-    /// Takes `name` if it is legal.
+    /// Validates `name`.
     ///
     /// # Errors
-    /// A [`NameError`] with the broken rule, and with the position of an illegal character.
+    /// A [`NameError`] with the violated rule, and the position of an invalid character.
     pub fn new(name: &str) -> Result<ResourceName, NameError> {
         if name.is_empty() {
             return Err(NameError::Empty);
@@ -39,14 +39,13 @@ impl ResourceName {
         Ok(ResourceName(Arc::from(name)))
     }
 
-    /// The name of a record that is no lock: it begins with a control character, which the name of
-    /// a lock cannot have.
+    /// The name of an internal record. It starts with a control character, so no lock can have it.
     #[doc(hidden)]
     pub fn reserved(name: &str) -> ResourceName {
         ResourceName(Arc::from(format!("\u{1}{name}")))
     }
 
-    /// Takes a name that a store has: that of a lock, or of a notice.
+    /// Validates a name that was read from a store, which is a lock's or a notice's.
     ///
     /// # Errors
     /// Those of [`ResourceName::new`].
@@ -61,7 +60,7 @@ impl ResourceName {
     /// Builds `business:resource:action`, the recommended form.
     ///
     /// # Errors
-    /// [`NameError`] if a part is empty or has a `:` of its own, or if the whole is not legal.
+    /// [`NameError`] if a part is empty or contains a `:`, or if the whole name is invalid.
     pub fn of(business: &str, resource: &str, action: &str) -> Result<ResourceName, NameError> {
         for part in [business, resource, action] {
             if part.is_empty() || part.contains(':') {
@@ -73,14 +72,14 @@ impl ResourceName {
 
     /// The stripe of this resource that `key` belongs to, one of `stripes`: `stock:7#3/16`.
     ///
-    /// For a resource that splits into parts, such as a stock of many pieces: clients that want
-    /// different stripes do not wait for each other. The same key always gives the same stripe, in
-    /// every process and every version: FNV-1a of 64 bits over the bytes of `key`, modulo
-    /// `stripes`. Another number of stripes is another set of locks, which does *not* exclude this
-    /// one: all clients of the resource must use the same number.
+    /// Use it for a resource that splits into parts, such as a stock of many items: clients on
+    /// different stripes do not wait for each other. A key maps to the same stripe in every process
+    /// and version: the 64-bit FNV-1a hash of `key`, modulo `stripes`. A different number of
+    /// stripes is a different set of locks, which does *not* exclude this one, so all clients of
+    /// the resource must use the same number.
     ///
     /// # Errors
-    /// [`NameError`] if there are no stripes, or if the name is too long with its number.
+    /// [`NameError`] if `stripes` is 0, or if the suffix makes the name too long.
     ///
     /// # Examples
     /// ```
@@ -123,7 +122,7 @@ impl fmt::Debug for ResourceName {
     }
 }
 
-/// Why a text is not a resource name.
+/// Why a string is not a valid resource name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NameError {
@@ -136,7 +135,7 @@ pub enum NameError {
     },
     /// The name is empty.
     Empty,
-    /// [`ResourceName::stripe`] was asked for one of no stripes.
+    /// [`ResourceName::stripe`] was called with zero stripes.
     NoStripes,
     /// A part given to [`ResourceName::of`] is empty or contains a colon.
     Part {
@@ -161,7 +160,7 @@ impl fmt::Display for NameError {
                 )
             }
             NameError::Empty => f.write_str("a resource name cannot be empty"),
-            NameError::NoStripes => f.write_str("a resource has at least one stripe, got 0"),
+            NameError::NoStripes => f.write_str("a resource needs at least one stripe, got 0"),
             NameError::Part { part } => {
                 write!(
                     f,
@@ -169,11 +168,8 @@ impl fmt::Display for NameError {
                 )
             }
             NameError::TooLong { bytes } => {
-                write!(
-                    f,
-                    "a resource name has at most {} bytes, got {bytes}",
-                    ResourceName::MAX_BYTES
-                )
+                let max = ResourceName::MAX_BYTES;
+                write!(f, "a resource name must be at most {max} bytes long, got {bytes}")
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The hold policy: how long a hold lasts, how it ends, and how long the lock then stays closed.
+//! The hold policy: how long a hold lasts, how it is renewed, and which cooldown follows it.
 
 use core::fmt;
 use core::time::Duration;
@@ -9,26 +9,26 @@ pub enum Renewal {
     /// Renewed at a third of the TTL until it is released or `max_hold` is reached.
     #[default]
     Auto,
-    /// A fixed lease: it ends one TTL after the grant, and is then reported as lost.
+    /// A fixed lease: it expires one TTL after the grant, and is then reported as lost.
     Off,
 }
 
-/// What must have a lock before it counts as held.
+/// Where a lock must be stored before it counts as held.
 ///
-/// This makes it less likely that a failover loses the lock. It proves nothing: a replica that
-/// does not have the lock may be promoted.
+/// Higher durability makes it less likely that a failover loses the lock. It is no guarantee: a
+/// replica that does not have the lock may be promoted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Durability {
-    /// The server that grants it.
+    /// On the server that grants it.
     #[default]
     Server,
-    /// So many of its replicas too.
+    /// Also on this many replicas.
     Replicas(u8),
-    /// Its disk too.
+    /// Also on the server's disk.
     Fsync,
 }
 
-/// How long a hold lasts, how it ends, and how long the lock then stays closed.
+/// How long a hold lasts, how it is renewed, and which cooldown follows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct HoldPolicy {
@@ -36,20 +36,18 @@ pub struct HoldPolicy {
     pub ttl: Duration,
     /// Whether the hold is renewed; default [`Renewal::Auto`].
     pub renew: Renewal,
-    /// No renewal is sent later than this after the grant; the lease in force then expires by
-    /// itself. Default: no limit.
+    /// Renewals stop this long after the grant, and the lease then expires. Default: no limit.
     pub max_hold: Option<Duration>,
-    /// After a release, the lock stays closed until this long after the grant. A lost lease ends
-    /// this time too. Default: zero.
+    /// After a release, the lock is in cooldown until this long after the grant. This does not
+    /// apply if the lease was lost. Default: zero.
     pub min_hold: Duration,
-    /// After a lost hold, the lock stays closed for this much longer. A release has no such delay.
-    /// Default: zero.
+    /// The cooldown after a lost hold. It does not apply after a release. Default: zero.
     pub lock_delay: Duration,
-    /// What must have the lock before it counts as held; default [`Durability::Server`].
+    /// Where the lock must be stored before it counts as held; default [`Durability::Server`].
     pub durability: Durability,
-    /// The longest heartbeat: a waiter repeats its request every quarter of the TTL, and at least this
-    /// often. A longer heartbeat costs the store fewer requests; the place of a waiter that died stays
-    /// longer. Default: 2 s, and 10 s where requests cost money.
+    /// The maximum heartbeat interval. A waiter repeats its request every quarter of the TTL, and
+    /// at least this often. A longer interval means fewer requests, but a dead waiter stays in the
+    /// queue for longer. Default: 2 s, or 10 s on stores that charge per request.
     pub longest_beat: Duration,
     /// A holder renews after a third of its lease, and at least this often. Default: no limit.
     #[doc(hidden)]
@@ -72,9 +70,9 @@ impl Default for HoldPolicy {
 }
 
 impl HoldPolicy {
-    /// The shortest TTL: three heartbeats of a waiter must fit in it.
+    /// The minimum TTL. Three heartbeat intervals of a waiter must fit in it.
     pub const MIN_TTL: Duration = Duration::from_millis(400);
-    /// The longest TTL, `min_hold`, `lock_delay`.
+    /// The maximum TTL, `min_hold` and `lock_delay`.
     pub const MAX_TTL: Duration = Duration::from_secs(24 * 3600);
     /// The default of [`longest_beat`](HoldPolicy::longest_beat).
     pub const LONGEST_BEAT: Duration = Duration::from_secs(2);
@@ -84,10 +82,10 @@ impl HoldPolicy {
         HoldPolicy { ttl, ..HoldPolicy::default() }
     }
 
-    /// Checks every span against its limits.
+    /// Checks every duration against its limits.
     ///
     /// # Errors
-    /// [`PolicyError`] names the first span that is out of its limits.
+    /// A [`PolicyError`] that names the first duration that is out of range.
     pub fn check(&self) -> Result<(), PolicyError> {
         let wrong =
             |what, got, at_least, at_most| Err(PolicyError { what, got, at_least, at_most });
@@ -112,27 +110,27 @@ impl HoldPolicy {
         Ok(())
     }
 
-    /// How often a waiter repeats its request: a quarter of the TTL, and `longest_beat` at most.
+    /// How often a waiter repeats its request: a quarter of the TTL, capped at `longest_beat`.
     pub fn beat(&self) -> Duration {
         (self.ttl / 4).min(self.longest_beat)
     }
 
-    /// How long a waiter's place lives after its last request arrived: three heartbeats.
+    /// How long a queue entry lives after its last request arrived: three heartbeat intervals.
     pub fn place_life(&self) -> Duration {
         self.beat() * 3
     }
 }
 
-/// A span of a [`HoldPolicy`] that is out of its limits.
+/// A duration in a [`HoldPolicy`] is out of range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PolicyError {
-    /// Which span.
+    /// The name of the field.
     pub what: &'static str,
     /// The value that was given.
     pub got: Duration,
-    /// The least it may be.
+    /// The minimum value.
     pub at_least: Duration,
-    /// The most it may be.
+    /// The maximum value.
     pub at_most: Duration,
 }
 

@@ -1,9 +1,9 @@
-//! A lock on several independent stores, called nodes: a majority of them decides.
+//! A lock on several independent stores, called nodes, of which a majority decides.
 //!
-//! A claim sends one vote request to all nodes at the same time. That is a **round**. Its number is
-//! the **ballot**: larger than all earlier ones, and the fencing token of the grant. A node votes
-//! for one claim at a time, and refuses a ballot that is not larger than the largest that it has
-//! accepted. Two majorities share a node, so no two claims hold at once, and tokens rise.
+//! In a **round**, a claim sends one vote request to all nodes at once. The round's number is the
+//! **ballot**, which is larger than all earlier ones and becomes the fencing token. A node votes
+//! for one claim at a time, and rejects a ballot unless it exceeds all that the node has accepted.
+//! Any two majorities share a node, so no two claims hold at once, and tokens increase.
 
 use crate::claim::ClaimId;
 use crate::request::Blocker;
@@ -11,30 +11,29 @@ use crate::time::Instant;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-/// How many of so many nodes are a majority.
+/// The size of a majority of `nodes`.
 pub const fn majority(nodes: usize) -> usize {
     nodes / 2 + 1
 }
 
-/// Draws the ballots of one client: microseconds since 1970 by the fastest node's clock, as far as
-/// the client knows, and never one twice.
+/// Generates a client's ballots, which never repeat. A ballot is the client's estimate of the
+/// fastest node's clock, in microseconds since 1970.
 #[derive(Debug, Default)]
 pub struct Ballots {
-    /// What that clock showed at the origin of the client's clock.
+    /// The time on the fastest node's clock at the origin of the client's clock.
     origin_us: u64,
     last: u64,
 }
 
 impl Ballots {
-    /// Draws a ballot that stands for so many tokens, the first of which is the ballot itself.
+    /// Returns a new ballot, and reserves `tokens` tokens that start with the ballot itself.
     pub fn draw(&mut self, now: Instant, tokens: u32) -> u64 {
         let first = (self.origin_us + micros(now)).max(self.last + 1);
         self.last = first + u64::from(tokens.max(1)) - 1;
         first
     }
 
-    /// Makes all later ballots larger than this one: a token that a node has accepted, or its
-    /// clock.
+    /// Makes all later ballots exceed `ballot`: a node's clock, or a token that a node accepted.
     pub fn saw(&mut self, now: Instant, ballot: u64) {
         self.last = self.last.max(ballot);
         self.origin_us = self.origin_us.max(ballot.saturating_sub(micros(now)));
@@ -45,37 +44,37 @@ fn micros(now: Instant) -> u64 {
     now.as_nanos() / 1_000
 }
 
-/// What one node says to a vote request.
+/// A node's reply to a vote request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Vote {
-    /// It votes for the claim.
+    /// The node votes for the claim.
     Yes,
-    /// It has accepted a larger ballot, and did nothing.
+    /// The node has accepted a larger ballot, and did nothing.
     TooLow,
-    /// It has voted for another.
+    /// The node has voted for another claim.
     Held(Blocker),
-    /// It did not answer, or may not vote at present.
+    /// The node did not reply, or may not vote at present.
     Missing,
 }
 
-/// What a round came to.
+/// The result of a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoundOutcome {
-    /// A majority voted for the claim: it holds.
+    /// A majority voted for the claim, so it holds the lock.
     Granted,
     /// Another round with a larger ballot may be granted.
     TooLow,
     /// Another claim has a majority.
     Held(Blocker),
-    /// No claim is seen to have a majority. Of several claims that find this out together, one
-    /// insists: it repeats the round, and the others take their votes back.
+    /// No claim is known to have a majority. Of the claims that see the same split, one insists: it
+    /// repeats the round, while the others withdraw their votes.
     Split {
         /// True if this claim insists.
         insists: bool,
-        /// The strongest rival.
+        /// The competing claim with the most votes.
         rival: Blocker,
     },
-    /// Too few nodes answered.
+    /// Too few nodes replied.
     Missing,
 }
 
@@ -88,7 +87,7 @@ pub struct Round {
 }
 
 impl Round {
-    /// A round of this claim to so many nodes.
+    /// Starts a round for `claim` on `nodes` nodes.
     pub fn new(claim: ClaimId, nodes: usize) -> Round {
         Round { claim, nodes, votes: Vec::with_capacity(nodes) }
     }
@@ -98,7 +97,7 @@ impl Round {
         self.votes.push(vote);
     }
 
-    /// The outcome, as soon as the votes that are missing cannot change it.
+    /// The outcome, as soon as the pending votes cannot change it.
     pub fn outcome(&self) -> Option<RoundOutcome> {
         let (majority, open) = (majority(self.nodes), self.nodes - self.votes.len());
         let count = |wanted| self.votes.iter().filter(|vote| **vote == wanted).count();
@@ -125,8 +124,8 @@ impl Round {
         Some(RoundOutcome::Split { insists: (yes, Some(self.claim)) > (rivals, rival.by), rival })
     }
 
-    /// Who has most of the other nodes, and how many. Its lease counts until so many nodes are free
-    /// that a majority could be won.
+    /// The competing claim with the most votes, and their number. Its `lease_left` is the time
+    /// until enough nodes are free for a majority.
     fn strongest_rival(&self) -> (Blocker, usize) {
         let holders = self
             .votes
@@ -138,14 +137,14 @@ impl Round {
         let mut free_in: Vec<Option<Duration>> = self.votes.iter().map(free_in).collect();
         // A node that has not answered yet may be free.
         free_in.resize(self.nodes, Some(Duration::ZERO));
-        // A lease without an end comes last.
+        // A lease that never expires sorts last.
         free_in.sort_by_key(|left| left.unwrap_or(Duration::MAX));
         let lease_left = free_in.get(majority(self.nodes) - 1).copied().flatten();
         (Blocker { by, lease_left }, nodes)
     }
 }
 
-/// When a node may vote for the claim, as far as its vote says; `None` for never.
+/// How soon the node could vote for the claim, according to its vote; `None` means never.
 fn free_in(vote: &Vote) -> Option<Duration> {
     match vote {
         Vote::Yes | Vote::TooLow => Some(Duration::ZERO),
@@ -201,7 +200,7 @@ mod tests {
         else {
             panic!()
         };
-        assert_eq!(by.lease_left, Some(Duration::from_millis(50)), "one free node more is enough");
+        assert_eq!(by.lease_left, Some(Duration::from_millis(50)), "one more node suffices");
     }
 
     #[test]
@@ -244,7 +243,7 @@ mod tests {
         let first = ballots.draw(second, 1);
         assert!(first > 50_000_000);
         assert_eq!(ballots.draw(second, 16), first + 1);
-        assert_eq!(ballots.draw(second, 1), first + 17, "a ballot stands for all its tokens");
+        assert_eq!(ballots.draw(second, 1), first + 17, "a ballot reserves all its tokens");
         assert_eq!(ballots.draw(second + Duration::from_secs(2), 1), 52_000_000);
         ballots.saw(second, 7);
         assert!(ballots.draw(second, 1) > 52_000_000);

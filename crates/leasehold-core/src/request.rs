@@ -1,4 +1,4 @@
-//! The requests to a store and its replies. A reply is evidence, never a deadline.
+//! Requests to a store and its replies, which never contain a deadline: the holder computes it.
 
 use crate::claim::{ClaimId, ReqNo};
 use crate::token::Token;
@@ -7,31 +7,29 @@ use core::time::Duration;
 /// An operation that a store executes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Grant the permits; the repeat of a waiter keeps its place.
+    /// Requests the permits. A waiter repeats this to keep its queue entry.
     Claim(ClaimOptions),
-    /// Lengthen a held lease to the full TTL from the store's now.
+    /// Extends a held lease to the full TTL, from the store's current time.
     Renew {
-        /// True if the hold is to outlive its client: the store's record says so before the request
-        /// is answered.
+        /// True if the hold is to outlive its client. The store records that before it replies.
         detached: bool,
-        /// How many tokens to set aside for the holder.
+        /// How many tokens to reserve for the holder.
         tokens: u32,
     },
-    /// End a hold or a place, by its owner or by an operator.
+    /// Ends a hold or removes a queue entry, on behalf of its owner or an operator.
     Release(ReleaseMode),
 }
 
 /// The options of a claim request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClaimOptions {
-    /// The number of this request. A place keeps the number of the last request that reached it.
+    /// The number of this request. A queue entry stores the number of its latest request.
     pub no: ReqNo,
     /// True for the first request with a fresh id: the store cannot know the claim yet.
     pub first: bool,
-    /// True if the claim queues when it cannot be granted; false if the reply is then
-    /// [`ClaimReply::Busy`].
+    /// True to queue if the claim cannot be granted; false to get [`ClaimReply::Busy`] instead.
     pub wait: bool,
-    /// How many tokens to set aside behind that of the grant; a store may set fewer aside, or none.
+    /// How many tokens to reserve after the grant's own. A store may reserve fewer, or none.
     pub spare: u32,
 }
 
@@ -40,22 +38,22 @@ pub struct ClaimOptions {
 pub struct LeaseTerms {
     /// How long the store keeps a hold without a renewal.
     pub ttl: Duration,
-    /// How much longer the lock stays closed after a hold that was lost.
+    /// The cooldown after a lost hold.
     pub lock_delay: Duration,
-    /// How long the store keeps a waiter's place after each request (three heartbeats).
+    /// How long the store keeps a queue entry after each request (three heartbeat intervals).
     pub place_life: Duration,
-    /// A place is only promoted with at least this much of its life left (one heartbeat).
+    /// A waiter is granted only if its entry has at least this long left (one heartbeat interval).
     pub place_margin: Duration,
 }
 
 /// The store's evidence that a claim holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// Which claim.
+    /// The granted claim.
     pub claim: ClaimId,
     /// Its fencing token.
     pub token: Token,
-    /// How many tokens were set aside right behind it.
+    /// How many tokens were reserved directly after `token`.
     pub spare: u32,
     /// How long the lease lasts, and the instant from which it counts.
     pub bound: LeaseSpan,
@@ -65,39 +63,39 @@ pub struct Grant {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LeaseSpan {
-    /// One place life from the sending of the claim request with this number: the grant ends when
-    /// that place would have ended.
+    /// [`LeaseTerms::place_life`] from the send time of the claim request with this number. The
+    /// grant expires when the queue entry would have.
     FromClaim(ReqNo),
-    /// This long from the sending of the request that is being answered.
+    /// This long from the send time of the request that this reply belongs to.
     FromSend(Duration),
 }
 
 /// The holder that blocks a claim, as far as the store knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Blocker {
-    /// The claim that holds; `None` if the record is a foreign client's, or the lock is free.
+    /// The claim that holds; `None` if the lock is free, or held by a non-Leasehold client.
     pub by: Option<ClaimId>,
-    /// The time left of its lease, if it has an end.
+    /// The remaining time of its lease; `None` if that never expires.
     pub lease_left: Option<Duration>,
 }
 
-/// The answer to a claim.
+/// The reply to a claim request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimReply {
-    /// It holds.
+    /// The claim holds the lock.
     Granted(Grant),
-    /// It has a place in the queue.
+    /// The claim waits in the queue.
     Queued(Blocker),
-    /// It does not hold and has no place.
+    /// The claim neither holds nor waits.
     Busy(Blocker),
-    /// It was released or revoked before: ask with a fresh id.
+    /// The claim was already released or revoked. Retry with a fresh id.
     Stale,
 }
 
-/// The answer to a renewal.
+/// The reply to a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RenewReply {
-    /// The lease was lengthened, never shortened.
+    /// The lease was extended. A renewal never shortens it.
     Renewed(Renewed),
     /// The claim does not hold. This is final.
     Lost,
@@ -108,27 +106,26 @@ pub enum RenewReply {
 pub struct Renewed {
     /// How long the lease lasts now.
     pub bound: LeaseSpan,
-    /// The tokens that were asked for, or fewer; `None` if none were, or if the store could not set
-    /// any aside.
+    /// The requested tokens, or fewer; `None` if none were requested or could be reserved.
     pub block: Option<Block>,
     /// False if the store knows that no claim waits for the resource.
     pub others_wait: bool,
 }
 
 impl Renewed {
-    /// A renewal that brought time and nothing else.
+    /// A renewal that only extends the lease.
     pub const fn plain(bound: LeaseSpan) -> Renewed {
         Renewed { bound, block: None, others_wait: true }
     }
 }
 
-/// Tokens that a store set aside for a holder: larger than that of every grant that it made before,
-/// smaller than that of every grant after it.
+/// Tokens that a store reserved for a holder. They are larger than the token of every earlier
+/// grant, and smaller than that of every later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Block {
-    /// The smallest.
+    /// The smallest token.
     pub first: Token,
-    /// How many there are, each larger by one than the one before.
+    /// The number of consecutive tokens.
     pub count: u32,
 }
 
@@ -142,28 +139,27 @@ impl RenewReply {
     }
 }
 
-/// The answer to a release.
+/// The reply to a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReleaseReply {
-    /// The hold or the place is gone by this release, or by an earlier one of the same claim.
+    /// This release, or an earlier one of the same claim, removed the hold or the queue entry.
     Released,
-    /// The store knows nothing of the claim, and no other claim holds the whole lock.
+    /// The store does not know the claim, and no other claim holds the whole lock.
     Absent,
-    /// The store knows nothing of the claim, and another holds the whole lock.
+    /// The store does not know the claim, and another claim holds the whole lock.
     Taken(Blocker),
 }
 
 /// How a hold is ended: by its holder or by an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReleaseMode {
-    /// By its own client. The lock stays closed for `keep` more (`min_hold`); zero opens it at
-    /// once.
+    /// By its own client.
     Own {
-        /// How long the lock stays closed.
+        /// The cooldown that follows (the rest of `min_hold`). Zero frees the lock immediately.
         keep: Duration,
     },
-    /// By an operator. Renewals are answered as lost, the holder is notified, and the next grant
-    /// waits for its release or for the old end of its lease.
+    /// By an operator. The holder is notified, and its renewals get [`RenewReply::Lost`]. The next
+    /// grant waits until the holder releases, or its lease expires.
     Revoke,
     /// By an operator, at once: the next grant does not wait. This breaks mutual exclusion.
     RevokeNow,

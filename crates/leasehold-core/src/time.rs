@@ -1,18 +1,17 @@
-//! Instants of a clock that counts suspend: nanoseconds since an origin that only its owner knows.
+//! Instants of a clock that keeps running during suspend, in nanoseconds since an arbitrary origin.
 
 use core::fmt;
 use core::ops::Add;
 use core::time::Duration;
 
-/// A point in time on one host's suspend-counting clock (`CLOCK_BOOTTIME` on Linux).
+/// A point in time on a host's clock that runs during suspend (`CLOCK_BOOTTIME` on Linux).
 ///
-/// Instants of different hosts, or of different boots of one host, have nothing to do with each
-/// other.
+/// Instants from different hosts, or from different boots of one host, are not comparable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(u64);
 
 impl Instant {
-    /// The latest instant there is; it stands for "never".
+    /// The latest possible instant, which stands for "never".
     pub const FAR: Instant = Instant(u64::MAX);
 
     /// The instant `nanos` nanoseconds after the clock's origin.
@@ -25,12 +24,12 @@ impl Instant {
         self.0
     }
 
-    /// Time from `earlier` to here, zero if `earlier` is later.
+    /// The time elapsed since `earlier`, or zero if `earlier` is later.
     pub const fn since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// The instant `span` before this one, at the earliest the clock's origin.
+    /// The instant `duration` before this one. Saturates at the clock's origin.
     pub fn before(self, span: Duration) -> Instant {
         Instant(self.0.saturating_sub(nanos(span)))
     }

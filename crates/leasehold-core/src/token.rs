@@ -2,20 +2,19 @@
 
 use core::fmt;
 
-/// A fencing token: larger than that of every grant that the store made before.
+/// A fencing token, which is larger than that of every earlier grant by the store.
 ///
-/// The low 53 bits are the store's counter, the 10 bits above them an epoch, which is 0 unless a
-/// chain of engines is used; so a token is never negative as an `i64`, and the counter is exact
-/// even in stores that count in doubles.
+/// The low 53 bits are the store's counter, and the next 10 bits are an epoch, which is 0 unless a
+/// fallback is used. So a token is never negative as an `i64`, and the counter is exact even in
+/// stores that count in doubles.
 ///
-/// A resource accepts a write if its token is larger than the largest seen, or equal to it with the
-/// same claim id beside it.
+/// A resource should accept a write if its token is larger than the largest seen so far, or equal
+/// to it and from the same claim id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(u64);
 
 impl Token {
-    /// The largest counter: 2^53 − 1. A counter in microseconds since 1970 reaches it in the year
-    /// 2255.
+    /// The largest counter: 2^53 − 1. Microseconds since 1970 reach it in the year 2255.
     pub const MAX_COUNTER: u64 = (1 << 53) - 1;
     pub(crate) const MAX_EPOCH: u16 = (1 << 10) - 1;
 
@@ -27,7 +26,7 @@ impl Token {
         Some(Token(((epoch as u64) << 53) | counter))
     }
 
-    /// The token that comes `steps` later, of the same epoch; `None` past the last.
+    /// The token `steps` after this one, in the same epoch; `None` if the counter would overflow.
     pub const fn after(self, steps: u32) -> Option<Token> {
         Token::new(self.epoch(), self.counter().saturating_add(steps as u64))
     }
@@ -37,7 +36,7 @@ impl Token {
         self.0 & Self::MAX_COUNTER
     }
 
-    /// The epoch: 0 unless a chain of engines is used.
+    /// The epoch: 0 unless a fallback is used.
     pub const fn epoch(self) -> u16 {
         (self.0 >> 53) as u16
     }

@@ -4,12 +4,12 @@
 //! the second store, a database, decides which one is in use:
 //!
 //! 1. A process uses a store only while it has an **access lease** for it. The lease counts from
-//!    the sending of its request.
+//!    the time at which its request was sent.
 //! 2. The database grants access leases for one store at a time.
-//! 3. A hold ends no later than the access lease of its process, and the access lease is given up
-//!    only after all holds have ended.
-//! 4. Each change of store raises the **epoch**. A grant counts only in the epoch in which its
-//!    claim was sent.
+//! 3. A hold expires no later than the access lease of its process, and the process gives up the
+//!    access lease only after all its holds have ended.
+//! 4. Each change of store increments the **epoch**. A grant is valid only in the epoch in which
+//!    its claim was sent.
 
 #[cfg(test)]
 mod tests;
@@ -26,7 +26,7 @@ use core::time::Duration;
 /// One of the two stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum WhichStore {
-    /// The fast one.
+    /// The fast store.
     First,
     /// The database, which also decides which of the two is in use.
     Second,
@@ -37,9 +37,9 @@ pub enum WhichStore {
 pub struct AccessRequest {
     /// The client's half of its claim ids.
     pub client: u64,
-    /// Rises with each request of the client.
+    /// Increases with each request of the client.
     pub number: u64,
-    /// The name of the client's first store: clients with another one are another group.
+    /// The name of the client's first store. Clients with different names form separate groups.
     pub first: Arc<str>,
     /// The requested change.
     pub wish: AccessWish,
@@ -49,36 +49,36 @@ pub struct AccessRequest {
     pub history: Arc<str>,
 }
 
-/// A change of the access record that a process requests.
+/// A change that a process requests from the access record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum AccessWish {
-    /// An access lease for this store. With `either`, one for the other store will do if other
-    /// clients use that. An earlier access lease of this client ends.
+    /// Requests an access lease for `store`, and ends the client's previous one. With `either`, the
+    /// client also accepts the other store if other clients use it.
     Join {
-        /// Which store.
+        /// The preferred store.
         store: WhichStore,
-        /// True if the client can use the other one too.
+        /// True if the client can also use the other store.
         either: bool,
     },
-    /// The access lease of this epoch lasts longer.
+    /// Renews the access lease.
     Renew {
-        /// The epoch.
+        /// The epoch in which the lease was granted.
         epoch: u16,
     },
-    /// The access lease ends.
+    /// Gives up the access lease.
     Leave,
-    /// Only the reply.
+    /// Only reads the record.
     Look,
 }
 
 /// The access record after a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AccessReply {
-    /// True if the request got an access lease, or lengthened one.
+    /// True if the request acquired or renewed an access lease.
     pub granted: bool,
     /// The store in use.
     pub store: WhichStore,
-    /// How often the store has changed, counted from 1.
+    /// Starts at 1, and increases with each change of store.
     pub epoch: u16,
     /// How many other clients have an access lease.
     pub others: usize,
@@ -86,7 +86,7 @@ pub struct AccessReply {
     pub first: String,
     /// The database's time.
     pub now: Instant,
-    /// How long the database grants no new access leases, since it has failed over.
+    /// How much longer the database grants no new access leases, after a failover.
     pub closed_for: Duration,
 }
 
@@ -97,8 +97,7 @@ impl AccessReply {
     }
 }
 
-/// The access leases of all clients. The database applies each request to it atomically, at its own
-/// time.
+/// The access leases of all clients. The database applies requests atomically, by its own clock.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AccessRecord {
     epoch: u16,
@@ -116,11 +115,10 @@ struct Entry {
     end: Instant,
 }
 
-/// Long ago: the database has never failed over.
 const NEVER: Instant = Instant::from_nanos(0);
 
 impl Default for AccessRecord {
-    /// No client has used a store. Epoch 0 is that of clients without a fallback.
+    /// An unused record. Epoch 0 is reserved for clients without a fallback.
     fn default() -> AccessRecord {
         let (first, history, clients) = (String::new(), String::new(), Vec::new());
         AccessRecord {
@@ -139,7 +137,7 @@ impl AccessRecord {
     pub fn apply(&mut self, now: Instant, request: &AccessRequest) -> AccessReply {
         self.clients.retain(|entry| entry.end > now);
         let own = self.clients.iter().position(|entry| entry.client == request.client);
-        // Ignore a request that arrives after a later one of its client.
+        // Ignore a request that arrives after a later one from the same client.
         if own.is_none_or(|at| self.clients[at].number < request.number) {
             self.note_history(now, request);
             match request.wish {
@@ -169,8 +167,8 @@ impl AccessRecord {
         }
     }
 
-    /// A failover may have lost access leases, and a change of store. So all access leases end
-    /// first, but for those of this epoch.
+    /// A failover may have lost access leases and a change of store. So no client may join until
+    /// those leases have expired. Only leases of the current epoch can still be renewed.
     fn note_history(&mut self, now: Instant, request: &AccessRequest) {
         if request.history.is_empty() || self.history == *request.history {
             return;
@@ -181,8 +179,7 @@ impl AccessRecord {
         self.history = String::from(&*request.history);
     }
 
-    /// True if the client may use the store in use, which changes if no other client has an access
-    /// lease.
+    /// True if the client may join. Changes the store only if no other client has an access lease.
     fn admits(&mut self, request: &AccessRequest, store: WhichStore, either: bool) -> bool {
         if self.first.is_empty() {
             self.first = String::from(&*request.first);
@@ -194,7 +191,7 @@ impl AccessRecord {
         if self.store == store && same_first {
             return true;
         }
-        // The last change leads to the database, and the locks stay there.
+        // The last possible change must be to the database, where the locks then stay.
         let last = if store == WhichStore::First { Token::MAX_EPOCH - 1 } else { Token::MAX_EPOCH };
         if self.epoch >= last {
             return same_first && either;
@@ -213,24 +210,23 @@ impl AccessRecord {
     }
 }
 
-/// The state of an access lease, as its process knows it.
+/// A process's own view of its access lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct AccessLease {
     access: Option<Access>,
-    /// The number of the last request.
     number: u64,
-    /// When it was sent, until it is answered.
+    /// When the last request was sent, until its reply arrives.
     sent_at: Option<Instant>,
 }
 
-/// The permission to use one store until an instant.
+/// The permission to use one store until a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Access {
-    /// Which store.
+    /// The store.
     pub store: WhichStore,
     /// The epoch.
     pub epoch: u16,
-    /// Until when, by the process's clock.
+    /// The deadline, by the process's clock.
     pub end: Instant,
 }
 
@@ -247,8 +243,8 @@ impl AccessLease {
             .map_or(Duration::ZERO, |access| access.end.since(now))
     }
 
-    /// Notes that a request leaves now, and returns its number. Anything but a renewal ends the
-    /// access lease, so send it only once all holds of the process have ended.
+    /// Records that a request is sent now, and returns its number. Joining or leaving ends the
+    /// access lease, so do either only after all holds of the process have ended.
     pub fn send(&mut self, now: Instant, wish: AccessWish) -> u64 {
         if !matches!(wish, AccessWish::Renew { .. } | AccessWish::Look) {
             self.access = None;
@@ -258,9 +254,8 @@ impl AccessLease {
         self.number
     }
 
-    /// Processes the reply to the request with this number. Ignores it if a later request was sent
-    /// since.
-    // Safe: the database began to count `span` after the request was sent.
+    /// Handles the reply to request `number`, unless a later request was sent since.
+    // Safe: the database started to count the lease's duration after the request was sent.
     pub fn answered(
         &mut self,
         number: u64,
@@ -272,7 +267,7 @@ impl AccessLease {
             return;
         }
         let end = timing.deadline(sent_at, span);
-        // Only a renewal finds one, and it is granted in the same epoch only.
+        // Only a renewal finds an existing lease, and it is granted only in the same epoch.
         let end = self.access.map_or(end, |access| access.end.max(end));
         self.access = Some(Access { store: reply.store, epoch: reply.epoch, end });
     }

@@ -1,28 +1,25 @@
-//! A search through everything that can happen to two processes and two stores: never do two hold.
+//! An exhaustive search over two processes and two stores: the two never hold at once.
 //!
 //! Any message may be late, lost, or executed after its sender gave up, and a process may stop at
-//! any point. So each partition and each pause is among the searched states: a partition is a
-//! message that has not arrived yet.
+//! any point. This covers all pauses, and all partitions: their messages have not arrived yet.
 
 use super::*;
 use std::collections::{HashSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::vec;
 
-/// Time stands still, and a tick moves all other instants into the past: so equal situations are
-/// equal states.
+/// Fixed: a tick moves all other instants back, so that equal situations are equal states.
 const NOW: Instant = Instant::from_nanos(1 << 40);
 const TICK: Duration = Duration::from_secs(1);
 const ACCESS: Duration = TICK;
 const TIMING: Timing = Timing { drift_ppm: 0, margin: Duration::ZERO };
-/// The store changes at most so often.
 const CHANGES: u16 = 1;
 
 /// The protocol, and each way to weaken it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rules {
     Protocol,
-    /// "The first store does not answer, so take the lock in the second."
+    /// "The first store does not reply, so acquire the lock in the second."
     NoAccessLeases,
     HoldsOutliveTheAccessLease,
     AccessIsGivenUpByAHolder,
@@ -31,7 +28,7 @@ enum Rules {
     GrantsOfEarlierEpochsCount,
 }
 
-/// A claim on its way to a store, and back once it is granted.
+/// A claim in flight to a store or, once granted, back from it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Claim {
     epoch: u16,
@@ -51,7 +48,7 @@ struct ProcessState {
     lease: AccessLease,
     request: Option<AccessRequest>,
     reply: Option<(u64, AccessReply)>,
-    /// A request that was given up, and may still arrive.
+    /// A request that its sender gave up on, and that may still arrive.
     late: Option<AccessRequest>,
     claims: [Option<Claim>; 2],
     hold: Option<StoreHold>,
@@ -61,13 +58,12 @@ struct ProcessState {
 struct SearchState {
     processes: [ProcessState; 2],
     record: AccessRecord,
-    /// The holder in each store, and for how long.
+    /// The holder in each store, and its remaining ticks.
     locks: [Option<(usize, u8)>; 2],
-    /// The highest epoch in which a lock was granted.
     granted_in: u16,
-    /// How many ticks a lock lasts.
+    /// In ticks.
     lease: u8,
-    /// How many more requests for an access lease may be given up and arrive later.
+    /// How many more access requests may be abandoned and arrive late.
     late: u8,
 }
 
@@ -80,7 +76,6 @@ fn tick(left: u8) -> Option<u8> {
 }
 
 impl SearchState {
-    /// All states that can follow this one.
     fn next(&self, rules: Rules) -> Vec<SearchState> {
         let mut all = vec![self.later(rules)];
         for at in 0..self.processes.len() {
@@ -149,7 +144,7 @@ impl SearchState {
         for wish in wishes {
             let mut world = self.clone();
             if let Some(request) = world.processes[at].request.take() {
-                // It is given up, and may still arrive.
+                // The previous request is abandoned, and may still arrive.
                 let Some(late) = self.late.checked_sub(1) else { continue };
                 (world.late, world.processes[at].late) = (late, Some(request));
             }
@@ -217,7 +212,7 @@ impl SearchState {
                 }));
             }
             if process.hold.is_none() && self.locks[store].is_some_and(|(by, _)| by == at) {
-                // The release arrives, which may be at any time after the end of the hold.
+                // The release may arrive at any time after the hold has ended.
                 let mut next = self.clone();
                 next.locks[store] = None;
                 all.push(next);
@@ -254,15 +249,15 @@ impl SearchState {
         }
     }
 
-    /// Returns the law that this state breaks. `before` is the state before it.
+    /// Returns the invariant that this state violates, given the previous state.
     fn fault(&mut self, before: &SearchState) -> Option<&'static str> {
         if self.processes.iter().all(|process| process.hold.is_some()) {
-            return Some("two hold at once");
+            return Some("two holders");
         }
         for (process, old) in self.processes.iter().zip(&before.processes) {
             if let (Some(hold), None) = (&process.hold, &old.hold) {
                 if hold.epoch < self.granted_in {
-                    return Some("a token went back");
+                    return Some("token decreased");
                 }
                 self.granted_in = hold.epoch;
             }
@@ -270,7 +265,7 @@ impl SearchState {
         None
     }
 
-    /// The same with the processes exchanged.
+    /// This state with the two processes swapped.
     fn mirrored(&self) -> SearchState {
         let mut world = self.clone();
         world.processes.swap(0, 1);
@@ -299,16 +294,16 @@ impl SearchState {
             sorted.sort_unstable();
             sorted.dedup();
             for number in numbers {
-                *number = sorted.binary_search(number).expect("it is one of them") as u64;
+                *number = sorted.binary_search(number).expect("all numbers are listed") as u64;
             }
         }
     }
 }
 
-/// Visits every state that can be reached. Returns the first fault, and how many states there were.
+/// Visits every reachable state. Returns the first violation and the number of states.
 fn search(rules: Rules, (lease, late): (u8, u8)) -> (Option<&'static str>, usize) {
     let start = SearchState { lease, late, ..SearchState::default() };
-    // By their hashes: the states themselves would take gigabytes.
+    // Store only hashes: the states themselves would take gigabytes.
     let hasher = RandomState::new();
     let mut seen = HashSet::from([hasher.hash_one(&start)]);
     let mut queue = VecDeque::from([start]);
@@ -328,8 +323,7 @@ fn search(rules: Rules, (lease, late): (u8, u8)) -> (Option<&'static str>, usize
 
 #[test]
 fn the_protocol_never_lets_two_hold() {
-    // With leases of 2 ticks, or requests that are given up and arrive later, there are 10 times as
-    // many states, without a fault.
+    // Leases of 2 ticks, or late requests, give 10 times as many states and no violation.
     let (fault, states) = search(Rules::Protocol, (1, 0));
     assert_eq!(fault, None);
     assert!(states > 100_000, "only {states} states were searched");
@@ -338,12 +332,12 @@ fn the_protocol_never_lets_two_hold() {
 #[test]
 fn each_weaker_protocol_is_caught() {
     let weaker = [
-        (Rules::NoAccessLeases, "two hold at once"),
-        (Rules::HoldsOutliveTheAccessLease, "two hold at once"),
-        (Rules::AccessIsGivenUpByAHolder, "two hold at once"),
-        (Rules::AccessCountsFromTheReply, "two hold at once"),
-        (Rules::TheStoreChangesUnderOthers, "two hold at once"),
-        (Rules::GrantsOfEarlierEpochsCount, "a token went back"),
+        (Rules::NoAccessLeases, "two holders"),
+        (Rules::HoldsOutliveTheAccessLease, "two holders"),
+        (Rules::AccessIsGivenUpByAHolder, "two holders"),
+        (Rules::AccessCountsFromTheReply, "two holders"),
+        (Rules::TheStoreChangesUnderOthers, "two holders"),
+        (Rules::GrantsOfEarlierEpochsCount, "token decreased"),
     ];
     for (rules, fault) in weaker {
         assert_eq!(search(rules, (2, 0)).0, Some(fault), "{rules:?}");
@@ -406,11 +400,10 @@ fn after_a_fail_over_of_the_database_all_access_leases_end_before_a_new_one_is_g
     assert_eq!((refused.granted, refused.closed_for), (false, TICK * 60));
     let text = record.write(NOW);
     let mut record = AccessRecord::read(&text, NOW).unwrap();
-    assert!(
-        record.apply(NOW + TICK, &after(request(2, 1, AccessWish::Renew { epoch: 1 }))).granted
-    );
-    assert!(!record.apply(NOW + TICK * 59, &after(request(2, 2, join(WhichStore::First)))).granted);
-    assert!(record.apply(NOW + TICK * 60, &after(request(3, 2, join(WhichStore::First)))).granted);
+    let mut grants = |ticks: u32, next| record.apply(NOW + TICK * ticks, &after(next)).granted;
+    assert!(grants(1, request(2, 1, AccessWish::Renew { epoch: 1 })));
+    assert!(!grants(59, request(2, 2, join(WhichStore::First))));
+    assert!(grants(60, request(3, 2, join(WhichStore::First))));
 }
 
 #[test]

@@ -2,14 +2,13 @@
 //!
 //! ```text
 //! 1 EPOCH STORE FIRST          format 1, the store in use (1 or 2), the name of the first store
-//! d HISTORY CLOSED             of the database, and how long it grants no new access leases
+//! d HISTORY CLOSED             the database's history, and how long it grants no new access leases
 //! c CLIENT NUMBER END          an access lease
-//! +OFFSET CLIENT NUMBER SPAN WISH FIRST [HISTORY]
+//! +OFFSET CLIENT NUMBER SPAN OPERATION FIRST [HISTORY]
 //! ```
 //!
-//! Times are microseconds from the instant of the write. The last line is a request that was
-//! appended `OFFSET` later: a reader executes it. Lines that begin otherwise, and more fields, are
-//! skipped.
+//! Times are microseconds from the time of the write. The last line is a request that was appended
+//! `OFFSET` later, which a reader executes. Readers skip unknown lines and extra fields.
 
 use super::{AccessRecord, AccessRequest, AccessWish, Entry, NEVER, WhichStore};
 use crate::table::TextError;
@@ -20,11 +19,10 @@ use core::fmt::Write;
 use core::str::{FromStr, SplitAsciiWhitespace};
 use core::time::Duration;
 
-/// The format that this version writes.
 const FORMAT: u32 = 1;
 
 impl AccessRecord {
-    /// The record as text; its times count from `base`, and ended leases are left out.
+    /// Encodes the record, with times relative to `base`. Expired leases are omitted.
     pub fn write(&self, base: Instant) -> String {
         let mut text = format!("{FORMAT} {} {} {}\n", self.epoch, digit(self.store), self.first);
         if !self.history.is_empty() {
@@ -44,11 +42,10 @@ impl AccessRecord {
         text
     }
 
-    /// Reads a text that [`AccessRecord::write`] wrote at `base`, and executes the requests that
-    /// were appended since.
+    /// Parses what [`AccessRecord::write`] wrote at `base`, and executes any appended requests.
     ///
     /// # Errors
-    /// A [`TextError`], if no version up to this one wrote the text.
+    /// A [`TextError`] if the text is malformed or has a newer format.
     pub fn read(text: &str, base: Instant) -> Result<AccessRecord, TextError> {
         let mut lines = text.lines();
         let Some(first) = lines.next() else { return Ok(AccessRecord::default()) };
@@ -95,7 +92,7 @@ impl AccessRecord {
 }
 
 impl AccessRequest {
-    /// The line of this request, to be appended to the record's text behind `+OFFSET `.
+    /// Encodes this request as a line to append to the record's text, after `+OFFSET `.
     pub fn line(&self) -> String {
         let wish = match self.wish {
             AccessWish::Join { store, either: false } => format!("{}", digit(store)),

@@ -1,4 +1,4 @@
-//! The machine before the grant: first claim request, place in the queue, grant or cancel.
+//! The acquiring phase: from the first claim request, through the queue, to a grant or a cancel.
 
 use super::end::Ending;
 use super::hold::Lease;
@@ -9,20 +9,17 @@ use crate::request::{Blocker, ClaimOptions, ClaimReply, Grant, LeaseSpan};
 use crate::time::Instant;
 use core::time::Duration;
 
-/// The shortest pause between two claim requests, even if the store reports a shorter lease of the
-/// holder.
+/// Applies even if the store reports that the holder's lease expires sooner.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(10);
 
-/// The state of a machine that has no grant yet.
 #[derive(Debug)]
 pub(super) struct Asking<E> {
     /// When to send the next claim request, unless one is in flight.
     pub(super) next_ask: Instant,
-    /// True once the store may know the claim: then it must be withdrawn.
+    /// True once the store may have recorded the claim.
     known: bool,
-    /// True once a claim request was answered, or timed out.
+    /// True once a claim request got a reply, failed or timed out.
     pub(super) answered: bool,
-    /// The error of the last answer, if it was one.
     trouble: Option<E>,
     contention: Blocker,
     failures: u32,
@@ -46,8 +43,7 @@ impl<E: RequestError> Asking<E> {
         }
     }
 
-    /// Returns why there is no grant: other claims hold, if the store's last reply said so, else
-    /// the request failed.
+    /// Why there is no grant: other claims hold, or the last request failed or has no reply yet.
     pub(super) fn obstacle(&self) -> Failed<E> {
         match &self.trouble {
             Some(trouble) => Failed::Error(trouble.clone()),
@@ -77,7 +73,7 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
-    /// A waiter repeats its request at once; a holder that could not renew does too.
+    /// Immediately repeats a waiter's claim, a failed renewal or a pending release.
     pub(super) fn ask_again(&mut self, now: Instant) {
         self.ask_soon(now);
         if let Phase::Held(hold) = &mut self.phase {
@@ -95,8 +91,7 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
-    /// Processes a pushed grant. It counts from the claim request that it names, even if that
-    /// request was not answered.
+    /// The lease counts from the claim request that the grant names, even if that got no reply.
     pub(super) fn pushed(&mut self, now: Instant, grant: Grant) {
         if grant.claim != self.start.claim {
             return;
@@ -104,8 +99,8 @@ impl<E: RequestError> Holder<E> {
         match &self.phase {
             Phase::Asking(_) => match self.lease_of(grant.bound, None) {
                 Some(lease) => self.granted(now, grant, lease),
-                // The sending time of that request is forgotten, so the grant has no deadline.
-                // Repeat the claim: its reply has one.
+                // That request's send time is no longer known, so the grant has no deadline. Repeat
+                // the claim: its reply will have one.
                 None => self.ask_soon(now),
             },
             Phase::Ending(_) => self.release_again(now),
@@ -127,14 +122,14 @@ impl<E: RequestError> Holder<E> {
             (Phase::Asking(_), Ok(ClaimReply::Queued(by))) => self.waits(now, call, by),
             (Phase::Asking(_), Ok(ClaimReply::Busy(by))) => self.busy(now, call, by),
             (Phase::Asking(_), Err(error)) => self.ask_failed(now, error),
-            // The pushed grant came first, and this request lengthened its lease.
+            // The pushed grant arrived first, and this request extended its lease.
             (Phase::Held(_), Ok(ClaimReply::Granted(grant))) => {
                 if let Some(lease) = self.lease_of(grant.bound, Some(call.sent_at)) {
                     self.granted_again(now, lease);
                 }
             }
-            // Threads of a client may overtake each other, so the release may have reached the
-            // store before this request.
+            // A client's threads may overtake each other, so the release may have reached the store
+            // before this request.
             (Phase::Ending(_), Ok(ClaimReply::Granted(_) | ClaimReply::Queued(_))) => {
                 self.release_again(now)
             }
@@ -144,8 +139,7 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
-    /// Processes a revocation by an operator. It may arrive before the reply to the claim request
-    /// that got the hold.
+    /// A revocation may arrive before the reply to the claim request that was granted.
     pub(super) fn revoked(&mut self, now: Instant) {
         match &mut self.phase {
             Phase::Asking(asking) => asking.revoked = self.calls.claim.as_ref().map(|call| call.no),
@@ -166,7 +160,7 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
-    /// Converts a lease span to a lease by our clock.
+    /// Converts a `LeaseSpan` to a lease on the local clock. `None` if the send time is unknown.
     pub(super) fn lease_of(&self, bound: LeaseSpan, sent_at: Option<Instant>) -> Option<Lease> {
         match bound {
             LeaseSpan::FromSend(span) => Some(Lease { sent_at: sent_at?, span }),
@@ -180,7 +174,7 @@ impl<E: RequestError> Holder<E> {
     fn granted(&mut self, now: Instant, grant: Grant, lease: Lease) {
         let deadline = self.start.timing.deadline(lease.sent_at, lease.span);
         if now >= deadline {
-            // Law: an acquire that is answered past its own deadline is released, not returned.
+            // Invariant: a grant that arrives after its own deadline is released, not reported.
             self.known_to_store();
             return self.fail(Failed::GrantTooLate, now);
         }
@@ -193,8 +187,8 @@ impl<E: RequestError> Holder<E> {
 
     fn waits(&mut self, now: Instant, call: Call, by: Blocker) {
         let beat = self.start.policy.beat();
-        // Spread upwards, so that a waiter costs the store less than a request per heartbeat; of a
-        // place, which lives three heartbeats, 1.9 are left then, and 0.8 after one heartbeat that was lost.
+        // Jitter only upwards, so a waiter sends less than one request per interval. Its queue
+        // entry lives 3 intervals: at least 1.9 are then left, or 0.8 after a lost heartbeat.
         let pause = self.jitter.lengthen(beat);
         let Phase::Asking(asking) = &mut self.phase else { return };
         asking.known = true;
@@ -202,8 +196,7 @@ impl<E: RequestError> Holder<E> {
         asking.trouble = None;
         asking.failures = 0;
         asking.contention = by;
-        // A dead holder is noticed by this timer; a living one has renewed by then, and tells a new
-        // end.
+        // This timer detects a dead holder. A live one has renewed by then, and has a new expiry.
         let end = by.lease_left.map_or(Instant::FAR, |left| now + left + Duration::from_millis(2));
         asking.next_ask = end.min(call.sent_at + pause).max(now + SHORTEST_PAUSE);
         if core::mem::take(&mut asking.ask_again) {
@@ -243,7 +236,6 @@ impl<E: RequestError> Holder<E> {
         self.events.push_back(Event::RequestFailed(error));
     }
 
-    /// The wait is over.
     pub(super) fn give_up_in_time(&mut self, now: Instant) {
         let Phase::Asking(asking) = &self.phase else { return };
         if !matches!(self.start.wait, Wait::Until(end) if now >= end) {
@@ -255,8 +247,7 @@ impl<E: RequestError> Holder<E> {
     pub(super) fn cancel(&mut self, now: Instant) {
         match &self.phase {
             Phase::Asking(_) => self.withdraw(now),
-            // The grant came first, and no task got it: no job was done that `min_hold` could stand
-            // for.
+            // The grant arrived first, but no task used it, so `min_hold` does not apply.
             Phase::Held(hold) => {
                 self.phase =
                     Phase::Ending(Ending { wanted: hold.told, ..Ending::quiet(&self.start, now) })
@@ -271,7 +262,6 @@ impl<E: RequestError> Holder<E> {
         self.withdraw(now);
     }
 
-    /// Withdraws the claim from the store, if the store may know it.
     fn withdraw(&mut self, now: Instant) {
         let Phase::Asking(asking) = &self.phase else { return };
         if asking.known || self.calls.claim.is_some() {

@@ -1,25 +1,23 @@
-//! The end of a claim: its release is repeated until the store answers.
+//! The releasing phase: the release is repeated until the store replies.
 
 use super::{Event, Holder, Phase, Released, RequestError, Start};
 use crate::request::ReleaseReply;
 use crate::time::Instant;
 use core::time::Duration;
 
-/// The state of a machine that ends its claim.
 #[derive(Debug)]
 pub(super) struct Ending {
-    /// When to send the next release, unless one is in flight; `None` once it was answered.
+    /// When to send the next release, unless one is in flight; `None` if no more are needed.
     pub(super) next_release: Option<Instant>,
-    /// How long the lock stays closed after the release.
     pub(super) keep: Duration,
-    /// When the store has forgotten the claim by itself, with or without a release.
+    /// By this time the claim has expired in the store, with or without a release.
     pub(super) horizon: Instant,
-    /// True if the lease had expired by our clock when the release was requested.
+    /// True if the lease had expired by the local clock when the release was requested.
     pub(super) expired: bool,
     /// True if a caller waits for the result of the release.
     pub(super) wanted: bool,
-    /// The deadline of the lease, if the release starts a cooldown. Until then a failed release is
-    /// retried before it is reported, since a caller that exits would take the cooldown with it.
+    /// The lease deadline, if the release starts a cooldown. Until then a failed release is retried
+    /// instead of reported, because the cooldown would be lost if the caller exited.
     pub(super) cooldown_due: Option<Instant>,
     pub(super) failures: u32,
     /// True if a claim was granted while the release was in flight: the store may have executed the
@@ -28,10 +26,10 @@ pub(super) struct Ending {
 }
 
 impl Ending {
-    /// Withdraws a claim whose caller is gone.
+    /// A withdrawal: it starts no cooldown, and no caller waits for its result.
     pub(super) fn quiet(start: &Start, now: Instant) -> Ending {
         let policy = &start.policy;
-        // One full lease with its delay, and the drift of the two clocks.
+        // One full lease and its lock delay. The extra 2 % below covers clock drift.
         let life = policy.ttl.max(policy.place_life()) + policy.lock_delay;
         Ending {
             next_release: Some(now),
@@ -58,20 +56,19 @@ impl Ending {
 }
 
 impl<E: RequestError> Holder<E> {
-    /// Lets a release keep the lock in cooldown until `end`, instead of for the policy's `min_hold`.
+    /// Overrides `min_hold` for the current task: its release starts a cooldown until `end`.
     pub(crate) fn keep_until(&mut self, end: Instant) {
         if let Phase::Held(hold) = &mut self.phase {
             hold.keep_until = Some(end);
         }
     }
 
-    /// Returns what [`Holder::keep_until`] has set for the task that holds now.
     pub(crate) fn kept_until(&self) -> Option<Instant> {
         let Phase::Held(hold) = &self.phase else { return None };
         hold.keep_until
     }
 
-    /// Until when a release that has not succeeded yet can still start its cooldown.
+    /// The deadline by which a pending release must succeed to start its cooldown.
     pub fn cooldown_due(&self) -> Option<Instant> {
         let Phase::Ending(ending) = &self.phase else { return None };
         ending.cooldown_due
@@ -98,9 +95,9 @@ impl<E: RequestError> Holder<E> {
         });
     }
 
-    /// Releases a claim that was granted after its release was answered. Also releases one that was
-    /// granted while the release was in flight, unless a caller waits for the result: a hold is
-    /// released long after its last claim request was sent.
+    /// Repeats the release of a claim that was granted after the release's reply. Also repeats it
+    /// if the grant came while the release was in flight, unless a caller awaits the result: a hold
+    /// is released long after its last claim request was sent.
     pub(super) fn release_again(&mut self, now: Instant) {
         let Phase::Ending(ending) = &mut self.phase else { return };
         match ending.next_release {
@@ -126,7 +123,7 @@ impl<E: RequestError> Holder<E> {
                     ending.next_release = Some(retry_at.min(due));
                     return self.events.push_back(Event::RequestFailed(error));
                 }
-                // The lease has ended by our clock, so the store's reply does not matter.
+                // If the lease has expired by the local clock, the store's reply does not matter.
                 if ending.expired { Released::Expired } else { Released::Unknown(error) }
             }
         };
@@ -137,8 +134,7 @@ impl<E: RequestError> Holder<E> {
         self.finish_if_idle();
     }
 
-    /// Ends the machine once the release was answered and no claim request is in flight that the
-    /// release could have missed.
+    /// Finishes once the release is settled and no claim request that it could miss is in flight.
     pub(super) fn finish_if_idle(&mut self) {
         let answered =
             matches!(&self.phase, Phase::Ending(ending) if ending.next_release.is_none());

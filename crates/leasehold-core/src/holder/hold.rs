@@ -1,4 +1,4 @@
-//! The machine while it holds: deadline, renewals, doubt, loss.
+//! The held phase: the deadline, renewals, doubt and loss.
 
 use super::end::Ending;
 use super::parts::{Call, Jitter, SpareTokens};
@@ -9,52 +9,46 @@ use crate::time::Instant;
 use crate::token::Token;
 use core::time::Duration;
 
-/// How many tokens are set aside at once for hand-offs inside the process.
+/// How many tokens are reserved at once for hand-offs within the process.
 const BLOCK: u32 = 16;
 
-/// How many at most, while no other client waits in the store and hand-offs come faster than the
-/// store answers. Those that are not used are gaps, so few are taken while the tenure may end soon.
+/// Blocks grow to this size while no other client waits and hand-offs outpace the store's replies.
+/// Unused tokens become gaps, so blocks stay small while the tenure may end soon.
 const LARGEST_BLOCK: u32 = 128;
 
-/// Once the store's last answer about waiting claims is older than this, the holder asks again. So
-/// the answer is seldom too old to use.
+/// How old `others_wait` may get before it is refreshed, so that it is rarely too old to use.
 const STALE: Duration = Duration::from_millis(25);
 
-/// A lease as the holder counts it: so long, from the sending of the request that won it.
+/// A lease as the holder counts it: from the send time of the request that acquired it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lease {
     pub(super) sent_at: Instant,
     pub(super) span: Duration,
 }
 
-/// The state of a machine that holds.
 #[derive(Debug)]
 pub(super) struct Hold {
     pub(super) token: Token,
-    /// True while a hold that is handed on has no token of its own yet.
+    /// True after a hand-off, until the next task has a token of its own.
     needs_token: bool,
-    /// For hand-offs inside the process.
+    /// Tokens for hand-offs within the process.
     pub(super) spare: SpareTokens,
-    /// When the store was last asked and said whether other claims wait.
+    /// The time as of which `others_wait` is known.
     news_at: Option<Instant>,
-    /// The store's last answer: true if other claims wait.
+    /// True if other claims wait in the store, according to its last reply.
     others_wait: bool,
-    /// True if the next renewal brings more tokens.
     refill: bool,
-    /// How many tokens a renewal requests.
     block: u32,
     pub(super) deadline: Instant,
-    /// When to send the next renewal, unless one is in flight; `None` if the hold is not renewed
-    /// any more.
+    /// When to send the next renewal, unless one is in flight; `None` once renewals have stopped.
     pub(super) next_renew: Option<Instant>,
-    /// True once the grant was reported.
+    /// True once `Event::Granted` was emitted for the current task.
     pub(super) told: bool,
     /// True if no other claim or task has made this one wait.
     pub(super) is_uncontended: bool,
-    /// True once the hold is to outlive its client.
     pub(super) detaching: bool,
     pub(super) granted_at: Instant,
-    /// Replaces the policy's `min_hold` for the task that holds now.
+    /// Overrides the policy's `min_hold` for the current task.
     pub(super) keep_until: Option<Instant>,
     lease: Lease,
     in_doubt: bool,
@@ -62,13 +56,12 @@ pub(super) struct Hold {
 }
 
 impl Hold {
-    /// True if a renewal is still to come, so that running out of time is a failure rather than the
-    /// plan.
+    /// True if a renewal is planned, so that reaching the deadline is a failure.
     pub(super) fn renewing(&self) -> bool {
         self.next_renew.is_some()
     }
 
-    /// Returns the error that keeps a grant from being reported.
+    /// The error that prevents the grant from being reported, if any.
     pub(super) fn obstacle<E: RequestError>(&self) -> Option<Failed<E>> {
         (!self.told && self.failures > 0).then(|| Failed::Error(E::unanswered()))
     }
@@ -79,7 +72,7 @@ impl Hold {
         self.deadline.min(renew).min(doubt)
     }
 
-    /// True once per doubt: at the first call with less than a third of the lease left.
+    /// True once per period of doubt: at the first call with less than a third of the lease left.
     pub(super) fn falls_in_doubt(&mut self, now: Instant) -> bool {
         let falls = self.can_fall_in_doubt() && now >= self.doubt_at();
         self.in_doubt |= falls;
@@ -92,7 +85,7 @@ impl Hold {
         }
     }
 
-    /// A renewal that was planned in time but could not be sent in time is not sent any more.
+    /// Cancels a renewal that was planned within `max_hold`, but was not sent in time.
     pub(super) fn keep_max_hold(&mut self, start: &Start, now: Instant) {
         if self.told && !self.detaching {
             self.next_renew =
@@ -100,13 +93,11 @@ impl Hold {
         }
     }
 
-    /// The time of the last request to the store, if its reply said that no other claim waits.
     pub(super) fn alone_at(&self) -> Option<Instant> {
         self.news_at.filter(|_| !self.others_wait)
     }
 
-    /// True if the spare tokens may run out before the store answers, or if its last answer about
-    /// waiting claims is old.
+    /// True if the spare tokens may run out before a reply can arrive, or `others_wait` is stale.
     pub(super) fn needs_refresh(&self, now: Instant, hand_offs: u32) -> bool {
         let until_answered = self.block / 2;
         let tokens = if self.others_wait { until_answered.min(hand_offs) } else { until_answered };
@@ -127,7 +118,7 @@ impl Hold {
         self.deadline.before(self.lease.span / 3)
     }
 
-    /// When the renewal after this lease goes out: at a third of it, and not past `max_hold`.
+    /// When to renew `lease`: after a third of it at the latest, and never past `max_hold`.
     fn renewal_after(&self, start: &Start, lease: Lease, jitter: &mut Jitter) -> Option<Instant> {
         if start.policy.renew == Renewal::Off {
             return None;
@@ -144,8 +135,8 @@ impl Hold {
 }
 
 impl<E: RequestError> Holder<E> {
-    /// Creates the hold for a grant. A grant from the queue lasts only as long as the waiter's place
-    /// would have, so it is reported after the renewal that brings the full TTL.
+    /// A grant from the queue lasts only as long as the waiter's queue entry would have, so it is
+    /// reported only after a renewal has extended it to the full TTL.
     pub(super) fn hold(&mut self, now: Instant, grant: Grant, lease: Lease) -> Hold {
         let is_from_queue = matches!(grant.bound, LeaseSpan::FromClaim(_));
         let is_short = self.start.needs_full_ttl() && lease.span < self.start.policy.ttl;
@@ -154,10 +145,10 @@ impl<E: RequestError> Holder<E> {
             token: grant.token,
             needs_token: false,
             spare: SpareTokens::default(),
-            // A claim that was granted out of the queue is seldom the last in it.
+            // A claim that was granted from the queue is rarely the last one in it.
             news_at: is_from_queue.then_some(now),
             others_wait: true,
-            // The first renewal also brings the tokens for the other tasks that wait.
+            // The first renewal also fetches tokens for the other waiting tasks.
             refill: is_from_queue && self.start.spare > grant.spare,
             block: BLOCK,
             deadline: self.start.timing.deadline(lease.sent_at, lease.span),
@@ -232,13 +223,13 @@ impl<E: RequestError> Holder<E> {
         } else if left_before || call.tokens == 0 {
             hold.next_renew = Some(now);
         } else {
-            // The store has no token for it. A new claim gets one, or the reason why not.
+            // The store reserved no token. A new claim gets one, or the reason why not.
             self.lose(now, LostWhy::Store);
         }
     }
 
-    /// Hands the hold on to another task of the process: at once if there is a spare token and
-    /// enough of the lease left, else after a renewal.
+    /// Passes the hold to another task of the process: immediately if there is a spare token and
+    /// enough of the lease is left, otherwise after a renewal.
     pub(super) fn hand_on(&mut self, now: Instant) {
         let Phase::Held(hold) = &mut self.phase else { return };
         (hold.granted_at, hold.keep_until) = (now, None);
@@ -259,8 +250,7 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
-    /// Renews now, to get tokens and to learn whether other claims wait. Does nothing for a hold
-    /// that is not renewed any more.
+    /// Renews now to fetch tokens and update `others_wait`, unless renewals have stopped or fail.
     pub(super) fn refresh(&mut self, now: Instant) {
         let Phase::Held(hold) = &mut self.phase else { return };
         if hold.told && hold.renewing() && hold.failures == 0 {
@@ -269,17 +259,16 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
-    /// The renewal that is to go out now.
     pub(super) fn next_renewal(&mut self) -> Option<Verb> {
         let Phase::Held(hold) = &mut self.phase else { return None };
         let short = hold.needs_token
             || (core::mem::take(&mut hold.refill) && hold.spare.count() < hold.block);
-        // Where each hand-off is a renewal, it brings its own token.
+        // If every hand-off needs a renewal anyway, each renewal fetches just one token.
         let tokens = if self.start.needs_full_ttl() { 1 } else { hold.block };
         Some(Verb::Renew { detached: hold.detaching, tokens: if short { tokens } else { 0 } })
     }
 
-    /// Processes the reply to a claim request that a pushed grant has overtaken.
+    /// Handles the reply to a claim request that a pushed grant has overtaken.
     pub(super) fn granted_again(&mut self, now: Instant, lease: Lease) {
         self.lengthen(lease);
         // Only a renewal reports the grant, so it must not be postponed.
@@ -290,7 +279,7 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
-    /// Moves the deadline, never back, and plans the next renewal.
+    /// Extends the deadline, which never moves back, and plans the next renewal.
     fn lengthen(&mut self, lease: Lease) {
         let Phase::Held(hold) = &mut self.phase else { return };
         let deadline = self.start.timing.deadline(lease.sent_at, lease.span);
@@ -300,7 +289,7 @@ impl<E: RequestError> Holder<E> {
         }
         hold.failures = 0;
         let planned = hold.renewal_after(&self.start, lease, &mut self.jitter);
-        // A renewal that was in flight when the detach came does not carry its mark.
+        // A renewal that was already in flight at the detach does not mark the hold as detached.
         hold.next_renew = if hold.detaching { Some(lease.sent_at) } else { planned };
         if core::mem::take(&mut hold.in_doubt) {
             self.events.push_back(Event::Recovered);
@@ -319,12 +308,11 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
-    /// Ends the hold without a release. This is reported once, and final.
+    /// Ends the hold without a release. The loss is final, and is reported once.
     pub(super) fn lose(&mut self, now: Instant, why: LostWhy) {
         let Phase::Held(hold) = &self.phase else { return };
         if !hold.told {
-            // No task was notified of this grant yet, so no task lost a lock: only this attempt
-            // failed.
+            // No task knows of this grant yet, so none has lost a lock: only the attempt failed.
             self.events.push_back(Event::Failed(Failed::GrantTooLate));
             self.phase = Phase::Ending(Ending::quiet(&self.start, now));
             return;

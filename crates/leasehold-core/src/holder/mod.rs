@@ -1,26 +1,25 @@
 //! The life of a holder, from the first claim request to release or loss, as a pure state machine.
 //!
 //! ```text
-//!            Granted                 release                 answered
-//!  Asking ────────────▶ Held ─────────────────▶ Ending ────────────────▶ Done
-//!    │ give up, cancel    │ deadline, store        ▲
-//!    └────────────────────┼──────▶ (Ending)        │ release
-//!                         └──────▶ Lost ───────────┘
+//!               Granted               release                    reply
+//!  Acquiring ────────────▶ Held ─────────────────▶ Releasing ────────────▶ Done
+//!    │ timeout, cancel       │ deadline, store        ▲
+//!    └───────────────────────┼──────▶ (Releasing)     │ release
+//!                            └──────▶ Lost ───────────┘
 //! ```
 //!
 //! The driver calls [`Holder::handle`] with each input. Then it calls [`Holder::poll_request`] and
 //! [`Holder::poll_event`] until they return `None`. [`Holder::poll_wake`] returns the time of the
 //! next [`Input::Tick`]. Each call passes the current time, which never goes back.
 //!
-//! Laws, for all inputs in any order:
-//! - one request in flight per verb;
-//! - after a release was requested, no claim and no renewal with the same id; after a grant was
-//!   reported, no claim with it;
+//! Invariants, for all inputs in any order:
+//! - at most one request per [`Verb`] is in flight;
+//! - no claim or renewal is sent with the same id after a release was requested, and no claim after
+//!   a grant was reported;
 //! - a deadline never moves back, and a tick past it reports the loss before any other event;
 //! - a grant from the queue is reported only after its first renewal;
-//! - a grant that comes after a cancel, or past its own deadline, is released and never reported;
-//! - a request that is not answered in time has an unknown outcome: it is repeated with the same id
-//!   and a new number;
+//! - a grant that arrives after a cancel, or past its own deadline, is released and never reported;
+//! - a request that times out has an unknown outcome, and is retried with its id and a new number;
 //! - `Done` is emitted exactly once, as the last event.
 
 mod ask;
@@ -46,77 +45,75 @@ use end::Ending;
 use hold::Hold;
 use parts::{Call, Jitter, SentAsks};
 
-/// The properties of an engine's error that a machine needs.
+/// What the state machine needs to know about an engine's error.
 pub trait RequestError: Clone {
-    /// True if a repeat cannot succeed: wrong permissions, configuration or versions.
+    /// True if a retry cannot succeed, as with wrong permissions, configuration or versions.
     fn is_permanent(&self) -> bool;
     /// True if the store may have executed the request.
     fn outcome_unknown(&self) -> bool;
-    /// The error of a request that was not answered in time.
+    /// The error for a request that timed out.
     fn unanswered() -> Self;
 }
 
 /// How long a claim waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// It sends one request and never queues.
+    /// Send one request, and never queue.
     Once,
-    /// It queues until this instant; [`Instant::FAR`] for as long as it takes.
+    /// Queue until this instant; [`Instant::FAR`] means no timeout.
     Until(Instant),
 }
 
-/// The parameters of a new machine.
+/// The parameters of a new [`Holder`].
 #[derive(Clone, Copy, Debug)]
 pub struct Start {
     /// The id of this attempt, never used before.
     pub claim: ClaimId,
-    /// The permits that it claims.
+    /// The requested permits.
     pub want: Want,
-    /// How it will hold.
+    /// The policy of the hold.
     pub policy: HoldPolicy,
     /// How deadlines are computed.
     pub timing: Timing,
-    /// How long it waits.
+    /// How long to wait for the lock.
     pub wait: Wait,
-    /// True if a hand-off inside the process is also reported only once the full TTL is in force.
+    /// True if every grant, even a local hand-off, is reported only once it has the full TTL.
     pub full_ttl: bool,
     /// How many spare tokens to request with the grant.
     pub spare: u32,
-    /// The pause before its first request.
+    /// The delay before the first request.
     pub pause: Duration,
     /// Seed of the jitter.
     pub seed: u64,
 }
 
-/// An input of a machine.
+/// An input to a [`Holder`].
 #[derive(Clone, Debug)]
 pub enum Input<E> {
-    /// The connection is back, or the resource may have changed: repeat a waiting claim or an
-    /// overdue request at once.
+    /// The connection is back, or the resource may have changed: repeat a waiter's claim or an
+    /// overdue request now.
     AskAgain,
-    /// The caller does not want the grant any more.
+    /// The caller no longer wants the lock.
     Cancel,
-    /// The hold is to outlive its client: renew it once more, mark it, and leave it.
+    /// Lets the hold outlive its client: one last renewal marks it as detached in the store.
     Detach,
-    /// A grant was pushed.
+    /// The store pushed a grant.
     Granted(Grant),
-    /// The holding task hands the hold on to another task of the process. That task gets its own
-    /// token and its own `max_hold`.
+    /// Passes the hold to another task of the process, which gets its own token and `max_hold`.
     HandOn,
-    /// The hold is about to be handed on: renew it now, and learn whether other claims wait in the
-    /// store.
+    /// Prepares a hand-off: renew now, and find out whether other claims wait in the store.
     Refresh,
-    /// The holder gives the hold back.
+    /// The holder releases the lock.
     Release,
-    /// A request was answered. Unknown numbers are ignored.
+    /// A reply arrived. Unknown request numbers are ignored.
     Reply(ReqNo, Reply<E>),
-    /// An operator took the hold away.
+    /// An operator revoked the hold.
     Revoked,
     /// Time has passed.
     Tick,
 }
 
-/// The answer to a request, by verb.
+/// The reply to a request, by operation.
 #[derive(Clone, Debug)]
 pub enum Reply<E> {
     /// To [`Verb::Claim`].
@@ -127,14 +124,14 @@ pub enum Reply<E> {
     Renew(Result<RenewReply, E>),
 }
 
-/// A request to the store. Its sending time is the time of the poll, which is before it leaves.
+/// A request to the store. Its send time is the time of the poll, before it is actually sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// Its number, for the reply.
+    /// The number that matches the reply to this request.
     pub no: ReqNo,
     /// The operation and its parameters.
     pub verb: Verb,
-    /// When the machine stops waiting for the answer.
+    /// When the request times out.
     pub io_deadline: Instant,
 }
 
@@ -143,72 +140,71 @@ pub struct Request {
 pub enum Verb {
     /// Requests the lock.
     Claim(ClaimOptions),
-    /// Releases the lock; it stays closed to all claims for `keep` more.
+    /// Releases the lock.
     Release {
-        /// How long the lock stays closed.
+        /// The cooldown, during which no claim is granted the lock.
         keep: Duration,
     },
     /// Renews the lease.
     Renew {
         /// True if the hold is to outlive its client.
         detached: bool,
-        /// How many tokens to set aside, for hand-offs inside the process.
+        /// How many tokens to reserve for hand-offs within the process.
         tokens: u32,
     },
 }
 
-/// An event that a machine emits.
+/// An event that a [`Holder`] emits.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event<E> {
-    /// The hold outlives its client from here on. `Done` follows.
+    /// The hold is detached, and outlives its client. `Done` follows.
     Detached,
-    /// The last event: the claim is over, and the store needs no further request.
+    /// The last event: the claim is finished, and needs no further request.
     Done,
     /// The claim will not be granted.
     Failed(Failed<E>),
-    /// It holds, until the deadline of [`Holder::deadline`].
+    /// The claim holds the lock until [`Holder::deadline`].
     Granted(Token),
-    /// Less than a third of the lease is left and no renewal has come through; it may recover.
+    /// Less than a third of the lease is left, and no renewal has succeeded. It may still recover.
     InDoubt,
-    /// The lease ended without a release. This is final.
+    /// The hold ended without a release. This is final.
     Lost(LostWhy),
-    /// A renewal came through after doubt.
+    /// A renewal succeeded while the hold was in doubt.
     Recovered,
     /// The result of the requested release.
     Released(Released<E>),
-    /// A renewal came through.
+    /// A renewal succeeded.
     Renewed,
-    /// A renewal did not come through; it is tried again until the deadline.
+    /// A renewal failed. It is retried until the deadline.
     RenewalFailed(E),
     /// A request for the lock, or a release that starts a cooldown, failed. It is retried.
     RequestFailed(E),
-    /// Others hold; the claim waits.
+    /// The lock is held by others, so the claim waits.
     Waiting(Blocker),
 }
 
 /// Why a claim was not granted.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Failed<E> {
-    /// Others hold, and the wait is over.
+    /// The lock is held by others, and the claim does not wait any longer.
     Held(Blocker),
-    /// The grant came too late. Another attempt, with a fresh id, may succeed.
+    /// The grant arrived too late. Another attempt, with a fresh id, may succeed.
     GrantTooLate,
     /// The request failed.
     Error(E),
 }
 
-/// Why a lease ended without a release.
+/// Why a hold ended without a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum LostWhy {
-    /// It was a fixed lease, or `max_hold` was reached, and it expired.
+    /// The lease expired as planned: it was a fixed lease, or `max_hold` was reached.
     Ended,
-    /// No renewal came through before the deadline.
+    /// No renewal succeeded before the deadline.
     Expired,
-    /// An operator took it away.
+    /// An operator revoked the hold.
     Revoked,
-    /// The store says that the claim does not hold: its record was flushed, evicted, or lost in a
-    /// failover.
+    /// The store no longer has the hold: it was flushed, evicted, or lost in a failover.
     Store,
 }
 
@@ -226,16 +222,15 @@ impl fmt::Display for LostWhy {
 /// The result of a release.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Released<E> {
-    /// It had expired by our clock before, and the lock is free.
+    /// The lease had already expired by the local clock, and the lock is free.
     Expired,
-    /// It was in force by our clock, but the store did not have it: the store lost it, or a reply
-    /// was lost.
+    /// The lease was valid locally, but not in the store: the store lost it, or a reply was lost.
     Gone,
-    /// It was held, and is not any more.
+    /// The lock was held, and is released.
     Released,
-    /// Another holds.
+    /// Another claim holds the lock.
     Taken(Blocker),
-    /// The store did not answer. The release is repeated in the background.
+    /// The store did not reply. The release is retried in the background.
     Unknown(E),
 }
 
@@ -253,8 +248,7 @@ pub struct Holder<E> {
 }
 
 impl Start {
-    /// True if a grant is reported only once the full TTL is in force: because the caller wants it,
-    /// or because the lease is never renewed.
+    /// True if a grant is reported only once it has the full TTL. A fixed lease always needs that.
     fn needs_full_ttl(&self) -> bool {
         self.full_ttl || self.policy.renew == Renewal::Off
     }
@@ -272,7 +266,6 @@ enum Phase<E> {
     Done,
 }
 
-/// Requests in flight: one per verb at most.
 #[derive(Debug, Default)]
 struct Calls {
     claim: Option<Call>,
@@ -281,7 +274,7 @@ struct Calls {
 }
 
 impl<E: RequestError> Holder<E> {
-    /// Creates a machine. It sends its first request after the pause.
+    /// Creates a holder, which sends its first request after [`Start::pause`].
     pub fn new(start: Start, now: Instant) -> Holder<E> {
         Holder {
             start,
@@ -299,7 +292,7 @@ impl<E: RequestError> Holder<E> {
         self.start.claim
     }
 
-    /// Until when the holder may believe that it holds; `None` unless it holds.
+    /// Until when the holder may assume that it holds the lock; `None` unless it holds.
     pub fn deadline(&self) -> Option<Instant> {
         match &self.phase {
             Phase::Held(hold) => Some(hold.deadline),
@@ -307,19 +300,18 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
-    /// True while the answer to this request is still waited for.
     #[cfg(test)]
     fn awaits(&self, no: ReqNo) -> bool {
         let in_flight = [self.calls.claim, self.calls.renew, self.calls.release];
         in_flight.iter().flatten().any(|call| call.no == no)
     }
 
-    /// True while a release or a withdrawal is under way.
+    /// True while a release or a withdrawal is in progress.
     pub fn is_ending(&self) -> bool {
         matches!(self.phase, Phase::Ending(_))
     }
 
-    /// The token of the hold; `None` unless a grant was told and is in force.
+    /// The token of the hold; `None` unless a grant was reported and is still valid.
     #[cfg(test)]
     fn token(&self) -> Option<Token> {
         match &self.phase {
@@ -328,13 +320,11 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
-    /// True if nothing more will come.
     pub(crate) fn is_done(&self) -> bool {
         matches!(self.phase, Phase::Done)
     }
 
-    /// True while other tasks of the process may get the lock by this claim: it has no grant yet,
-    /// or it holds and is not being detached.
+    /// True while other tasks of the process may still get the lock through this claim.
     pub(crate) fn is_open(&self) -> bool {
         match &self.phase {
             Phase::Asking(_) => true,
@@ -343,14 +333,12 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
-    /// True if the hold needs an early renewal for `hand_offs` hand-offs: it has too few spare
-    /// tokens, or its last answer about waiting claims is old.
+    /// True if the hold needs an early renewal to prepare for `hand_offs` hand-offs.
     pub(crate) fn needs_refresh(&self, now: Instant, hand_offs: u32) -> bool {
         matches!(&self.phase, Phase::Held(hold) if hold.needs_refresh(now, hand_offs))
     }
 
-    /// The time of the last request whose reply said that no other claim waits. `None` without such
-    /// a reply, or if a later reply said otherwise.
+    /// The send time of the last successful renewal, if its reply said that no other claim waits.
     pub(crate) fn alone_at(&self) -> Option<Instant> {
         match &self.phase {
             Phase::Held(hold) => hold.alone_at(),
@@ -358,8 +346,7 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
-    /// Why there is no grant yet, by the store's last reply. `None` without a reply, or if the
-    /// claim holds.
+    /// Why no grant was reported yet. `None` before the first result, or if the claim holds.
     pub(crate) fn obstacle(&self) -> Option<Failed<E>> {
         match &self.phase {
             Phase::Asking(asking) if asking.answered => Some(asking.obstacle()),
@@ -374,7 +361,7 @@ impl<E: RequestError> Holder<E> {
         matches!(&self.phase, Phase::Held(hold) if hold.told || !hold.is_uncontended)
     }
 
-    /// The terms for the store.
+    /// The lease terms to send to the store.
     pub fn terms(&self) -> LeaseTerms {
         let policy = &self.start.policy;
         LeaseTerms {
@@ -446,7 +433,7 @@ impl<E: RequestError> Holder<E> {
     }
 
     fn pass_time(&mut self, now: Instant) {
-        // Law: past the deadline, the loss is reported before any other event.
+        // Invariant: past the deadline, the loss is reported before any other event.
         if let Phase::Held(hold) = &self.phase
             && now >= hold.deadline
         {
@@ -501,9 +488,9 @@ impl<E: RequestError> Holder<E> {
         }
     }
 
-    /// Numbers a request and writes down that it is in flight.
-    // Safe: `now` is read before the request leaves, so every span counted from it began no earlier
-    // in the store.
+    /// Numbers a request and records that it is in flight.
+    // Safe: `now` is read before the request is sent, so the store cannot start to count a lease
+    // earlier than `now`.
     fn stamp(&mut self, now: Instant, verb: Verb) -> Request {
         self.last_no += 1;
         let no = ReqNo(self.last_no);
@@ -528,22 +515,21 @@ impl<E: RequestError> Holder<E> {
         Request { no, verb, io_deadline: call.io_deadline }
     }
 
-    /// How long the machine waits for a reply: one heartbeat, and less for a release that only confirms
-    /// a loss.
+    /// Usually one heartbeat interval, and less for a release that only confirms a loss.
     fn patience(&self, verb: Verb) -> Duration {
         let beat = self.start.policy.beat();
         match (&self.phase, verb) {
             (Phase::Ending(ending), Verb::Release { .. }) if ending.expired => {
                 beat.min(Duration::from_millis(250))
             }
-            // The only attempt may have to open the connection for confirmations, on a distant server.
+            // The only attempt may first have to connect to a distant server for confirmations.
             (_, Verb::Claim(_))
                 if self.start.wait == Wait::Once
                     && self.start.policy.durability != Durability::Server =>
             {
                 (self.start.policy.ttl / 3).min(Duration::from_secs(5))
             }
-            // A server may write to its disk once a second, and to that for other locks first.
+            // A server may sync its disk only once a second, and for other locks first.
             (_, Verb::Claim(_) | Verb::Renew { .. })
                 if self.start.policy.durability == Durability::Fsync =>
             {

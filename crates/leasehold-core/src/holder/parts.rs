@@ -1,4 +1,4 @@
-//! Small parts of the machine: requests in flight, spare tokens, jitter.
+//! Helpers of the state machine: requests in flight, spare tokens and jitter.
 
 use crate::claim::ReqNo;
 use crate::request::Block;
@@ -13,21 +13,21 @@ pub(super) struct Call {
     pub(super) no: ReqNo,
     pub(super) sent_at: Instant,
     pub(super) io_deadline: Instant,
-    /// True for the renewal that marks the hold as outliving its client.
+    /// True for the renewal that marks the hold as detached.
     pub(super) detached: bool,
-    /// How many tokens the renewal asked for.
+    /// How many tokens the renewal requested.
     pub(super) tokens: u32,
 }
 
 impl Call {
-    /// Takes the call out if it is the one with this number; a reply to any other is ignored.
+    /// Removes the call if it has this number, so that replies to other requests are ignored.
     pub(super) fn take(call: &mut Option<Call>, no: ReqNo) -> Option<Call> {
         call.take_if(|call| call.no == no)
     }
 }
 
-/// The sending times of the last claim requests. A pushed grant counts from one of them.
-// Nearly every claim sends one request, so a list is seldom needed.
+/// The send times of the latest claim requests. A pushed grant counts from one of them.
+// Nearly every claim sends only one request, so `earlier` rarely allocates.
 #[derive(Debug, Default)]
 pub(super) struct SentAsks {
     last: Option<(ReqNo, Instant)>,
@@ -35,8 +35,8 @@ pub(super) struct SentAsks {
 }
 
 impl SentAsks {
-    /// A place lives three heartbeats. A waiter sends one request per heartbeat, or a few more if the
-    /// connection breaks often.
+    /// A queue entry lives for three heartbeat intervals. A waiter sends one request per interval,
+    /// or a few more if the connection breaks often.
     const REMEMBERED: usize = 16;
 
     pub(super) fn push(&mut self, no: ReqNo, sent_at: Instant) {
@@ -46,20 +46,18 @@ impl SentAsks {
         }
     }
 
-    /// Returns when this request was sent. `None` if that is forgotten: then a grant from it has no
-    /// deadline.
+    /// `None` if the request is too old. A grant that names it then has no deadline.
     pub(super) fn sent_at(&self, no: ReqNo) -> Option<Instant> {
         self.last.iter().chain(&self.before).find(|(sent, _)| *sent == no).map(|(_, at)| *at)
     }
 }
 
-/// Tokens that the store set aside, the smallest first.
+/// Tokens that the store has reserved, in ascending order.
 #[derive(Debug, Default)]
 pub(super) struct SpareTokens(VecDeque<Block>);
 
 impl SpareTokens {
-    /// Adds a block, unless it is out of order: such a token would be smaller than one that was
-    /// given out.
+    /// Ignores a block that is out of order, since tokens must never decrease.
     pub(super) fn add(&mut self, block: Block, held: Token) {
         let last = self.0.back().and_then(|block| block.first.after(block.count.saturating_sub(1)));
         if block.count > 0 && block.first > last.unwrap_or(held) {
@@ -83,7 +81,7 @@ impl SpareTokens {
     }
 }
 
-/// A small random source for jitter (xorshift); never for ids.
+/// A small random number generator (xorshift) for jitter. Never use it for ids.
 #[derive(Debug)]
 pub(super) struct Jitter(u64);
 
@@ -92,17 +90,16 @@ impl Jitter {
         Jitter(seed | 1)
     }
 
-    /// Between four fifths of `span` and `span`.
+    /// Returns 80 to 100 % of `base`.
     pub(super) fn shorten(&mut self, span: Duration) -> Duration {
         span - span / 5 * self.next() / 255
     }
 
-    /// Between `span` and a tenth more.
+    /// Returns 100 to 110 % of `base`.
     pub(super) fn lengthen(&mut self, span: Duration) -> Duration {
         span + span / 10 * self.next() / 255
     }
 
-    /// Up to 255.
     fn next(&mut self) -> u32 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -110,7 +107,7 @@ impl Jitter {
         u32::try_from(self.0 >> 40 & 0xff).unwrap_or(0)
     }
 
-    /// The pause before try number `failures + 1`: doubles from 25 ms up to `most`.
+    /// The delay before attempt number `failures + 1`. It doubles from 25 ms up to `max`.
     pub(super) fn backoff(&mut self, failures: u32, most: Duration) -> Duration {
         let pause = Duration::from_millis(25) * (1 << failures.min(10));
         self.shorten(pause.min(most))

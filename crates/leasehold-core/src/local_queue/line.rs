@@ -1,16 +1,16 @@
-//! The tasks that wait, in the order in which they came.
+//! The waiting tasks, in arrival order.
 
 use crate::time::Instant;
 use alloc::collections::{BTreeMap, BTreeSet};
 
-/// A task's place in a [`LocalQueue`](super::LocalQueue). Never used twice.
+/// Identifies a waiting task in a [`LocalQueue`](super::LocalQueue). Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(u64);
 
 #[derive(Debug)]
 pub(super) struct Line<T> {
     tasks: BTreeMap<Ticket, (T, Instant)>,
-    /// The ends of the waits that have one.
+    /// Only for tasks that wait with a timeout.
     give_ups: BTreeSet<(Instant, Ticket)>,
     last: Ticket,
 }
@@ -55,7 +55,6 @@ impl<T> Line<T> {
         self.give_ups.first().map(|(at, _)| *at)
     }
 
-    /// Removes a task whose wait is over.
     pub(super) fn take_late(&mut self, now: Instant) -> Option<T> {
         let (_, ticket) = *self.give_ups.first().filter(|(at, _)| *at <= now)?;
         self.remove(ticket)

@@ -1,8 +1,7 @@
 //! The tasks of one process that wait for the same lock, as a pure state machine.
 //!
-//! They share one claim in the store, which this machine owns. The store grants the lock to that
-//! claim. Then the tasks pass the lock on in memory, in the order in which they came, and give it
-//! back to the store.
+//! The tasks share one claim in the store, which the queue owns. Once that claim is granted, they
+//! hand the lock off in memory, in arrival order, and finally release it in the store.
 //!
 //! ```text
 //!        join             granted: the first task has it          released, and a task waits here
@@ -11,20 +10,20 @@
 //!   └──────────────┴───────────────────────────────────────┘
 //! ```
 //!
-//! A **tenure** is the time from the store's grant to the release there. As soon as another claim
-//! may wait in the store, a tenure has a limit, so that processes take turns as tasks do: a claim
-//! waits for at most one tenure of each claim before it. That is [`TENURE`], and the hold in
+//! A **tenure** lasts from the store's grant to the release in the store. Whenever another claim
+//! may be waiting in the store, the tenure is limited, so that processes take turns as tasks do. A
+//! claim thus waits at most one tenure per claim ahead of it: [`TENURE_LIMIT`] plus the hold in
 //! progress.
 //!
-//! To use it, call a method for each thing that happens. Then repeat until all three have nothing
-//! left: [`LocalQueue::needs_claim`], [`LocalQueue::poll_request`] and [`LocalQueue::poll_event`].
-//! Come back with [`LocalQueue::tick`] at [`LocalQueue::poll_wake`].
+//! The driver calls a method for each input. It then polls [`LocalQueue::needs_claim`],
+//! [`LocalQueue::poll_request`] and [`LocalQueue::poll_event`] until none has anything left, and
+//! calls [`LocalQueue::tick`] at the time that [`LocalQueue::poll_wake`] returns.
 //!
-//! Laws, for any order of events:
-//! - one claim at a time asks for the lock, and none while no task waits;
-//! - the lock goes to the task that has waited longest; each task is notified once, and not after
-//!   it left;
-//! - only the task that has the lock can pass it on, and not beyond the end of the tenure.
+//! Invariants, for any order of events:
+//! - only one claim at a time requests the lock, and none while no task waits;
+//! - the lock goes to the task that has waited longest;
+//! - each task is notified once, and never after it has left;
+//! - only the task that holds the lock can hand it off, and only within the tenure.
 
 mod line;
 #[cfg(test)]
@@ -43,25 +42,24 @@ use core::time::Duration;
 use line::Line;
 pub use line::Ticket;
 
-/// How long a tenure lasts once another claim may wait in the store. The hold in progress then is
-/// not cut short.
+/// Applies once another claim may be waiting in the store. A hold in progress is not cut short.
 const TENURE: Duration = Duration::from_millis(50);
 
-/// How often a lock is passed on in one tenure, at most, once that time is over.
+/// Hand-offs per tenure, unless the store reported an empty queue within [`TENURE_LIMIT`].
 const HAND_OFFS: u32 = 16;
 
 /// The options that all tasks of one queue share.
 #[derive(Clone, Copy, Debug)]
 pub struct QueueOptions {
-    /// How many permits.
+    /// The requested permits.
     pub want: Want,
-    /// How they hold the lock.
+    /// The policy of each hold.
     pub policy: HoldPolicy,
     /// How deadlines are computed.
     pub timing: Timing,
-    /// False if the store is asked exactly once, and the claim never waits there.
+    /// False if the claim sends exactly one request, and never queues in the store.
     pub waits: bool,
-    /// True if a task gets the lock only once the full TTL is in force.
+    /// True if a task gets the lock only once the lease has the full TTL.
     pub full_ttl: bool,
 }
 
@@ -72,7 +70,7 @@ pub enum QueueEvent<T, E> {
     Granted {
         /// The task.
         task: T,
-        /// The claim by which it holds.
+        /// The claim through which the task holds the lock.
         claim: ClaimId,
         /// Its fencing token.
         token: Token,
@@ -86,22 +84,22 @@ pub enum QueueEvent<T, E> {
     },
     /// An event of one claim; never [`holder::Event::Granted`] or [`holder::Event::Failed`].
     Claim(ClaimId, holder::Event<E>),
-    /// The task that had the lock by this claim gave it back, and the next task gets it.
+    /// The task that held the lock through this claim released it, and the next task gets it.
     PassedOn(ClaimId),
 }
 
 /// The tasks of one process that wait for the same lock, and the claim that they share. The
-/// module's text says how to use it.
+/// module's documentation says how to drive it.
 #[derive(Debug)]
 pub struct LocalQueue<T, E> {
     options: QueueOptions,
     line: Line<T>,
     stage: Stage,
-    /// The shared claim, and earlier ones that the store may still know.
+    /// The shared claim, and earlier ones that may still exist in the store.
     claims: Vec<Holder<E>>,
     /// How many claims in a row were granted too late.
     late_grants: u32,
-    /// True if the last claim held the lock, and the store still answered at its end.
+    /// True if the previous claim held the lock, and did not lose it to an unresponsive store.
     held_before: bool,
     events: VecDeque<QueueEvent<T, E>>,
 }
@@ -110,12 +108,10 @@ pub struct LocalQueue<T, E> {
 enum Stage {
     /// No task waits or holds.
     Idle,
-    /// Tasks wait, and need a new claim.
     NeedsClaim,
-    /// This claim asks the store, or its hold is being passed on. The next grant is for the first
-    /// task.
+    /// The claim is acquiring the lock, or handing it off. The next grant goes to the first task.
     Waiting(ClaimId, Option<Tenure>),
-    /// A task holds by this claim.
+    /// A task holds the lock through this claim.
     Held(ClaimId, Tenure),
 }
 
@@ -123,12 +119,12 @@ enum Stage {
 struct Tenure {
     began: Instant,
     hand_offs: u32,
-    /// When the task that holds now got the lock.
+    /// When the current task got the lock.
     held_since: Instant,
 }
 
 impl<T, E: RequestError> LocalQueue<T, E> {
-    /// A queue without tasks.
+    /// Creates an empty queue.
     pub fn new(options: QueueOptions) -> LocalQueue<T, E> {
         LocalQueue {
             options,
@@ -142,7 +138,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         }
     }
 
-    /// Adds a task, which waits until `give_up` at most.
+    /// Adds a task, which waits until `deadline` at most.
     pub fn join(&mut self, now: Instant, task: T, give_up: Instant) -> Ticket {
         let first = self.line.is_empty();
         let ticket = self.line.push(task, give_up);
@@ -161,7 +157,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         task
     }
 
-    /// Ends every wait, for this reason.
+    /// Fails all waiting tasks with this reason.
     pub fn end_waits(&mut self, now: Instant, why: &Failed<E>) {
         while let Some(task) = self.line.pop() {
             self.events.push_back(QueueEvent::Failed { task, why: why.clone() });
@@ -169,13 +165,12 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         self.withdraw_if_unwanted(now);
     }
 
-    /// True if tasks wait and no claim asks for them: call [`LocalQueue::start_claim`].
+    /// True if tasks wait without a claim. The driver must then call [`LocalQueue::start_claim`].
     pub fn needs_claim(&self) -> bool {
         self.stage == Stage::NeedsClaim
     }
 
-    /// Starts the claim that the waiting tasks share. Its id was never used before; `seed` is for
-    /// its jitter.
+    /// Starts the claim that the waiting tasks share. Its id must be unused; `seed` is for jitter.
     pub fn start_claim(&mut self, now: Instant, claim: ClaimId, seed: u64) {
         let QueueOptions { want, policy, timing, waits, full_ttl } = self.options;
         let start = Start {
@@ -185,7 +180,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             timing,
             wait: if waits { Wait::Until(Instant::FAR) } else { Wait::Once },
             full_ttl,
-            // One task alone would waste them.
+            // A single task would waste spare tokens.
             spare: if self.line.len() > 1 { HAND_OFFS } else { 0 },
             pause: pause_after(self.late_grants),
             seed,
@@ -194,7 +189,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         self.stage = Stage::Waiting(claim, None);
     }
 
-    /// The claim with this id, unless it is over.
+    /// The claim with this id, unless it has finished.
     pub fn claim(&self, claim: ClaimId) -> Option<&Holder<E>> {
         self.claims.iter().find(|holder| holder.claim() == claim)
     }
@@ -208,11 +203,9 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         self.follow(now, at);
     }
 
-    /// The task that holds by this claim gives the lock back. `used` is false if the task never
-    /// learnt that it holds.
+    /// Releases the current task's hold. `used` is false if the task never learnt of the grant.
     ///
-    /// True if the lock was passed on to the next task, so that there is no answer of the store to
-    /// wait for.
+    /// Returns true if the lock went to the next task, so that no reply from the store will follow.
     pub fn give_back(&mut self, now: Instant, claim: ClaimId, used: bool) -> bool {
         self.handle(now, claim, Input::Tick);
         if let Some(tenure) = self.next_in_tenure(now, claim, used) {
@@ -225,15 +218,14 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         false
     }
 
-    /// Replaces `min_hold` for the task that holds by this claim: its release keeps the lock in
-    /// cooldown until `end`.
+    /// Overrides `min_hold` for the current task: its release starts a cooldown until `end`.
     pub fn keep_until(&mut self, claim: ClaimId, end: Instant) {
         if let Some(holder) = self.claims.iter_mut().find(|holder| holder.claim() == claim) {
             holder.keep_until(end);
         }
     }
 
-    /// Time has passed: ends the waits that are over, and moves each claim.
+    /// Advances time: fails the tasks that have timed out, and ticks each claim.
     pub fn tick(&mut self, now: Instant) {
         if self.line.next_give_up().is_some_and(|at| at <= now) {
             let why = self.obstacle();
@@ -242,7 +234,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             }
             self.withdraw_if_unwanted(now);
         }
-        // From the last on, since a claim that is over is removed.
+        // In reverse, because finished claims are removed.
         for at in (0..self.claims.len()).rev() {
             self.claims[at].handle(now, Input::Tick);
             self.follow(now, at);
@@ -264,7 +256,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         self.claims.iter().filter_map(Holder::poll_wake).chain(self.line.next_give_up()).min()
     }
 
-    /// Processes the events of the claim at index `at`, and removes the claim once it is over.
+    /// Handles the events of the claim at `index`, and removes the claim once it has finished.
     fn follow(&mut self, now: Instant, at: usize) {
         let claim = self.claims[at].claim();
         let (mut granted, mut failed, mut silent) = (None, None, false);
@@ -304,8 +296,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         self.prepare_hand_off(now);
     }
 
-    /// The shared claim can't be granted or passed on any more. The tasks that still wait need
-    /// another one.
+    /// The shared claim can no longer be granted or handed off, so waiting tasks need a new one.
     fn claim_is_over(&mut self, now: Instant, failed: Option<Failed<E>>, silent: bool) {
         self.held_before = matches!(self.stage, Stage::Held(..)) && !silent;
         self.stage = Stage::NeedsClaim;
@@ -330,8 +321,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         }
     }
 
-    /// Renews the hold ahead of time if it can't be passed on as it is: it lacks tokens, or recent
-    /// news of other claims.
+    /// Renews early if the next hand-off would lack tokens or a recent poll of the store's queue.
     fn prepare_hand_off(&mut self, now: Instant) {
         let Stage::Held(claim, tenure) = self.stage else { return };
         let left = HAND_OFFS.saturating_sub(tenure.hand_offs);
@@ -342,7 +332,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         }
     }
 
-    /// The tenure as it goes on with the next task; `None` if the lock goes back to the store.
+    /// The tenure after a hand-off to the next task; `None` if the lock must return to the store.
     fn next_in_tenure(&self, now: Instant, claim: ClaimId, used: bool) -> Option<Tenure> {
         let Stage::Held(shared, tenure) = self.stage else { return None };
         if shared != claim || self.line.is_empty() {
@@ -363,7 +353,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             return why;
         }
         match holder {
-            // Until the store answers, assume that other claims still hold.
+            // Until the store replies, assume that the lock is still held.
             Some(holder) if holder.shows_contention() || self.held_before => {
                 Failed::Held(Blocker { by: Some(holder.claim()), lease_left: None })
             }
@@ -382,16 +372,15 @@ impl Stage {
 }
 
 impl Tenure {
-    /// `alone_at` is when the store last said that no other claim waits. One that came since then
-    /// waits for as long as that answer may be old, at most.
+    /// `uncontended_at` is when the store last reported that no other claim waits. That report is
+    /// trusted for [`TENURE_LIMIT`], which bounds the wait of a claim that has arrived since.
     fn is_over(self, now: Instant, alone_at: Option<Instant>) -> bool {
         let used_up = self.hand_offs > HAND_OFFS || now.since(self.began) >= TENURE;
         used_up && alone_at.is_none_or(|at| now.since(at) >= TENURE)
     }
 }
 
-/// How long a claim waits before its first request, so that a store whose grants all come too late
-/// is not asked in a hot loop.
+/// Delays a claim's first request, to avoid a hot loop if all grants arrive too late.
 fn pause_after(late_grants: u32) -> Duration {
     match late_grants {
         0 | 1 => Duration::ZERO,

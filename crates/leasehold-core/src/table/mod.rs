@@ -1,8 +1,7 @@
-//! The lock table: reference semantics of a store, for any number of resources and k of n permits.
+//! The lock table: the reference semantics of a store, for many resources and k of n permits.
 //!
-//! An engine's store must give the same reply as this table to each verb. Each verb passes the
-//! current time, and the table does nothing between two verbs: the next verb that writes a resource
-//! ends its leases that expired.
+//! Every store must give the same replies as this table. Each operation passes the current time,
+//! and nothing happens between operations: the next write to a resource removes its expired leases.
 
 mod record;
 #[cfg(test)]
@@ -28,15 +27,15 @@ pub use text::TextError;
 
 /// The holders and waiters of all resources of one store.
 ///
-/// Every verb that writes first *settles* the record: it ends leases and drops places that expired,
-/// and grants in arrival order to the longest prefix of claims that fits. A place with less than
-/// its margin left is passed over: it keeps its rank, and the places behind it can be granted. A
-/// record without holders and waiters is deleted at once.
+/// Every write first *settles* the record: it removes expired leases and queue entries, and grants
+/// to the longest prefix of the queue that fits. An entry with less than its margin left is
+/// skipped: it keeps its position, and the entries behind it can be granted. A record without
+/// holders and waiters is deleted immediately.
 ///
-/// Claims may disagree about the number of permits. While a resource is in use, the number in use
-/// counts ([`Want::permits_of`]): a claim for all permits waits for all of these. A semaphore never
-/// shares the permits of a read-write lock: its claim waits for all of them, and brings its own
-/// number once no claim holds.
+/// Claims may disagree about the capacity. While a resource is in use, its current capacity applies
+/// ([`Want::permits_of`]), and an exclusive claim waits for all of it. A semaphore never shares the
+/// permits of a read-write lock: its claim waits for all of them, and sets its own capacity once no
+/// claim holds.
 #[derive(Debug, Default)]
 pub struct Table {
     records: BTreeMap<ResourceName, Record>,
@@ -46,9 +45,9 @@ pub struct Table {
 /// A request as the store sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordRequest {
-    /// Whose request it is.
+    /// The claim that sent the request.
     pub claim: ClaimId,
-    /// The permits that it asks for, or that it keeps.
+    /// The permits that the claim requests or keeps.
     pub want: Want,
     /// The terms of its lease.
     pub terms: LeaseTerms,
@@ -68,8 +67,7 @@ pub enum RecordReply {
 }
 
 impl RecordReply {
-    /// The same with the tokens themselves, once their write has the number `write`. `None` if they
-    /// are too large.
+    /// Replaces pending tokens by real ones, given the write's number. `None` if one is too large.
     pub fn resolve(self, write: u64) -> Option<RecordReply> {
         Some(match self {
             RecordReply::Claim(ClaimReply::Granted(grant)) => {
@@ -102,7 +100,7 @@ impl<E> From<RecordReply> for Reply<E> {
 pub struct ClaimRequest {
     /// The id of the attempt.
     pub claim: ClaimId,
-    /// The permits that it asks for.
+    /// The requested permits.
     pub want: Want,
     /// The terms of its lease.
     pub terms: LeaseTerms,
@@ -115,45 +113,44 @@ pub struct ClaimRequest {
 pub struct RenewRequest {
     /// The claim that holds.
     pub claim: ClaimId,
-    /// The permits that it keeps. Fewer than it holds are a downgrade; more are ignored. A want for
-    /// all permits keeps all, however many are in use.
+    /// The permits to keep. Fewer than the claim holds are a downgrade, and more are ignored. An
+    /// exclusive request keeps all permits, whatever the capacity in use.
     pub want: Want,
     /// The terms of its lease.
     pub terms: LeaseTerms,
     /// True if the hold is to outlive its client.
     pub detached: bool,
-    /// How many tokens to set aside for the holder.
+    /// How many tokens to reserve for the holder.
     pub tokens: u32,
 }
 
-/// The reply to a verb, and the notifications for other claims.
+/// The reply to an operation, and the notifications for other claims.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome<R> {
     /// The reply to the caller.
     pub reply: R,
     /// Grants to waiters other than the caller, in the order in which they were made.
     pub grants: Vec<Grant>,
-    /// Claims that an operator took away by this verb.
+    /// Claims that this operation revoked.
     pub revoked: Vec<ClaimId>,
 }
 
-/// A claim that contradicts the present use of the resource. No claim does so any more: each takes
-/// part in the capacity that is in use.
+/// A claim conflicts with the resource's use. Never returned: claims adapt to the capacity in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// Other claims use the resource with another total number of permits.
+    /// Other claims use the resource with a different capacity.
     Capacity {
-        /// How many permits it has at present.
+        /// The capacity in use.
         in_use: u32,
-        /// How many the caller says it has.
+        /// The capacity that the caller specified.
         wanted: u32,
     },
-    /// The claim itself asked for another number of permits before.
+    /// The same claim requested a different number of permits before.
     Permits {
-        /// How many it asked for before.
+        /// The number of permits that it requested before.
         before: u32,
-        /// How many it asks for now.
+        /// The number of permits that it requests now.
         wanted: u32,
     },
 }
@@ -178,7 +175,7 @@ pub struct ClaimView {
     pub token: Option<Token>,
     /// How long it has held or waited.
     pub since: Duration,
-    /// The time left until its record ends.
+    /// The time until its entry expires.
     pub left: Duration,
     /// Its state.
     pub standing: HoldState,
@@ -191,24 +188,23 @@ pub enum HoldState {
     Live,
     /// A holder that outlives its client.
     Detached,
-    /// The holder is gone, and the lock stays closed for a while.
+    /// The holder is gone, and the lock cannot be acquired yet.
     Cooldown,
-    /// An operator took the hold away; it ends with its release or its old lease.
+    /// An operator revoked the hold. It remains until it is released or its lease expires.
     Revoked,
 }
 
 impl Table {
-    /// An empty table whose first token's counter is larger than `floor`.
+    /// Creates an empty table whose token counter starts above `floor`.
     pub fn new(floor: u64) -> Table {
         let mut table = Table::default();
         table.raise(floor);
         table
     }
 
-    /// Makes every later token's counter larger than `floor`; a floor below the counter changes
-    /// nothing.
+    /// Makes the counter of every later token larger than `floor`. Never lowers the counter.
     ///
-    /// A floor is at most 2^52, so a wrong clock cannot use up the tokens.
+    /// `floor` is capped at 2^52, so that a wrong clock cannot exhaust the tokens.
     pub fn raise(&mut self, floor: u64) {
         self.tokens.last = self.tokens.last.max(floor.min(1 << 52));
     }
@@ -223,11 +219,11 @@ impl Table {
         self.write(resource, |record, tokens| record.execute(now, request, tokens))
     }
 
-    /// Requests permits. A repeat by a waiter refreshes its place; a repeat by the holder is
-    /// granted again, and keeps the permits that it had.
+    /// Requests permits. If a waiter repeats this, its queue entry is refreshed. If the holder
+    /// does, it is granted again and keeps the permits that it had.
     ///
     /// # Errors
-    /// None any more.
+    /// Never fails.
     pub fn claim(
         &mut self,
         now: Instant,
@@ -237,7 +233,7 @@ impl Table {
         Ok(self.write(resource, |record, tokens| record.claim(now, wish, tokens)))
     }
 
-    /// Lengthens a held lease to the full TTL from now; never acquires, revives or shortens.
+    /// Extends a held lease to the full TTL from now. Never acquires, revives or shortens one.
     pub fn renew(
         &mut self,
         now: Instant,
@@ -247,7 +243,7 @@ impl Table {
         self.write(resource, |record, tokens| record.renew(now, upkeep, tokens))
     }
 
-    /// Ends a hold or a place, by its owner or by an operator.
+    /// Ends a hold or removes a queue entry, on behalf of its owner or an operator.
     pub fn release(
         &mut self,
         now: Instant,
@@ -258,11 +254,11 @@ impl Table {
         self.write(resource, |record, tokens| record.release(now, (claim, manner), tokens))
     }
 
-    /// Changes how many permits a resource has. Returns the number before. `None`, and no change, if
-    /// no claim uses it: then the next claim brings its own number. Also `None` if it is a mutex or
-    /// a read-write lock, or would become one.
+    /// Changes the capacity of a resource, and returns the previous one. Returns `None` and changes
+    /// nothing if the resource is unused, since the next claim then sets the capacity, or if it is
+    /// or would become a mutex or a read-write lock.
     ///
-    /// A claim for all permits waits for all of the new ones. A hold never ends by this.
+    /// An exclusive claim waits for all of the new permits. Resizing never ends a hold.
     pub fn resize(
         &mut self,
         now: Instant,
@@ -287,13 +283,12 @@ impl Table {
         self.records.get(resource)?.to_ask_again(operation)
     }
 
-    /// Ends the leases and cooldowns of one resource now, as if their time were over (a
-    /// `lock_delay` begins), and grants to its waiters.
+    /// Expires a resource's leases and cooldowns now, starting any `lock_delay`, and settles it.
     pub fn expire(&mut self, now: Instant, resource: &ResourceName) -> Vec<Grant> {
         self.write(resource, |record, tokens| record.cut(now, tokens))
     }
 
-    /// Settles every record, and forgets those without holders and waiters.
+    /// Settles every record, and deletes those without holders and waiters.
     pub fn sweep(&mut self, now: Instant) -> Vec<Grant> {
         let mut grants = Vec::new();
         for record in self.records.values_mut() {
@@ -303,8 +298,8 @@ impl Table {
         grants
     }
 
-    /// Returns the present holders and waiters. Writes nothing: it leaves out a hold that expired,
-    /// but still shows its waiters as waiters.
+    /// Returns the current holders and waiters. It writes nothing, so it omits an expired hold but
+    /// still lists its waiters as waiters.
     pub fn inspect(&self, now: Instant, resource: &ResourceName) -> View {
         self.records
             .get(resource)
@@ -354,13 +349,13 @@ impl<R> Outcome<R> {
         Outcome { reply, grants, revoked: Vec::new() }
     }
 
-    /// The same with another reply.
+    /// Transforms the reply, and keeps the notifications.
     pub fn map<T>(self, reply: impl FnOnce(R) -> T) -> Outcome<T> {
         Outcome { reply: reply(self.reply), grants: self.grants, revoked: self.revoked }
     }
 }
 
-/// Numbers new tokens: one counter for all resources, so that tokens rise across them.
+/// Generates tokens from one counter for all resources, so that tokens increase across them.
 #[derive(Debug)]
 pub struct Tokens {
     last: u64,
@@ -374,35 +369,35 @@ impl Default for Tokens {
 }
 
 impl Tokens {
-    /// How many tokens one write of a record can bring: grants, and those that are set aside.
+    /// How many tokens one write of a record can issue, for grants and reservations together.
     pub const PER_WRITE: u32 = 16;
 
-    /// Counters above this are places in a write whose number is not known yet. A clock in
-    /// microseconds reaches it in 2112.
+    /// Counters above this are pending: they are indexes into a write whose number is not known
+    /// yet. A clock in microseconds reaches this value in the year 2112.
     pub(super) const PENDING: u64 = 1 << 52;
 
-    /// Tokens for a write whose number the store draws: [`Tokens::PER_WRITE`] of them, each to be
-    /// read by [`Tokens::resolve`].
+    /// [`Tokens::PER_WRITE`] pending tokens, for a write whose number the store assigns. Convert
+    /// each with [`Tokens::resolve`].
     pub fn of_next_write() -> Tokens {
         Tokens { last: Tokens::PENDING, end: Tokens::PENDING + u64::from(Tokens::PER_WRITE) }
     }
 
-    /// Tokens for a store that keeps the number of the last one, which is this.
+    /// Tokens that follow `last`, for a store that keeps the last token's counter.
     pub fn after(last: u64) -> Tokens {
         Tokens { last, ..Tokens::default() }
     }
 
-    /// The number of the last token.
+    /// The counter of the last token.
     pub fn last(&self) -> u64 {
         self.last
     }
 
-    /// The place of a token in the write that is to bring it; `None` if the token is known.
+    /// The index of a pending token within its write; `None` if the token is not pending.
     pub fn place_in_write(token: Token) -> Option<u64> {
         token.counter().checked_sub(Tokens::PENDING + 1)
     }
 
-    /// The token itself, once the write has the number `write`; `None` if that is too large.
+    /// The real token, given the number of its write; `None` if it would be too large.
     pub fn resolve(token: Token, write: u64) -> Option<Token> {
         Tokens::place_in_write(token)
             .map_or(Some(token), |place| Token::new(0, write.checked_add(place)?))
@@ -415,7 +410,7 @@ impl Tokens {
 
     fn next(&mut self) -> Token {
         self.last += 1;
-        Token::new(0, self.last).expect("floors end at 2^52, and nobody lives to see 2^52 grants")
+        Token::new(0, self.last).expect("floors are capped at 2^52, which leaves 2^52 grants")
     }
 
     fn block(&mut self, count: u32) -> Option<Block> {
@@ -431,10 +426,10 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Refusal::Capacity { in_use, wanted } => {
-                write!(f, "the resource is in use with {in_use} permits in all, not {wanted}")
+                write!(f, "the resource is in use with a capacity of {in_use}, not {wanted}")
             }
             Refusal::Permits { before, wanted } => {
-                write!(f, "the claim asked for {before} permits before, and for {wanted} now")
+                write!(f, "the claim requested {before} permits before, and {wanted} now")
             }
         }
     }

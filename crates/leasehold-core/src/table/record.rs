@@ -1,4 +1,4 @@
-//! The record of one resource: its holders, its queue, and the effect of each verb.
+//! The record of one resource: its holders, its queue, and the effect of each operation.
 
 use super::{
     ClaimRequest, ClaimView, HoldState, Outcome, RecordReply, RecordRequest, RenewRequest, Tokens,
@@ -15,32 +15,31 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-/// The holders and the queue of one resource. For stores that keep it as one value: see
-/// [`Record::write`].
+/// The holders and the queue of one resource. [`Record::write`] encodes it as one value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
-    /// How many permits there are in all. Means something only while a claim holds or waits.
+    /// The total number of permits. Meaningful only while a claim holds or waits.
     pub capacity: u32,
-    /// In the order of their grants.
+    /// The holds, in the order of their grants.
     pub holds: Vec<HoldEntry>,
-    /// In the order of arrival.
+    /// The queue, in arrival order.
     pub places: Vec<Place>,
 }
 
 /// A hold in a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HoldEntry {
-    /// Which claim holds.
+    /// The claim that holds.
     pub claim: ClaimId,
     /// How many permits it holds.
     pub permits: u32,
     /// The token of its last grant.
     pub token: Token,
-    /// When it was granted first.
+    /// When it was first granted.
     pub since: Instant,
-    /// When its lease ends.
+    /// When its lease expires.
     pub lease_end: Instant,
-    /// The record outlives the lease by this much.
+    /// How long the entry stays after its lease has expired.
     pub lock_delay: Duration,
     /// Its state.
     pub standing: HoldState,
@@ -48,37 +47,37 @@ pub struct HoldEntry {
     pub changes: u32,
 }
 
-/// A holder's or waiter's lease. If its end changes, it is another lease.
+/// Identifies the lease of a holder or waiter. A lease whose expiry changes gets a new id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseId {
-    /// Whose lease it is.
+    /// The claim that owns the lease.
     pub claim: ClaimId,
     /// The token of its last grant, if it holds.
     pub token: Option<Token>,
-    /// Changes with the end.
+    /// Changes whenever the expiry does.
     pub number: u32,
 }
 
-/// A waiter's place in a record.
+/// A waiter in a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// Which claim waits.
+    /// The claim that waits.
     pub claim: ClaimId,
-    /// How many permits it gets of those in use.
+    /// How many permits it will get out of the capacity in use.
     pub permits: u32,
-    /// What it asked for, while another kind of lock is in use: a mutex, or one that
-    /// [`Want::is_other_kind`] tells from its own. Earlier versions may drop this note; the
+    /// The *note*: the claim's original request, kept while another kind of lock is in use (a
+    /// mutex, or as in [`Want::is_other_kind`]). Earlier versions may drop the note, and the
     /// claim's next request restores it.
     pub asked: Option<Want>,
-    /// The number of the last request that reached it.
+    /// The number of the claim's latest request.
     pub no: ReqNo,
-    /// When it began.
+    /// When the claim joined the queue.
     pub since: Instant,
-    /// When it ends.
+    /// When the entry expires.
     pub end: Instant,
-    /// Promoted only with at least this much left.
+    /// The claim is granted only if the entry has at least this long left.
     pub margin: Duration,
-    /// That of its hold.
+    /// The lock delay that its hold will have.
     pub lock_delay: Duration,
 }
 
@@ -88,8 +87,8 @@ impl Record {
         self.holds.is_empty() && self.places.is_empty()
     }
 
-    /// Returns each lease with its beginning and its end. If a store has no clock, its client
-    /// replaces them by its own measurements.
+    /// Returns each lease with its start and expiry. If a store has no clock, its client replaces
+    /// them with its own measurements.
     pub fn leases(&mut self) -> impl Iterator<Item = (LeaseId, &mut Instant, &mut Instant)> {
         let holds = self.holds.iter_mut().map(|hold| {
             let id = LeaseId { claim: hold.claim, token: Some(hold.token), number: hold.changes };
@@ -135,14 +134,14 @@ impl Record {
         }
     }
 
-    /// The number of permits in use, if a claim for a part of another number meets it. That a mutex
-    /// has only one is no news: the others wait until it is gone.
+    /// The capacity in use, if a non-exclusive request specifies a different one. A mutex's
+    /// capacity is not reported, because other claims simply wait until the mutex is gone.
     pub fn other_capacity(&self, want: Want) -> Option<u32> {
         let differs = self.capacity != want.capacity() && !want.is_exclusive();
         (differs && self.capacity > 1 && !self.is_idle()).then_some(self.capacity)
     }
 
-    /// How many claims wait ahead of this one; all that wait if it does not.
+    /// How many claims wait ahead of this one, or in total if it is not in the queue.
     pub fn waiters_before(&self, now: Instant, claim: ClaimId) -> usize {
         let waiting = self.places.iter().filter(|place| now < place.end);
         waiting.take_while(|place| place.claim != claim).count()
@@ -153,30 +152,30 @@ impl Record {
         Some(self.capacity).filter(|capacity| *capacity > 1 && !self.holds.is_empty())
     }
 
-    /// How many released holds keep their permits for a while.
+    /// How many released holds are in cooldown.
     pub fn cooldowns(&self) -> usize {
         self.holds.iter().filter(|hold| hold.standing == HoldState::Cooldown).count()
     }
 
-    /// The waiter that must ask again after this operation, which no grant tells it: a release may
-    /// keep its permits for a while. Behind the n-th such hold it is the n-th waiter, so that one
-    /// asks when each of them ends.
+    /// The waiter that must be notified to retry after this operation. A release with a cooldown
+    /// keeps its permits, so no grant notifies a waiter. For the n-th hold in cooldown this is the
+    /// n-th waiter, so that one waiter retries at the end of each cooldown.
     pub fn to_ask_again(&self, operation: Operation) -> Option<ClaimId> {
         let Operation::Release(ReleaseMode::Own { keep }) = operation else { return None };
         let at = self.cooldowns().checked_sub(1).filter(|_| !keep.is_zero())?;
         Some(self.places.get(at)?.claim)
     }
 
-    /// True if the line that a waiter has [appended](Record::place_line) says all that others must
-    /// know. Otherwise its request must be written as a whole.
+    /// True if a waiter's [appended line](Record::place_line) contains all that other clients need.
+    /// Otherwise its request needs a full write of the record.
     pub fn knows_waiter(&self, claim: ClaimId, want: Want) -> bool {
         let place = self.places.iter().find(|place| place.claim == claim);
         let says_all = |place: &Place| place.asked.is_some() || !self.is_mixed();
         self.capacity == want.capacity() && place.is_some_and(says_all)
     }
 
-    /// Returns a test for the places whose [note](Place::asked) a store must hide from earlier
-    /// versions. They would act on it by making a semaphore share the permits of a read-write lock.
+    /// Returns a predicate for the entries whose [note](Place::asked) must be hidden from earlier
+    /// versions. They would act on it by letting a semaphore share a read-write lock's permits.
     pub fn hides_note(&self) -> impl Fn(&Place) -> bool + use<> {
         let is_rw =
             |place: &Place| place.asked.is_some_and(|asked| asked.capacity() == Want::READERS);
@@ -196,7 +195,7 @@ impl Record {
             return Outcome::new(ClaimReply::Stale, self.promote(now, tokens, None));
         }
         if let Some(hold) = self.live_hold(now, wish.claim) {
-            // It has no place besides: a place becomes the hold, and a live holder is given none.
+            // It has no queue entry: the entry became the hold, and a live holder gets no new one.
             let grant = hold.grant_again(now, wish, tokens);
             return Outcome::new(ClaimReply::Granted(grant), self.promote(now, tokens, None));
         }
@@ -213,7 +212,7 @@ impl Record {
             return Outcome::new(ClaimReply::Queued(self.contention(now)), grants);
         }
         self.places.retain(|place| place.claim != wish.claim);
-        // A claim that left may have kept smaller ones behind it waiting.
+        // The removed claim may have blocked smaller ones behind it.
         grants.extend(self.promote(now, tokens, None));
         Outcome::new(ClaimReply::Busy(self.contention(now)), grants)
     }
@@ -272,7 +271,7 @@ impl Record {
             ReleaseMode::RevokeNow => self.holds.retain(|hold| hold.claim != claim),
         }
         let grants = self.promote(now, tokens, None);
-        // Holders of a part have their own permits, and took none away.
+        // A holder of only some permits has not taken this claim's.
         let is_taken = self.holds.iter().any(|hold| hold.permits >= self.capacity);
         let reply = match (known, is_taken) {
             (true, _) => ReleaseReply::Released,
@@ -292,8 +291,8 @@ impl Record {
     ) -> Outcome<Option<u32>> {
         self.expire(now);
         let before = self.capacity;
-        // A mutex stays one: programs that know no other kind take its one permit for the whole lock.
-        // A read-write lock stays one too: its permits are the same everywhere.
+        // A mutex stays a mutex: clients that only know mutexes treat one permit as the whole lock.
+        // A read-write lock is fixed too: all clients assume the same capacity.
         let is_fixed = |capacity: u32| capacity < 2 || capacity == Want::READERS;
         if self.is_idle() || is_fixed(before) || is_fixed(capacity) {
             return Outcome::new(None, self.promote(now, tokens, None));
@@ -306,7 +305,6 @@ impl Record {
         Outcome::new(Some(before), self.promote(now, tokens, None))
     }
 
-    /// Ends all leases, as if their time were over.
     pub(super) fn cut(&mut self, now: Instant, tokens: &mut Tokens) -> Vec<Grant> {
         for hold in &mut self.holds {
             hold.lease_end = hold.lease_end.min(now);
@@ -314,8 +312,7 @@ impl Record {
         self.settle(now, tokens)
     }
 
-    /// Ends leases and places that expired, and grants to the longest prefix of the queue that
-    /// fits.
+    /// Removes expired leases and entries, and grants to the longest prefix of the queue that fits.
     pub fn settle(&mut self, now: Instant, tokens: &mut Tokens) -> Vec<Grant> {
         self.expire(now);
         self.promote(now, tokens, None)
@@ -334,8 +331,7 @@ impl Record {
         self.places.retain(|place| now < place.end);
     }
 
-    /// Adds the claim at the end of the queue, or refreshes the place that it has. Never shortens a
-    /// place.
+    /// Appends the claim to the queue, or refreshes its entry. Never shortens an entry's life.
     fn take_place(&mut self, now: Instant, wish: &ClaimRequest) {
         let ClaimRequest { claim, want, terms, ask } = *wish;
         let takes_turns = match self.capacity {
@@ -358,13 +354,13 @@ impl Record {
         }
     }
 
-    /// True if claims of other kinds take turns with a mutex.
+    /// True if a mutex is in use while claims of other kinds wait.
     fn is_mixed(&self) -> bool {
         self.capacity == 1 && self.places.iter().any(|place| place.asked.is_some())
     }
 
-    /// Once no claim holds, the next waiter decides which kind of lock is in use, and with how many
-    /// permits. Waiters of the previous kind get a note in turn.
+    /// Once no claim holds, the next waiter determines the kind of lock and its capacity. Waiters
+    /// of the previous kind then get a note.
     fn follow_next_waiter(&mut self, is_due: impl Fn(&Place) -> bool) {
         if !self.holds.is_empty() {
             return;
@@ -372,13 +368,13 @@ impl Record {
         let before = self.capacity;
         let next = self.places.iter().find(|place| is_due(place)).and_then(|place| place.asked);
         let Some(want) = next.filter(|want| want.capacity() > 1) else { return };
-        // A mutex without a note may belong to a program that knows no other kind. It would renew
-        // one permit of many.
+        // A mutex waiter without a note may be a client that only knows mutexes. It would renew one
+        // permit out of many.
         if before == 1 && self.places.iter().any(|place| place.asked.is_none()) {
             return;
         }
-        // A waiting semaphore may belong to an earlier version, which would go on as a reader. So
-        // readers take its permits until none waits.
+        // A semaphore waiter may belong to an earlier version, which would continue as a reader. So
+        // readers use the semaphore's permits until no such waiter is left.
         let is_part = |place: &Place| place.asked.is_none() && place.permits < before;
         if before != Want::READERS && self.places.iter().any(is_part) {
             return;
@@ -392,8 +388,8 @@ impl Record {
         }
     }
 
-    /// Grants to the longest prefix of the queue that fits. The requesting claim `asker` gets its
-    /// grant as the reply: so it gets its full TTL, and its place cannot be too short.
+    /// Grants to the longest prefix of the queue that fits. `caller` receives its grant in the
+    /// reply, so it gets the full TTL and needs no margin.
     fn promote(
         &mut self,
         now: Instant,
@@ -420,8 +416,8 @@ impl Record {
             free -= place.permits;
             let (lease_end, bound) = match asks(&place) {
                 Some(wish) => (now + wish.terms.ttl, LeaseSpan::FromSend(wish.terms.ttl)),
-                // Safe: the place was refreshed after that request was sent, so it ends no sooner
-                // than one place life after the sending.
+                // Safe: the entry was refreshed after that request was sent, so it expires no
+                // sooner than `place_life` after the send time.
                 None => (place.end, LeaseSpan::FromClaim(place.no)),
             };
             let hold = place.into_hold(now, lease_end, tokens.next());
@@ -431,13 +427,12 @@ impl Record {
         grants
     }
 
-    /// The hold of `claim` whose lease runs; in its `lock_delay` the owner is treated like any
-    /// other claim.
+    /// The claim's hold, unless it expired. In its `lock_delay`, the owner is like any other claim.
     fn live_hold(&mut self, now: Instant, claim: ClaimId) -> Option<&mut HoldEntry> {
         self.holds.iter_mut().find(|hold| hold.claim == claim && now < hold.lease_end)
     }
 
-    /// When the first of them ends, since then it is worth looking again.
+    /// The hold that expires first, since that is when a waiter should retry.
     fn contention(&self, now: Instant) -> Blocker {
         let next = self.holds.iter().min_by_key(|hold| hold.end());
         Blocker {
@@ -459,7 +454,7 @@ impl HoldEntry {
 
     fn lengthen(&mut self, lease_end: Instant, lock_delay: Duration) {
         self.lease_end = self.lease_end.max(lease_end);
-        // Also if the end stays: another client may have measured an earlier one.
+        // Even if the expiry is unchanged: another client may have measured an earlier one.
         self.changes = self.changes.wrapping_add(1);
         self.lock_delay = self.lock_delay.max(lock_delay);
     }
@@ -475,8 +470,8 @@ impl HoldEntry {
         }
     }
 
-    /// Applies the holder's own release. Returns true if the record stays, as a cooldown of length
-    /// `keep`. `min_hold` does not outlast a lost or revoked lease.
+    /// Applies the holder's own release. Returns true if the entry stays, as a cooldown of length
+    /// `keep`. `min_hold` does not apply to a lost or revoked lease.
     fn outlives_release(&mut self, now: Instant, keep: Duration) -> bool {
         if self.standing == HoldState::Cooldown {
             return true;
@@ -512,12 +507,12 @@ impl HoldEntry {
 impl Place {
     /// Applies a later request of the same claim.
     pub(super) fn refresh(&mut self, new: &Place) {
-        // Keep the newer number if an older request arrives late: its sender may have forgotten the
-        // older one. The end counts from an arrival, so it is at least one place life after either
-        // sending.
+        // Keep the newer number if an older request arrives late, since its sender may have
+        // forgotten the older one. The expiry counts from an arrival, so it is at least
+        // `place_life` after either send time.
         (self.no, self.end) = (self.no.max(new.no), self.end.max(new.end));
         (self.margin, self.lock_delay) = (new.margin, new.lock_delay);
-        // A part counts as all permits after there were fewer for a while.
+        // A temporarily smaller capacity may have turned a partial request into an exclusive one.
         self.permits = new.permits;
         // The appended line of a mutex does not repeat its note.
         self.asked = new.asked.or(self.asked.filter(|asked| asked.capacity() == 1));

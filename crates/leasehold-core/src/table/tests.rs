@@ -1,4 +1,4 @@
-//! The lock table at chosen instants, one claim per test. Its laws are in `tests/table_laws.rs`.
+//! Scenarios for the lock table, whose invariants `tests/integration/table_invariants.rs` checks.
 
 use super::*;
 use crate::claim::ReqNo;
@@ -23,7 +23,7 @@ fn name() -> ResourceName {
     ResourceName::new("r").unwrap()
 }
 
-/// Ttl 400 ms, so a place lives 300 ms and is promoted with 100 ms left.
+/// The TTL is 400 ms, so a queue entry lives 300 ms and needs 100 ms left to be granted.
 fn wish(serial: u64, no: u32) -> ClaimRequest {
     let terms =
         LeaseTerms { ttl: ms(400), lock_delay: ms(0), place_life: ms(300), place_margin: ms(100) };
@@ -41,10 +41,8 @@ fn permits(serial: u64, k: u32, n: u32) -> ClaimRequest {
     ClaimRequest { want: Want::new(k, n).unwrap(), ..wish(serial, 1) }
 }
 
-/// The lease that an answered request brings.
 const FULL: LeaseSpan = LeaseSpan::FromSend(Duration::from_millis(400));
 
-/// A renewal for as many permits as the claim holds.
 fn kept(serial: u64) -> RenewRequest {
     RenewRequest { want: Want::AS_HELD, ..upkeep(&wish(serial, 1)) }
 }
@@ -61,7 +59,7 @@ fn upkeep(wish: &ClaimRequest) -> RenewRequest {
 
 fn claim(table: &mut Table, now: u64, wish: &ClaimRequest) -> ClaimReply {
     let told = table.claim(at(now), &name(), wish).unwrap();
-    assert_eq!(told.grants, [], "nobody else is granted by this claim");
+    assert_eq!(told.grants, [], "this request grants no other claim");
     told.reply
 }
 
@@ -262,7 +260,7 @@ fn behind_each_permit_that_stays_taken_another_waiter_asks_again() {
     };
 
     assert_eq!([told(1, 100), told(2, 100)], [Some(id(3)), Some(id(4))]);
-    assert_eq!(told(3, 0), None, "nothing stays taken by this");
+    assert_eq!(told(3, 0), None, "this release starts no cooldown");
 }
 
 #[test]
@@ -276,7 +274,7 @@ fn a_permit_that_is_given_back_twice_was_taken_by_no_holder_of_another() {
     claim(&mut table, 3, &permits(3, 2, 2));
     table.release(at(4), &name(), id(2), OWN);
     let reply = table.release(at(5), &name(), id(1), OWN).reply;
-    assert!(matches!(reply, ReleaseReply::Taken(_)), "a claim for all has its permit: {reply:?}");
+    assert!(matches!(reply, ReleaseReply::Taken(_)), "an exclusive claim holds: {reply:?}");
 }
 
 #[test]
@@ -287,7 +285,7 @@ fn the_holders_are_the_longest_prefix_that_fits() {
     assert_eq!(
         claim(&mut table, 0, &permits(3, 1, 3)),
         ClaimReply::Queued(behind(1, 400)),
-        "nobody passes a waiter that does not fit"
+        "no claim overtakes a waiter that does not fit"
     );
     let told = table.release(at(10), &name(), id(1), OWN);
     assert_eq!(told.grants, [pushed(2, 2, 1), pushed(3, 3, 1)]);
@@ -352,7 +350,7 @@ fn readers_take_turns_with_mutexes_and_share_again_once_these_are_gone() {
             ClaimReply::Queued(behind(1, 400))
         );
     }
-    // A mutex that comes later is the writer among them.
+    // A mutex that arrives later acts as a writer.
     claim(&mut table, 0, &wish(5, 1));
     claim(&mut table, 0, &permits(6, 1, 8));
     assert_eq!(table.release(at(1), &name(), id(1), OWN).grants, [pushed(2, 2, 1)]);
@@ -378,18 +376,18 @@ fn a_renewal_as_held_keeps_all_permits_and_one_for_fewer_lets_others_in() {
     let reads = RenewRequest { want: Want::new(1, 8).unwrap(), ..kept(1) };
     assert_eq!(table.renew(at(2), &name(), &reads).grants, [pushed(2, 2, 1)]);
     table.renew(at(3), &name(), &kept(1));
-    assert_eq!(table.inspect(at(3), &name()).holders[0].permits, 1, "never more");
+    assert_eq!(table.inspect(at(3), &name()).holders[0].permits, 1, "a renewal adds no permits");
 }
 
 #[test]
 fn a_resize_lets_waiters_in_and_ends_no_hold() {
     let mut table = Table::new(0);
-    assert_eq!(table.resize(at(0), &name(), 5).reply, None, "nobody uses it");
+    assert_eq!(table.resize(at(0), &name(), 5).reply, None, "the resource is unused");
     assert!(table.is_empty());
     for serial in 1..=3 {
         claim(&mut table, 0, &permits(serial, 1, 2));
     }
-    // It waits for all permits, however many these are.
+    // An exclusive claim, which waits for all permits whatever the capacity.
     claim(&mut table, 0, &permits(4, 2, 2));
 
     let resized = table.resize(at(1), &name(), 5);

@@ -7,14 +7,13 @@
 //! +OFFSET CAPACITY CLAIM PERMITS NUMBER LIFE MARGIN DELAY
 //! ```
 //!
-//! A waiter for another kind of lock than the one in use says at the end of its line what it asked
-//! for: permits and capacity. A `?` before them [hides](Record::hides_note) them from earlier
-//! versions, which skip a note that does not begin with a number.
+//! A waiter for another kind of lock than the one in use ends its line with a *note*: the permits
+//! and capacity that it requested. A leading `?` [hides](Record::hides_note) the note from earlier
+//! versions, which skip a note that does not start with a number.
 //!
-//! Times are microseconds from the instant of the write. The last line was appended `OFFSET` later:
-//! a waiter, or its next request. A token that came with the write itself is `+N`, its place in the
-//! write. Lines that begin otherwise, and more fields, are skipped, so that a later version can add
-//! some without a new format.
+//! Times are microseconds from the time of the write. The last line was appended `OFFSET` later,
+//! and adds or refreshes a waiter. A token that the write itself issued is `+N`, its index in that
+//! write. Readers skip unknown lines and extra fields, so adding some needs no new format.
 
 use super::record::{HoldEntry, Place, Record};
 use super::{ClaimRequest, HoldState, Tokens};
@@ -26,18 +25,17 @@ use core::fmt::{self, Write};
 use core::str::{FromStr, SplitAsciiWhitespace};
 use core::time::Duration;
 
-/// The format that this version writes.
 const FORMAT: u32 = 1;
 
-/// A text that is not a record of a known format.
+/// The error for text that is not a record in a known format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TextError {
     /// A newer version wrote it.
     Newer {
-        /// Its format; this version knows those up to 1.
+        /// The record's format. This version reads formats up to 1.
         format: u32,
     },
-    /// No version writes this.
+    /// The text is malformed.
     Malformed,
 }
 
@@ -58,9 +56,9 @@ impl fmt::Display for TextError {
 impl core::error::Error for TextError {}
 
 impl Record {
-    /// Appends the record to `text`; its times count from `base`. An idle record is an empty text.
+    /// Appends the record to `text`, with times relative to `base`. An idle record writes nothing.
     ///
-    /// Spans are cut to whole microseconds.
+    /// Durations are truncated to whole microseconds.
     pub fn write(&self, base: Instant, text: &mut String) {
         if self.is_idle() {
             return;
@@ -96,7 +94,7 @@ impl Record {
         }
     }
 
-    /// The line of a waiter's request, to be appended to a record's text behind `+OFFSET `.
+    /// Encodes a waiter's request as a line to append to a record's text, after `+OFFSET `.
     pub fn place_line(request: &ClaimRequest) -> String {
         let ClaimRequest { claim, want, terms, ask } = request;
         let (life, margin, delay) = (
@@ -112,10 +110,10 @@ impl Record {
         )
     }
 
-    /// Reads a text of [`Record::write`]. `tokens` is the number of the write that stored the text.
+    /// Parses the output of [`Record::write`], which the write numbered `write_number` stored.
     ///
     /// # Errors
-    /// A [`TextError`], if no version up to this one wrote the text.
+    /// A [`TextError`] if the text is malformed or has a newer format.
     pub fn read(text: &str, base: Instant, tokens: u64) -> Result<Record, TextError> {
         let mut lines = text.lines();
         let Some(first) = lines.next() else { return Ok(Record::default()) };
@@ -196,8 +194,8 @@ impl Fields<'_> {
         Want::new(permits.strip_prefix('?').unwrap_or(permits).parse().ok()?, self.next().ok()?)
     }
 
-    /// Enters an appended place or refreshes it, unless its claim holds or expects another
-    /// capacity: see [`Record::knows_waiter`].
+    /// Adds or refreshes the queue entry of an appended line, unless its claim holds or expects
+    /// another capacity: see [`Record::knows_waiter`].
     fn append(&mut self, base: Instant, record: &mut Record) -> Result<(), TextError> {
         let (since, capacity): (_, u32) = (self.instant(base)?, self.next()?);
         let (claim, permits, no): (ClaimId, _, _) =
@@ -215,7 +213,7 @@ impl Fields<'_> {
         if capacity != record.capacity || record.holds.iter().any(|hold| hold.claim == claim) {
             return Ok(());
         }
-        // One that had ended by then is a new waiter.
+        // If the claim's entry had expired by then, it queues again as a new waiter.
         record.places.retain(|place| place.claim != claim || since < place.end);
         match record.places.iter_mut().find(|place| place.claim == claim) {
             Some(place) => place.refresh(&new),

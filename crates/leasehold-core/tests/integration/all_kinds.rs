@@ -1,4 +1,4 @@
-//! Claims of all kinds on one record, together with programs that know no kind but the mutex.
+//! Claims of all kinds on one record, together with old clients that only know mutexes.
 
 use leasehold_core::table::{Record, RecordRequest, Tokens};
 use leasehold_core::{
@@ -7,7 +7,7 @@ use leasehold_core::{
 use proptest::prelude::*;
 use std::time::Duration;
 
-/// What each client asks for: a mutex, readers, a writer, and semaphores that disagree.
+/// Each client's request: mutexes, readers, a writer, and semaphores with different capacities.
 const WANTS: [(u32, u32); 12] = [
     (1, 1),
     (1, 1),
@@ -25,7 +25,7 @@ const WANTS: [(u32, u32); 12] = [
 
 const READER: (u32, u32) = (1, Want::READERS);
 
-/// The first clients are of the earlier version.
+/// The first this many clients run the earlier version.
 const OLD: usize = 2;
 
 #[derive(Clone, Copy, Debug)]
@@ -77,10 +77,10 @@ impl Game {
         if is_old {
             let in_use = !self.record.view(self.now).is_free();
             if is_claim && in_use && self.record.capacity != 1 {
-                // It refuses such a claim by itself.
+                // An old client rejects such a claim locally.
                 return;
             }
-            // It does not know these fields, so it does not write them again.
+            // An old client does not know notes, so it drops them when it writes.
             self.record.places.iter_mut().for_each(|place| place.asked = None);
         }
         let (permits, capacity) = WANTS[client];
@@ -146,12 +146,12 @@ proptest! {
             let wants_all = |client: u64| WANTS[client as usize].0 == WANTS[client as usize].1;
             prop_assert!(
                 holders.len() < 2 || !holders.iter().any(|held| wants_all(held.claim.client())),
-                "{step:?} lets another in: {holders:?}"
+                "{step:?} broke an exclusive hold: {holders:?}"
             );
             let has_semaphore = holders.iter().any(|held| WANTS[held.claim.client() as usize] != READER);
             prop_assert!(
                 holders.len() < 2 || !has_semaphore || game.record.capacity != Want::READERS,
-                "{step:?} makes a reader of a semaphore's claim: {:?}", game.record
+                "{step:?} turned a semaphore's claim into a reader: {:?}", game.record
             );
 
             let mut text = String::new();

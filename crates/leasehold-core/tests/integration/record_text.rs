@@ -1,4 +1,4 @@
-//! A record that goes through its text form after each request behaves as one that does not.
+//! Encoding and parsing a record after each request does not change its behaviour.
 
 use leasehold_core::table::{ClaimRequest, Record, RecordRequest, TextError, Tokens};
 use leasehold_core::{
@@ -12,7 +12,7 @@ const CAPACITY: u32 = 4;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// For no permits of several, it is a mutex.
+    /// Zero permits stand for a mutex.
     Claim {
         claim: u64,
         permits: u32,
@@ -69,7 +69,7 @@ fn claim_request(claim: u64, permits: u32, wait: bool, ms: u64) -> ClaimRequest 
     ClaimRequest { claim: ClaimId::new(claim, claim), want, terms: terms(ms), ask }
 }
 
-/// Returns a record's reply to a step, as text.
+/// Returns the record's reply, as text.
 fn answer(record: &mut Record, now: Instant, step: &Step, tokens: &mut Tokens) -> String {
     let (claim, want, terms, operation) = match *step {
         Step::Claim { claim, permits, wait, ms } => {
@@ -219,7 +219,7 @@ fn a_waiter_that_takes_turns_with_a_mutex_says_what_it_asked_for() {
     record.claim(now, &mutex(2), &mut Tokens::default());
     let mut text = String::new();
     record.write(now, &mut text);
-    assert!(text.ends_with(" 150000 0\n"), "among mutexes nothing is new: {text}");
+    assert!(text.ends_with(" 150000 0\n"), "mutexes alone need no note: {text}");
 
     record.claim(now, &claim_request(3, 2, true, 900), &mut Tokens::default());
     text.clear();
@@ -228,7 +228,7 @@ fn a_waiter_that_takes_turns_with_a_mutex_says_what_it_asked_for() {
     let late = mutex(4);
     text += &format!("+2000 {}", Record::place_line(&late));
     let read = Record::read(&text, now, 0).unwrap();
-    assert!(!read.knows_waiter(late.claim, late.want), "it must say that it is no old mutex");
+    assert!(!read.knows_waiter(late.claim, late.want), "only a note tells it from an old client");
 }
 
 #[test]

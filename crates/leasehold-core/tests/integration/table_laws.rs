@@ -1,4 +1,4 @@
-//! Laws of the lock table under random commands and a clock that moves by leaps.
+//! Invariants of the lock table under random operations and clock jumps.
 
 use leasehold_core::table::{
     ClaimRequest, ClaimView, HoldState, Outcome, RenewRequest, Table, View,
@@ -86,7 +86,7 @@ struct User {
     resource: usize,
 }
 
-/// The table, and its replies so far.
+/// A table, and what its replies so far imply.
 struct Witness {
     table: Table,
     now: Instant,
@@ -150,28 +150,28 @@ impl Witness {
         match told.reply {
             ClaimReply::Granted(grant) => {
                 assert_eq!(grant.bound, LeaseSpan::FromSend(terms.ttl));
-                let seat = held.expect("who is granted holds");
+                let seat = held.expect("a granted claim holds");
                 assert_eq!(Some(grant.token), seat.token);
                 assert!(seat.left >= terms.ttl, "the lease is the full TTL at least");
-                assert!(waits.is_none(), "who holds does not wait");
+                assert!(waits.is_none(), "a holder does not wait");
             }
             ClaimReply::Queued(_) => {
-                assert!(wait, "who does not wait has no place");
-                let left = waits.expect("who is queued waits").left;
+                assert!(wait, "a non-blocking claim does not queue");
+                let left = waits.expect("a queued claim waits").left;
                 let old = before
                     .waiters
                     .iter()
                     .find(|seat| seat.claim == claim)
                     .map_or(Duration::ZERO, |seat| seat.left);
-                assert!(left >= terms.place_life && left >= old, "a repeat never shortens a place");
+                assert!(left >= terms.place_life && left >= old, "a repeat never shortens an entry");
             }
             ClaimReply::Busy(contention) => {
                 assert!(!wait && waits.is_none());
-                assert!(contention.by.is_some(), "somebody is in the way");
+                assert!(contention.by.is_some(), "a busy lock has a holder");
             }
             ClaimReply::Stale => {
                 assert!(matches!(
-                    held.expect("a mark is a hold").standing,
+                    held.expect("a stale claim still has a hold entry").standing,
                     HoldState::Cooldown | HoldState::Revoked
                 ));
             }
@@ -179,7 +179,7 @@ impl Witness {
         self.claim_is_idempotent(user.resource, &wish, told.reply);
     }
 
-    /// The same claim at the same instant: the same answer and the same view but for tokens.
+    /// Repeating a claim at the same instant gives the same reply and view, except for tokens.
     fn claim_is_idempotent(&mut self, at: usize, wish: &ClaimRequest, first: ClaimReply) {
         let before = self.view(at);
         let again = self.table.claim(self.now, &name(at), wish).unwrap();
@@ -205,7 +205,7 @@ impl Witness {
         match told.reply {
             RenewReply::Renewed(Renewed { bound, block, others_wait }) => {
                 let before = live.expect("a renewal never acquires and never revives");
-                let after = held(&self.view(user.resource), claim).expect("who renewed holds");
+                let after = held(&self.view(user.resource), claim).expect("it still holds");
                 assert_eq!(bound, LeaseSpan::FromSend(terms.ttl));
                 assert!(
                     after.left >= terms.ttl && after.left >= before.left,
@@ -219,7 +219,7 @@ impl Witness {
                 assert_eq!(
                     others_wait,
                     !self.view(user.resource).waiters.is_empty(),
-                    "who renews hears whether others wait"
+                    "a renewal reports whether others wait"
                 );
                 assert_eq!(block.map_or(0, |block| block.count), tokens);
                 if let Some(block) = block {
@@ -231,7 +231,7 @@ impl Witness {
                     self.last = self.last.max(end);
                 }
             }
-            RenewReply::Lost => assert_eq!(live, None, "who holds is renewed"),
+            RenewReply::Lost => assert_eq!(live, None, "a live hold is renewed"),
         }
     }
 
@@ -243,7 +243,7 @@ impl Witness {
         let known = held(&before, claim).is_some() || waits(&before, claim).is_some();
         assert_eq!(told.reply == ReleaseReply::Released, known);
         let after = self.view(user.resource);
-        assert!(waits(&after, claim).is_none(), "who released does not wait");
+        assert!(waits(&after, claim).is_none(), "a released claim does not wait");
         let left = held(&after, claim).map(|seat| seat.standing);
         match manner {
             ReleaseMode::Own { .. } => assert!(matches!(left, None | Some(HoldState::Cooldown))),
@@ -258,7 +258,7 @@ impl Witness {
         if matches!(manner, ReleaseMode::Own { .. }) {
             let cooldown = left.is_some();
             let (serial, permits) = self.attempts[&user];
-            // A released id is only asked for again to see that its cooldown is stale.
+            // A released id is only reused during its cooldown, to check that it is stale.
             self.attempts.insert(user, (serial + u64::from(!cooldown), permits));
         }
     }
@@ -283,7 +283,7 @@ impl Witness {
         assert_eq!(
             self.table.len(),
             self.table.list(self.now).len(),
-            "a sweep leaves no record that nobody uses"
+            "a sweep leaves no unused record"
         );
     }
 
@@ -306,7 +306,6 @@ impl Witness {
         self.rise(grants);
     }
 
-    /// Every token is larger than all before.
     fn rise(&mut self, grants: &[Grant]) {
         for grant in grants {
             assert!(Some(grant.token) > self.last, "{grant:?} after {:?}", self.last);
@@ -314,32 +313,29 @@ impl Witness {
         }
     }
 
-    /// Checks that each waiter ahead of a granted one holds too, or had less than its margin left.
-    /// The grant lasts for the rest of the place.
+    /// Checks that each waiter ahead of a granted one also holds, or had less than its margin left,
+    /// and that the grant expires when the queue entry would have.
     fn check_order(&self, at: usize, before: &View, grants: &[Grant], asker: Option<ClaimId>) {
         let after = self.view(at);
-        assert!(
-            grants.is_sorted_by(|a, b| a.token < b.token),
-            "grants are told in the order in which they were made"
-        );
+        assert!(grants.is_sorted_by(|a, b| a.token < b.token), "grants are reported in order");
         for grant in grants {
-            assert_ne!(Some(grant.claim), asker, "who asks is answered, not pushed to");
+            assert_ne!(Some(grant.claim), asker, "the caller's grant is in the reply");
             let rank = before
                 .waiters
                 .iter()
                 .position(|seat| seat.claim == grant.claim)
-                .expect("who is granted waited");
+                .expect("a granted claim was waiting");
             let place = before.waiters[rank];
             assert!(
                 place.left >= self.terms[&grant.claim].place_margin,
-                "nobody is granted short of its margin"
+                "no waiter is granted below its margin"
             );
             let hold = held(&after, grant.claim).unwrap();
             assert_eq!(hold.token, Some(grant.token));
             assert_eq!(
                 hold.left,
                 place.left + self.terms[&grant.claim].lock_delay,
-                "the grant ends with the place"
+                "the grant expires with the queue entry"
             );
             assert_eq!(grant.bound, LeaseSpan::FromClaim(self.numbers[&grant.claim]));
             let earlier =
@@ -353,8 +349,7 @@ impl Witness {
         }
     }
 
-    /// After a verb that writes, the held permits fit, and the first waiter that could be granted
-    /// does not.
+    /// After a write, the held permits fit the capacity, and the first eligible waiter does not.
     fn settled(&self, at: usize, asker: Option<ClaimId>) {
         let view = self.view(at);
         let taken: u32 = view.holders.iter().map(|seat| seat.permits).sum();
@@ -365,25 +360,25 @@ impl Witness {
         if let Some(head) = view.waiters.iter().find(able) {
             assert!(
                 taken + head.permits > CAPACITIES[at],
-                "{head:?} is live, first in line and fits"
+                "{head:?} is eligible, first in the queue, and fits"
             );
         }
     }
 
-    /// A hold ends by its own time or its own release only.
+    /// A hold ends only when it expires or is released.
     fn nobody_is_thrown_out(&self, at: usize, before: &View, asker: Option<ClaimId>) {
         let after = self.view(at);
         for seat in before.holders.iter().filter(|seat| Some(seat.claim) != asker) {
             let kept =
                 after.holders.iter().any(|kept| kept.claim == seat.claim && kept.left >= seat.left);
-            assert!(kept, "{seat:?} has time left and nobody released it");
+            assert!(kept, "{seat:?} has neither expired nor been released");
         }
         let order = |view: &View| view.waiters.iter().map(|seat| seat.claim).collect::<Vec<_>>();
         let stayed: Vec<_> =
             order(&after).into_iter().filter(|claim| waits(before, *claim).is_some()).collect();
         let expected: Vec<_> =
             order(before).into_iter().filter(|claim| stayed.contains(claim)).collect();
-        assert_eq!(stayed, expected, "places keep their order");
+        assert_eq!(stayed, expected, "waiters keep their order");
     }
 
     fn listed_as_inspected(&self) {
@@ -417,7 +412,6 @@ impl Witness {
     }
 }
 
-/// The grant in a reply, if it has one.
 struct Answered(Option<Grant>);
 
 impl From<ClaimReply> for Answered {
@@ -443,7 +437,7 @@ fn name(at: usize) -> ResourceName {
 }
 
 fn held(view: &View, claim: ClaimId) -> Option<ClaimView> {
-    // In the delay after its own lost lease a claim can hold anew.
+    // During the lock delay of its own lost lease, a claim can be granted a second hold.
     view.holders.iter().rev().find(|seat| seat.claim == claim).copied()
 }
 

@@ -1,4 +1,4 @@
-//! A hold that is passed on inside the process, in virtual time.
+//! Hand-offs within a process, in virtual time.
 
 use super::*;
 
@@ -19,7 +19,7 @@ fn a_hold_is_handed_on_at_once_while_there_are_tokens() {
 fn without_a_token_more_are_asked_for_and_the_hand_off_is_told_only_then() {
     let mut world = TimedHolder::prepared(HoldPolicy::with_ttl(TTL), 0);
     world.handle(Input::HandOn);
-    assert_eq!((world.events(), world.holder.token()), (Vec::new(), None), "nobody holds yet");
+    assert_eq!((world.events(), world.holder.token()), (Vec::new(), None), "no task holds yet");
     let renew = world.request();
     assert_eq!(renew.verb, Verb::Renew { detached: false, tokens: 32 });
     world.pass(Duration::from_millis(5));
@@ -48,8 +48,6 @@ fn a_renewal_that_left_before_the_hand_off_and_brings_no_token_is_followed_at_on
     assert_eq!(world.events(), [Event::Granted(token(30))]);
 }
 
-/// Hand-offs that come faster than the store answers take more tokens at once, but only while no
-/// other claim waits in the store.
 #[test]
 fn blocks_of_tokens_grow_while_hand_offs_wait_for_them_and_nobody_else_does() {
     let mut world = TimedHolder::prepared(HoldPolicy::with_ttl(TTL), 0);
@@ -58,7 +56,7 @@ fn blocks_of_tokens_grow_while_hand_offs_wait_for_them_and_nobody_else_does() {
         world.handle(Input::HandOn);
         let renew = world.request();
         assert_eq!(renew.verb, Verb::Renew { detached: false, tokens });
-        // It has one to give, as it happens.
+        // The store reserves only one token, so each hand-off needs a renewal.
         world.renewed(renew.no, Some((next, 1)), others_wait);
         assert_eq!(world.events(), [Event::Granted(token(next))]);
     }
@@ -70,7 +68,7 @@ fn a_hold_is_refreshed_for_its_line_when_tokens_run_short_or_news_are_old() {
     let ask = world.request();
     let grant = Grant { spare: 16, ..world.grant_of(LeaseSpan::FromClaim(ask.no)) };
     world.handle(Input::Granted(grant));
-    assert!(!world.holder.needs_refresh(world.now, 16), "out of a queue, with tokens");
+    assert!(!world.holder.needs_refresh(world.now, 16), "granted from the queue, with tokens");
     for _ in 0..9 {
         world.handle(Input::HandOn);
     }
@@ -81,9 +79,9 @@ fn a_hold_is_refreshed_for_its_line_when_tokens_run_short_or_news_are_old() {
     let renew = world.request();
     assert_eq!(renew.verb, Verb::Renew { detached: false, tokens: 16 });
     world.renewed(renew.no, Some((100, 16)), true);
-    assert!(!world.holder.needs_refresh(world.now, 16), "that others wait is news too");
+    assert!(!world.holder.needs_refresh(world.now, 16), "the queue was just polled");
     world.pass(Duration::from_millis(26));
-    assert!(world.holder.needs_refresh(world.now, 16), "old news");
+    assert!(world.holder.needs_refresh(world.now, 16), "the last poll is stale");
 }
 
 #[test]
@@ -121,7 +119,7 @@ fn a_fixed_lease_is_handed_on_with_a_token_and_a_full_lease_of_its_own() {
     let mut world =
         TimedHolder::holding(HoldPolicy { renew: Renewal::Off, ..HoldPolicy::with_ttl(TTL) });
     world.handle(Input::Refresh);
-    assert_eq!(world.maybe_request(), None, "a fixed lease is not lengthened under its holder");
+    assert_eq!(world.maybe_request(), None, "a refresh must not extend a fixed lease");
     world.pass(BEAT);
     world.handle(Input::HandOn);
     assert_eq!(world.events(), []);
@@ -145,7 +143,7 @@ fn a_full_lease_counts_from_the_hand_off_whatever_was_on_its_way_then() {
     world.pass(BEAT / 2);
     world.handle(Input::HandOn);
     world.renewed(early.no, Some((8, 1)), false);
-    assert_eq!(world.events(), [], "that lease began before");
+    assert_eq!(world.events(), [], "that renewal predates the hand-off");
     let (renew, sent_at) = (world.request(), world.now);
     world.renewed(renew.no, None, false);
     assert_eq!(world.events(), [Event::Granted(token(8))]);
@@ -162,7 +160,7 @@ fn in_doubt_a_hold_is_renewed_before_it_is_handed_on() {
     world.handle(Input::HandOn);
     assert_eq!(world.events(), []);
     world.renewed(renew.no, None, true);
-    assert_eq!(world.events(), [Event::Granted(token(8))], "whoever comes next was never in doubt");
+    assert_eq!(world.events(), [Event::Granted(token(8))], "the next task was never in doubt");
     assert!(world.holder.deadline().unwrap().since(world.now) > TTL / 4 * 3);
 }
 
@@ -204,7 +202,7 @@ fn each_holder_has_a_max_hold_of_its_own() {
     assert_eq!(
         (world.maybe_request(), world.events()),
         (None, Vec::from([Event::Renewed])),
-        "the first is not renewed any more"
+        "the first task is past its max_hold"
     );
     world.handle(Input::HandOn);
     let handed_on_at = world.now;
@@ -243,7 +241,7 @@ fn a_refresh_tells_when_nobody_waited_and_is_not_sent_in_a_row() {
     assert_eq!(world.maybe_request(), None, "one at a time");
     world.pass(BEAT / 2);
     world.renewed(renew.no, None, false);
-    assert_eq!(world.holder.alone_at(), Some(sent_at), "as old as the question");
+    assert_eq!(world.holder.alone_at(), Some(sent_at), "counts from the send time");
     world.handle(Input::Refresh);
     let renew = world.request();
     world.renewed(renew.no, None, true);
@@ -252,5 +250,5 @@ fn a_refresh_tells_when_nobody_waited_and_is_not_sent_in_a_row() {
     let renew = world.request();
     world.handle(Input::Reply(renew.no, Reply::Renew(Err(Fault::Down))));
     world.handle(Input::Refresh);
-    assert_eq!(world.maybe_request(), None, "renewals that fail have a pace of their own");
+    assert_eq!(world.maybe_request(), None, "a refresh does not skip the backoff");
 }

@@ -1,4 +1,4 @@
-//! Behaviour of the machine in virtual time, and its laws under random inputs.
+//! The holder's behaviour in virtual time, and its invariants under random inputs.
 
 mod cooldown;
 mod hand_on;
@@ -29,7 +29,7 @@ impl RequestError for Fault {
     }
 }
 
-/// A machine with a clock of its own.
+/// A holder with a virtual clock.
 struct TimedHolder {
     now: Instant,
     holder: Holder<Fault>,
@@ -58,7 +58,7 @@ impl TimedHolder {
         TimedHolder::new(Wait::Until(Instant::FAR), HoldPolicy::with_ttl(TTL), false)
     }
 
-    /// One that holds a full lease, with the number of its first request taken.
+    /// A holder whose first request was granted a full lease.
     fn holding(policy: HoldPolicy) -> TimedHolder {
         let mut world = TimedHolder::new(Wait::Until(Instant::FAR), policy, false);
         let ask = world.request();
@@ -100,14 +100,14 @@ impl TimedHolder {
         Grant { claim: self.holder.claim(), token: token(7), spare: 0, bound }
     }
 
-    /// The answer to a renewal: the full TTL, and so many tokens from `first` on.
+    /// Delivers a renewal for the full TTL. `block` is the first token and the token count.
     fn renewed(&mut self, no: ReqNo, block: Option<(u64, u32)>, others_wait: bool) {
         let block = block.map(|(first, count)| Block { first: token(first), count });
         let renewed = Renewed { bound: LeaseSpan::FromSend(TTL), block, others_wait };
         self.handle(Input::Reply(no, Reply::Renew(Ok(RenewReply::Renewed(renewed)))));
     }
 
-    /// One that holds a full lease, with tokens for so many hand-offs from 8 on.
+    /// A holder with a full lease and `count` spare tokens, starting at 8.
     fn prepared(policy: HoldPolicy, count: u32) -> TimedHolder {
         let mut world = TimedHolder::holding(policy);
         world.handle(Input::Refresh);
@@ -127,9 +127,8 @@ impl TimedHolder {
         self.handle(Input::Tick);
     }
 
-    /// Passes time to the next wake-up.
     fn wake(&mut self) {
-        self.now = self.holder.poll_wake().expect("something is planned").max(self.now);
+        self.now = self.holder.poll_wake().expect("a timer is set").max(self.now);
         self.handle(Input::Tick);
     }
 }
@@ -159,7 +158,7 @@ fn a_pushed_grant_counts_from_the_ask_it_names() {
     world.wake();
     let second = world.request();
     assert!(second.no > first.no);
-    // The second ask was answered nowhere yet; the push rests on the first.
+    // The second request has no reply yet, and the pushed grant names the first.
     world.handle(Input::Granted(world.grant_of(LeaseSpan::FromClaim(first.no))));
     assert_eq!(world.holder.deadline(), Some(Timing::default().deadline(sent_at, BEAT * 3)));
 }
@@ -172,7 +171,7 @@ fn a_pushed_grant_of_an_unknown_ask_is_no_grant() {
     world.events();
     world.handle(Input::Granted(world.grant_of(LeaseSpan::FromClaim(ReqNo(99)))));
     assert_eq!(world.events(), []);
-    assert!(matches!(world.request().verb, Verb::Claim(_)), "the store says more when asked again");
+    assert!(matches!(world.request().verb, Verb::Claim(_)), "the claim is sent again");
 }
 
 #[test]
@@ -322,7 +321,7 @@ fn a_cancel_withdraws_behind_an_ask_in_flight_and_ends_when_both_are_answered() 
     world.handle(Input::Cancel);
     let release = world.request();
     world.handle(Input::Reply(release.no, Reply::Release(Ok(ReleaseReply::Absent))));
-    assert_eq!(world.events(), [], "the ask may still come through");
+    assert_eq!(world.events(), [], "the claim may still be granted");
     world.grant(ask.no, LeaseSpan::FromSend(TTL));
     let again = world.request();
     assert!(matches!(again.verb, Verb::Release { .. }));
@@ -332,8 +331,8 @@ fn a_cancel_withdraws_behind_an_ask_in_flight_and_ends_when_both_are_answered() 
 
 #[test]
 fn an_ask_that_its_withdrawal_overtook_is_withdrawn_again() {
-    // Two threads may send them, so they may reach the store the other way round. The ask's answer
-    // may come last, first or never.
+    // Two threads may send the claim and its release, so they may reach the store in reverse order.
+    // The claim's reply may arrive last, first or never.
     for come in ["last", "first", "never"] {
         let mut world = TimedHolder::waiting();
         let ask = world.request();
@@ -387,10 +386,7 @@ fn renewals_go_out_at_a_third_and_lengthen_the_deadline() {
     world.wake();
     assert!(world.now.since(granted_at) <= TTL / 3 && world.now.since(granted_at) >= TTL / 4);
     let renew = world.request();
-    world.handle(Input::Reply(
-        renew.no,
-        Reply::Renew(Ok(RenewReply::Renewed(Renewed::plain(LeaseSpan::FromSend(TTL))))),
-    ));
+    world.renewed(renew.no, None, true);
     assert_eq!(world.events(), [Event::Renewed]);
     assert!(world.holder.deadline().unwrap() > first);
 }
@@ -406,10 +402,7 @@ fn without_a_renewal_it_falls_in_doubt_then_is_lost_at_the_deadline_and_a_late_r
     world.handle(Input::Tick);
     assert!(world.events().contains(&Event::InDoubt));
     world.now = deadline;
-    world.handle(Input::Reply(
-        renew.no,
-        Reply::Renew(Ok(RenewReply::Renewed(Renewed::plain(LeaseSpan::FromSend(TTL))))),
-    ));
+    world.renewed(renew.no, None, true);
     assert_eq!(world.events(), [Event::Lost(LostWhy::Expired)]);
     assert_eq!(world.holder.deadline(), None);
 }
@@ -421,10 +414,7 @@ fn doubt_ends_when_a_renewal_comes_through() {
     world.handle(Input::Tick);
     assert_eq!(world.events(), [Event::InDoubt]);
     let renew = world.request();
-    world.handle(Input::Reply(
-        renew.no,
-        Reply::Renew(Ok(RenewReply::Renewed(Renewed::plain(LeaseSpan::FromSend(TTL))))),
-    ));
+    world.renewed(renew.no, None, true);
     assert_eq!(world.events(), [Event::Recovered, Event::Renewed]);
 }
 
@@ -440,10 +430,7 @@ fn a_grant_from_the_queue_is_renewed_before_it_is_reported() {
         world.handle(Input::Granted(world.grant_of(LeaseSpan::FromClaim(ask.no))));
         assert_eq!(world.events(), []);
         let renew = world.request();
-        world.handle(Input::Reply(
-            renew.no,
-            Reply::Renew(Ok(RenewReply::Renewed(Renewed::plain(LeaseSpan::FromSend(TTL))))),
-        ));
+        world.renewed(renew.no, None, true);
         assert_eq!(world.events(), [Event::Granted(token(7))]);
         assert_eq!(world.holder.deadline(), Some(Timing::default().deadline(world.now, TTL)));
     }
@@ -497,10 +484,7 @@ fn no_renewal_goes_out_after_max_hold() {
         if let Some(renew) = world.maybe_request() {
             renewals += 1;
             assert!(world.now <= granted_at + TTL / 2);
-            world.handle(Input::Reply(
-                renew.no,
-                Reply::Renew(Ok(RenewReply::Renewed(Renewed::plain(LeaseSpan::FromSend(TTL))))),
-            ));
+            world.renewed(renew.no, None, true);
         }
     }
     assert_eq!(renewals, 1);
@@ -563,22 +547,16 @@ fn a_detach_marks_the_hold_and_leaves_it() {
     world.wake();
     let plain = world.request();
     world.handle(Input::Detach);
-    world.handle(Input::Reply(
-        plain.no,
-        Reply::Renew(Ok(RenewReply::Renewed(Renewed::plain(LeaseSpan::FromSend(TTL))))),
-    ));
+    world.renewed(plain.no, None, true);
     let marked = world.request();
     assert_eq!(marked.verb, Verb::Renew { detached: true, tokens: 0 });
-    world.handle(Input::Reply(
-        marked.no,
-        Reply::Renew(Ok(RenewReply::Renewed(Renewed::plain(LeaseSpan::FromSend(TTL))))),
-    ));
+    world.renewed(marked.no, None, true);
     assert_eq!(world.events(), [Event::Renewed, Event::Detached, Event::Done]);
     world.handle(Input::Release);
     assert_eq!(world.maybe_request(), None);
 }
 
-/// A step of a random store or a random user.
+/// A random action of the store or the caller.
 #[derive(Clone, Debug)]
 enum Step {
     Pass(u64),
@@ -621,7 +599,6 @@ fn random_reply(verb: Verb, dice: u8, grant: Grant, block: Option<Block>) -> Rep
     }
 }
 
-/// Watches a machine and fails at the first broken law.
 struct Laws {
     world: TimedHolder,
     open: Vec<Request>,
@@ -631,7 +608,7 @@ struct Laws {
     /// True from a hand-off until the next grant.
     handed_on: bool,
     last_token: Option<Token>,
-    /// The store's counter.
+    /// The store's token counter.
     counter: u64,
     told: Vec<Event<Fault>>,
 }
@@ -660,7 +637,7 @@ impl Laws {
                     2 => Input::Revoked,
                     3 => Input::Detach,
                     4..=8 => Input::AskAgain,
-                    // Only a holder hands the lock on.
+                    // Only the task that holds the lock can hand it off.
                     9..=12
                         if self.world.holder.token().is_some() && self.world.holder.is_open() =>
                     {
@@ -683,8 +660,7 @@ impl Laws {
         self.world.handle(Input::Reply(request.no, random_reply(request.verb, dice, grant, block)));
     }
 
-    /// The tokens that a renewal returns: sometimes none, sometimes those of a counter that was
-    /// lost.
+    /// The tokens for a renewal: sometimes none, and sometimes from a counter that was reset.
     fn block(&mut self, verb: Verb, dice: u8) -> Option<Block> {
         let Verb::Renew { tokens, .. } = verb else { return None };
         if dice % 32 == 3 {
@@ -698,22 +674,19 @@ impl Laws {
     fn look(&mut self) {
         self.world.handle(Input::Tick);
         for event in self.world.events() {
-            assert!(!self.told.contains(&Event::Done), "nothing is told after done: {event:?}");
+            assert!(!self.told.contains(&Event::Done), "event after Done: {event:?}");
             if let Event::Granted(token) = event {
                 let over = |told: &Event<Fault>| {
                     matches!(told, Event::Failed(_) | Event::Lost(_) | Event::Detached)
                 };
-                assert!(!self.told.iter().any(over), "a grant is not told once it is over");
-                assert!(!self.released, "a grant is not told after a release went out");
+                assert!(!self.told.iter().any(over), "grant after the claim ended");
+                assert!(!self.released, "grant after a release was sent");
                 assert!(
                     self.last_token.is_none() || core::mem::take(&mut self.handed_on),
-                    "each hold is told once"
+                    "each hold is reported once"
                 );
-                assert!(
-                    self.last_token < Some(token),
-                    "tokens rise: {:?}, then {token}",
-                    self.last_token
-                );
+                let last = self.last_token;
+                assert!(last < Some(token), "tokens must increase: {last:?}, then {token}");
                 assert_eq!(self.world.holder.token(), Some(token));
                 self.last_token = Some(token);
             }
@@ -723,18 +696,18 @@ impl Laws {
         self.take_requests();
         if let Some(wake) = self.world.holder.poll_wake() {
             assert!(!self.told.contains(&Event::Done));
-            assert!(wake > self.world.now, "what is due now was done now");
+            assert!(wake > self.world.now, "no work is overdue");
         }
     }
 
     fn check_deadline(&mut self) {
         let deadline = self.world.holder.deadline();
         if let (Some(before), Some(after)) = (self.deadline, deadline) {
-            assert!(after >= before, "a deadline never shrinks");
+            assert!(after >= before, "a deadline never moves back");
         }
         assert!(
             deadline.is_none_or(|deadline| deadline > self.world.now),
-            "a loss is told in time"
+            "a loss is reported in time"
         );
         self.deadline = deadline;
     }
@@ -748,10 +721,7 @@ impl Laws {
             };
             assert!(!self.open.iter().any(same_verb), "one request in flight per verb");
             match request.verb {
-                Verb::Claim(_) => assert!(
-                    !granted && !self.released,
-                    "no claim after a grant was told or a release went out"
-                ),
+                Verb::Claim(_) => assert!(!granted && !self.released, "claim after grant or release"),
                 Verb::Renew { .. } => assert!(!self.released, "no renewal after a release"),
                 Verb::Release { .. } => self.released = true,
             }
@@ -783,7 +753,7 @@ proptest! {
         for step in steps {
             laws.step(step);
         }
-        // The store does not answer any more, and the caller cancels: the machine ends by itself.
+        // The store stops replying and the caller cancels: the holder must finish by itself.
         laws.world.handle(Input::Cancel);
         laws.look();
         let mut rounds = 0;
@@ -791,7 +761,7 @@ proptest! {
             laws.world.now = laws.world.now.max(wake);
             laws.look();
             rounds += 1;
-            prop_assert!(rounds < 1_000, "it ends by itself");
+            prop_assert!(rounds < 1_000, "the holder finishes by itself");
         }
         prop_assert_eq!(laws.told.iter().filter(|told| **told == Event::Done).count(), 1);
     }

@@ -1,4 +1,4 @@
-//! Processes with local queues, a store and its clients' messages, in virtual time.
+//! A simulation of processes with local queues, a store and the messages between them.
 
 mod random;
 mod scenes;
@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 
 const TTL: Duration = Duration::from_secs(4);
 
-/// The error of a request that was not answered.
 #[derive(Clone, Debug, PartialEq)]
 struct Silence;
 
@@ -31,25 +30,24 @@ impl RequestError for Silence {
     }
 }
 
-/// Some processes, and the store of their one lock.
+/// Several processes, and the store of the one lock that they share.
 struct World {
     now: Instant,
     store: Table,
     processes: Vec<Process>,
     messages: BTreeMap<(Instant, u64), Message>,
     last_message: u64,
-    /// How long a message is on its way.
     latency: Duration,
-    /// True while the store gets nothing and says nothing.
+    /// True while the store drops all requests.
     frozen: bool,
-    /// True while the store says to each claim that its time is over.
+    /// True while the store replies `Stale` to every claim.
     refuses: bool,
-    /// How many requests the store got.
+    /// How many requests the store has received.
     requests: u32,
     last_claim: u64,
     last_task: u32,
     largest_token: Option<Token>,
-    /// The claims whose leases the store ended before their time. Nothing is promised of them.
+    /// The claims that the store expired early. The guarantees do not cover them.
     ended_early: Vec<ClaimId>,
 }
 
@@ -59,7 +57,6 @@ struct Process {
     waiting: BTreeMap<u32, Ticket>,
     /// The last one has the lock. The others were lost, and their tasks have not noticed yet.
     holds: Vec<TaskHold>,
-    /// The tasks that failed, and why.
     failed: Vec<(u32, Failed<Silence>)>,
     lost: Vec<LostWhy>,
     released: Vec<Released<Silence>>,
@@ -118,7 +115,7 @@ impl World {
         }
     }
 
-    /// A task of this process waits for as long as it takes. Returns its number.
+    /// Adds a task that waits without a timeout, and returns its number.
     fn join(&mut self, process: usize) -> u32 {
         self.join_until(process, Instant::FAR)
     }
@@ -133,13 +130,12 @@ impl World {
     }
 
     fn leave(&mut self, process: usize, task: u32) {
-        let ticket = self.processes[process].waiting.remove(&task).expect("it waits");
+        let ticket = self.processes[process].waiting.remove(&task).expect("the task waits");
         assert_eq!(self.processes[process].queue.leave(self.now, ticket), Some(task));
         self.settle(process);
     }
 
-    /// The task that has held for the longest time gives its hold back. True if the lock was passed
-    /// on.
+    /// Releases the oldest hold of the process. Returns true if the lock was handed off.
     fn give_back(&mut self, process: usize) -> bool {
         let hold = self.processes[process].holds.remove(0);
         let passed_on = self.processes[process].queue.give_back(self.now, hold.claim, true);
@@ -147,7 +143,7 @@ impl World {
         passed_on
     }
 
-    /// An input of the claim by which a task of this process holds.
+    /// Passes an input to the claim of the process's current hold.
     fn input(&mut self, process: usize, input: Input<Silence>) {
         let claim = self.hold(process).claim;
         self.processes[process].queue.handle(self.now, claim, input);
@@ -168,18 +164,17 @@ impl World {
         self.store.inspect(self.now, &lock()).waiters.len()
     }
 
-    /// Passes time, with all that happens in it.
     fn pass(&mut self, span: Duration) {
         let end = self.now + span;
         while self.step(end) {}
         self.now = end;
     }
 
-    /// Passes time until `found`, for a minute at most.
+    /// Runs until `condition` is true, for a minute at most.
     fn until(&mut self, what: &str, found: impl Fn(&World) -> bool) {
         let end = self.now + Duration::from_secs(60);
         while !found(self) {
-            assert!(self.step(end), "waited in vain for {what}");
+            assert!(self.step(end), "timed out waiting for {what}");
         }
     }
 
@@ -196,7 +191,7 @@ impl World {
         let Some(next) = next.filter(|next| *next <= end) else { return false };
         self.now = next.max(self.now);
         if message == Some(next) {
-            let (_, message) = self.messages.pop_first().expect("there is one");
+            let (_, message) = self.messages.pop_first().expect("a message is due");
             self.arrive(message);
         } else if let Some((_, process)) = wake {
             self.processes[process].queue.tick(self.now);
@@ -252,7 +247,7 @@ impl World {
         self.tell_others(told);
     }
 
-    /// The store ends every lease before its time, as a flush would.
+    /// Expires every lease in the store early, as a flush would.
     fn expire(&mut self) {
         self.ended_early.extend(
             self.store.inspect(self.now, &lock()).holders.iter().map(|holder| holder.claim),
@@ -314,7 +309,7 @@ impl World {
                 let process = &mut self.processes[at];
                 assert!(
                     process.waiting.remove(&task).is_some(),
-                    "it is told once, and not after it left"
+                    "a task is notified once, and never after it has left"
                 );
                 process.failed.push((task, why));
             }
@@ -338,15 +333,12 @@ impl World {
                 "two tasks hold: {hold:?} and {token:?}"
             );
         }
-        assert!(
-            self.largest_token < Some(token),
-            "tokens rise: {:?}, then {token:?}",
-            self.largest_token
-        );
+        let largest = self.largest_token;
+        assert!(largest < Some(token), "tokens must increase: {largest:?}, then {token:?}");
         self.largest_token = Some(token);
     }
 
-    /// Everything that was begun comes to its end, in the processes and in the store.
+    /// Runs until all claims have finished, and checks that the queues and the store are empty.
     fn nothing_is_left(&mut self) {
         self.until("the end of every claim", |world| {
             world.processes.iter().all(|process| process.queue.claims.is_empty())
@@ -354,7 +346,7 @@ impl World {
         for process in &self.processes {
             assert_eq!((process.queue.stage, process.queue.poll_wake()), (Stage::Idle, None));
         }
-        // A `min_hold` keeps others out for longer.
+        // Wait out any cooldown from `min_hold`.
         self.pass(TTL);
         let grants = self.store.sweep(self.now);
         assert_eq!((grants.len(), self.store.len()), (0, 0));

@@ -1,22 +1,20 @@
-//! Thousands of random orders of all that can happen to two processes: the laws hold in each.
+//! Checks the invariants under thousands of random event orders in two processes.
 
 use super::*;
 
-/// How many orders are tried.
 const ORDERS: u64 = 10_000;
 
-/// Names the order that failed. To play it again, call [`play`] with its number alone.
+/// Prints the seed on a panic. To reproduce the failure, call [`run_seed`] with it.
 struct Order(u64);
 
 impl Drop for Order {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            std::eprintln!("in the order with the seed {}", self.0);
+            std::eprintln!("failed with seed {}", self.0);
         }
     }
 }
 
-/// A sequence of numbers without a pattern, the same for the same seed.
 struct Dice(u64);
 
 impl Dice {
@@ -36,10 +34,8 @@ fn the_laws_hold_in_any_order_of_events() {
     }
 }
 
-/// Sixty random events, then the end: each task that still waits gets the lock, and nothing is
-/// left.
-///
-/// [`World`] checks the laws at each event.
+/// Runs sixty random events, and then checks that each waiting task gets the lock and nothing is
+/// left. The simulation checks the invariants at each event.
 fn play(seed: u64) {
     let mut dice = Dice(seed);
     let min_hold = ms(dice.roll(2) * dice.roll(100));
@@ -68,7 +64,7 @@ fn play(seed: u64) {
                 || world.processes.iter().all(|process| process.waiting.is_empty())
         });
     }
-    panic!("the tasks that wait never all hold");
+    panic!("some waiting tasks never got the lock");
 }
 
 fn happens(world: &mut World, dice: &mut Dice) {

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A task of the first process holds, and so many of it wait.
+/// Two processes. In the first, one task holds the lock and `waiting` tasks wait.
 fn held(waiting: u32) -> World {
     let mut world = World::new(2);
     world.join(0);
@@ -24,7 +24,7 @@ fn a_lock_is_passed_on_in_order_without_a_request_for_each_task() {
         assert_eq!(world.holder(0), Some(task));
     }
     assert_eq!(world.requests, before);
-    assert!(!world.give_back(0), "no task waits, so the store has it again");
+    assert!(!world.give_back(0), "no task waits, so the lock returns to the store");
     world.nothing_is_left();
     assert_eq!(world.processes[0].released, [Released::Released]);
 }
