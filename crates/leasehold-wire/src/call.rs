@@ -1,4 +1,4 @@
-//! The calls: scripts with their keys and arguments.
+//! Script calls, with their keys and arguments.
 
 use crate::keys::{Keys, Space};
 use crate::scripts::{
@@ -10,26 +10,26 @@ use std::time::Duration;
 /// A script with its keys and arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
-    /// Which script.
+    /// The script to run.
     pub script: &'static Script,
     pub(crate) keys: Vec<String>,
     pub(crate) args: Vec<String>,
 }
 
 impl Call {
-    /// Its keys.
+    /// Returns the script's `KEYS`.
     pub fn keys(&self) -> &[String] {
         &self.keys
     }
 
-    /// Its arguments.
+    /// Returns the script's `ARGV`.
     pub fn args(&self) -> &[String] {
         &self.args
     }
 
     /// Also declares the keys that the script gets as arguments. Some servers, such as Dragonfly,
-    /// reject access to any other key. Not for a Cluster, which rejects a call while the keys that
-    /// it declares are on two nodes of a migrating slot.
+    /// reject access to undeclared keys. Do not use this on a Cluster, which rejects a call while
+    /// its declared keys are split between the two nodes of a migrating slot.
     #[must_use]
     pub fn declaring_all_keys(mut self) -> Call {
         let among_args = match self.script.name {
@@ -42,31 +42,32 @@ impl Call {
     }
 }
 
-/// The first request of a fresh claim in native commands, one write: `SET lock value NX PX px_ms`,
-/// `INCR counter`, and where a revocation would not be heard on the same connection, `GET lock`. It
-/// does not read the holder.
+/// The first request of a new claim, as native commands in one write: `SET lock value NX PX px_ms`,
+/// `INCR counter`, and `GET lock` if a revocation would not arrive on the same connection. It does
+/// not read the current holder.
 ///
 /// It is not a transaction, which would cost the server as much again as the `INCR`. No other claim
-/// is granted between the two commands as long as the lock's key stands. The key can go in three
-/// ways. Its lease expires: then the answer comes past the deadline, which counts from before the
-/// sending. The data are lost: then the counter is below the floor. An operator takes it away at
-/// once: then the message comes before the counter's answer where both travel on one connection,
-/// and elsewhere the last command shows that the key is gone.
+/// is granted between the two commands while the lock's key exists. The key can vanish in three
+/// ways:
+/// - The lease expires. The reply then arrives after the deadline, which counts from before the
+///   request was sent.
+/// - The server loses its data. The counter is then below the floor.
+/// - An operator revokes the lock immediately. On a shared connection, that message precedes the
+///   reply to `INCR`. Otherwise, `GET` shows that the key is gone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NativeClaim<'a> {
     /// The lock's key.
     pub lock: String,
     /// The new value of the lock's key.
     pub value: String,
-    /// How long it lives.
+    /// The key's expiry, in milliseconds.
     pub px_ms: u64,
     /// The counter's key.
     pub counter: &'a str,
 }
 
 impl NativeClaim<'_> {
-    /// The request of `claim` on `terms`. The server keeps the key for the TTL and the delay behind
-    /// it.
+    /// Creates the request of `claim`. The key expires after the TTL plus the lock delay.
     pub fn new(keys: &Keys, claim: ClaimId, terms: LeaseTerms) -> NativeClaim<'_> {
         NativeClaim {
             lock: keys.lock.clone(),
@@ -77,9 +78,9 @@ impl NativeClaim<'_> {
     }
 }
 
-/// The value of a lock's key while `claim` holds it and no other claim has waited. A delay behind
-/// the lease is part of it, since a release must know when the lease itself has ended. The `+`
-/// tells it from foreign clients' values, which may be 32 digits too.
+/// Returns the value of a lock's key while `claim` holds it and no other claim has waited. It
+/// includes the lock delay, since a release must know whether the lease itself has expired. The `+`
+/// distinguishes it from foreign clients' values, which may also be 32 digits.
 fn lock_value(claim: ClaimId, lock_delay: Duration) -> String {
     let mut value = String::with_capacity(48);
     value.push_str(str::from_utf8(&claim.digits()).expect("digits are ASCII"));
@@ -90,7 +91,7 @@ fn lock_value(claim: ClaimId, lock_delay: Duration) -> String {
     value
 }
 
-/// A request by script.
+/// Requests a lock with the claim script.
 pub fn claim(keys: Keys, claim: ClaimId, terms: LeaseTerms, ask: ClaimOptions) -> Call {
     let args = vec![
         claim.to_string(),
@@ -106,7 +107,7 @@ pub fn claim(keys: Keys, claim: ClaimId, terms: LeaseTerms, ask: ClaimOptions) -
     Call { script: &CLAIM, keys: vec![keys.lock, keys.queue, keys.places, keys.counter], args }
 }
 
-/// A release of a hold, or of a place in the queue.
+/// Releases a hold or a queue entry.
 pub fn release(keys: Keys, claim: ClaimId, mode: ReleaseMode) -> Call {
     let mut args = vec![lock_value(claim, Duration::ZERO), keys.channels];
     match mode {
@@ -118,7 +119,7 @@ pub fn release(keys: Keys, claim: ClaimId, mode: ReleaseMode) -> Call {
     Call { script: &RELEASE, keys: vec![keys.lock, keys.queue, keys.places, keys.counter], args }
 }
 
-/// A renewal that sets so many tokens aside.
+/// Renews a lease, and reserves up to `tokens` spare tokens.
 pub fn renew(keys: Keys, claim: ClaimId, terms: LeaseTerms, tokens: u32) -> Call {
     let args = vec![
         claim.to_string(),
@@ -136,7 +137,7 @@ pub fn raise(counter: &str) -> Call {
     Call { script: &RAISE, keys: vec![counter.to_owned()], args: Vec::new() }
 }
 
-/// Reads one resource, with at most `most` waiters.
+/// Reads a lock's holder and at most `max_waiters` waiters.
 pub fn inspect(keys: Keys, most: usize) -> Call {
     Call {
         script: &INSPECT,
@@ -145,10 +146,10 @@ pub fn inspect(keys: Keys, most: usize) -> Call {
     }
 }
 
-/// A claim as it stands in its client's registry.
+/// A new or changed entry of a client's registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Which claim.
+    /// The claim's id.
     pub claim: ClaimId,
     /// How long it has been in this state.
     pub age: Duration,
@@ -156,18 +157,18 @@ pub struct Change {
     pub state: HoldState,
     /// The token of its grant.
     pub token: Option<Token>,
-    /// Of which resource.
+    /// The lock's name.
     pub resource: ResourceName,
 }
 
 /// The state of a claim in a registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HoldState {
-    /// It holds.
+    /// The claim holds the lock.
     Held,
-    /// It waits.
+    /// The claim is in the queue.
     Waiting,
-    /// It holds, and outlives its client.
+    /// The claim holds the lock, and outlives its client.
     Detached,
 }
 
@@ -184,15 +185,15 @@ impl HoldState {
 /// The registry of one client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientRegistry<'a> {
-    /// Which client.
+    /// The client's id.
     pub client: u64,
-    /// How long it lives at least after a write.
+    /// The minimum lifetime of the registry after a write.
     pub life: Duration,
-    /// The client's description, as JSON.
+    /// The client info, as JSON.
     pub about: &'a str,
 }
 
-/// Writes the changes to the registry of a client.
+/// Removes and updates entries in a client's registry.
 pub fn registry(
     space: &Space,
     ClientRegistry { client, life, about }: ClientRegistry<'_>,
@@ -216,20 +217,20 @@ pub fn registry(
     Call { script: &REGISTRY, keys: vec![space.clients(), space.client(client)], args }
 }
 
-/// A hold that is to outlive its client.
+/// A hold that will outlive its client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Detach {
-    /// Which claim.
+    /// The claim's id.
     pub claim: ClaimId,
-    /// How long the entry lives at least.
+    /// The minimum lifetime of the registry entry.
     pub life: Duration,
-    /// Its token, if it is known here.
+    /// The hold's token, if known.
     pub token: Option<Token>,
-    /// Of which resource.
+    /// The lock's name.
     pub resource: ResourceName,
 }
 
-/// Writes into the registry of its client that a hold outlives it.
+/// Marks a hold as detached in its client's registry.
 pub fn detach(space: &Space, hold: &Detach) -> Call {
     let client = hold.claim.client();
     let args = vec![
@@ -242,27 +243,26 @@ pub fn detach(space: &Space, hold: &Detach) -> Call {
     Call { script: &DETACH, keys: vec![space.clients(), space.client(client)], args }
 }
 
-/// Removes one claim from the registry of `client`, or all but the detached.
+/// Removes one claim from the registry of `client`, or with `None` all but the detached holds.
 pub fn forget(space: &Space, client: u64, claim: Option<ClaimId>) -> Call {
     let mut args = vec![format!("{client:016x}")];
     args.extend(claim.map(registry_field));
     Call { script: &FORGET, keys: vec![space.clients(), space.client(client)], args }
 }
 
-/// The field of a claim in its client's registry: its own 16 digits, since the client's are in the
-/// name of the key.
+/// Returns a claim's registry field: its 16-digit serial. The client id is in the key name.
 pub fn registry_field(claim: ClaimId) -> String {
     format!("{:016x}", claim.serial())
 }
 
-/// The claim of a field in the registry of `client`; `None` if the field is not of a claim.
+/// Parses a field in the registry of `client`. Returns `None` if it does not name a claim.
 pub fn registry_claim(client: u64, field: &[u8]) -> Option<ClaimId> {
     let digits = field.iter().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
     let text = std::str::from_utf8(field).ok().filter(|text| text.len() == 16 && digits)?;
     Some(ClaimId::new(client, u64::from_str_radix(text, 16).ok()?))
 }
 
-/// In base 36, which saves six digits for each lock.
+/// Encodes a token in base 36, which saves six digits per lock.
 fn token_text(token: Option<Token>) -> String {
     let (mut rest, mut digits) = (token.map_or(0, Token::as_u64), Vec::new());
     loop {
@@ -274,7 +274,7 @@ fn token_text(token: Option<Token>) -> String {
     }
 }
 
-/// Whole milliseconds, rounded up: a store must not end a lease before the holder's own deadline.
+/// Rounds up, because a store must not expire a lease before the holder's own deadline.
 pub(crate) fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }

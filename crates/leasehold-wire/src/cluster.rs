@@ -1,21 +1,21 @@
-//! The map of a Cluster: which node has which slots.
+//! The slot map of a Cluster.
 
 use crate::{Reply, SLOTS};
 
-/// Slots that one node has.
+/// A range of slots that one node serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotRange {
-    /// The first and the last slot, which is not before the first.
+    /// The first and the last slot, with `first <= last`.
     pub slots: (u16, u16),
-    /// The node's address. `None` if it does not know that: it is the one that was asked.
+    /// The node's host. `None` if it is unknown, which means the host that was queried.
     pub host: Option<String>,
     /// The node's port.
     pub port: u16,
 }
 
 impl SlotRange {
-    /// Reads an entry of the reply to `CLUSTER SLOTS`: first and last slot, the primary, and its
-    /// replicas. `None` for an entry of another form.
+    /// Parses an entry of the reply to `CLUSTER SLOTS`: first and last slot, the primary, and its
+    /// replicas. Returns `None` if the entry is malformed.
     pub fn read(entry: &Reply) -> Option<SlotRange> {
         let Reply::List(fields) = entry else { return None };
         let [Reply::Int(first), Reply::Int(last), Reply::List(primary), ..] = &fields[..] else {
@@ -36,8 +36,8 @@ impl SlotRange {
     }
 }
 
-/// The address among the fields behind the port: the node's id, then names with their values. It is
-/// empty if the node does not know it.
+/// Finds the IP address in the fields after the port: the node's id, then name-value pairs. The
+/// address is empty if the node does not know it.
 fn address(more: &[Reply]) -> Option<&str> {
     let Some(Reply::List(pairs)) = more.get(1) else { return None };
     let ip = pairs.chunks_exact(2).find(|pair| text(&pair[0]) == Some("ip"))?;

@@ -1,15 +1,15 @@
-//! The names of our keys and channels, and the slot of a Cluster that a key belongs to.
+//! Key and channel names, and the Cluster slot of a key.
 
 use leasehold_core::ResourceName;
 use std::fmt;
 use std::sync::LazyLock;
 
-/// All keys and channels of Leasehold behind one prefix.
+/// The keyspace: all of Leasehold's keys and channels under one prefix.
 ///
-/// The lock of a resource is `prefix + name`, so it also excludes any other client that does
-/// `SET NX PX` on that key. A name has no control character. All other keys have U+0001 right after
-/// the prefix, so none of them is ever a lock. All keys begin with the prefix, as a rule `~PREFIX*`
-/// or `&PREFIX*` of an access list needs it.
+/// A lock's key is `prefix + name`, so the lock also excludes any other client that uses
+/// `SET NX PX` on that key. All other keys have U+0001 right after the prefix. Names contain no
+/// control characters, so these keys never collide with a lock. Every key begins with the prefix,
+/// as the ACL rules `~PREFIX*` and `&PREFIX*` require.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Space {
     prefix: String,
@@ -23,9 +23,9 @@ pub struct Space {
 pub struct Keys {
     /// The lock: a string that names the holder.
     pub lock: String,
-    /// The queue: a list of the claims that wait, in order of arrival.
+    /// The queue: a list of the waiting claims, in order of arrival.
     pub queue: String,
-    /// The places of these claims: a hash by claim.
+    /// The queue entries of these claims: a hash by claim id.
     pub places: String,
     /// The token counter.
     pub counter: String,
@@ -35,14 +35,14 @@ pub struct Keys {
 }
 
 impl Space {
-    /// The prefix unless another is set.
+    /// The default key prefix.
     pub const DEFAULT_PREFIX: &'static str = "leasehold:";
 
-    /// The keys behind `prefix`, which may be empty.
+    /// Creates the keyspace under `prefix`, which may be empty.
     ///
     /// # Errors
-    /// A control character, or a `{` that does not begin a whole, non-empty `{tag}`: then a lock
-    /// and its queue could not share a slot.
+    /// The prefix contains a control character, or a `{` that does not begin a complete, non-empty
+    /// `{tag}`, so that a lock and its queue could not share a slot.
     pub fn new(prefix: &str) -> Result<Space, PrefixError> {
         if prefix.chars().any(char::is_control) {
             return Err(PrefixError::Control);
@@ -54,7 +54,7 @@ impl Space {
         Ok(Space { prefix: prefix.to_owned(), counter, by_slot: false })
     }
 
-    /// The same keys, spread over the slots of a Cluster. A prefix with a tag keeps them in one.
+    /// Spreads the keys over the slots of a Cluster. A prefix with a hash tag keeps them in one.
     pub fn on_cluster(self) -> Space {
         Space { by_slot: tag(&self.prefix).is_none(), ..self }
     }
@@ -121,7 +121,7 @@ impl Space {
     }
 }
 
-/// The smallest number whose digits, as a tag, put a key into the slot of this index.
+/// For each slot, the smallest number that maps to it when used as a hash tag.
 static SLOT_NUMBERS: LazyLock<Vec<u32>> = LazyLock::new(|| {
     let (mut numbers, mut missing) = (vec![None; SLOTS], SLOTS);
     for number in 0u32.. {
@@ -137,13 +137,13 @@ static SLOT_NUMBERS: LazyLock<Vec<u32>> = LazyLock::new(|| {
     numbers.into_iter().flatten().collect()
 });
 
-/// Why a text is no prefix.
+/// The reason why a prefix is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PrefixError {
-    /// It has a control character.
+    /// It contains a control character.
     Control,
-    /// It has a `{` that begins no whole, non-empty `{tag}`.
+    /// It contains a `{` that does not begin a complete, non-empty `{tag}`.
     Brace,
 }
 
@@ -158,15 +158,14 @@ impl fmt::Display for PrefixError {
 
 impl std::error::Error for PrefixError {}
 
-/// Returns the hash tag of a key, if it has one: the text between its first `{` and the first `}`
-/// behind it, unless that text is empty.
+/// Returns the text between a key's first `{` and the next `}`, unless it is empty.
 fn tag(key: &str) -> Option<&str> {
     let (_, rest) = key.split_once('{')?;
     let (tag, _) = rest.split_once('}')?;
     (!tag.is_empty()).then_some(tag)
 }
 
-/// How many slots a Cluster has.
+/// The number of slots in a Cluster.
 pub const SLOTS: usize = 16_384;
 
 /// The slot of a key in a Cluster: CRC-16/XMODEM of its tag, or of the whole key, modulo 16,384.
@@ -259,7 +258,7 @@ mod tests {
 
     #[test]
     fn clients_of_the_first_schema_have_other_queues() {
-        // They named them `q{…}…` and `p{…}…`.
+        // The first schema named them `q{…}…` and `p{…}…`.
         let space = Space::new("").unwrap();
         for keys in [space.clone(), space.on_cluster()].map(|space| space.keys(&name("a"))) {
             assert!(

@@ -1,8 +1,8 @@
 //! The Redis protocol of Leasehold without I/O: key names, Lua scripts, requests and replies.
 //!
-//! A connection sends a [`Call`] as `EVALSHA`, and turns the reply into a [`Reply`], which the
-//! outcomes read. The library and the simulator share this crate, so the simulator runs the code
-//! that ships.
+//! A connection sends a [`Call`] as `EVALSHA` and decodes a [`Reply`], which the outcome types
+//! parse. The library and the simulator share this crate, so the simulator runs the code that
+//! ships.
 #![forbid(unsafe_code)]
 
 mod call;

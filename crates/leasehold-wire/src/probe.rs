@@ -12,7 +12,7 @@ const SHARD_PROBES: u32 = 16;
 /// returns the counter.
 pub fn shards(space: &Space) -> impl Iterator<Item = Call> {
     (1..=SHARD_PROBES).map(|number| {
-        // Weak hash functions keep keys together that differ only in their last character.
+        // Weak hash functions keep keys together if they differ only in their last character.
         let key = format!("{}\u{1}probe:{:08x}", space.prefix(), number.wrapping_mul(0x9e37_79b9));
         Call { script: &PROBE_SHARD, keys: vec![key, space.counter().to_owned()], args: Vec::new() }
     })

@@ -1,4 +1,4 @@
-//! Locks on several independent servers, called nodes: key names, calls, replies, and who may vote.
+//! Locks on a quorum of independent servers (nodes): key names, calls, replies and membership.
 
 use crate::call::{Call, millis};
 use crate::keys::{Keys, Space, slot};
@@ -16,12 +16,12 @@ pub struct QuorumKeys {
     pub lock: String,
     ballots: String,
     membership: String,
-    /// The gate: an ordinary lock, on one node. The claim that has it is the next to try.
+    /// The gate: an ordinary lock on one node. Its holder is the next claim to request votes.
     pub gate: Keys,
 }
 
 impl QuorumKeys {
-    /// The keys of `name` behind a prefix.
+    /// Returns the keys of the lock `name`.
     pub fn new(space: &Space, name: &ResourceName) -> QuorumKeys {
         let (prefix, name) = (space.prefix(), name.as_str());
         let gate = Keys {
@@ -45,8 +45,8 @@ pub fn membership_key(space: &Space) -> String {
     [space.prefix(), "\u{1}member"].concat()
 }
 
-/// The key of the names under which clients know the nodes, behind the quorum's id. No other node
-/// may join the quorum: two lists of nodes could have a majority each.
+/// The key that stores the quorum's id, followed by the names under which clients know the nodes.
+/// No other node may join the quorum, since two different node lists could each have a majority.
 pub fn names_key(space: &Space) -> String {
     [space.prefix(), "\u{1}members"].concat()
 }
@@ -59,13 +59,13 @@ pub fn ballots_key(space: &Space) -> String {
 /// What a claim requests of all nodes in one round.
 #[derive(Clone, Copy, Debug)]
 pub struct VoteRequest {
-    /// Which claim.
+    /// The claim's id.
     pub claim: ClaimId,
-    /// On which terms.
+    /// The terms of the lease.
     pub terms: LeaseTerms,
     /// The number of the round: the claim's token, if it is granted.
     pub ballot: u64,
-    /// How many tokens are set aside behind it.
+    /// The number of spare tokens to reserve after the ballot.
     pub spare: u32,
 }
 
@@ -88,8 +88,7 @@ pub fn vote(keys: &QuorumKeys, request: VoteRequest, membership: &Membership) ->
     }
 }
 
-/// Takes back the votes for a claim that were given for this ballot or an earlier one; all of them
-/// if it is `None`.
+/// Withdraws a claim's votes for `ballot` or an earlier one, or all its votes if that is `None`.
 pub fn quorum_release(
     keys: &QuorumKeys,
     claim: ClaimId,
@@ -111,7 +110,7 @@ pub fn quorum_release(
     }
 }
 
-/// Extends the votes for a claim. `ballot` is the largest that it used, if that is known.
+/// Extends a claim's votes. `ballot` is the largest that it used, if known.
 pub fn quorum_renew(
     keys: &QuorumKeys,
     claim: ClaimId,
@@ -123,13 +122,13 @@ pub fn quorum_renew(
     Call { script: &QUORUM_RENEW, keys: vec![keys.lock.clone(), keys.gate.lock.clone()], args }
 }
 
-/// A request for the gate: it lasts as long as a waiter's place.
+/// Requests the gate, with the lifetime of a queue entry as its TTL.
 pub fn gate_claim(keys: &QuorumKeys, claim: ClaimId, terms: LeaseTerms, ask: ClaimOptions) -> Call {
     let terms = LeaseTerms { ttl: terms.place_life, lock_delay: Duration::ZERO, ..terms };
     crate::call::claim(keys.gate.clone(), claim, terms, ClaimOptions { spare: 0, ..ask })
 }
 
-/// Replaces a node's membership, if it is still the one that was read.
+/// Replaces a node's membership by compare-and-swap.
 pub fn join(space: &Space, read: Option<&Membership>, new: &Membership) -> Call {
     let args = vec![read.map(Membership::to_string).unwrap_or_default(), new.to_string()];
     Call { script: &QUORUM_JOIN, keys: vec![membership_key(space)], args }
@@ -138,11 +137,11 @@ pub fn join(space: &Space, read: Option<&Membership>, new: &Membership) -> Call 
 /// The reply of a node to a vote request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VoteReply {
-    /// A vote, or what is in its way.
+    /// A vote, or the holder that blocks it.
     Vote(Vote),
     /// The ballot must be larger than this one.
     TooLow(u64),
-    /// A client of `redis://` has this name.
+    /// A single-server client (`redis://`) uses this lock name.
     SingleServer,
     /// The claim was released or revoked before.
     Stale,
@@ -183,25 +182,25 @@ impl VoteReply {
     }
 }
 
-/// What the key of a lock says on one node.
+/// The value of a lock's key on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VotedFor {
     /// The claim that the node votes for.
     pub claim: ClaimId,
-    /// Under which ballot, which is the claim's token if it has a majority.
+    /// The ballot, which is the claim's token if it has a majority.
     pub ballot: u64,
-    /// How much longer the node keeps others out after the lease.
+    /// The cooldown after the lease expires.
     pub lock_delay: Duration,
     /// Whether the claim still holds.
     pub state: VoteState,
 }
 
-/// What a node says of a vote besides.
+/// The state of a vote on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum VoteState {
-    /// It counts.
+    /// The vote counts.
     Live,
-    /// It was taken back, and others are kept out for a while.
+    /// The vote was withdrawn, and the lock is in cooldown.
     Kept,
     /// An operator revoked it.
     Revoked,
@@ -228,7 +227,7 @@ impl VotedFor {
     }
 }
 
-/// What a node keeps about its quorum, as `<quorum> <nodes> <max_ttl_ms> <run> <state> <time_us>`.
+/// A node's record of its quorum: `<quorum> <nodes> <max_ttl_ms> <run> <state> <time_us>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
     /// The quorum's id.
@@ -237,7 +236,7 @@ pub struct Membership {
     pub nodes: usize,
     /// The longest lease that a node may have forgotten.
     pub max_ttl: Duration,
-    /// The run of the server for which this was written. It changes with each start.
+    /// The server's run id when this was written. It changes with each restart.
     pub run: String,
     /// Whether the node votes.
     pub state: MemberState,
@@ -248,10 +247,10 @@ pub struct Membership {
 pub enum MemberState {
     /// Not yet: the quorum is being created.
     New,
-    /// It may have forgotten votes, so it does not vote until this time, in µs since 1970 by most
-    /// clocks of the nodes.
+    /// The node may have lost votes, so it does not vote until this time, in µs since 1970
+    /// according to most nodes' clocks.
     Quarantined(u64),
-    /// It votes, for ballots above this one.
+    /// The node votes, for ballots above this one.
     Votes(u64),
 }
 
@@ -274,7 +273,7 @@ impl fmt::Display for Membership {
 }
 
 impl Membership {
-    /// Reads a record; `None` if it has another form.
+    /// Parses a membership record. Returns `None` if it is malformed.
     pub fn read(value: &[u8]) -> Option<Membership> {
         let mut words = std::str::from_utf8(value).ok()?.split(' ');
         let quorum = words.next()?.to_owned();

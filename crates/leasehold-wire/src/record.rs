@@ -1,4 +1,4 @@
-//! The record of a lock with several permits, which stands in the lock's own key.
+//! The record of a lock with several permits, which is stored in the lock's key.
 
 use crate::call::{Call, micros, millis};
 use crate::keys::Keys;
@@ -6,20 +6,20 @@ use crate::reply::{Malformed, Reply, left, malformed};
 use crate::scripts::{RECORD_CREATE, RECORD_SWAP};
 use std::time::Duration;
 
-/// A new text for a free lock, or a waiter's place for its record.
+/// A new record for a free lock, and the queue entry to append if a record already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NewRecord<'a> {
     /// The record. If it is empty, a free lock stays free.
     pub text: &'a str,
     /// How long the record lives.
     pub life: Duration,
-    /// What is appended to a record that is there; nothing if it is empty.
+    /// The queue entry to append to an existing record. If it is empty, nothing is appended.
     pub place: &'a str,
-    /// How long the place lives.
+    /// How long the queue entry lives.
     pub place_life: Duration,
 }
 
-/// Writes the record of a free lock, or appends a place to a record that is there. Where both texts
+/// Writes the record of a free lock, or appends a queue entry to an existing record. If both texts
 /// are empty, it only reads.
 pub fn create(keys: Keys, new: NewRecord<'_>) -> Call {
     let args = vec![
@@ -33,33 +33,33 @@ pub fn create(keys: Keys, new: NewRecord<'_>) -> Call {
     Call { script: &RECORD_CREATE, keys: vec![keys.lock, keys.counter], args }
 }
 
-/// A new text for a record.
+/// A compare-and-swap of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordSwap<'a> {
-    /// The write that was read.
+    /// The expected write number: that of the record that was read.
     pub write: u64,
-    /// The server's time that the new text counts from, in µs; `None` for that of this write.
+    /// The base time of the new text, in µs of the server's clock. `None` for the current time.
     pub base_us: Option<u64>,
-    /// The write comes too late once this much has passed since the old text's base.
+    /// The swap is rejected once this much time has passed since the old text's base time.
     pub valid_for: Duration,
     /// The new text. Empty if the lock is free now.
     pub text: &'a str,
-    /// How long the record lives, from its base on.
+    /// How long the record lives, counted from its base time.
     pub life: Duration,
 }
 
-/// A message to a client. The server puts a token behind it.
+/// A message to a client. The server appends a token to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordMessage<'a> {
-    /// Which client.
+    /// The recipient's client id.
     pub client: u64,
-    /// What it is told.
+    /// The message text.
     pub text: &'a str,
-    /// The place of the token in the write.
+    /// The token's offset from the write number.
     pub token: u64,
 }
 
-/// Replaces a record if no other client did.
+/// Replaces a record by compare-and-swap, and publishes `messages` if that succeeds.
 pub fn swap<'a>(
     keys: Keys,
     change: RecordSwap<'_>,
@@ -79,18 +79,18 @@ pub fn swap<'a>(
     Call { script: &RECORD_SWAP, keys: vec![keys.lock, keys.counter], args }
 }
 
-/// What came of a write.
+/// The outcome of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecordOutcome {
-    /// It was done, and has this number. Its tokens begin with it.
+    /// The write succeeded with this number, which is also its first token.
     Done(u64),
-    /// The place was appended.
+    /// The queue entry was appended.
     Appended(FoundRecord),
     /// Nothing was written.
     Found(FoundRecord),
 }
 
-/// The lock's key as a script has found or left it.
+/// The state of the lock's key after a script ran.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundRecord {
     /// The time until it expires; `None` if it does not.
@@ -124,7 +124,7 @@ impl RecordOutcome {
     }
 }
 
-/// The value of a lock's key that is the record of a lock with several permits.
+/// The parsed value of a lock's key, for a lock with several permits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordValue<'a> {
     /// The number of the last write.

@@ -1,16 +1,16 @@
-//! The replies of a server, and their meaning.
+//! Server replies, and their parsing into outcomes.
 
 use crate::call::HoldState;
 use leasehold_core::{ClaimId, ReqNo, ResourceName, Token};
 use std::fmt;
 use std::time::Duration;
 
-/// A server's reply, free of any client crate's types.
+/// A server's reply, independent of any Redis client crate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// Nothing.
+    /// A null reply.
     Nil,
-    /// Done.
+    /// The status `OK`.
     Ok,
     /// A number.
     Int(i64),
@@ -18,16 +18,15 @@ pub enum Reply {
     Bytes(Vec<u8>),
     /// A list.
     List(Vec<Reply>),
-    /// An error: its code and the rest.
+    /// An error: its code and its message.
     Error(String, String),
 }
 
 impl Reply {
-    /// An error as the server sent it, in two parts.
+    /// Creates an error reply from the code and the message that the server sent.
     ///
-    /// Redis 6.2 puts the error of a script's command into one of its own, such as
-    /// `ERR Error running script (call to f_…): @user_script:1: WRONGTYPE …`. This takes it out
-    /// again.
+    /// Redis 6.2 wraps the error of a script's command in one of its own, such as
+    /// `ERR Error running script (call to f_…): @user_script:1: WRONGTYPE …`. This unwraps it.
     pub fn error(code: &str, detail: &str) -> Reply {
         let wrapped = detail
             .strip_prefix("Error running script")
@@ -44,7 +43,7 @@ impl Reply {
     }
 }
 
-/// A reply of an unknown form.
+/// A reply with an unexpected format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Malformed(String);
 
@@ -65,11 +64,11 @@ pub(crate) fn malformed(reply: &Reply) -> Malformed {
 pub enum Record {
     /// No claim holds the lock.
     Free,
-    /// A claim holds. The lock stays closed for this long after its lease.
+    /// A claim holds the lock, with this lock delay.
     Held(ClaimId, Duration),
-    /// The holder is gone, and the lock stays closed for a while.
+    /// The holder is gone, and the lock is in cooldown.
     Cooldown(ClaimId),
-    /// An operator took the hold away.
+    /// An operator revoked the hold.
     Revoked(ClaimId),
     /// A foreign client's value.
     Foreign(Vec<u8>),
@@ -112,7 +111,7 @@ fn claim_and_delay(bytes: &[u8]) -> Option<(ClaimId, Duration)> {
     Some((claim.parse().ok()?, Duration::from_millis(delay_ms)))
 }
 
-/// The value of a lock's key, and its remaining life.
+/// The value of a lock's key, and its remaining TTL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockState {
     /// Its value.
@@ -124,10 +123,10 @@ pub struct LockState {
 /// The reply to the native claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NativeOutcome {
-    /// The claim holds; the counter, or why there is none.
+    /// The key was set. Contains the counter, or the reply that prevented reading it.
     Set(Result<u64, Reply>),
-    /// Another claim holds, or the key has another type. Or another claim may hold by now, since an
-    /// operator revoked this one at once.
+    /// Another claim holds the lock, or the key has another type. Or an operator revoked this claim
+    /// immediately, so another claim may hold the lock by now.
     Held,
     /// The lock's key could not be set, for this reason.
     Refused(Reply),
@@ -156,21 +155,21 @@ impl NativeOutcome {
     }
 }
 
-/// The reply to a claim by script.
+/// The reply of the claim script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClaimOutcome {
-    /// It holds.
+    /// The claim holds the lock.
     Granted {
         /// The counter, which is the token.
         counter: u64,
-        /// How many tokens were set aside behind it.
+        /// The number of spare tokens reserved after it.
         spare: u32,
     },
-    /// It has a place in the queue.
+    /// The claim is in the queue.
     Queued(LockState),
-    /// It does not hold and has no place.
+    /// The lock is taken, and the claim is not in the queue.
     Busy(LockState),
-    /// It was released or revoked before.
+    /// The claim was already released or revoked.
     Stale,
     /// Nothing is decided yet: make the same call again.
     Again,
@@ -205,11 +204,11 @@ impl ClaimOutcome {
 /// The reply to a release.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReleaseOutcome {
-    /// Done.
+    /// The hold or the queue entry was released.
     Released,
     /// The claim is not known, and the lock is free.
     Absent,
-    /// The claim is not known, and another holds.
+    /// The claim is not known, and another claim holds the lock.
     Taken(LockState),
     /// The claim still holds: make the same call again.
     Again,
@@ -240,15 +239,13 @@ impl ReleaseOutcome {
 pub enum RenewOutcome {
     /// The claim does not hold.
     Lost,
-    /// The claim does not hold, and no other does. A release of the claim grants the lock to the
-    /// next waiter.
+    /// The lease was lost, and the lock is free. Releasing the claim grants it to the next waiter.
     Free,
     /// The lease was extended.
     Renewed {
         /// False if no other claim waits.
         others_wait: bool,
-        /// The last of the tokens that were set aside, and how many there are; zero if there are
-        /// none.
+        /// The last reserved token and the number of reserved tokens, or zeros if there are none.
         tokens: (u64, u32),
     },
 }
@@ -275,7 +272,7 @@ impl RenewOutcome {
     }
 }
 
-/// Reads a reply that is a count: of the raise script, and of the registry script.
+/// Parses the positive integer that the raise and registry scripts return.
 ///
 /// # Errors
 /// [`Malformed`].
@@ -308,7 +305,7 @@ pub(crate) fn left(ms: i64) -> Option<Duration> {
     }
 }
 
-/// One resource, as it was read.
+/// A snapshot of one lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockView {
     /// The value of the lock's key.
@@ -319,12 +316,12 @@ pub struct LockView {
     pub waiters: Vec<WaiterView>,
 }
 
-/// A waiter, as it was read.
+/// A waiter in a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WaiterView {
-    /// Which claim.
+    /// The claim's id.
     pub claim: ClaimId,
-    /// The time left of its place.
+    /// The time until its queue entry expires.
     pub left: Duration,
 }
 
@@ -362,18 +359,18 @@ fn waiting(pair: &[Reply]) -> Option<WaiterView> {
 /// A message on a client's channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Push {
-    /// A waiter holds now.
+    /// A waiter was granted the lock.
     Granted {
-        /// Which claim.
+        /// The claim's id.
         claim: ClaimId,
-        /// The last claim request that reached its place.
+        /// The number of the last request that refreshed its queue entry.
         ask: ReqNo,
-        /// The counter.
+        /// The counter, which is the token.
         counter: u64,
-        /// How many tokens were set aside behind it.
+        /// The number of spare tokens reserved after it.
         spare: u32,
     },
-    /// An operator took the hold or the place away.
+    /// An operator revoked the hold or the queue entry.
     Revoked(ClaimId),
     /// The holder has released, and this claim should repeat its request now.
     AskAgain(ClaimId),
@@ -401,18 +398,18 @@ impl Push {
 /// An entry of a client's registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Since when, in ms since 1970 by the server's clock.
+    /// When the claim entered its state, in ms since 1970 by the server's clock.
     pub since_ms: u64,
     /// The state of the claim.
     pub state: HoldState,
     /// Its token, if it is known.
     pub token: Option<Token>,
-    /// Of which resource.
+    /// The lock's name.
     pub resource: ResourceName,
 }
 
 impl Listed {
-    /// Reads the value of a registry's field; `None` if it is of another schema.
+    /// Parses the value of a registry field. Returns `None` if it has another schema.
     pub fn read(value: &[u8]) -> Option<Listed> {
         let mut words = std::str::from_utf8(value).ok()?.splitn(4, ' ');
         let since_ms = words.next()?.parse().ok()?;

@@ -1,6 +1,6 @@
-//! The Lua scripts, as they are sent.
+//! The Lua scripts.
 
-/// A script.
+/// A Lua script.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Script {
     /// Its name, for errors.
@@ -35,7 +35,7 @@ pub(crate) static QUORUM_JOIN: Script = script!("quorum_join");
 pub(crate) static PROBE_SHARD: Script = script!("probe_shard");
 pub(crate) static PROBE_PUBLISH: Script = script!("probe_publish");
 
-/// Every script, for programs that load them ahead.
+/// All scripts, for preloading.
 pub static ALL: [&Script; 16] = [
     &CLAIM,
     &RELEASE,

@@ -1,4 +1,4 @@
-//! The queue of a lock, as the scripts keep it: ranks, places, grants, and the work of each call.
+//! The queue that the scripts maintain: order, entries, grants, and the cost of each call.
 
 use crate::support::{Connection, Server};
 use leasehold_core::{ClaimId, ClaimOptions, LeaseTerms, ReleaseMode, ReqNo, ResourceName};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const SECOND: i64 = 1_000_000;
 
-/// Terms under which nothing ends while a test runs.
+/// Terms under which nothing expires during a test.
 const LASTING: LeaseTerms = LeaseTerms {
     ttl: Duration::from_secs(90),
     lock_delay: Duration::ZERO,
@@ -18,7 +18,7 @@ const LASTING: LeaseTerms = LeaseTerms {
     place_margin: Duration::from_secs(1),
 };
 
-/// A lock on a server of its own, and the claims 1, 2 and so on.
+/// A lock on a dedicated server. Claims are identified by their serial numbers.
 struct Lock {
     connection: Connection,
     keys: Keys,
@@ -39,7 +39,7 @@ impl Lock {
         lock
     }
 
-    /// Held by claim 1, while others may wait.
+    /// Held by claim 1, with the value that allows for waiters.
     fn held_by_one() -> Lock {
         let mut lock = Lock::held();
         lock.set(&held_by(1));
@@ -70,8 +70,8 @@ impl Lock {
         ReleaseOutcome::read(&self.connection.call(&call)).unwrap()
     }
 
-    /// Puts a claim into the queue, with so much left of its place, and so much that a grant must
-    /// leave, in µs. Returns when it ends.
+    /// Appends a queue entry with the given remaining time and grant margin. Returns its expiry.
+    /// All times are in µs.
     fn enter(&mut self, serial: u64, (left, margin): (i64, i64)) -> u64 {
         let until = self.now_us().checked_add_signed(left).unwrap();
         self.connection.send(&["RPUSH", &self.keys.queue, &id(serial).to_string()]);
@@ -103,7 +103,6 @@ impl Lock {
         text(&self.connection.send(&["GET", &self.keys.lock]))
     }
 
-    /// True if queue and places are gone.
     fn has_no_queue(&mut self) -> bool {
         self.connection.send(&["EXISTS", &self.keys.queue, &self.keys.places]) == Reply::Int(0)
     }
@@ -124,7 +123,7 @@ fn id(serial: u64) -> ClaimId {
     ClaimId::new(1, serial)
 }
 
-/// The lock's value after a claim was granted out of the queue.
+/// The lock's value after a queued claim was granted.
 fn held_by(serial: u64) -> String {
     format!("{}+0", id(serial))
 }
@@ -133,7 +132,7 @@ fn text(reply: &Reply) -> String {
     match reply {
         Reply::Bytes(bytes) => String::from_utf8(bytes.clone()).unwrap(),
         Reply::Nil => String::new(),
-        other => panic!("{other:?} is no text"),
+        other => panic!("{other:?} is not a string"),
     }
 }
 
@@ -145,7 +144,7 @@ fn a_waiter_keeps_its_rank_and_a_withdrawal_removes_it_wherever_it_stands() {
     for step in 0..200 {
         let serial = (step * 7 + 3) % 200 + 1;
         lock.wait(serial, 2);
-        assert_eq!(lock.queue(), left, "{serial} keeps its rank");
+        assert_eq!(lock.queue(), left, "{serial} keeps its position");
         assert_eq!(lock.release(serial), ReleaseOutcome::Released);
         assert!(matches!(lock.release(serial), ReleaseOutcome::Taken(_)));
         left.retain(|other| *other != serial);
@@ -172,7 +171,7 @@ fn a_waiters_next_request_runs_the_same_commands_however_long_the_queue_is() {
 #[test]
 fn of_two_requests_that_overtake_each_other_one_place_is_left() {
     let mut lock = Lock::held();
-    // The first request of claim 1 arrives behind its second.
+    // The first request of claim 1 arrives after its second.
     lock.wait(1, 2);
     lock.wait(2, 1);
     lock.wait(1, 1);
@@ -191,7 +190,7 @@ fn a_claim_whose_place_has_expired_regains_its_rank_unless_a_grant_has_passed_it
     lock.wait(9, 2);
     assert_eq!(lock.queue(), [8, 9, 2]);
     lock.release(1);
-    assert_eq!(lock.value(), held_by(9), "an expired place is never granted");
+    assert_eq!(lock.value(), held_by(9), "an expired entry is never granted");
     lock.wait(8, 2);
     assert_eq!(lock.queue(), [2, 8]);
 }
@@ -256,13 +255,13 @@ fn a_granted_waiter_holds_for_the_rest_of_its_place() {
         panic!("a number")
     };
     let end = end_ms.unsigned_abs() * 1_000;
-    assert!((until - 1_000..until + 5_000).contains(&end), "{end}, and the place ends at {until}");
+    assert!((until - 1_000..until + 5_000).contains(&end), "{end}, expected {until}");
     assert!(lock.has_no_queue());
 }
 
 #[test]
 fn a_granted_waiter_has_enough_of_its_place_left() {
-    // The time left of the first place and its margin, in s; then the expected holder and waiters.
+    // The first entry's remaining time and margin in seconds, and the expected holder and waiters.
     for (left, margin, holder, waits) in
         [(-5, 0, 3, vec![]), (9, 10, 3, vec![2]), (11, 10, 2, vec![3])]
     {
@@ -295,7 +294,7 @@ fn a_request_for_a_free_lock_is_granted_behind_any_number_of_late_waiters() {
     let ask = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };
     let reply = lock.connection.call(&claim(lock.keys.clone(), id(1), LASTING, ask));
     assert!(matches!(ClaimOutcome::read(&reply), Ok(ClaimOutcome::Granted { .. })), "{reply:?}");
-    assert_eq!(lock.queue(), (2..=150).collect::<Vec<_>>(), "they keep their ranks");
+    assert_eq!(lock.queue(), (2..=150).collect::<Vec<_>>(), "they keep their positions");
 }
 
 #[test]
@@ -306,7 +305,7 @@ fn a_grant_names_the_counter_however_large_and_what_was_set_aside_behind_it() {
         let mut messages = lock.server.connect();
         messages.send(&["SUBSCRIBE", &format!("{}{:016x}", lock.keys.channels, 1)]);
         lock.wait_for_spare(2, 1, 16);
-        // None where the counter would overtake the clock.
+        // No spare tokens if the counter would overtake the clock.
         let spare = if counter < lock.now_us() { 16 } else { 0 };
         assert_eq!(lock.release(1), ReleaseOutcome::Released);
         let Reply::List(message) = messages.receive() else { panic!("a message") };

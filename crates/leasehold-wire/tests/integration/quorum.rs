@@ -115,7 +115,7 @@ fn a_release_of_an_earlier_round_leaves_a_vote_that_was_renewed_since() {
     assert_eq!(node.release(1, 20), Reply::Int(1));
 }
 
-/// The two may travel on different connections.
+/// The request and the release may use different connections.
 #[test]
 fn a_vote_request_that_its_release_has_overtaken_is_refused() {
     let mut node = Node::new();
@@ -135,14 +135,13 @@ fn a_node_whose_membership_has_changed_does_not_vote() {
     assert_eq!(node.renew(1), Reply::Int(0));
 }
 
-/// When memory is short, Redis refuses only a script's first write, and never one that frees
-/// memory.
+/// Out of memory, Redis rejects only a script's first write, and never one that frees memory.
 #[test]
 fn without_memory_a_vote_is_refused_and_a_release_and_a_renewal_are_not() {
     let mut node = Node::new();
     node.vote(1, 10);
     node.connection.send(&["CONFIG", "SET", "maxmemory", "1"]);
-    assert!(catch_unwind(AssertUnwindSafe(|| node.vote(1, 20))).is_err(), "the server refuses it");
+    assert!(catch_unwind(AssertUnwindSafe(|| node.vote(1, 20))).is_err(), "the server rejects it");
     assert_eq!((node.renew(1), node.release(1, 20)), (Reply::Int(1), Reply::Int(1)));
     assert_eq!(node.release(1, 30), Reply::Int(2));
 }

@@ -1,4 +1,4 @@
-//! The record of a lock with several permits, on a real server, beside mutexes.
+//! The record of a lock with several permits and its interaction with mutexes, on a real server.
 
 use crate::support::{Connection, Server};
 use leasehold_core::{ClaimId, ClaimOptions, LeaseTerms, ReleaseMode, ReqNo, ResourceName};
@@ -43,7 +43,7 @@ impl Lock {
         RecordOutcome::read(&self.connection.call(&call)).unwrap()
     }
 
-    /// What a mutex's claim meets.
+    /// Claims the same name as a mutex.
     fn claim(&mut self, wait: bool) -> ClaimOutcome {
         let terms = LeaseTerms {
             ttl: MINUTE,
@@ -69,7 +69,7 @@ fn text_of(found: &FoundRecord) -> &str {
 #[test]
 fn a_record_is_written_appended_to_and_replaced_by_the_client_that_read_it() {
     let mut lock = Lock::new();
-    assert_eq!(lock.create("", ""), RecordOutcome::Done(0), "a look at a free lock");
+    assert_eq!(lock.create("", ""), RecordOutcome::Done(0), "a read of a free lock");
     let first = done(lock.create("one\n", "place\n"));
     let RecordOutcome::Appended(found) = lock.create("two\n", "place\n") else { panic!("taken") };
     let value = RecordValue::read(&found.value).unwrap();
@@ -79,9 +79,9 @@ fn a_record_is_written_appended_to_and_replaced_by_the_client_that_read_it() {
     let RecordOutcome::Found(late) = lock.swap(first, "late\n", None) else { panic!("too late") };
     assert_eq!(text_of(&late), value.text);
     let second = done(lock.swap(value.write, "three\n", None));
-    let RecordOutcome::Found(found) = lock.create("", "") else { panic!("a look") };
+    let RecordOutcome::Found(found) = lock.create("", "") else { panic!("a read") };
     assert_eq!(text_of(&found), "three\n");
-    // The end is rounded up.
+    // The expiry is rounded up.
     assert!(found.left.unwrap() <= MINUTE + Duration::from_millis(2));
 
     done(lock.swap(second, "", None));

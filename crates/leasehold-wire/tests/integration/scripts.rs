@@ -1,4 +1,4 @@
-//! The scripts on real servers answer random requests as the reference does, [`Table`].
+//! Compares the scripts on real servers with the reference [`Table`], using random requests.
 
 use crate::support::{Connection, Server};
 use leasehold_core::table::{ClaimRequest, HoldState, Outcome, RenewRequest, Table};
@@ -15,11 +15,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
-/// Requests are only made in the first part of each window, and leases only end in the middle of
-/// one. So it is certain whether a lease has ended when a request arrives.
+/// Requests are sent only in the first part of each window, and leases expire only in the middle of
+/// one. It is therefore certain whether a lease has expired when a request arrives.
 const WINDOW: Duration = Duration::from_millis(60);
 const REQUESTS: Duration = Duration::from_millis(12);
-/// How many windows a walk has.
 const WINDOWS: u128 = 40;
 
 const CLIENTS: u64 = 3;
@@ -87,7 +86,7 @@ fn a_lease_is_renewed_while_a_cluster_moves_its_slot() {
     );
 }
 
-/// Makes random requests for some resources until one walk was not disturbed by the machine.
+/// Sends random requests, and retries until one walk finishes without a stall of the machine.
 fn walk(server: &Server, spread: fn(Space) -> Space) {
     let seed = std::env::var("LEASEHOLD_SEED")
         .ok()
@@ -110,7 +109,7 @@ fn instant(time: Duration) -> Instant {
     Instant::from_nanos(time.as_nanos().try_into().unwrap())
 }
 
-/// The server and the reference side by side.
+/// Runs the same requests against the server and the reference.
 struct Walk {
     connection: Connection,
     messages: Connection,
@@ -148,7 +147,7 @@ impl Walk {
         Walk { connection, messages, table: Table::new(0), resources, dice: seed }
     }
 
-    /// False if the machine was too slow to tell which answers are right.
+    /// Returns false if the machine was too slow to know which replies are correct.
     fn run(mut self) -> bool {
         let first = now().as_nanos() / WINDOW.as_nanos() + 1;
         for window in first..first + WINDOWS {
@@ -160,7 +159,7 @@ impl Walk {
                     break;
                 }
                 let step = catch_unwind(AssertUnwindSafe(|| self.step(instant(at))));
-                // Where the machine stood still, a lease may have ended before its time.
+                // If the machine stalled, a lease may have expired before the request arrived.
                 if now() >= begin + REQUESTS * 2 {
                     return false;
                 }
@@ -202,8 +201,8 @@ impl Walk {
         let no = ReqNo(if overtaken { number.saturating_sub(2) } else { *number });
         let (id, ask) = (*id, ClaimOptions { no, first: false, wait, spare: 0 });
 
-        // An expired place regains its rank on Redis alone, which `queue.rs` tests. The reference
-        // has forgotten it, so the server must too.
+        // Only on Redis does an expired entry regain its position, which `queue.rs` tests. The
+        // reference has dropped the entry, so the server must drop it too.
         let waiters = self.table.inspect(now, &resource.name).waiters;
         if waiters.iter().all(|waiter| waiter.claim != id) {
             self.connection.send(&["LREM", &resource.keys.queue, "1", &id.to_string()]);
@@ -242,8 +241,8 @@ impl Walk {
         match (RenewOutcome::read(&reply).unwrap(), expected.reply) {
             (RenewOutcome::Lost, RenewReply::Lost) => {}
             (RenewOutcome::Free, RenewReply::Lost) => {
-                // Any release grants the lock to the next waiter. That of the claim itself would
-                // take its place away.
+                // Any release grants the lock to the next waiter. Releasing this claim would also
+                // remove its queue entry.
                 self.connection.call(&release(
                     resource.keys.clone(),
                     ClaimId::new(9, 9),
@@ -256,7 +255,7 @@ impl Walk {
             ) => {
                 assert!(
                     others_wait >= expected.others_wait,
-                    "a place that has ended may still count"
+                    "an expired entry may still count"
                 );
                 assert_eq!(count, tokens);
                 assert!(
@@ -283,7 +282,7 @@ impl Walk {
         match (ReleaseOutcome::read(&reply).unwrap(), expected.reply) {
             (ReleaseOutcome::Released, ReleaseReply::Released)
             | (ReleaseOutcome::Absent, ReleaseReply::Absent) => {}
-            // The place has ended, but no request has removed it yet.
+            // The queue entry has expired, but no request has removed it yet.
             (ReleaseOutcome::Released, _) if has_place => {
                 expected.revoked.extend((!matches!(mode, ReleaseMode::Own { .. })).then_some(id));
             }
@@ -301,10 +300,10 @@ impl Walk {
     fn hear<R>(&mut self, at: usize, expected: &Outcome<R>) {
         let resource = &mut self.resources[at];
         for _ in 0..expected.grants.len() + expected.revoked.len() {
-            // A first waiter is told when its lock stays closed, which is no part of the reference.
+            // The first waiter is notified of a cooldown, which the reference does not model.
             let next = || message(&mut self.messages);
             match std::iter::repeat_with(next).find(|push| !matches!(push, Push::AskAgain(_))) {
-                None | Some(Push::AskAgain(_)) => unreachable!("it reads on"),
+                None | Some(Push::AskAgain(_)) => unreachable!("these are skipped"),
                 Some(Push::Revoked(claim)) => {
                     assert!(expected.revoked.contains(&claim), "{claim} was not revoked")
                 }
@@ -345,7 +344,7 @@ impl Walk {
         assert_eq!(seen, waiters, "the waiters, by the server and by the reference");
     }
 
-    /// A claim that holds or waits, more often than not; else one of the latest.
+    /// Usually picks a current holder or waiter, and otherwise one of the latest claims.
     fn pick(&mut self, now: Instant, at: usize) -> Option<usize> {
         let view = self.table.inspect(now, &self.resources[at].name);
         let present: Vec<ClaimId> =
@@ -358,7 +357,7 @@ impl Walk {
         (count > 0).then(|| count - 1 - self.below(count.min(10)))
     }
 
-    /// Some windows less a half, so that a span that begins among requests ends between them.
+    /// Returns whole windows minus a half, so that a lease expires between two request periods.
     fn span(&mut self) -> Duration {
         WINDOW * (1 + self.below(4) as u32) - WINDOW / 2
     }
@@ -369,7 +368,7 @@ impl Walk {
         LeaseTerms { ttl: self.span(), lock_delay, place_life: self.span(), place_margin }
     }
 
-    /// SplitMix64: the same numbers for the same seed.
+    /// Returns a number below `bound`, using SplitMix64.
     fn below(&mut self, bound: usize) -> usize {
         self.dice = self.dice.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.dice;

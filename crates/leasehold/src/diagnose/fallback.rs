@@ -6,10 +6,10 @@ use crate::error::Error;
 use crate::finding::Finding;
 use std::collections::BTreeSet;
 
-/// After this many changes between the stores, locks stay in the database.
+/// After this many switches between the stores, locks stay in the database.
 const MOST_CHANGES: u16 = 1021;
 
-/// Returns the finding that replaces all others about a first store that cannot be reached.
+/// Returns the only finding about a first store that cannot be reached.
 pub(super) fn first_is_down(error: &Error) -> Finding {
     let seen = format!("{error:?}");
     Finding::warning("fallback.first", "the first store cannot be reached from here", seen)
@@ -38,7 +38,7 @@ pub(super) async fn checks(url: &str, database: &str) -> Result<Vec<Finding>, Er
             "another process holds the lock of this check",
         ),
         Err(error) => {
-            Finding::warning("fallback.lock", "this host gets no lock now", error.to_string())
+            Finding::warning("fallback.lock", "this host cannot get a lock", error.to_string())
         }
     }];
     checks.extend(strangers(&client, url).await);
@@ -54,16 +54,16 @@ fn changes(epoch: u16) -> Finding {
         return Finding::ok(id, "locks can change the store", seen);
     }
     if used == MOST_CHANGES {
-        return Finding::warning(id, "locks stay in the database for good", seen)
-            .means("They work as before, but without the speed of redis.")
-            .remedy("leave the fallback out, and use the database alone");
+        return Finding::warning(id, "locks stay in the database permanently", seen)
+        .means("They work as before, but without the speed of Redis.")
+        .remedy("remove the fallback, and use the database alone");
     }
     Finding::warning(id, "locks will soon stay in the database", seen)
-        .means("Each change raises the tokens, and then they can rise no more.")
-        .remedy("leave the fallback out, and use the database alone")
+        .means("Each change raises the tokens, which are close to their limit.")
+        .remedy("remove the fallback, and use the database alone")
 }
 
-/// Finds locks of the same names that clients without a fallback hold or wait for.
+/// Finds lock names that are in use both by clients with the fallback and by clients without it.
 async fn strangers(client: &Client, url: &str) -> Option<Finding> {
     let plain = connect(url).await.ok()?;
     let (ours, theirs) = (client.list().await.ok()?, plain.list().await.ok()?);

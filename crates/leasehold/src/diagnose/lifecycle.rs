@@ -1,4 +1,4 @@
-//! Takes a throw-away mutex and semaphore through their whole life, with two clients.
+//! Tests the full lifecycle of a temporary mutex and semaphore, with two clients.
 
 use super::{connect, finish, unique_name};
 use crate::client::Client;
@@ -18,7 +18,7 @@ use std::time::Duration;
 /// Short enough that everything expires within 30 s if this process is killed.
 const TTL: Duration = Duration::from_secs(12);
 
-/// Longer than [`NOTIFY_TIMEOUT`], so that a heartbeat does not pass for a notification.
+/// Longer than [`NOTIFY_TIMEOUT`], so that a heartbeat is not mistaken for a notification.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How long after the release a waiter may learn of its grant.
@@ -27,7 +27,6 @@ const NOTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a waiter waits. Object storage may take a second for each write.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How often the queue is read until it has the waiter.
 const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 const MUTEX: &str = "lock.mutex";
@@ -75,20 +74,20 @@ pub(super) async fn checks(url: &str, world: &World) -> Result<Vec<Finding>, Fai
     checked
 }
 
-/// The life of one lock.
+/// The lifecycle test of one lock.
 struct TestLock<'a> {
     id: &'static str,
     name: &'a str,
     clients: [&'a Client; 2],
     world: &'a World,
-    /// The step that is under way.
+    /// The step in progress.
     step: &'static str,
     /// The token of the last grant.
     token: Option<Token>,
 }
 
 impl TestLock<'_> {
-    /// Returns how long after the release the waiter had the lock.
+    /// Runs all steps, and returns the time from the release until the waiter had the lock.
     async fn run(&mut self) -> Result<Duration, Error> {
         let (first, second) = (self.lock(0)?, self.lock(1)?);
         let holder = self.granted(first.try_acquire().await?)?;
@@ -195,7 +194,7 @@ impl FailedStep {
         FailedStep { id: MUTEX, step: "connect", error }
     }
 
-    /// True if the credentials cannot write at all, as far as this step shows.
+    /// Returns true if this failure suggests that the credentials cannot write at all.
     pub(super) fn is_denied(&self) -> bool {
         self.error.kind() == ErrorKind::Permission && self.is_before_first_grant()
     }
@@ -230,8 +229,8 @@ impl FailedStep {
     }
 }
 
-/// Returns the finding for a store in which no lock may be taken because of `cause`. At least one of
-/// the two is a warning, so that a store never passes without the test lock.
+/// Reports that `cause` prevents the test lock. At least one of the two findings is a warning, so
+/// that a store never passes without the test lock.
 pub(super) fn skipped(cause: &Finding) -> Finding {
     let severity =
         if cause.severity == Severity::Note { Severity::Warning } else { Severity::Note };

@@ -1,4 +1,4 @@
-//! Finds dangers for locks in a store. `leasehold doctor` prints the findings.
+//! Checks a store for conditions that endanger locks. `leasehold doctor` prints the findings.
 
 mod fallback;
 mod lifecycle;
@@ -12,8 +12,8 @@ use crate::world::{self, World};
 use lifecycle::FailedStep;
 use std::time::Duration;
 
-/// Checks the store that `url` names, and its fallback, if there is one. Takes a throw-away mutex
-/// and semaphore through their whole life. Only what all locks share stays in the store, such as
+/// Checks the store at `url`, and its fallback if there is one. Tests the full lifecycle of a
+/// temporary mutex and semaphore. Only state that all locks share remains in the store, such as
 /// tables and token counters.
 ///
 /// # Errors
@@ -35,7 +35,7 @@ pub async fn diagnose(url: &str, fallback: Option<&str>) -> Result<Vec<Finding>,
     on_own_thread(url, fallback, false).await
 }
 
-/// Runs those checks of [`diagnose`] that only read, which are mainly those of a server's settings.
+/// Runs only the read-only checks of [`diagnose`], which mainly cover the server's settings.
 ///
 /// # Errors
 /// Those of [`diagnose`].
@@ -52,7 +52,7 @@ async fn on_own_thread(
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     let world = World::with_thread("leasehold-doctor")
-        .map_err(|error| Error::unavailable("the system refuses a thread").caused_by(error))?;
+        .map_err(|error| Error::unavailable("cannot start a thread").caused_by(error))?;
     let thread = Thread(world.clone());
     let (url, fallback) = (clean_url(url)?, fallback.map(clean_url).transpose()?);
     let findings =
@@ -60,7 +60,6 @@ async fn on_own_thread(
     findings.await.unwrap_or_else(|| Err(Error::unavailable("the checks ended early")))
 }
 
-/// Ends the thread of the checks.
 struct Thread(World);
 
 impl Drop for Thread {
@@ -108,7 +107,7 @@ async fn of_stores(
     Ok(findings)
 }
 
-/// Runs the checks of one store's own kind, and then those that take locks.
+/// Runs the engine-specific checks, and then those that acquire locks.
 async fn store(url: &str, world: &World, read_only: bool) -> Result<Vec<Finding>, Error> {
     let (mut findings, latency) = match own_checks(url, world, read_only).await {
         Err(error)
@@ -148,7 +147,7 @@ async fn store(url: &str, world: &World, read_only: bool) -> Result<Vec<Finding>
 /// Turns a failed step into a finding.
 ///
 /// # Errors
-/// The store cannot even be read, and no other finding says why.
+/// The store cannot even be read, and no other finding explains that.
 async fn explain(failed: FailedStep, url: &str, others: &[Finding]) -> Result<Finding, Error> {
     let is_explained = others.iter().any(|finding| finding.severity == Severity::Danger);
     let is_outage = |error: &Error| error.kind() == ErrorKind::Unavailable;
@@ -175,7 +174,7 @@ async fn can_read(url: &str) -> Result<bool, Error> {
     Ok(inspected.is_ok())
 }
 
-/// Returns the findings, and the ID of the latency check if they lack one.
+/// Returns the engine's findings, and the id of the latency check if they do not include one.
 #[cfg_attr(
     not(any(
         feature = "kubernetes",
@@ -193,7 +192,7 @@ async fn own_checks(
     read_only: bool,
 ) -> Result<(Vec<Finding>, Option<&'static str>), Error> {
     Ok(match Url::parse(url).scheme() {
-        // All their checks write, or need the permission to.
+        // All their checks write, or need write permission.
         Some(Scheme::Objects | Scheme::Kubernetes) if read_only => (Vec::new(), None),
         #[cfg(feature = "sqlite")]
         Some(Scheme::Sqlite) => {
@@ -233,8 +232,8 @@ async fn own_checks(
     })
 }
 
-/// True if a lock of the checks would do the harm that this finding warns of, or would write to a
-/// damaged lock file, or change one of another user.
+/// Returns true if a test lock would cause the harm that this finding warns of, or would modify a
+/// lock file that is damaged or belongs to another user.
 fn forbids_locks(finding: &Finding) -> bool {
     match finding.id {
         "mysql.empty" => true,
@@ -248,7 +247,7 @@ fn forbids_locks(finding: &Finding) -> bool {
     }
 }
 
-/// Measures locks and releases of a name of its own.
+/// Measures how long it takes to acquire and release a test lock.
 async fn measure(url: &str, id: &'static str) -> Result<Finding, Error> {
     let (client, name) = (connect(url).await?, unique_name());
     let lock = client.mutex(&name)?;
@@ -261,7 +260,7 @@ async fn measure(url: &str, id: &'static str) -> Result<Finding, Error> {
         }
         times.push(world::boottime().since(begun));
     }
-    // Without this privilege, the table of a database would keep every name for ever.
+    // Without this privilege, a database table would keep every lock name forever.
     let is_database = id.starts_with("postgres.") || id.starts_with("mysql.");
     if let Err(error) = finish(client, &name).await
         && is_database
@@ -279,10 +278,10 @@ async fn measure(url: &str, id: &'static str) -> Result<Finding, Error> {
     let (median, longest) = (times[times.len() / 2], times[times.len() - 1]);
     let seen = format!("a lock and its release took {median:.1?}, and {longest:.1?} at most");
     Ok(if longest < Duration::from_millis(500) {
-        Finding::ok(id, "the server answers in time", seen)
+        Finding::ok(id, "the server responds in time", seen)
     } else {
         Finding::warning(id, "the server is slow", seen)
-            .means("A lease may end before its renewal is answered; choose a longer TTL.")
+            .means("A lease may expire before its renewal is confirmed; choose a longer TTL.")
     })
 }
 
@@ -293,7 +292,7 @@ async fn connect(url: &str) -> Result<Client, Error> {
 /// Deletes the record of a client's test lock, and disconnects.
 ///
 /// # Errors
-/// The record stays. Locks on object storage need no permission to delete it.
+/// The record could not be deleted. Locks on object storage work without that permission.
 async fn finish(client: Client, name: &str) -> Result<(), Error> {
     let discarded = client.discard(name).await;
     client.shutdown().await;

@@ -1,4 +1,4 @@
-//! Connects to hosts that may have several addresses, some of which may be silent.
+//! Connects to hosts with several addresses, some of which may not respond.
 
 use crate::error::Error;
 use crate::world::World;
@@ -19,15 +19,14 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::net::{TcpStream, lookup_host};
 
-/// How long an attempt may take before the next one starts beside it.
+/// How long an attempt may take before the next one starts in parallel.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// How long connecting may take in all, however steadily it progresses.
+/// The total time limit for connecting, even if it makes steady progress.
 pub(crate) const MAX_CONNECT_DURATION: Duration = Duration::from_secs(30);
 
-/// How long a connection may be idle before the system asks whether the other side is still there,
-/// how long it waits for the answer, and how often it asks. Load balancers drop connections that are
-/// idle for some minutes, silently.
+/// TCP keepalive: idle time, probe interval and probe count. Load balancers silently drop
+/// connections that are idle for a few minutes.
 const KEEP_ALIVE: (Duration, Duration, u32) = (Duration::from_secs(10), Duration::from_secs(5), 3);
 
 /// How long the system retransmits unacknowledged data before it drops the connection. This also
@@ -35,10 +34,10 @@ const KEEP_ALIVE: (Duration, Duration, u32) = (Duration::from_secs(10), Duration
 /// reach the store when a partition heals. Only Linux has the option.
 pub(crate) const RETRANSMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The addresses of `host`, in the order of the system.
+/// Resolves `host`, and keeps the system's order of addresses.
 ///
 /// # Errors
-/// Not found for an unknown host. That tells it from a server that is down.
+/// `NotFound` for an unknown host, which distinguishes it from a server that is down.
 pub(crate) async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     // In an empty directory tree, musl would wait for a name server.
     if host.eq_ignore_ascii_case("localhost") && !Path::new("/etc/hosts").exists() {
@@ -49,9 +48,6 @@ pub(crate) async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAdd
 }
 
 /// Connects to one address.
-///
-/// # Errors
-/// Those of the operating system.
 pub(crate) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = TcpStream::connect(address).await?;
     socket.set_nodelay(true)?;
@@ -60,10 +56,7 @@ pub(crate) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     Ok(socket)
 }
 
-/// Keeps an idle connection alive, and ends it soon after the other side is gone.
-///
-/// # Errors
-/// Those of the operating system.
+/// Keeps an idle connection alive, and closes it soon after the peer is gone.
 fn keep_alive(socket: &TcpStream) -> io::Result<()> {
     let (idle, pause, count) = KEEP_ALIVE;
     sockopt::set_socket_keepalive(socket, true)?;
@@ -83,8 +76,7 @@ pub(crate) fn limit_retransmissions(socket: impl AsFd) {
     let _ = (socket, RETRANSMISSION_TIMEOUT);
 }
 
-/// Says that there is no connection to a place, and why. A place that begins with a slash is a
-/// socket's file.
+/// Returns the error for a failed connection. An `address` that begins with `/` is a Unix socket.
 pub(crate) fn no_connection(place: &str, cause: io::ErrorKind) -> Error {
     let why = match cause {
         io::ErrorKind::ConnectionRefused => ": no server listens there",
@@ -96,17 +88,17 @@ pub(crate) fn no_connection(place: &str, cause: io::ErrorKind) -> Error {
     Error::unavailable(format!("no connection to {place}{why}"))
 }
 
-/// The same, with its cause.
+/// Like [`no_connection`], but attaches the cause.
 pub(crate) fn failed(place: &str, cause: io::Error) -> Error {
     no_connection(place, cause.kind()).caused_by(cause)
 }
 
-/// The innermost cause of a driver's error, with the kind that the system gave it. The layers above
-/// it repeat its text, or show the names of Rust's types.
+/// Returns the innermost cause of a driver's error, with its I/O error kind. The outer layers only
+/// repeat its text, or show Rust type names.
 pub(crate) fn root_cause(error: &(dyn StdError + 'static)) -> io::Error {
     let causes = || successors(Some(error), |&cause| cause.source());
     let by_system = || causes().filter_map(|cause| cause.downcast_ref::<io::Error>());
-    // The number tells more than the kind: too many open files have none of their own.
+    // The errno is more specific than the kind: "too many open files" has no kind of its own.
     if let Some(number) = by_system().find_map(io::Error::raw_os_error) {
         return io::Error::from_raw_os_error(number);
     }
@@ -125,11 +117,11 @@ pub(crate) fn causes<'a>(
     })
 }
 
-/// Awaits an attempt to connect. `None` once it has made no progress for `step_timeout`. Only on the
-/// driver's thread.
+/// Awaits a connection attempt. Returns `None` once it has made no progress for `step_timeout`.
+/// Must run on the driver's thread.
 ///
-/// A handshake takes many round trips, so one timeout for all of it would either keep a distant
-/// store out or be slow to notice a dead one. Progress is any wake-up of `attempt`.
+/// A handshake takes many round trips, so a single timeout would either rule out a distant store or
+/// be slow to detect a dead one. Any wake-up of `attempt` counts as progress.
 pub(crate) async fn unless_stalled<F: Future>(
     world: &World,
     step_timeout: Duration,
@@ -157,11 +149,11 @@ pub(crate) async fn unless_stalled<F: Future>(
     None
 }
 
-/// Returns the first success of several attempts. Each one starts once the one before has failed,
-/// or has taken 250 ms. `None` if there is no attempt.
+/// Returns the first success of several attempts, or `None` if there are no attempts. Each starts
+/// once the previous one has failed or has taken 250 ms.
 ///
 /// # Errors
-/// That of the attempt that failed last.
+/// The error of the attempt that failed last.
 pub(crate) async fn first<T, E, F>(
     world: &World,
     attempts: impl IntoIterator<Item = F>,
@@ -195,7 +187,7 @@ mod tests {
     use std::future::{Ready, ready};
     use tokio::net::{TcpListener, TcpSocket};
 
-    /// A listener whose system answers nobody, since its queue is full, and what fills the queue.
+    /// Returns a listener that ignores connections because its backlog is full, and the backlog.
     async fn silent() -> (TcpListener, Vec<TcpStream>) {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -252,7 +244,7 @@ mod tests {
     #[tokio::test]
     async fn the_next_attempt_starts_at_once_after_a_failure_and_the_last_error_counts() {
         let world = World::with_thread("dial").unwrap();
-        // Its timers never run, so no head start ends.
+        // Its timers never fire, so the attempt delay never elapses.
         world.stop();
         let attempts = [Err("first"), Err("last")].map(ready);
         assert_eq!(first::<(), _, _>(&world, attempts).await, Some(Err("last")));

@@ -1,10 +1,10 @@
-//! Reads the text files that users name, as editors and shells save them.
+//! Reads user-supplied text files, in the encodings that editors and shells produce.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read, Take};
 use std::path::Path;
 
-/// Far more than a bundle of certificates or a kubeconfig has.
+/// Far larger than any certificate bundle or kubeconfig.
 const MAX_MIB: u64 = 32;
 
 /// Opens a text file, and returns it as UTF-8 without a byte order mark. It may be in UTF-16, which
@@ -51,19 +51,13 @@ impl Read for Limited {
 }
 
 /// Reads a file that configures a connection.
-///
-/// # Errors
-/// Those of [`open_text`].
 pub(crate) fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
     open_text(path.as_ref(), MAX_MIB)?.read_to_end(&mut content)?;
     Ok(content)
 }
 
-/// Reads such a file as a string.
-///
-/// # Errors
-/// Those of [`open_text`].
+/// Like [`read`], but returns a string.
 pub(crate) fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&read(path)?).into_owned())
 }

@@ -12,9 +12,9 @@ pub(crate) mod tls;
 pub(crate) enum Verify {
     /// Any certificate is accepted.
     Nothing,
-    /// It must lead to a trusted root, and may be for any host.
+    /// It must chain to a trusted root, and may be for any host.
     Chain,
-    /// It must also be for the host.
+    /// It must also match the host name.
     #[default]
     All,
 }

@@ -1,4 +1,4 @@
-//! Reads the URL of a store as it arrives from a secret, an `.env` file or a copied text.
+//! Normalizes a store URL that comes from a secret, an `.env` file or copied text.
 
 use super::comment;
 use super::foreign::{converted, refuse_split_password, with_login_first};
@@ -10,26 +10,25 @@ use super::parse::{LOGIN_OPTIONS, Url, is_same_option};
 use super::redact::with_options;
 use crate::error::Error;
 
-/// The limit of a URL, in bytes.
 const LONGEST: usize = 65_536;
 
-/// Returns the URL without what was left around it, so that two spellings of one URL never become
-/// two locks. Every URL of this crate is read through this function.
+/// Normalizes a URL, so that two ways of writing it never select different locks. This crate passes
+/// every URL through this function.
 ///
-/// White space and control characters at both ends do not count, nor do tabs and line ends
-/// anywhere, as in the [URL standard](https://url.spec.whatwg.org/#concept-basic-url-parser). The
-/// same applies to white space between hosts. The scheme becomes lower case. Write `%20` and `%0A`
-/// for characters that belong to the URL.
+/// It removes white space and control characters at both ends, and tabs and line breaks anywhere,
+/// as in the [URL standard](https://url.spec.whatwg.org/#concept-basic-url-parser). It also removes
+/// white space between hosts, and converts the scheme to lower case. Write `%20` and `%0A` for
+/// characters that belong to the URL.
 ///
-/// The URL of another client is understood: `valkey://`, `zk://` and `k8s://` are `redis://`,
-/// `zookeeper://` and `kubernetes://`, the driver in `postgresql+asyncpg://` does not count, nor do options for pools and
-/// timeouts, such as `connection_limit`. A password may have an `@` and a `/`. JDBC URLs,
-/// libpq's `host=… dbname=…` and Go's `USER:PASSWORD@tcp(HOST)/DATABASE` are converted.
+/// It accepts the URLs of other clients. `valkey://`, `zk://` and `k8s://` become `redis://`,
+/// `zookeeper://` and `kubernetes://`. The driver in `postgresql+asyncpg://` is dropped, as are
+/// pool and timeout options such as `connection_limit`. A password may contain `@` and `/`. JDBC
+/// URLs, libpq's `host=… dbname=…` and Go's `USER:PASSWORD@tcp(HOST)/DATABASE` are converted.
 ///
 /// # Errors
-/// [`ErrorKind::Config`](crate::ErrorKind::Config) for a URL in quotes: the shell would have removed
-/// them, and a secret or docker's `--env-file` keeps them. Also for what consoles show beside a URL,
-/// such as a command or a trailing `# comment`, and for more than 65,536 bytes.
+/// [`ErrorKind::Config`](crate::ErrorKind::Config) for a URL in quotes, which a shell removes but
+/// secrets and Docker's `--env-file` keep. Also for text copied along with a URL, such as a command
+/// or a trailing `# comment`, and for more than 65,536 bytes.
 ///
 /// # Examples
 /// ```
@@ -53,7 +52,7 @@ fn cleaned(url: &str) -> Result<String, Error> {
     let converted = converted(url)?;
     let url = converted.as_deref().unwrap_or(url);
     let quotes = ['"', '\'', '`', '“', '”', '‘', '’', '„', '«', '»'];
-    // A command line may end with a quote. Its own message names the URL in it.
+    // A pasted command line may end with a quote, and gets a more specific message below.
     let ends_with_quote = url.ends_with(quotes) && !url.contains(char::is_whitespace);
     if url.starts_with(quotes) || ends_with_quote || url.contains("=\"") {
         return Err(Error::config(
@@ -76,7 +75,7 @@ fn cleaned(url: &str) -> Result<String, Error> {
     Ok(with_login_first(&url))
 }
 
-/// Refuses a password that would be taken for a host, a database or an unknown option, and shown.
+/// Rejects a password that would be mistaken for a host, database or unknown option, and shown.
 fn refuse_misplaced_password(text: &str) -> Result<(), Error> {
     let url = Url::parse(text);
     let name = |option: &str| option.split('=').next().unwrap_or_default().to_ascii_lowercase();
@@ -97,8 +96,8 @@ fn refuse_misplaced_password(text: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// What to write for a text that names a server without a URL, as consoles show it. It may hold a
-/// password, and is not repeated.
+/// Returns advice for a command or connection string that was pasted in place of a URL. The advice
+/// never repeats the text, which may hold a password.
 fn form_of_others(text: &str) -> Option<&'static str> {
     let first = text.split([' ', '=']).next().unwrap_or_default();
     let is_variable = |name: &str| name.chars().all(|c| c.is_ascii_uppercase() || c == '_');
@@ -119,7 +118,8 @@ fn form_of_others(text: &str) -> Option<&'static str> {
         _ if text.contains("@tcp(") && !text.contains("://") => Some(
             "the store is named by a URL: write mysql://USER:PASSWORD@HOST:PORT/DATABASE, without tcp()",
         ),
-        // Of StackExchange.Redis. The path of a file may contain anything.
+        // The format of StackExchange.Redis. The port rules out a file path, which may contain
+        // anything.
         _ if text.contains(",password=") && has_port() == Some(true) => Some(
             "the store is named by a URL: write rediss://:PASSWORD@HOST:PORT, or redis:// without TLS",
         ),
@@ -127,7 +127,6 @@ fn form_of_others(text: &str) -> Option<&'static str> {
     }
 }
 
-/// The name that a scheme has here.
 fn usual_scheme(scheme: &str) -> String {
     let (store, kind) = scheme.split_once('+').unwrap_or((scheme, ""));
     let store = match store {
@@ -154,8 +153,8 @@ fn usual_scheme(scheme: &str) -> String {
     }
 }
 
-/// Escapes characters of a password that would end the host: `//u:p@s/s@h/1` names the host `h`. The
-/// database of Redis is a number, and no name of another one has an `@` before a `/`.
+/// Escapes password characters that would end the host, so that `//u:p@s/s@h/1` names the host `h`.
+/// This is unambiguous: a Redis database is a number, and no SQL database name has `@` before `/`.
 fn with_escaped_login(scheme: &str, rest: &str) -> String {
     let place = rest.split('?').next().unwrap_or_default();
     let parts = place.strip_prefix("//").and_then(|place| place.rsplit_once('@'));
@@ -168,7 +167,7 @@ fn with_escaped_login(scheme: &str, rest: &str) -> String {
         }
         _ => true,
     };
-    // Behind a database's number, a `#` ends the URL.
+    // After a database number, `#` begins the fragment.
     let is_whole =
         place.split_once('#').and_then(|(url, _)| url.rsplit_once('@')?.1.split_once('/'));
     let is_whole = is_whole.is_some_and(|(_, number)| number.bytes().all(|c| c.is_ascii_digit()));
@@ -186,7 +185,7 @@ fn without_options_of_others(scheme: &str, rest: &str) -> Result<String, Error> 
     };
     let name = |option: &str| option.split('=').next().unwrap_or_default().to_owned();
     let is_login = |option| LOGIN_OPTIONS.iter().any(|it| is_same_option(it, &name(option)));
-    // What has an `@` may be a password with a `?`.
+    // An option with an `@` may be the rest of a password that contains `?`.
     if options.split('&').any(|option| option.contains('@') && !is_login(option)) {
         return Ok(rest.to_owned());
     }
@@ -218,7 +217,6 @@ fn without_options_of_others(scheme: &str, rest: &str) -> Result<String, Error> 
     Ok(with_options(place, &own))
 }
 
-/// True for characters that nobody sees at the end of a line.
 fn is_blank(c: char) -> bool {
     // A byte order mark, and what editors and web pages insert between words.
     c.is_whitespace()

@@ -8,10 +8,10 @@ use percent_encoding::percent_decode_str;
 /// The characters that begin a comment if white space precedes or follows them.
 const MARKS: [char; 2] = ['#', ';'];
 
-/// How the name of a lock database usually ends.
+/// The usual file extensions of a lock database.
 const FILE_EXTENSIONS: [&str; 4] = [".db", ".db3", ".sqlite", ".sqlite3"];
 
-/// Checks the text that the user wrote. `cleaned` is its URL, unless it has another error.
+/// Checks the user's original text. `cleaned` is the normalized URL, unless that step failed.
 ///
 /// # Errors
 /// Config, if a comment would become a part of the store's address.
@@ -56,7 +56,7 @@ struct Comment<'a> {
     after: &'a str,
 }
 
-/// Returns the last possible comment for each mark, and for each side of its white space.
+/// For each mark, returns its last occurrence after white space and its last one before it.
 fn comments(text: &str) -> impl Iterator<Item = Comment<'_>> {
     MARKS.into_iter().flat_map(move |mark| {
         let splits = move || {
@@ -78,7 +78,6 @@ impl Comment<'_> {
         self.after.starts_with(char::is_whitespace)
     }
 
-    /// True for the form that a shell would have removed.
     fn is_usual(&self) -> bool {
         self.mark == '#' && self.follows_space()
     }

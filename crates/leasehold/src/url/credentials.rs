@@ -1,4 +1,4 @@
-//! A user and a password apart from their URL, and the source that renews them.
+//! Credentials separate from the URL, and the provider that refreshes them.
 
 use super::parse::{Url, is_same_option};
 use crate::error::{Error, ErrorKind};
@@ -19,7 +19,7 @@ pub struct Credentials {
     /// `None` keeps the user of the URL. Empty for the store's default user.
     pub(crate) user: Option<String>,
     pub(crate) password: Option<Vec<u8>>,
-    /// Those of Redis sentinels. `None` keeps those of the URL.
+    /// The credentials for Redis Sentinels. `None` keeps those of the URL.
     pub(crate) of_sentinels: Option<Box<Credentials>>,
 }
 
@@ -35,7 +35,8 @@ impl Credentials {
         Credentials { user: Some(user.into()), ..self }
     }
 
-    /// Returns the user and the password as text, with `user` for a user that is kept.
+    /// Returns the user and the password as text. `user` applies unless these credentials replace
+    /// it.
     pub(crate) fn with_default(&self, user: Option<&str>) -> (Option<String>, Option<String>) {
         let user = self.user.as_deref().or(user).filter(|user| !user.is_empty());
         let password = self.password.as_deref().map(String::from_utf8_lossy);
@@ -67,7 +68,7 @@ impl Url<'_> {
         is_same.then(|| self.credentials())
     }
 
-    /// Returns all but the credentials, in one spelling.
+    /// Returns everything but the credentials, in canonical form.
     fn settings(&self) -> (String, Vec<String>) {
         let rest = self.without_secrets();
         let url = Url { tail: &rest, ..*self }.split_at(None);
@@ -82,7 +83,7 @@ impl Url<'_> {
         let option = |name: &str| {
             let mut pairs = self.options().filter_map(|option| option.split_once('='));
             let (_, value) = pairs.find(|(written, _)| is_same_option(written, name))?;
-            // Only the options of a Redis socket are decoded as a form is.
+            // Only the options of a Redis socket URL are form-encoded.
             let space = if self.scheme_name() == "redis+unix" { " " } else { "+" };
             Some(decoded(&value.replace('+', space)))
         };
@@ -105,20 +106,20 @@ fn decoded(text: &str) -> Vec<u8> {
     percent_decode_str(text).collect()
 }
 
-/// The user's function.
+/// The application's callback that returns credentials.
 pub(crate) type Provider =
     Arc<dyn Fn() -> Result<Credentials, Box<dyn StdError + Send + Sync>> + Send + Sync>;
 
 /// How long the first connection waits for the provider.
 const FIRST_PATIENCE: Duration = Duration::from_secs(10);
 
-/// How long a later one waits, since leases run meanwhile. A later attempt gets a slower result.
+/// Short, since leases keep running. If the provider is slower, a later attempt uses its result.
 const PATIENCE: Duration = Duration::from_millis(500);
 
 /// Connections that are opened within this time share one call.
 const FRESH: Duration = Duration::from_millis(250);
 
-/// How long refused credentials count as an outage: a store may change a password before the
+/// How long rejected credentials count as an outage: a store may change a password before the
 /// provider has the new one.
 const GRACE: Duration = Duration::from_secs(30);
 
@@ -160,7 +161,6 @@ impl CredentialSource {
         Err(failure.unwrap_or_else(slow))
     }
 
-    /// Notes that the client has connected.
     pub(crate) fn connected(&self) {
         self.0.iter().for_each(|calls| calls.state.locked().has_connected = true);
     }
@@ -175,10 +175,7 @@ impl CredentialSource {
         self.0.as_ref()?.refreshed(PATIENCE).await
     }
 
-    /// Notes the result of a login. A refusal becomes an outage while the grace period lasts.
-    ///
-    /// # Errors
-    /// Those of `login`.
+    /// Records the result of a login. During the grace period, a rejection becomes an outage.
     pub(crate) fn judge<T>(&self, login: Result<T, Error>) -> Result<T, Error> {
         let Some(calls) = &self.0 else { return login };
         let (now, mut state) = (calls.world.now(), calls.state.locked());
@@ -207,7 +204,7 @@ impl fmt::Debug for CredentialSource {
 }
 
 impl ProviderCalls {
-    /// Returns the last good credentials, after waiting for a call for at most `patience`.
+    /// Waits up to `timeout` for the provider, and returns the last good credentials.
     async fn refreshed(self: &Arc<Self>, patience: Duration) -> Option<Credentials> {
         if let Some(mut call) = self.call() {
             // The caller's runtime may have no timers.

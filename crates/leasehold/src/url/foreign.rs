@@ -13,7 +13,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_e
 const IN_LOGIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const IN_OPTION: &AsciiSet = &IN_LOGIN.remove(b'/').remove(b',').remove(b':');
 
-/// Returns the URL for a connection string; `None` if the text is none.
+/// Converts a connection string to a URL. Returns `None` if the text is not a connection string.
 ///
 /// # Errors
 /// Config, for a connection string that cannot be converted.
@@ -27,15 +27,15 @@ pub(super) fn converted(text: &str) -> Result<Option<String>, Error> {
     }
 }
 
-/// Moves `?user=` and `?password=` before the host, which is where these stores read them. A login
-/// that is there already takes precedence.
+/// Moves `?user=` and `?password=` before the host, for the stores that read them only there. A
+/// login that is already there takes precedence.
 pub(super) fn with_login_first(text: &str) -> String {
     let url = Url::parse(text);
     let is_redis = url.scheme().is_some_and(Scheme::is_redis);
     let reads_options = url.scheme_name() == "redis+unix"
         || !is_redis
             && !matches!(url.scheme(), Some(Scheme::MySql | Scheme::Etcd | Scheme::ZooKeeper));
-    // Redis clients decode their options as a form.
+    // Redis clients treat options as form-encoded.
     if reads_options { text.to_owned() } else { moved_login(text, is_redis) }
 }
 
@@ -77,8 +77,8 @@ const OF_DRIVERS: &[&str] = &[
 /// The boolean options by which drivers turn TLS on or off.
 const TLS_SWITCHES: [&str; 3] = ["useSSL", "requireSSL", "ssl"];
 
-/// Translates the options of a driver. Keeps those that it does not know, for the store to name.
-/// With `prefers_tls`, the driver tries TLS unless an option decides.
+/// Translates a driver's options. Keeps unknown ones, so that the engine can report them. With
+/// `prefers_tls`, the driver tries TLS unless an option says otherwise.
 fn of_driver(options: &str, prefers_tls: bool) -> Result<Vec<&str>, Error> {
     let all = || options.split('&').filter(|option| !option.is_empty());
     let is =
@@ -91,7 +91,7 @@ fn of_driver(options: &str, prefers_tls: bool) -> Result<Vec<&str>, Error> {
     let has_mode =
         all().any(|option| ["ssl", "sslmode", "tls"].iter().any(|it| has_name(option, it)));
     let is_decided = has_mode || is("useSSL", false);
-    // Connector/J takes this option alone for `sslMode=VERIFY_CA`.
+    // Connector/J treats this option on its own as `sslMode=VERIFY_CA`.
     let demands_tls = TLS_SWITCHES.iter().any(|name| is(name, true))
         || !is_decided && is("verifyServerCertificate", true);
     let is_dropped = |option: &&str| {
@@ -120,7 +120,7 @@ fn switch(option: &str) -> Option<bool> {
     }
 }
 
-/// True if libpq's environment has a say about TLS, which a string without `sslmode` leaves to it.
+/// True if libpq's environment configures TLS, which applies to a string without `sslmode`.
 fn has_tls_variable(variable: impl Fn(&str) -> Option<String>) -> bool {
     ["PGSSLMODE", "PGREQUIRESSL"].into_iter().filter_map(variable).any(|value| !value.is_empty())
 }
@@ -139,7 +139,7 @@ fn jdbc(text: &str) -> Result<String, Error> {
         }
     };
     let url = format!("{scheme}:{rest}");
-    // MariaDB's driver alone leaves TLS off by default.
+    // Only MariaDB's driver leaves TLS off by default.
     let prefers_tls = scheme == "mysql"
         || scheme == "postgresql" && !has_tls_variable(|name| std::env::var(name).ok());
     let query = Url::parse(&url).query;
@@ -149,10 +149,8 @@ fn jdbc(text: &str) -> Result<String, Error> {
     Ok(moved_login(&url, true))
 }
 
-/// Refuses `?password=a&b` and `?password=a&b=c`, since the rest of the password would be shown as an unknown option.
-///
-/// # Errors
-/// Config.
+/// Rejects `?password=a&b` and `?password=a&b=c`, which would show the rest of the password as an
+/// unknown option.
 pub(super) fn refuse_split_password(url: &str) -> Result<(), Error> {
     let options: Vec<&str> = Url::parse(url).options().collect();
     for pair in options.windows(2) {
@@ -170,8 +168,8 @@ pub(super) fn refuse_split_password(url: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Reads `USER:PASSWORD@tcp(HOST:PORT)/DATABASE?OPTIONS`, in which the password is not encoded.
-/// Behind `mysql://`, as migration tools write it, it is.
+/// Converts `USER:PASSWORD@tcp(HOST:PORT)/DATABASE?OPTIONS`. The password is percent-encoded only
+/// if the string begins with `mysql://`, as migration tools write it.
 fn go_dsn(text: &str) -> Option<Result<String, Error>> {
     let (is_encoded, dsn) = text.strip_prefix("mysql://").map_or((false, text), |dsn| (true, dsn));
     let lower = dsn.to_ascii_lowercase();
@@ -185,7 +183,7 @@ fn go_dsn(text: &str) -> Option<Result<String, Error>> {
     })?;
     let written = &dsn[..start.saturating_sub(1)];
     let (user, password) = written.split_once(':').map_or((written, None), |(a, b)| (a, Some(b)));
-    // A command or the assignment of a variable is no user.
+    // A command or a variable assignment is not a user name.
     if is_url || user.contains([' ', '=', '"', '\'']) {
         return None;
     }
@@ -262,7 +260,7 @@ fn libpq(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<String
     Ok(with_options(&format!("postgres://{login}{place}/{database}"), &options))
 }
 
-/// Refuses a password that would be shown as a database or as an unknown option.
+/// Rejects a password that would be shown as a database or as an unknown option.
 fn refuse_misplaced_secret(pairs: &[(&str, String)]) -> Result<(), Error> {
     let is_nested = |(keyword, value): &(&str, String)| {
         *keyword == "dbname" && (value.contains("://") || value.contains('='))
@@ -280,8 +278,8 @@ fn refuse_misplaced_secret(pairs: &[(&str, String)]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Refuses a string that libpq would complete from the environment. Locks never follow these
-/// variables, so they would be in another database than the application's.
+/// Rejects a string that libpq would complete from the environment. Leasehold ignores these
+/// variables, so the locks would be in a different database than the application's.
 fn refuse_place_in_environment(
     pairs: &[(&str, String)],
     variable: impl Fn(&str) -> Option<String>,

@@ -8,8 +8,8 @@ use super::redact::with_options;
 use super::scheme::Scheme;
 
 impl Url<'_> {
-    /// Returns one text for all spellings of a store: without the login, and with the default port
-    /// and Redis database. Compare it or hash it, and use [`Url::redacted`] for display.
+    /// Returns a canonical form of the URL: without the login, and with the default port and Redis
+    /// database. Compare it or hash it, and use [`Url::redacted`] for display.
     pub fn identity(&self) -> String {
         let literal = self.literal_identity();
         let (scheme, port) = match self.scheme_name() {
@@ -39,7 +39,7 @@ impl Url<'_> {
         with_options(&format!("{scheme}://{host}{port}{path}"), &options)
     }
 
-    /// Returns the identity that the earliest releases use: the URL as spelled, without the login.
+    /// Returns the identity that the earliest releases use: the URL as written, without the login.
     pub fn literal_identity(&self) -> String {
         // Released versions cut at the last `@` if the authority has none, even inside an option.
         let authority = self.tail.split(['/', '?', '#']).next().unwrap_or_default();

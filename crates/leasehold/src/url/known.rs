@@ -25,9 +25,9 @@ const OPTIONS_OF_STORES: &[&str] = &[
     "verify_ca", "verify_identity", "wait_timeout",
 ];
 
-/// Options that other clients have for their pools, timeouts and texts. They change neither the
-/// server nor its locks, and no store here ever had an option of that name, but for the
-/// `connect_timeout` of PostgreSQL. [`is_same_option`] finds their other spellings.
+/// The pool, timeout and encoding options of other clients. They select neither the server nor its
+/// locks. No engine has ever had an option of such a name, except for PostgreSQL's
+/// `connect_timeout`. [`is_same_option`] matches their other spellings.
 pub(super) const OPTIONS_OF_OTHERS: &[&str] = &[
     "allowMultiQueries",
     "allowNativePasswords",

@@ -8,7 +8,7 @@ use crate::net::Verify;
 const NO: &[&str] = &["false", "f", "0", "no", "n", "off"];
 const YES: &[&str] = &["true", "t", "1", "yes", "y", "on"];
 
-/// The name of an option, its values in lower case, and what they verify.
+/// An option's name, its values in lower case, and the verification level that they select.
 type Setting = (&'static str, &'static [&'static str], Verify);
 
 /// The opt-outs of other clients. None of them is a default of its client.
@@ -48,7 +48,7 @@ const DEMANDS: &[Setting] = &[
     ("tls", &["verify-full"], Verify::All),
 ];
 
-/// Earlier releases dropped these three from a URL, so they are no part of a store's identity.
+/// Earlier releases dropped these options, so they are not part of a store's identity.
 const ONCE_DROPPED: [&str; 3] = ["ssl_cert_reqs", "ssl_check_hostname", "skip_verify"];
 
 /// The option that tries TLS without verification, and uses plain text if the server has none.
@@ -61,7 +61,6 @@ pub(crate) fn is_preference(option: &str) -> bool {
     is_same_option(name, "sslmode") && ["prefer", "preferred", "allow"].iter().any(is)
 }
 
-/// Reads the value of a boolean option.
 pub(super) fn boolean(value: &str) -> Option<bool> {
     let value = value.to_ascii_lowercase();
     if YES.contains(&&*value) { Some(true) } else { NO.contains(&&*value).then_some(false) }
@@ -69,9 +68,6 @@ pub(super) fn boolean(value: &str) -> Option<bool> {
 
 /// Rejects a security option of other clients that would otherwise be dropped: one with an unknown
 /// value, and a demand for GSSAPI encryption.
-///
-/// # Errors
-/// Config.
 pub(super) fn check_dropped(option: &str) -> Result<(), Error> {
     let (name, value) = option.split_once('=').unwrap_or((option, ""));
     let value = value.split('#').next().unwrap_or_default().to_ascii_lowercase();
@@ -132,7 +128,7 @@ pub(super) fn is_redis_with_tls(scheme: &str) -> bool {
 }
 
 impl<'a> Url<'a> {
-    /// Returns the opt-out that goes furthest, as it is written, unless a demand cancels it.
+    /// Returns the opt-out that verifies least, as written, unless a demand cancels it.
     pub(crate) fn opt_out(&self) -> Option<(Verify, &'a str)> {
         let is_marked = is_redis_with_tls(self.scheme_name())
             && [self.place].into_iter().chain(self.query).any(has_insecure_mark);

@@ -31,13 +31,13 @@ pub(super) const LOGIN_OPTIONS: [&str; 9] = [
 pub struct Url<'a> {
     /// The scheme with its `:` or `://`.
     pub(super) head: &'a str,
-    /// All that follows the head.
+    /// Everything after `head`.
     pub(super) tail: &'a str,
     /// `USER:PASSWORD`, or `USER`.
     pub(crate) login: Option<&'a str>,
     /// The hosts and the path.
     pub(crate) place: &'a str,
-    /// All that follows the `?`.
+    /// Everything after the `?`.
     pub(crate) query: Option<&'a str>,
 }
 
@@ -84,7 +84,7 @@ impl<'a> Url<'a> {
         matches!(self.scheme(), Some(Scheme::Memory | Scheme::Sqlite))
     }
 
-    /// Returns the user and the password that stand before the hosts.
+    /// Returns the user and the password that precede the hosts.
     pub(crate) fn user_and_password(&self) -> Option<(&'a str, Option<&'a str>)> {
         let login = self.login?;
         Some(login.split_once(':').map_or((login, None), |(user, password)| (user, Some(password))))
@@ -101,7 +101,7 @@ impl<'a> Url<'a> {
         from_drive(path).filter(|_| places::HAS_DRIVES && self.is_local()).unwrap_or(path)
     }
 
-    /// Returns all that follows the `?`.
+    /// Returns everything after the `?`.
     pub fn query(&self) -> Option<&'a str> {
         self.query
     }
@@ -134,7 +134,8 @@ fn login_end(tail: &str, known: &[&str]) -> Option<usize> {
     (tail[..at].contains(':') && !is_option).then_some(at)
 }
 
-/// True if two names of an option differ only in letter case, `-` and `_`: `sslMode` is `ssl-mode`.
+/// True if two option names differ only in letter case, `-` and `_`, as `sslMode` and `ssl-mode`
+/// do.
 pub(crate) fn is_same_option(one: &str, other: &str) -> bool {
     fn letters(name: &str) -> impl Iterator<Item = char> {
         name.chars().filter(|c| !matches!(c, '-' | '_')).map(|c| c.to_ascii_lowercase())

@@ -1,4 +1,4 @@
-//! A URL for messages, without user and password.
+//! Formats a URL for messages, without user and password.
 
 use super::parse::Url;
 use super::scheme::Scheme;

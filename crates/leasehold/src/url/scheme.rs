@@ -31,14 +31,14 @@ pub enum Scheme {
 }
 
 impl Scheme {
-    /// Looks up a scheme as [`clean_url`](super::clean_url) spells it.
+    /// Looks up a scheme name that [`clean_url`](super::clean_url) has normalized.
     pub(super) fn named(name: &str) -> Option<Scheme> {
         Some(match name {
             "memory" => Scheme::Memory,
             "sqlite" => Scheme::Sqlite,
             "redis+sentinel" | "rediss+sentinel" => Scheme::RedisSentinel,
             "redis+cluster" | "rediss+cluster" => Scheme::RedisCluster,
-            // The Redis engine answers a misspelled variant with a list of the right ones.
+            // The Redis engine rejects a misspelled variant, and lists the valid ones.
             _ if name.starts_with("redis") => Scheme::Redis,
             "redlock" | "redlocks" => Scheme::Redlock,
             "postgres" | "postgresql" | "postgres+tls" => Scheme::Postgres,

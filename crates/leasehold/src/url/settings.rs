@@ -17,27 +17,26 @@ pub(crate) struct StoreUrl {
     login: Option<(String, Option<String>)>,
     /// `HOST:PORT,HOST:PORT`.
     pub(crate) hosts: String,
-    /// With the slash that it begins with, or empty.
+    /// Empty, or begins with a slash.
     pub(crate) path: String,
-    /// Those that the store knows.
+    /// The options that the store supports.
     options: BTreeMap<String, String>,
-    /// All others, as `NAME=VALUE`.
+    /// All other options, as `NAME=VALUE`.
     pub(crate) others: Vec<String>,
     /// How much of the server's certificate is verified.
     pub(crate) verify: Verify,
-    /// True if an opt-out also asks for TLS, as `tls=skip-verify` does.
+    /// True if an opt-out also requests TLS, as `tls=skip-verify` does.
     implies_tls: bool,
     /// True if TLS is to be tried, without verification, unless another option demands it.
     pub(crate) prefers_tls: bool,
 }
 
-/// The options that name files of certificates.
+/// The options that name certificate and key files.
 const CERTIFICATES: [&str; 9] =
     ["ca", "cert", "key", "ssl-ca", "ssl-cert", "ssl-key", "sslrootcert", "sslcert", "sslkey"];
 
 impl StoreUrl {
-    /// Splits a URL whose store knows the options `own`. Its errors never repeat what may be a
-    /// password.
+    /// Parses the URL of a store with `supported` options. Errors never repeat a possible password.
     ///
     /// # Errors
     /// Config, for an option that is given twice or is not UTF-8.
@@ -79,7 +78,7 @@ impl StoreUrl {
                 Error::config(format!("the option {name} of the URL is not UTF-8"))
             })?;
             match split.options.get_mut(name) {
-                // SQLAlchemy names several hosts so.
+                // This is how SQLAlchemy lists several hosts.
                 Some(hosts) if name == "host" => *hosts = format!("{hosts},{value}"),
                 Some(_) => return Err(Error::config(format!("the option {name} is given twice"))),
                 None => {
@@ -95,11 +94,8 @@ impl StoreUrl {
         self.login.as_ref().map(|(user, password)| (&**user, password.as_deref()))
     }
 
-    /// Refuses an option that the store does not know: it may be a mistyped one, and lead to other
-    /// locks. `known` lists those that it knows.
-    ///
-    /// # Errors
-    /// Config, with the option's name.
+    /// Rejects an unknown option, which may be a typo that selects other locks. `known` lists the
+    /// valid options for the error message.
     pub(crate) fn refuse_others(&self, known: &str) -> Result<(), Error> {
         match self.others.first() {
             Some(option) => Err(unknown_option(option, known)),
@@ -107,8 +103,7 @@ impl StoreUrl {
         }
     }
 
-    /// True if the connection is to be encrypted: by the scheme, by `tls=on` or `ssl=true`, or as
-    /// `asked` by another option.
+    /// True if the scheme, `tls=on` or `ssl=true` turns on TLS, or another option `requested` it.
     ///
     /// # Errors
     /// Config, for certificates that would not be used.
@@ -136,7 +131,7 @@ impl StoreUrl {
         let value = self.get(name).map(|value| value.to_ascii_lowercase().replace(' ', ""));
         match value.as_deref() {
             None | Some("off" | "false" | "0" | "disable") => Ok(false),
-            // PlanetScale shows the last one, for drivers of Node.js.
+            // PlanetScale suggests the last one for Node.js drivers.
             Some(
                 "on" | "true" | "1" | "require" | "verify-full" | "{\"rejectunauthorized\":true}",
             ) => Ok(true),
@@ -157,13 +152,13 @@ impl StoreUrl {
         self.options.entry(name.to_owned()).or_insert(value);
     }
 
-    /// An option that the store knows.
+    /// Returns the value of a supported option.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.options.get(name).map(String::as_str)
     }
 
-    /// The file of the roots that are trusted, if it is not the system's. Clients of PostgreSQL and
-    /// MySQL have other names for it.
+    /// Returns the path of the CA file, if any. PostgreSQL and MySQL clients use other option
+    /// names.
     #[cfg(feature = "tls")]
     pub(crate) fn roots(&self) -> Option<&str> {
         ["ca", "sslrootcert", "ssl-ca"].iter().find_map(|name| self.get(name))
@@ -213,7 +208,7 @@ pub(crate) fn host_and_port(text: &str) -> Option<(&str, Option<u16>)> {
     is_name.then_some((name, port))
 }
 
-/// A host with its port, for messages and to connect to.
+/// Formats `HOST:PORT`, with brackets around an IPv6 address.
 pub(crate) fn place(name: &str, port: u16) -> String {
     if name.contains(':') { format!("[{name}]:{port}") } else { format!("{name}:{port}") }
 }

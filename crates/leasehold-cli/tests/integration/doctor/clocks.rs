@@ -105,7 +105,7 @@ fn a_replica_whose_clock_is_off_is_told() {
     });
     site.server.query("CONFIG SET min-replicas-to-write 1");
     assert_eq!(site.report().severity("redis.replica_clocks"), "ok");
-    for (off, told) in [(25, "end that much earlier"), (-25, "end that much later")] {
+    for (off, told) in [(25, "expire that much earlier"), (-25, "expire that much later")] {
         ahead.store(off, Ordering::Relaxed);
         let report = site.report();
         assert_eq!((report.bad(), report.code), (vec!["redis.replica_clocks"], 1));

@@ -56,7 +56,7 @@ fn keys_of_others_at_locks_names_are_told_and_removed() {
         report.check("redis.names.endless")["seen"]
             .as_str()
             .unwrap()
-            .starts_with("leasehold:a (a claim of ours)")
+            .starts_with("leasehold:a (a Leasehold claim)")
     );
 }
 

@@ -1,4 +1,4 @@
-//! A Redis server of the test's own, and a connection to it that speaks plain RESP.
+//! A dedicated Redis server for a test, and a minimal RESP connection to it.
 
 use leasehold_testkit::process::free_port;
 use leasehold_testkit::redis::RedisServer;
@@ -15,7 +15,6 @@ const PATIENCE: Duration = Duration::from_secs(20);
 pub struct Server {
     _process: RedisServer,
     pub port: u16,
-    /// The port for other nodes of a Cluster.
     bus: u16,
 }
 
@@ -63,7 +62,6 @@ impl Server {
     }
 }
 
-/// One connection.
 pub struct Connection {
     stream: BufReader<TcpStream>,
 }
@@ -93,7 +91,7 @@ impl Connection {
         let deadline = Instant::now() + PATIENCE;
         while !matches!(self.send(words), Reply::Bytes(reply) if String::from_utf8_lossy(&reply).contains(text))
         {
-            assert!(Instant::now() < deadline, "{words:?} does not say {text} within {PATIENCE:?}");
+            assert!(Instant::now() < deadline, "timed out waiting for {text} from {words:?}");
             sleep(Duration::from_millis(10));
         }
     }
@@ -131,7 +129,7 @@ impl Connection {
             ("*", count) => {
                 Reply::List((0..count.parse().unwrap()).map(|_| self.receive()).collect())
             }
-            _ => panic!("no RESP: {line:?}"),
+            _ => panic!("invalid RESP: {line:?}"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! HTTP to a service that tells its time with each answer, and asks for a pause now and then.
+//! An HTTP client that tracks the service's clock (`Date`) and honours `Retry-After`.
 
 mod pool;
 
@@ -18,13 +18,12 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// Whose certificates are trusted.
 pub(crate) type Trust = Arc<rustls::ClientConfig>;
 
 /// How long a client may take to start. It may need credentials from another service first.
 const OPENING: Duration = Duration::from_secs(10);
 
-/// The longest pause, also if the service asks for more: leases end.
+/// Caps `Retry-After`, because leases expire during a longer pause.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// How a service is reached.
@@ -57,9 +56,9 @@ pub(crate) struct Http {
 struct ServiceState {
     route: HttpRoute,
     client: HttpPool,
-    /// What the service's clock showed last, in seconds since 1970, and when the answer came.
+    /// The last `Date` header, in seconds since 1970, and when it was received.
     told: Option<(i64, Instant)>,
-    /// The service has asked for a pause until then.
+    /// When the pause that `Retry-After` requested is over.
     pause_end: Instant,
     /// Until then, the service is assumed to limit the rate of writes to an object.
     write_limit_end: Instant,
@@ -85,10 +84,10 @@ impl Http {
         &self.world
     }
 
-    /// The client for the next request.
+    /// Returns the client for the next request.
     ///
     /// # Errors
-    /// Unavailable during a pause that the service has asked for. Nothing was sent then.
+    /// Unavailable during a `Retry-After` pause. Nothing was sent in that case.
     pub(crate) fn client(&self) -> Result<HttpPool, Error> {
         let state = self.state.locked();
         if self.world.now() < state.pause_end {
@@ -97,13 +96,13 @@ impl Http {
         Ok(state.client.clone())
     }
 
-    /// The client for a request to another service, which no pause concerns.
+    /// Returns the client for a request to another service, to which the pause does not apply.
     pub(crate) fn pool(&self) -> HttpPool {
         self.state.locked().client.clone()
     }
 
-    /// Notes that a write was refused with 429. If the service asks for a pause with that, its limit
-    /// is on all requests, and the pause keeps to it.
+    /// Records that a write was rejected with 429. If that came with `Retry-After`, the limit
+    /// applies to all requests, and the pause already respects it.
     pub(crate) fn note_write_limit(&self) {
         let (now, mut state) = (self.world.now(), self.state.locked());
         if state.pause_end <= now {
@@ -111,17 +110,16 @@ impl Http {
         }
     }
 
-    /// True for five minutes after [`Http::note_write_limit`].
+    /// Returns true for five minutes after [`Http::record_write_limit`].
     pub(crate) fn limits_writes(&self) -> bool {
         self.world.now() < self.state.locked().write_limit_end
     }
 
-    /// True if the service has answered this client before.
     pub(crate) fn has_answered(&self) -> bool {
         self.state.locked().told.is_some()
     }
 
-    /// Notes what an answer tells beside its content.
+    /// Records the `Date` and `Retry-After` headers of a response.
     pub(crate) fn note(&self, status: StatusCode, headers: &HeaderMap) {
         let (now, mut state) = (self.world.now(), self.state.locked());
         if let Some(date) =
@@ -136,7 +134,7 @@ impl Http {
         }
     }
 
-    /// Gives up the connections, which may be dead, for new ones.
+    /// Replaces all connections, which may be dead.
     pub(crate) fn reconnect(&self) {
         let mut state = self.state.locked();
         // The same settings worked before.
@@ -151,14 +149,14 @@ impl Http {
         self.reconnect();
     }
 
-    /// The error of a request to `place` that got no answer.
+    /// Converts the error of a request to `address` that got no response.
     pub(crate) fn unanswered(&self, place: &str, error: &(dyn StdError + 'static)) -> Error {
         let in_http = dial::causes(error).find_map(|cause| cause.downcast_ref::<reqwest::Error>());
         let is_connect = in_http.is_some_and(reqwest::Error::is_connect);
         if tls::is_refusal(error, is_connect) {
             let remedies = self.state.locked().route.remedies;
             let refused = tls::refused(remedies, place, error);
-            // The settings were right before, so the server may get its certificate back.
+            // The settings worked before, so the server's certificate may become valid again.
             return if self.has_answered() {
                 Error::unavailable(format!("{refused:?}"))
             } else {
@@ -177,8 +175,9 @@ impl Http {
         dial::failed(place, cause)
     }
 
-    /// The time by the last `Date` header, or a little less; by this host's clock if there was none.
-    /// It may be that of a proxy: see [`StoreClock`](crate::engines::record::store_clock::StoreClock).
+    /// Returns a lower bound of the server's time from the last `Date` header, or this host's time
+    /// if there was none. The header may come from a proxy: see
+    /// [`StoreClock`](crate::engines::record::store_clock::StoreClock).
     pub(crate) fn date(&self) -> Instant {
         let told = self.state.locked().told.and_then(|(told, seen)| Some((stamp(told)?, seen)));
         match told {
@@ -187,8 +186,8 @@ impl Http {
         }
     }
 
-    /// Microseconds since 1970 by the service's clock, which tells seconds. The host's clock tells the
-    /// rest if it is right.
+    /// Returns the server's time in µs since 1970. `Date` only has whole seconds, so this host's
+    /// clock supplies the fraction if it agrees.
     pub(crate) fn micros(&self) -> u64 {
         let (wall, told) = (self.world.wall_micros(), self.state.locked().told);
         let Some((told, seen)) =
@@ -212,7 +211,7 @@ fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// True for a server of this host, as the clusters and buckets of developers are.
+/// Returns true for a loopback server, such as a developer's local cluster or object storage.
 fn is_local(server: &str) -> bool {
     let url = Url::parse(server).ok();
     let host = url.as_ref().and_then(Url::host_str).unwrap_or_default();
@@ -230,21 +229,21 @@ pub(crate) fn trust(ca: Option<&str>, verify: Verify, encrypted: bool) -> Result
     client_config(roots, verify, None)
 }
 
-/// True if the service has refused a request because there are too many.
+/// Returns true if the service rejected a request because of overload or a rate limit.
 pub(crate) fn is_throttled(status: StatusCode) -> bool {
     matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE)
 }
 
 const TOO_MANY_REQUESTS: &str = "has too many requests, and asks for a pause";
 
-/// The error of a request that was refused like that. Only 429 proves that the request was not
-/// executed: a gateway answers 503 also if it loses the server's response.
+/// Returns the error for a throttled request. Only 429 proves that the request was not executed: a
+/// gateway also returns 503 if it loses the server's response.
 pub(crate) fn throttled(status: StatusCode) -> Error {
     let error = Error::unavailable(format!("the server {TOO_MANY_REQUESTS}"));
     if status == StatusCode::TOO_MANY_REQUESTS { error } else { error.maybe_done() }
 }
 
-/// The error for a status that means nothing in particular to the store.
+/// Returns the error for a status that has no specific meaning for the store.
 pub(crate) fn unexpected(status: StatusCode) -> Error {
     let why = format!("the server answered with status {status}");
     if status.is_server_error() {
@@ -254,13 +253,13 @@ pub(crate) fn unexpected(status: StatusCode) -> Error {
     }
 }
 
-/// True if a request was certainly not executed, because there are too many.
+/// Returns true if a request was throttled and definitely not executed.
 pub(crate) fn is_rate_limit(error: &Error) -> bool {
     !error.outcome_unknown() && error.to_string().ends_with(TOO_MANY_REQUESTS)
 }
 
-/// Runs the first requests of a client on the driver's thread, where its connections stay. They get
-/// three times as long if `is_answered` says that the server is only slow.
+/// Runs a client's first requests on the driver's thread, where its connections stay. The timeout
+/// is tripled if `has_responded` shows that the server is only slow.
 ///
 /// # Errors
 /// Those of `work`, and unavailable if it takes too long.
@@ -286,7 +285,7 @@ where
     answer.await.unwrap_or_else(|| Err(Error::unavailable("the client was closed")))
 }
 
-/// An instant of the store's clock. `None` for 1970, which stands for a missing header.
+/// Converts a time of the store's clock. Returns `None` for 0, which stands for a missing header.
 pub(crate) fn stamp(seconds: i64) -> Option<Instant> {
     let seconds = u64::try_from(seconds).ok().filter(|seconds| *seconds > 0)?;
     Some(Instant::from_nanos(seconds.checked_mul(1_000_000_000)?))

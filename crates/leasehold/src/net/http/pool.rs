@@ -13,13 +13,11 @@ use reqwest::{Client, Proxy};
 use std::error::Error as StdError;
 use std::time::Duration;
 
-/// How long a connection may take to open.
 const CONNECTING: Duration = Duration::from_secs(3);
 
-/// How long a connection may be idle. The service closes it too, and a request must not cross that.
+/// Short, because the service closes idle connections too, and a request must not race with that.
 const IDLE: Duration = Duration::from_secs(5);
 
-/// Why a request got no response.
 pub(crate) type NoResponse = Box<dyn StdError + Send + Sync>;
 
 /// A connection pool. Clones share it.
@@ -46,14 +44,14 @@ impl HttpPool {
         let builder = match (&route.proxy, &route.host) {
             (Some(proxy), _) => builder.proxy(Proxy::all(proxy.clone()).map_err(unusable)?),
             (None, Some(host)) => builder.no_proxy().dns_resolver(FixedHost(host.clone())),
-            // A proxy cannot reach this host by such a name, and `kubectl` uses none then.
+            // A proxy cannot reach this host's loopback address, and `kubectl` bypasses it too.
             (None, None) if route.is_local => builder.no_proxy(),
             (None, None) => builder,
         };
         #[cfg(target_os = "linux")]
         let builder = builder.tcp_user_timeout(dial::RETRANSMISSION_TIMEOUT);
         let client = builder
-            // A request that is given up then closes its connection, which may be dead.
+            // With HTTP/1, an abandoned request closes its connection, which may be dead.
             .http1_only()
             .redirect(Policy::none())
             .connect_timeout(CONNECTING)

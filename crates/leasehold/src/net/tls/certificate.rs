@@ -11,7 +11,6 @@ use x509_cert::spki::AlgorithmIdentifierOwned;
 
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 
-/// A certificate.
 pub(crate) struct X509<'a> {
     /// `Raw` accepts serial numbers of any length, as OpenSSL does.
     parsed: CertificateInner<Raw>,
@@ -34,7 +33,7 @@ impl<'a> X509<'a> {
         self.parsed.tbs_certificate().version() == Version::V1
     }
 
-    /// True if it names this certificate as its issuer. The signature is not checked.
+    /// True if its issuer name is the subject of `issuer`. The signature is not checked.
     pub(super) fn names_issuer(&self, issuer: &X509<'_>) -> bool {
         self.parsed.tbs_certificate().issuer() == issuer.parsed.tbs_certificate().subject()
     }
@@ -55,7 +54,7 @@ impl<'a> X509<'a> {
             && signature.is_some_and(|it| issuer.has_signed(self.signed, it, algorithm))
     }
 
-    /// True if it may sign other certificates. Version 1 cannot say so: its roots are self-issued.
+    /// True if it may sign certificates. Version 1 has no CA flag, so a self-issued one counts.
     pub(super) fn is_authority(&self) -> bool {
         if self.is_old() {
             return self.names_issuer(self);
@@ -63,7 +62,7 @@ impl<'a> X509<'a> {
         self.constraints().is_some_and(|constraints| constraints.ca)
     }
 
-    /// True if it may sign any certificate that has `count` authorities below it.
+    /// True if it is an unrestricted CA that may have `count` intermediate CAs below it.
     pub(super) fn may_sign_above(&self, count: usize) -> bool {
         // These extensions limit it by rules that are not checked here.
         let is_limit = |it: &Extension| {
@@ -76,7 +75,7 @@ impl<'a> X509<'a> {
             && most.is_none_or(|most| count <= usize::from(most))
     }
 
-    /// True if the key of this certificate has made a signature.
+    /// True if `signature` was made with this certificate's key.
     pub(super) fn has_signed(
         &self,
         message: &[u8],
@@ -89,14 +88,12 @@ impl<'a> X509<'a> {
             && key.is_some_and(|key| algorithm.verify_signature(key, message, signature).is_ok())
     }
 
-    /// True if it is valid at a second since 1970.
     pub(super) fn is_valid_at(&self, second: u64) -> bool {
         let valid = self.parsed.tbs_certificate().validity();
         let [first, last] = [valid.not_before, valid.not_after].map(|it| it.to_unix_duration());
         (first.as_secs()..=last.as_secs()).contains(&second)
     }
 
-    /// True if its subject has this common name.
     pub(super) fn is_called(&self, name: &str) -> bool {
         let mut parts = self.parsed.tbs_certificate().subject().iter();
         parts.any(|it| {

@@ -1,4 +1,4 @@
-//! TLS to any store: rustls with the system's roots or one file of them.
+//! TLS for all stores: rustls with the system's root certificates or a CA file.
 
 mod certificate;
 mod verifier;
@@ -18,27 +18,25 @@ use std::io;
 use std::sync::Arc;
 use verifier::CertificateVerifier;
 
-/// Whose certificates are trusted.
+/// The source of the trusted root certificates.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Roots<'a> {
-    /// Those of the system.
     System,
-    /// Those of the system, or none: for a service that may do without TLS.
+    /// The system's roots, which may be missing: for a service that may not use TLS.
     SystemIfAny,
-    /// Those in this file.
+    /// The path of a PEM file.
     File(&'a str),
-    /// Those in this text.
     Text(Pem<'a>),
 }
 
 impl<'a> From<Option<&'a str>> for Roots<'a> {
-    /// The value of an option `ca`.
+    /// Converts the value of the option `ca`.
     fn from(file: Option<&'a str>) -> Roots<'a> {
         file.map_or(Roots::System, Roots::File)
     }
 }
 
-/// Certificates or a key as text.
+/// PEM-encoded certificates or a key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pem<'a> {
     pub(crate) text: &'a [u8],
@@ -49,8 +47,8 @@ pub(crate) struct Pem<'a> {
 /// Decides which servers are trusted.
 pub(crate) type Verifier = Arc<dyn ServerCertVerifier>;
 
-/// Trusts the certificates that `roots` vouch for. Shows the client certificate and key in the
-/// files `own`, if there are any.
+/// Builds a configuration that trusts `roots`. `identity` has the paths of the client certificate
+/// and its key, for mTLS.
 ///
 /// # Errors
 /// Config, if there are no roots or a file cannot be used.
@@ -66,7 +64,7 @@ pub(crate) fn client_config(
     client_config_of(verifier, Some(own))
 }
 
-/// Like [`client_config`], with the client certificate and its key as texts.
+/// Like [`client_config`], but with the client certificate and its key as PEM.
 ///
 /// # Errors
 /// Config, if they cannot be used.
@@ -90,7 +88,7 @@ pub(crate) fn client_config_of(
             .caused_by(error)
     };
     let key = provider.key_provider.load_private_key(key).map_err(unfit)?;
-    // Only servers can read one of version 1.
+    // WebPKI cannot parse a version 1 certificate, so only the server can check it.
     let is_old = X509::read(&chain[0]).is_some_and(|certificate| certificate.is_old());
     let own = CertifiedKey::new(chain, key);
     if !is_old {
@@ -127,8 +125,8 @@ pub(crate) fn verifier(
     Ok(Arc::new(verifier))
 }
 
-/// The error for a connection that failed in the handshake. `None` if the network has failed. The URL
-/// of a server without TLS begins with `plain`.
+/// Returns the error for a failed handshake, or `None` if the network failed. `plain_scheme` is how
+/// the store's URL begins without TLS.
 pub(crate) fn failed(place: &str, plain: &str, error: &(dyn StdError + 'static)) -> Option<Error> {
     use io::ErrorKind::{ConnectionReset, InvalidData, UnexpectedEof};
 
@@ -136,7 +134,7 @@ pub(crate) fn failed(place: &str, plain: &str, error: &(dyn StdError + 'static))
         dial::causes(error).filter_map(|cause| Some(cause.downcast_ref::<io::Error>()?.kind()));
     let kind = kinds.find(|kind| matches!(kind, InvalidData | UnexpectedEof | ConnectionReset))?;
     if kind == InvalidData {
-        // So the handshake reports a certificate that it does not trust.
+        // This is how the handshake reports an untrusted certificate.
         return Some(refused(&Remedies::IN_URL, place, error));
     }
     // A proxy whose server restarts does the same, so waiting may help.
@@ -145,8 +143,8 @@ pub(crate) fn failed(place: &str, plain: &str, error: &(dyn StdError + 'static))
     )))
 }
 
-/// True if TLS itself has ended a connection, and would do so again. With TLS 1.3, a server
-/// refuses a client's certificate only after the handshake.
+/// True if TLS itself closed the connection, and would do so again. With TLS 1.3, a server rejects
+/// a client certificate only after the handshake.
 pub(crate) fn is_refusal(error: &(dyn StdError + 'static), in_handshake: bool) -> bool {
     use AlertDescription::{
         BadCertificate, CertificateExpired, CertificateRequired, CertificateUnknown, InternalError,
@@ -162,13 +160,13 @@ pub(crate) fn is_refusal(error: &(dyn StdError + 'static), in_handshake: bool) -
     }
 }
 
-/// What fixes a failed handshake with one kind of store.
+/// Advice for a failed handshake, which depends on the kind of store.
 pub(crate) struct Remedies {
     /// For a certificate that is not trusted.
     pub(crate) roots: &'static str,
     /// For a certificate of another host.
     pub(crate) host: &'static str,
-    /// For a server that refuses the client.
+    /// For a server that rejects the client.
     pub(crate) client: &'static str,
 }
 
@@ -181,7 +179,7 @@ impl Remedies {
     };
 }
 
-/// The error for a handshake that failed, with what fixes it. Waiting does not.
+/// Returns the error for a TLS failure that a retry cannot fix, with its remedy.
 pub(crate) fn refused(remedies: &Remedies, place: &str, cause: &(dyn StdError + 'static)) -> Error {
     use CertificateError::{
         Expired, ExpiredContext, NotValidForName, NotValidForNameContext, NotValidYet,
@@ -204,17 +202,17 @@ pub(crate) fn refused(remedies: &Remedies, place: &str, cause: &(dyn StdError + 
         _ => "it does not speak TLS there".to_owned(),
     };
     let error = Error::config(format!("no TLS with {place}: {why}"));
-    // Of these, rustls has only the names of its types.
+    // For these errors, rustls prints only Rust type names.
     if has_other_form(cause) { error } else { error.caused_by(dial::root_cause(cause)) }
 }
 
-/// True if a certificate has a form that WebPKI refuses, whoever vouches for it.
+/// True if WebPKI rejects a certificate for its format, regardless of its issuer.
 pub(crate) fn has_other_form(error: &(dyn StdError + 'static)) -> bool {
     let cause = cause_in_tls(error);
     matches!(cause, Some(rustls::Error::InvalidCertificate(CertificateError::Other(_))))
 }
 
-/// Reads a certificate with all that is asked of it.
+/// Parses and queries a certificate, for fuzzing.
 #[cfg(fuzzing)]
 pub(crate) fn read_any(bytes: &[u8]) {
     if let Some(certificate) = X509::read(bytes) {
@@ -222,15 +220,11 @@ pub(crate) fn read_any(bytes: &[u8]) {
     }
 }
 
-/// What TLS says, in an error of the system or of a driver.
 fn cause_in_tls<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Error> {
     dial::causes(error).find_map(|cause| cause.downcast_ref())
 }
 
-/// Reads the file that has `what`.
-///
-/// # Errors
-/// Config.
+/// Reads a file. `kind` describes its content in the error message.
 pub(crate) fn read(what: &str, path: &str) -> Result<Vec<u8>, Error> {
     file::read(path).map_err(|error: io::Error| {
         Error::config(format!("the {what} in {path} cannot be read")).caused_by(error)
@@ -248,8 +242,8 @@ fn certificates(Pem { text, origin }: Pem<'_>) -> Result<Vec<CertificateDer<'sta
     Ok(found)
 }
 
-/// The certificates in `file` that may sign others, since the driver for MySQL knows no other kind.
-/// One that has signed itself is among them: it may be the server's own.
+/// Returns the CA certificates in `file`, since the MySQL driver accepts no other kind. Includes
+/// self-issued certificates, which may be the server's own.
 ///
 /// # Errors
 /// Config, if the file cannot be used.
@@ -261,8 +255,8 @@ pub(crate) fn signers(file: &str) -> Result<Vec<CertificateDer<'static>>, Error>
     Ok(found)
 }
 
-/// The certificates that this system trusts, without those that cannot be parsed: the driver for
-/// MySQL would refuse all.
+/// Returns the system's roots, without unparsable ones: the MySQL driver would reject the whole
+/// set.
 pub(crate) fn system_roots() -> Vec<CertificateDer<'static>> {
     let usable = |root: &CertificateDer<'static>| RootCertStore::empty().add(root.clone()).is_ok();
     rustls_native_certs::load_native_certs().certs.into_iter().filter(usable).collect()
@@ -270,7 +264,7 @@ pub(crate) fn system_roots() -> Vec<CertificateDer<'static>> {
 
 fn roots_of_system() -> Result<RootCertStore, Error> {
     let mut roots = RootCertStore::empty();
-    // A root that cannot be parsed is one that is not trusted.
+    // A root that cannot be parsed is not trusted.
     let (added, _) =
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if added == 0 {

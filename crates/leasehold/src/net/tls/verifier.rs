@@ -1,4 +1,4 @@
-//! Trusts the certificates of a file as OpenSSL does, so that those made by a database's manual work.
+//! Verifies certificates as OpenSSL does, so that those made by following a database's manual work.
 
 use super::certificate::X509;
 use crate::error::Error;
@@ -11,12 +11,12 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
-/// Judges by WebPKI first. It also accepts a certificate that the file itself has, one of version 1
-/// that the file's authorities have signed, and a name that is only in the subject.
+/// Verifies with WebPKI first. Also accepts a certificate that is itself in the CA file, a version
+/// 1 certificate signed by one of the file's CAs, and a host name that is only in the subject.
 #[derive(Debug)]
 pub(super) struct CertificateVerifier {
     trusted: Vec<CertificateDer<'static>>,
-    /// Those of the file that may sign others.
+    /// The trusted certificates that may sign others.
     authorities: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
     verify: Verify,
@@ -25,13 +25,12 @@ pub(super) struct CertificateVerifier {
 }
 
 impl CertificateVerifier {
-    /// Trusts these authorities.
     pub(super) fn new(authorities: RootCertStore, verify: Verify) -> CertificateVerifier {
         let algorithms = default_provider().signature_verification_algorithms;
         CertificateVerifier { trusted: Vec::new(), authorities, algorithms, verify, name: None }
     }
 
-    /// Trusts these certificates, which are those of `file`.
+    /// Trusts the certificates `trusted`, which were read from `file`.
     ///
     /// # Errors
     /// Config, if one of them cannot be used.
@@ -52,7 +51,7 @@ impl CertificateVerifier {
         Ok(CertificateVerifier { trusted, ..CertificateVerifier::new(authorities, verify) })
     }
 
-    /// True for a certificate that WebPKI refuses for its form, and that is trusted nevertheless.
+    /// True if a certificate that WebPKI rejects is in the CA file, or is a trusted version 1 one.
     fn vouches_for(
         &self,
         shown: &CertificateDer<'_>,
@@ -69,7 +68,7 @@ impl CertificateVerifier {
         certificate.is_old() && self.leads_to_authority(certificate, intermediates, now)
     }
 
-    /// True if the file's authorities have signed a certificate, or one that leads to it.
+    /// True if a certificate chains to one of the file's CAs, directly or through `intermediates`.
     fn leads_to_authority(
         &self,
         certificate: X509<'_>,
@@ -93,7 +92,7 @@ impl CertificateVerifier {
         is_signed(&last, count)
     }
 
-    /// True if an authority has signed a certificate with `count` other authorities below it.
+    /// True if `authority` signed `certificate`, and may have `count` intermediate CAs below it.
     fn has_issued(&self, authority: &X509<'_>, certificate: &X509<'_>, count: usize) -> bool {
         let mut algorithms = self.algorithms.all.iter();
         certificate.names_issuer(authority)
@@ -101,7 +100,7 @@ impl CertificateVerifier {
             && algorithms.any(|algorithm| certificate.is_signed_by(authority, *algorithm))
     }
 
-    /// WebPKI reads no certificate of version 1, so its key is used here.
+    /// Verifies a handshake signature for a version 1 certificate, which WebPKI cannot parse.
     fn verify_old(
         &self,
         message: &[u8],
@@ -147,7 +146,7 @@ impl ServerCertVerifier for CertificateVerifier {
         }
         let host = self.name.as_ref().unwrap_or(host);
         if self.verify == Verify::All && self.trusted.is_empty() {
-            // A public authority vouches for alternative names only.
+            // With the system's roots, only subject alternative names count.
             verify_server_name(&ParsedCertificate::try_from(shown)?, host)?;
         }
         if self.verify == Verify::Chain || is_for(shown, host) {
@@ -181,8 +180,7 @@ impl ServerCertVerifier for CertificateVerifier {
     }
 }
 
-/// True if a certificate is for this host: by its alternative names, or by its subject if it has
-/// none.
+/// Matches the host against the alternative names, or against the subject if there are none.
 fn is_for(shown: &CertificateDer<'_>, host: &ServerName<'_>) -> bool {
     let named =
         ParsedCertificate::try_from(shown).and_then(|parsed| verify_server_name(&parsed, host));

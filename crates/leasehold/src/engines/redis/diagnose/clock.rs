@@ -1,4 +1,4 @@
-//! The server's clock, against ours, against its earlier readings, and against the token counter.
+//! Compares the server's clock with ours, with its earlier readings, and with the token counter.
 
 use super::replication::replica_addresses;
 use super::server::Server;
@@ -12,15 +12,13 @@ use leasehold_core::Instant;
 use leasehold_wire::Reply;
 use std::time::Duration;
 
-/// The largest difference between the rates of two clocks that the library allows for, in parts per
-/// million.
+/// The largest difference in clock rates that the library tolerates, in parts per million.
 const DRIFT_PPM: i128 = 10_000;
 
-/// How far the clock of a replica may be off, in µs: a holder with a TTL of 10 s ends so much before
-/// its lease.
+/// Equal to the safety margin by which a holder with a TTL of 10 s stops before its lease expires.
 const REPLICA_APART_US: i128 = 100_000;
 
-/// An answer, with the times of the request and of the answer.
+/// A reply to `TIME`, with the local times of the request and the reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClockReading {
     asked: Instant,
@@ -29,10 +27,7 @@ pub(super) struct ClockReading {
     server_us: i128,
 }
 
-/// Reads the clock at the other end of a connection three times, and returns the quickest reading.
-///
-/// # Errors
-/// The server is gone.
+/// Reads a server's clock three times, and returns the reading with the shortest round trip.
 pub(super) async fn read(server: &Server, by: &Connection) -> Result<Option<ClockReading>, Error> {
     let mut best: Option<ClockReading> = None;
     for _ in 0..3 {
@@ -63,7 +58,7 @@ impl ClockReading {
     }
 }
 
-/// Checks the clock by its readings, which are in the order in which they were made.
+/// Checks the clock's offset and rate. `readings` are in chronological order.
 pub(super) fn checks(server: &Server, readings: &[ClockReading]) -> Vec<Finding> {
     let Some(first) = readings.first() else { return Vec::new() };
     vec![offset(first), rate(readings, server)]
@@ -85,7 +80,7 @@ fn offset(reading: &ClockReading) -> Finding {
     Finding::warning(id, "the server's clock and this host's differ", seen)
         .means(
             "one of the two is not synchronised. Leases do not compare clocks, so locks stay safe as long as neither is stepped; a step \
-             forward of the server's clock ends leases early, so two may hold the lock. Tokens rest on the server's clock where it lost its data",
+            forward of the server's clock expires leases early, so two may hold the lock. After data loss, tokens depend on the server's clock",
         )
         .remedy("timedatectl timesync-status || chronyc tracking    # on both hosts: which one is wrong? Slew it, do not step it")
 }
@@ -111,7 +106,7 @@ pub(super) async fn replicas(server: &Server, own: &ClockReading) -> Option<Find
     else {
         let what = format!("{count} connected, none of which this host reaches");
         let unseen = || Finding::note(id, "the clocks of the replicas cannot be seen", what);
-        let means = "nothing by itself; if the clock of a replica is off, that harms locks once it takes over";
+        let means = "nothing by itself; a replica with a wrong clock endangers locks once it takes over";
         return (count > 0).then(|| unseen().means(means));
     };
     let way = if *ahead < 0 { "behind" } else { "ahead of" };
@@ -124,10 +119,10 @@ pub(super) async fn replicas(server: &Server, own: &ClockReading) -> Option<Find
         return Some(Finding::ok(id, "the clocks of primary and replicas agree", what));
     }
     let means = if *ahead < 0 {
-        "if it takes over, the leases of dead holders end that much later, and tokens may fall if it lacks the last grants"
+        "if it takes over, the leases of dead holders expire that much later, and tokens may fall if it lacks the last grants"
     } else {
-        "the end of a lease travels as a time of day. If this replica takes over, leases end that much earlier, and a second client \
-         may hold before the first is notified"
+        "lease expiry is replicated as a wall-clock time. If this replica takes over, leases expire that much earlier, and a second client \
+        may hold before the first is notified"
     };
     let remedy =
         "timedatectl timesync-status || chronyc tracking    # on both hosts: which one is wrong?";
@@ -138,7 +133,7 @@ pub(super) async fn replicas(server: &Server, own: &ClockReading) -> Option<Find
     )
 }
 
-/// Checks the rate of the clock. Counts only a deviation that no delay of an answer can explain.
+/// Checks the rate of the clock. Counts only a deviation that network delay cannot explain.
 fn rate(readings: &[ClockReading], server: &Server) -> Finding {
     let id = "redis.clock_rate";
     let pairs = || {
@@ -157,7 +152,7 @@ fn rate(readings: &[ClockReading], server: &Server) -> Finding {
             "over {} no reading was off by more than its own round trip and 1 %",
             humane(whole)
         );
-        return Finding::ok(id, "the server's clock runs as this host's does", seen);
+        return Finding::ok(id, "the server's clock runs at this host's rate", seen);
     }
     let way = if worst < 0 { "lost" } else { "gained" };
     let seen = format!(
@@ -167,8 +162,8 @@ fn rate(readings: &[ClockReading], server: &Server) -> Finding {
     );
     Finding::danger(id, "the server's clock jumped, or runs at another rate", seen)
         .means(
-            "leases rest on clocks whose rates differ by 1 % at most. One that gains ends leases early: another is granted while \
-             the holder still believes. One that loses delays those who wait, and tokens may fall if the data is lost too",
+            "leases assume that clock rates differ by at most 1 %. A fast clock expires leases early, so the lock is granted again while \
+            its holder still runs. A slow clock delays waiters, and tokens may fall if the data is lost too",
         )
         .remedy(format!("chronyc tracking    # on {}: let it be slewed, never stepped", server.host()))
 }
@@ -190,7 +185,7 @@ fn deviation(a: &ClockReading, b: &ClockReading) -> i128 {
     }
 }
 
-/// Checks the past of the clock by the counter of tokens.
+/// Checks the token counter, which also reveals whether the clock has gone backwards.
 pub(super) fn counter(
     server: &Server,
     replies: &[Reply],
@@ -205,17 +200,17 @@ pub(super) fn counter(
     let shown = shown(key);
     let misused = |seen: String| {
         Finding::danger(id, "the token counter's key is in use by something else", seen)
-            .means("locks do not work: no token can be given, so no client can connect")
+            .means("locks do not work: no token can be issued, so no client can connect")
             .remedy(server.command(["DEL", key]) + "    # once the client that wrote it is stopped")
     };
     let counter = match value {
         Reply::Error(code, _) if code == "WRONGTYPE" => {
-            return Some(misused(format!("{shown} is no string")));
+            return Some(misused(format!("{shown} is not a string")));
         }
         Reply::Error(..) => return None,
         said => match text(said).and_then(|text| text.parse::<i128>().ok()) {
             Some(counter) => counter,
-            None => return Some(misused(format!("{shown} is no number"))),
+            None => return Some(misused(format!("{shown} is not a number"))),
         },
     };
     let ahead = counter - reading.server_us;
@@ -227,14 +222,14 @@ pub(super) fn counter(
     if ahead > 1_000_000 {
         return Some(
             Finding::warning(id, "the server's clock went back since it gave tokens", seen)
-                .means("locks stay safe while the server keeps its data; if that is lost before the clock has caught up, tokens are given twice")
+                .means("locks stay safe while the server keeps its data; if that is lost before the clock has caught up, tokens are issued twice")
                 .remedy("# keep the data (see redis.persistence) until the clock has caught up"),
         );
     }
     if number(left).is_some_and(|left| left >= 0) {
         return Some(
             Finding::warning(id, "the token counter has an expiry", seen)
-                .means("tokens rest on the server's clock alone once it has ended; the next client that connects fixes that")
+                .means("once it expires, tokens depend on the server's clock alone; the next client that connects fixes that")
                 .remedy(server.command(["PERSIST", key])),
         );
     }

@@ -1,4 +1,4 @@
-//! Foreign keys under our names: of another client, of another type, or without an expiry.
+//! Finds keys under our prefix that belong to another client, have another type, or never expire.
 
 use super::server::{Denial, Server, escaped, items, number, text, words};
 use crate::error::Error;
@@ -8,21 +8,16 @@ use leasehold_wire::record::RecordValue;
 use leasehold_wire::{Record, Reply, Space};
 use std::time::Duration;
 
-/// How many keys are requested at once.
 const BATCH: &str = "500";
-/// How many keys under our names are checked, and for how long at most.
+/// The maximum number of keys to check, and the maximum duration of the scan.
 const BOUNDS: (usize, Duration) = (50_000, Duration::from_secs(2));
-/// How many keys a finding names.
 const NAMED: usize = 5;
 
-/// The keys that were found.
 #[derive(Debug, Default)]
 struct Found {
     seen: usize,
     ours: usize,
-    /// Keys of another type than a string.
     odd: KeyGroup,
-    /// Strings without an expiry.
     endless: KeyGroup,
     /// Strings of other clients, with an expiry.
     foreign: KeyGroup,
@@ -56,12 +51,9 @@ impl KeyGroup {
 }
 
 /// Checks the keys with our prefix.
-///
-/// # Errors
-/// The server is gone.
 pub(super) async fn checks(server: &Server) -> Result<Vec<Finding>, Error> {
     let Some(found) = search(server).await? else {
-        let title = "keys of others under our names were not looked for";
+        let title = "the scan for foreign keys was skipped";
         let rights = ["ACL", "SETUSER", &server.user, "+scan", "+type", "+pttl", "+getrange"];
         let check = Finding::note("redis.names", title, "SCAN, TYPE, PTTL or GETRANGE is refused")
             .means("nothing by itself");
@@ -72,7 +64,7 @@ pub(super) async fn checks(server: &Server) -> Result<Vec<Finding>, Error> {
         None => String::new(),
     };
     let looked =
-        format!("{} keys of locks behind {:?}{scope}", found.seen, server.space().prefix());
+        format!("{} keys under {:?}{scope}", found.seen, server.space().prefix());
     Ok(vec![
         endless(server, &found, &looked),
         odd(server, &found, &looked),
@@ -97,7 +89,7 @@ async fn search(server: &Server) -> Result<Option<Found>, Error> {
         }
         if found.seen >= BOUNDS.0 || server.world.now().since(begun) >= BOUNDS.1 {
             let why = if found.seen >= BOUNDS.0 {
-                "that many are enough"
+                "the scan reached its limit"
             } else {
                 "the search ended after 2 s"
             };
@@ -107,7 +99,7 @@ async fn search(server: &Server) -> Result<Option<Found>, Error> {
     }
 }
 
-/// Checks each key that may be a lock. Returns false if the server refuses that.
+/// Classifies each key that may be a lock. Returns false if the server denies a command.
 async fn look(server: &Server, found: &mut Found, keys: &[Reply]) -> Result<bool, Error> {
     let prefix = server.space().prefix().as_bytes();
     // Our other keys contain U+0001, after this prefix or after the prefix of clients with a
@@ -160,18 +152,16 @@ fn judge(found: &mut Found, key: &str, replies: &[Reply]) {
     match left {
         Some(-1) => found
             .endless
-            .add(key, if ours { "a claim of ours".into() } else { "of another client".into() }),
+            .add(key, if ours { "a Leasehold claim".into() } else { "of another client".into() }),
         Some(left) if !ours => found
             .foreign
-            .add(key, format!("ends in {}", humane(Duration::from_millis(left.unsigned_abs())))),
+            .add(key, format!("expires in {}", humane(Duration::from_millis(left.unsigned_abs())))),
         _ => {}
     }
 }
 
-/// Returns the commands that inspect and then remove the named keys.
 fn removal(server: &Server, group: &KeyGroup) -> String {
-    // A name that is not valid text is shown with replacement characters. That is another name, so
-    // leave it out.
+    // Skip names that are not valid UTF-8: with replacement characters, they name another key.
     let keys: Vec<String> = group
         .names
         .iter()
@@ -179,7 +169,7 @@ fn removal(server: &Server, group: &KeyGroup) -> String {
         .filter(|key| !key.contains('\u{fffd}'))
         .collect();
     if keys.is_empty() {
-        return "# their names are no text: find them by redis-cli --scan, and delete them from a program".to_owned();
+        return "# their names are not UTF-8: find them with redis-cli --scan, and delete them from a program".to_owned();
     }
     server.command(["DEL".to_owned()].into_iter().chain(keys))
         + "    # if nobody uses them any more"
@@ -188,22 +178,22 @@ fn removal(server: &Server, group: &KeyGroup) -> String {
 fn endless(server: &Server, found: &Found, looked: &str) -> Finding {
     let id = "redis.names.endless";
     if found.endless.count == 0 {
-        return Finding::ok(id, "every lock has an end", looked);
+        return Finding::ok(id, "every lock has an expiry", looked);
     }
-    let title = format!("{} keys at locks' names have no end", found.endless.count);
+    let title = format!("{} keys with lock names have no expiry", found.endless.count);
     Finding::found(id, severity(server), title, format!("{}; of {looked}", found.endless.shown()))
-        .means("locks stay safe; but a lock of such a name is waited for until somebody deletes the key: no crash of its holder frees it")
+        .means("locks stay safe; but such a lock stays held until its key is deleted, even if its holder crashes")
         .remedy(removal(server, &found.endless))
 }
 
 fn odd(server: &Server, found: &Found, looked: &str) -> Finding {
     let id = "redis.names.type";
     if found.odd.count == 0 {
-        return Finding::ok(id, "no key of another type is at a lock's name", looked);
+        return Finding::ok(id, "all lock keys have the right type", looked);
     }
-    let title = format!("{} keys at locks' names are of another type", found.odd.count);
+    let title = format!("{} keys with lock names have the wrong type", found.odd.count);
     Finding::found(id, severity(server), title, format!("{}; of {looked}", found.odd.shown()))
-        .means("locks stay safe; but a lock of such a name cannot be had: acquiring it is an error")
+        .means("locks stay safe; but acquiring a lock with such a name is an error")
         .remedy(removal(server, &found.odd))
 }
 
@@ -232,6 +222,6 @@ fn foreign(server: &Server, found: &Found, looked: &str) -> Finding {
     let is_ours_alone = server.space().prefix() == Space::DEFAULT_PREFIX;
     let severity = if is_ours_alone { Severity::Warning } else { Severity::Note };
     Finding::found(id, severity, title, seen)
-        .means("they are waited for like any holder. Locks stay safe if the other client leaves our keys alone as we do its: it must delete only what it set itself")
+        .means("Leasehold waits for them as for any holder. Locks stay safe if the other client deletes only keys that it set itself")
         .remedy(inspect.collect::<Vec<_>>().join("\n"))
 }

@@ -21,13 +21,13 @@ use leasehold_core::ResourceName;
 use server::{Server, words};
 use std::time::Duration;
 
-/// The least time between the first and the last reading of the clock.
+/// The minimum time between the first and the last reading of the clock.
 const APART: Duration = Duration::from_millis(300);
 
 /// Checks the server that `url` names. Runs on the thread of `world`.
 ///
 /// # Errors
-/// The server cannot be reached, refuses us, or stops answering.
+/// The server cannot be reached, rejects the credentials, or stops responding.
 pub(crate) async fn diagnose(
     url: &str,
     world: &World,
@@ -46,7 +46,7 @@ async fn one(url: &str, world: &World, read_only: bool) -> Result<Vec<Finding>, 
         .await
 }
 
-/// Checks one server. Uses the lock `name`.
+/// Checks one server, with `name` as the test lock.
 async fn check(
     target: Target,
     name: ResourceName,
@@ -70,7 +70,6 @@ fn own_name() -> ResourceName {
         .expect("it is short and has no control character")
 }
 
-/// The checks that write nothing.
 async fn settings(server: &Server) -> Result<Vec<Finding>, Error> {
     let mut findings = replication::checks(server);
     findings.extend(storage::checks(server));

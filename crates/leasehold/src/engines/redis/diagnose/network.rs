@@ -1,4 +1,4 @@
-//! The connection to the server: latency, connections, pushes, and delays inside the server.
+//! Checks latency, connection limits, pushed messages, and slow commands.
 
 use super::server::{Denial, LIFE_MS, Server, items, number, text, words};
 use crate::engines::redis::transport::script::eval;
@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// How many round trips are measured, and for how long at most.
+/// The maximum number of round trips to measure, and the maximum time to spend on them.
 const TRIPS: (usize, Duration) = (200, Duration::from_secs(1));
-/// How many claims and releases are measured, and for how long at most.
+/// The maximum number of claim-release cycles to measure, and the maximum time to spend on them.
 const CYCLES: (usize, Duration) = (50, Duration::from_millis(500));
 /// A longer round trip is slow, compared with the time between two renewals of a short lease.
 const SLOW: Duration = Duration::from_millis(250);
@@ -24,16 +24,13 @@ pub(super) fn checks(server: &Server, has_pushes: bool) -> Vec<Finding> {
     [connections(server), idle(server, has_pushes), buffer(server)].into_iter().flatten().collect()
 }
 
-/// Measures round trips, and claims and releases of a lock of our own.
-///
-/// # Errors
-/// The server is gone.
+/// Measures round trips, and claims and releases of the test lock.
 pub(super) async fn latency(server: &Server) -> Result<Finding, Error> {
     let id = "redis.latency";
     let (mut trips, mut cycles) = (Samples::new(TRIPS), Samples::new(CYCLES));
     while trips.wants_more(server) {
         let at = server.world.now();
-        // Any reply shows that the round trip works, even a refusal.
+        // Any reply completes a round trip, even an error.
         server.request(words(["PING"])).await?;
         trips.add(server, at);
     }
@@ -58,18 +55,17 @@ pub(super) async fn latency(server: &Server) -> Result<Finding, Error> {
     let seen = format!("round trip {}; claim and release {}", all(&trips), all(&cycles));
     let slow = part(&trips, 90);
     if slow < SLOW {
-        return Ok(Finding::ok(id, "the server answers quickly", seen));
+        return Ok(Finding::ok(id, "the server responds quickly", seen));
     }
-    Ok(Finding::warning(id, "the server answers slowly", seen)
+    Ok(Finding::warning(id, "the server responds slowly", seen)
         .means(format!(
-            "locks stay safe; but a lease is renewed in good time only if its TTL is long beside this: {:?} at least. Every claim and \
-             every hand-off takes as long",
+            "locks stay safe; but timely renewals need a TTL of at least {:?}, and every claim and hand-off takes a slow round trip",
             slow * 12
         ))
         .remedy(format!("timeout 5 {}", server.command(["--latency"]))))
 }
 
-/// The durations of successful work, within the given number and time.
+/// Latency samples, limited in number and in total time.
 struct Samples {
     most: usize,
     limit: Duration,
@@ -104,7 +100,7 @@ fn part(sorted: &[Duration], percent: usize) -> Duration {
     sorted.get(at).copied().unwrap_or_default()
 }
 
-/// Makes one claim and one release of our own lock. Returns false if the server refused either.
+/// Claims and releases the test lock once. Returns false if the server rejects either.
 async fn cycle(server: &Server) -> Result<bool, Error> {
     let mode = ReleaseMode::Own { keep: Duration::ZERO };
     let release = release(server.keys(), ClaimId::new(server.client, 1), mode);
@@ -131,8 +127,8 @@ fn connections(server: &Server) -> Option<Finding> {
         return Some(Finding::ok(id, "there is room for connections", seen));
     }
     Some(
-        Finding::warning(id, "the server has nearly no connections left", seen)
-            .means("locks stay safe; but a client that has to connect anew is refused, renews nothing, and loses its locks by time")
+        Finding::warning(id, "the server has almost no connections left", seen)
+        .means("locks stay safe; but a client that has to reconnect is rejected and cannot renew, so its leases expire")
             .remedy(server.set("maxclients", &(most * 2).to_string())),
     )
 }
@@ -144,7 +140,7 @@ fn idle(server: &Server, has_pushes: bool) -> Option<Finding> {
     let means = "locks stay safe; but the next claim or renewal finds its connection closed, and has to connect first";
     let check = match seconds {
         0 => return Some(Finding::ok(id, "idle connections stay open", seen)),
-        // The server closes no client that has subscribed, and each of ours has.
+        // The idle timeout does not apply to subscribers, and all our clients subscribe.
         _ if has_pushes => return Some(Finding::ok(id, "subscribed connections stay open", seen)),
         1..=30 => Finding::warning(id, "connections are closed between two renewals", seen),
         _ => Finding::note(id, "idle connections are closed", seen),
@@ -166,16 +162,13 @@ fn buffer(server: &Server) -> Option<Finding> {
     }
     Some(
         Finding::warning(id, "subscribers have little room for pushes", seen)
-            .means("locks stay safe; but a client that is notified of many grants at once is cut off: it has to connect and ask again")
+            .means("locks stay safe; but a client that is notified of many grants at once is disconnected, and has to reconnect and retry")
             .remedy(server.set("client-output-buffer-limit", "pubsub 33554432 8388608 60")),
     )
 }
 
-/// Checks that a push arrives on a channel of our own. Also returns the replies to `SUBSCRIBE` and
-/// `PUBLISH`.
-///
-/// # Errors
-/// The server is gone.
+/// Checks that a push arrives on a test channel. Also returns the `SUBSCRIBE` and `PUBLISH`
+/// replies.
 pub(super) async fn push(server: &Server) -> Result<(Finding, [Reply; 2]), Error> {
     let id = "redis.push";
     let slower = POLLING;
@@ -203,7 +196,7 @@ pub(super) async fn push(server: &Server) -> Result<(Finding, [Reply; 2]), Error
     let finding = if !has_pushes {
         Finding::warning(
             id,
-            "there are no pushes: RESP3 is not spoken",
+            "there are no pushes: RESP3 is not supported",
             "HELLO 3 is refused by the server or a proxy",
         )
         .means(slower)
@@ -221,14 +214,14 @@ pub(super) async fn push(server: &Server) -> Result<(Finding, [Reply; 2]), Error
         Finding::ok(
             id,
             "pushes arrive",
-            format!("a message on a channel of our own, after {} µs", span.as_micros()),
+            format!("a message on a test channel, after {} µs", span.as_micros()),
         )
     } else {
         let receivers = number(&published).unwrap_or(0);
         Finding::warning(
             id,
             "pushes do not arrive",
-            format!("published to {receivers} subscribers, heard nothing for 2 s"),
+            format!("published to {receivers} subscribers, received nothing in 2 s"),
         )
         .means(slower)
         .remedy(server.command(["CLIENT", "LIST", "TYPE", "pubsub"]))
@@ -236,7 +229,6 @@ pub(super) async fn push(server: &Server) -> Result<(Finding, [Reply; 2]), Error
     Ok((finding, [subscribed, published]))
 }
 
-/// What follows if waiters are not notified.
 pub(super) const POLLING: &str =
     "locks stay safe; but waiters poll every 100 ms, which slows hand-offs and loads the server";
 
@@ -246,10 +238,7 @@ async fn script_publish_error(server: &Server) -> Result<Option<String>, Error> 
     Ok(text(&reply).filter(|_| matches!(reply, Reply::Bytes(_))))
 }
 
-/// Finds delays of the server within the last hour.
-///
-/// # Errors
-/// The server is gone.
+/// Checks the slow log for commands that blocked the server within the last hour.
 pub(super) async fn slow(server: &Server) -> Result<Option<Finding>, Error> {
     let id = "redis.slow";
     let reply = server.request(words(["SLOWLOG", "GET", "32"])).await?;
@@ -261,24 +250,24 @@ pub(super) async fn slow(server: &Server) -> Result<Option<Finding>, Error> {
     Ok(Some(match recent {
         Some((us, name)) if us >= 100_000 => {
             let seen = format!("{name} took {:?} within the last hour", Duration::from_micros(us));
-            let means = "locks stay safe; but meanwhile nothing was granted or renewed: leases of less than about six times that were in doubt, or lost";
+            let means = "locks stay safe; but meanwhile nothing was granted or renewed: leases shorter than about six times that were in doubt, or lost";
             let severity = if us >= 1_000_000 { Severity::Warning } else { Severity::Note };
             let (look, forget) =
                 (server.command(["SLOWLOG", "GET", "10"]), server.command(["SLOWLOG", "RESET"]));
-            Finding::found(id, severity, "a command held the server up", seen)
+            Finding::found(id, severity, "a command blocked the server", seen)
                 .means(means)
-                .remedy(format!("{look}\n{forget}    # once it is known what that was"))
+                .remedy(format!("{look}\n{forget}    # once the cause is known"))
         }
         _ => Finding::ok(
             id,
-            "no command held the server up",
+            "no command blocked the server",
             "none of 100 ms or more in the slow log of the last hour",
         ),
     }))
 }
 
-/// Returns how long a command of the last hour took, and its name. Leaves out the arguments, which
-/// may be secret.
+/// Returns the duration in µs and the name of a command from the last hour. Omits the arguments,
+/// which may be secret.
 fn entry_of(entry: &Reply, now: u64) -> Option<(u64, String)> {
     let entry = items(entry);
     let number = |at: usize| text(entry.get(at)?)?.parse::<u64>().ok();

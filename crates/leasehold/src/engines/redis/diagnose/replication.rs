@@ -1,4 +1,4 @@
-//! The server itself: version, role, cluster, replicas, and properties that cannot be read.
+//! Checks the server's version, role, cluster mode and replicas, and which settings are readable.
 
 use super::server::{Denial, Server};
 use crate::engines::redis::transport::handshake::check_version;
@@ -9,7 +9,6 @@ use crate::url::{Url, with_options};
 /// How many seconds a replica may be silent. Each replica reports once a second.
 const LAG_MAX: u64 = 10;
 
-/// Runs all checks of the server itself.
 pub(super) fn checks(server: &Server) -> Vec<Finding> {
     let all =
         [version(server), role(server), cluster(server), replicas(server), min_replicas(server)];
@@ -25,7 +24,7 @@ fn version(server: &Server) -> Option<Finding> {
     };
     Some(if check_version(Some(compatible)).is_err() {
         Finding::danger(id, "the server is too old", seen)
-            .means("locks do not work: Leasehold refuses it when connecting, since its scripts need Redis 6.0")
+            .means("locks do not work: Leasehold rejects it when connecting, since its scripts need Redis 6.0")
             .remedy("# install Redis 6.0 or newer, or Valkey")
     } else {
         Finding::ok(id, "the server is new enough", seen)
@@ -37,7 +36,7 @@ fn role(server: &Server) -> Option<Finding> {
     if server.info("redis_mode") == Some("sentinel") {
         return Some(
             Finding::danger(id, "the server is a Sentinel", "redis_mode sentinel")
-                .means("locks do not work: a Sentinel keeps no keys, and tells where the primary is: write redis+sentinel://HOST/NAME")
+                .means("locks do not work: a Sentinel stores no keys. To find the primary through it, use redis+sentinel://HOST/NAME")
                 .remedy(server.command(["SENTINEL", "MASTERS"])),
         );
     }
@@ -78,7 +77,7 @@ fn at_primary(url: &str, host: &str, port: &str) -> String {
     };
     let there = with_options(&format!("{scheme}://{host}:{port}{path}"), &options);
     let hint = if text::has_secret(url) {
-        "    # put the user and the password of the present URL before the host"
+        "    # put the user and the password of the current URL before the host"
     } else {
         ""
     };
@@ -95,18 +94,18 @@ fn cluster(server: &Server) -> Option<Finding> {
         }
         return Some(
             Finding::note(id, "one dead shard stops the locks of all shards", seen)
-                .means("locks stay safe, but cannot be had for as long as any slot has no node")
+                .means("locks stay safe, but are unavailable while any slot has no node")
                 .remedy(server.set("cluster-require-full-coverage", "no")),
         );
     }
     Some(match server.info("cluster_enabled")? {
-        "0" => Finding::ok(id, "the server is no node of a cluster", "cluster_enabled 0"),
+        "0" => Finding::ok(id, "the server is not a cluster node", "cluster_enabled 0"),
         other => Finding::danger(
             id,
             "the server is a node of a cluster",
             format!("cluster_enabled {other}"),
         )
-        .means("locks do not work: the node refuses names of other nodes' slots")
+        .means("locks do not work: the node rejects names in other nodes' slots")
         .remedy("# write redis+cluster://HOST:PORT"),
     })
 }
@@ -128,17 +127,17 @@ fn replicas(server: &Server) -> Option<Finding> {
     if let Some(said) = known.iter().find(|said| is_behind(said)) {
         let of = |name| replicas_field(said, name).unwrap_or("unknown");
         return Some(
-            Finding::warning(id, "a replica does not follow", seen)
+            Finding::warning(id, "a replica is out of sync", seen)
                 .means(
-                    "if it takes over, all grants since it last followed are lost: two may hold the lock until the old holders' next \
-                     renewals, and tokens may fall if its clock is behind. Without a failover nothing is lost",
+                    "if it takes over, all grants since its last sync are lost: two may hold the lock until the old holders' next \
+                    renewals, and tokens may fall if its clock is behind. Without a failover nothing is lost",
                 )
                 .remedy(text::command_line(["redis-cli", "-h", of("ip"), "-p", of("port"), "INFO", "replication"])),
         );
     }
     Some(Finding::note(id, "a failover can lose a grant", seen).means(
-        "replicas follow later. If one takes over that lacks a grant, two may hold the lock until the old holder's next renewal, and \
-             tokens may fall if its clock is behind; a resource that compares claim ids too stays safe. Without a failover nothing is lost",
+        "replication is asynchronous. If a replica that lacks a grant takes over, two may hold the lock until the old holder's next renewal, and \
+        tokens may fall if its clock is behind; a resource that compares claim ids too stays safe. Without a failover nothing is lost",
     ))
 }
 
@@ -157,8 +156,7 @@ fn replicas_field<'s>(said: &'s str, name: &str) -> Option<&'s str> {
     said.split(',').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
 }
 
-/// Returns true for a replica without all data, or one that has been silent for longer than a
-/// failover takes.
+/// Returns true if a replica is not fully synced, or was silent for longer than a failover takes.
 fn is_behind(said: &str) -> bool {
     let lag = replicas_field(said, "lag").and_then(|lag| lag.parse::<u64>().ok()).unwrap_or(0);
     replicas_field(said, "state").is_some_and(|state| state != "online") || lag > LAG_MAX
@@ -172,7 +170,7 @@ fn min_replicas(server: &Server) -> Option<Finding> {
     if count > 0 && least > 0 && server.info("redis_version").is_some_and(ignores_min_replicas) {
         return Some(
             Finding::warning(id, "this version ignores min-replicas-to-write in scripts", seen)
-                .means("a primary that was cut off goes on granting. If a replica takes over meanwhile, two may hold the lock for as long as both are reached")
+                .means("a primary that was cut off goes on granting. If a replica takes over meanwhile, two may hold the lock while both servers are reachable")
                 .remedy("# install Redis 6.2.7 or newer, or Valkey"),
         );
     }
@@ -182,7 +180,7 @@ fn min_replicas(server: &Server) -> Option<Finding> {
     let remedy = server.set("min-replicas-to-write", "1");
     Some(
         Finding::warning(id, "a primary that was cut off from its replicas goes on granting", seen)
-            .means("if a replica takes over meanwhile, two servers grant the same locks: two may hold the lock for as long as both are reached")
+            .means("if a replica takes over meanwhile, two servers grant the same locks: two may hold the lock while both servers are reachable")
             .remedy(match count {
                 // Each restart of the only replica would stop all locks.
                 1 => format!("# add a second replica, and only then: {remedy}"),
@@ -200,7 +198,7 @@ fn ignores_min_replicas(version: &str) -> bool {
 fn view(server: &Server) -> Finding {
     let id = "redis.view";
     if server.unseen.is_empty() {
-        return Finding::ok(id, "all settings can be seen", "INFO and CONFIG GET are answered");
+        return Finding::ok(id, "all settings can be seen", "INFO and CONFIG GET are allowed");
     }
     let what: Vec<String> = server
         .unseen

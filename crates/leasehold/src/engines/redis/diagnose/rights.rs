@@ -1,4 +1,4 @@
-//! The permissions of our user: tries each command, key and channel in a form that changes nothing.
+//! Checks the user's permissions by probing each command, key and channel without side effects.
 
 use super::network::POLLING;
 use super::server::{Denial, LIFE_MS, Server, escaped, words};
@@ -17,20 +17,20 @@ enum Purpose {
 }
 use Purpose::{Comfort, Locks, Looking, Waiting};
 
-/// A key that does not exist.
+/// Placeholder for a key that does not exist.
 const NONE: &str = "{none}";
-/// A key with a text of ours: a command that does not fit the text changes nothing.
+/// Placeholder for a key that holds a string, so that commands for other types change nothing.
 const TEXT: &str = "{text}";
 
 /// A command, its purpose, and arguments that change nothing.
 type Trial = (&'static str, Purpose, &'static [&'static str]);
 
-/// The commands that the library may send, by itself or in a script. The first [`ELSEWHERE`] are
-/// tried in another way.
+/// The commands that the library may send, directly or from a script. The first [`SEPARATE_PROBES`]
+/// of them are probed separately.
 const COMMANDS: [Trial; 35] = [
     ("SET", Locks, &[]),
     ("SUBSCRIBE", Waiting, &[]),
-    // The scripts ignore a refused push.
+    // The scripts ignore a denied `PUBLISH`.
     ("PUBLISH", Waiting, &[]),
     ("EVALSHA", Locks, &["0000000000000000000000000000000000000000", "1", NONE]),
     ("APPEND", Locks, &[TEXT, ""]),
@@ -68,30 +68,26 @@ const COMMANDS: [Trial; 35] = [
     ("SCRIPT LOAD", Comfort, &["return 1"]),
 ];
 
-/// How many commands of [`COMMANDS`] are tried in another way.
 const ELSEWHERE: usize = 3;
 
-/// The commands that a user needs the permission to.
+/// Returns the commands that the Redis user must be allowed to run.
 pub fn commands() -> impl Iterator<Item = &'static str> {
     COMMANDS.into_iter().map(|(name, ..)| name)
 }
 
-/// The commands, keys and channels that the server refuses.
+/// The commands, keys and channels that the server denies.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     commands: BTreeMap<&'static str, Denial>,
     keys: BTreeSet<String>,
     channels: bool,
-    /// The commands that could not be tried, since another right is missing.
+    /// The commands that could not be probed, because the test write failed.
     untried: BTreeSet<&'static str>,
-    /// The result of a write that our user may do. An error is the first word of the refusal.
+    /// The result of the test write, if it was permitted. An error holds the server's error code.
     pub(super) wrote: Option<Result<(), String>>,
 }
 
-/// Tries all commands. `pushes` are the replies to `SUBSCRIBE` and `PUBLISH`.
-///
-/// # Errors
-/// The server is gone.
+/// Probes all commands. `pubsub` has the replies to `SUBSCRIBE` and `PUBLISH`.
 pub(super) async fn try_all(server: &Server, pushes: &[Reply; 2]) -> Result<Refusals, Error> {
     let mut refused = Refusals::default();
     for (command, reply) in ["SUBSCRIBE", "PUBLISH"].into_iter().zip(pushes) {
@@ -138,7 +134,7 @@ impl Refusals {
     }
 }
 
-/// Writes a text with an expiry. Returns false if the write failed.
+/// Writes a string with an expiry. Returns false if the write failed.
 async fn try_to_write(server: &Server, refused: &mut Refusals) -> Result<bool, Error> {
     let lock = server.keys().lock;
     let life = LIFE_MS.to_string();
@@ -196,19 +192,19 @@ fn consequence(purpose: Purpose) -> (&'static str, Severity, &'static str) {
         Locks => (
             "redis.rights.locks",
             Severity::Danger,
-            "locks do not work for this user, or not once somebody waits: a claim, a renewal or a release is refused",
+            "locks do not work for this user, or fail under contention: a claim, a renewal or a release is denied",
         ),
         Waiting => ("redis.rights.waiting", Severity::Warning, POLLING),
         Looking => (
             "redis.rights.looking",
             Severity::Warning,
-            "locks stay safe; but `list` and `inspect` do not know who holds, and `acquire`, which leaves a hold to other processes, fails",
+            "locks stay safe; but `list` and `inspect` cannot show holders, and `acquire`, which detaches its hold, fails",
         ),
         Comfort => (
             "redis.rights.comfort",
             Severity::Warning,
-            "locks stay safe; but without INFO nobody is warned of an eviction policy, without EVAL and SCRIPT LOAD locks stop when the \
-                   server forgets its scripts, and without CLIENT SETNAME connections have no name",
+            "locks stay safe; but without INFO there is no warning about the eviction policy, without EVAL and SCRIPT LOAD locks stop when the \
+            server loses its scripts, and without CLIENT SETNAME connections have no name",
         ),
     }
 }
@@ -263,7 +259,7 @@ fn keys(server: &Server, refused: &Refusals) -> Finding {
         return Finding::ok(
             id,
             "all keys may be used",
-            format!("keys of each kind behind {pattern}"),
+            format!("keys of each kind under {pattern}"),
         );
     }
     let keys: Vec<String> = refused.keys.iter().map(|key| key.replace('\u{1}', "\\x01")).collect();
@@ -272,7 +268,7 @@ fn keys(server: &Server, refused: &Refusals) -> Finding {
         format!("the user {} has no permission for the keys {pattern}", server.user),
         format!("refused: {}", keys.join(", ")),
     )
-    .means("locks do not work, or those of some names only: each lock needs its own key, its queue, and the counter of tokens")
+    .means("some or all locks do not work: each lock needs its own key, its queue, and the token counter")
     .remedy(grant(server, [pattern]))
 }
 
@@ -280,10 +276,10 @@ fn channels(server: &Server, refused: &Refusals) -> Finding {
     let id = "redis.rights.channels";
     let pattern = format!("&{}*", escaped(server.space().prefix()));
     if !refused.channels {
-        return Finding::ok(id, "all channels may be used", format!("a channel behind {pattern}"));
+        return Finding::ok(id, "all channels may be used", format!("a channel under {pattern}"));
     }
     let title = format!("the user {} has no permission for the channels {pattern}", server.user);
-    Finding::warning(id, title, "SUBSCRIBE or PUBLISH is refused on a channel of our own")
+    Finding::warning(id, title, "SUBSCRIBE or PUBLISH is refused on a test channel")
         .means(POLLING)
         .remedy(grant(server, [pattern]))
 }
@@ -296,8 +292,8 @@ fn untried(server: &Server, refused: &Refusals) -> Option<Finding> {
     Some(
         Finding::note(
             "redis.rights.untried",
-            "some rights were not tried",
-            format!("nothing could be written, so not: {}", untried.join(", ")),
+            "some permissions were not checked",
+            format!("the test write failed, so these were skipped: {}", untried.join(", ")),
         )
         .means("nothing by itself; once writing works, these may turn out to be missing too")
         .remedy(format!(

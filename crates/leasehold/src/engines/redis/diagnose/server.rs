@@ -1,4 +1,4 @@
-//! The server under examination: a connection, its properties, and shell commands for it.
+//! The server being checked: a connection to it, its settings, and `redis-cli` commands for it.
 
 use crate::engines::redis::transport::config::{Address, Target};
 use crate::engines::redis::transport::connection::{Connection, DeadlineWatch, OnPush};
@@ -16,10 +16,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a reply may take.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The TTL of our own keys, in case this process is killed before it removes them.
+/// The TTL of the test keys, in case this process is killed before it removes them.
 pub(super) const LIFE_MS: u64 = 30_000;
 
 /// The settings that `CONFIG GET` reads.
@@ -39,20 +38,18 @@ const SETTINGS: [&str; 13] = [
     "maxmemory-clients",
 ];
 
-/// A server.
 pub(super) struct Server {
     /// The URL from the user; it may hold a password.
     pub(super) url: String,
     target: Target,
     pub(super) world: World,
     connection: Arc<Connection>,
-    /// The reply to `INFO`; empty if the server refuses it.
+    /// The reply to `INFO`; empty if the server rejects it.
     info: HashMap<String, String>,
-    /// The reply to `CONFIG GET`; empty if the server refuses it.
+    /// The reply to `CONFIG GET`; empty if the server rejects it.
     config: HashMap<String, String>,
-    /// The reasons why `info` or `config` is missing.
+    /// Which of `INFO` and `CONFIG GET` were rejected, and why.
     pub(super) unseen: Vec<(&'static str, Denial)>,
-    /// Our user's name.
     pub(super) user: String,
     /// The name of a lock that no other client uses.
     name: ResourceName,
@@ -69,7 +66,7 @@ pub(super) enum Denial {
     Key,
     /// The user may not use a channel.
     Channel,
-    /// The server, or a proxy before it, does not know the command.
+    /// The server, or a proxy in front of it, does not know the command.
     Unknown,
 }
 
@@ -79,7 +76,7 @@ impl Denial {
         let Reply::Error(code, detail) = reply else { return None };
         let detail = detail.to_ascii_lowercase();
         match code.as_str() {
-            // Newer servers answer this for a command that a script called.
+            // Newer servers return this for a command that a script called.
             "NOPERM" if detail.contains("failure in script") => None,
             "NOPERM" if detail.contains("channel") => Some(Denial::Channel),
             "NOPERM" if detail.contains("access") && detail.contains("key") => Some(Denial::Key),
@@ -99,7 +96,7 @@ impl Server {
     /// Connects to the server, and reads its properties. The checks may use the lock `name`.
     ///
     /// # Errors
-    /// The server cannot be reached or refuses this user.
+    /// The server cannot be reached or rejects this user.
     pub(super) async fn of(
         target: Target,
         name: ResourceName,
@@ -153,11 +150,8 @@ impl Server {
         }
     }
 
-    /// Opens one more connection, whose pushed messages go to `on_push`. Returns false if the
-    /// server pushes none.
-    ///
-    /// # Errors
-    /// The server is gone.
+    /// Opens another connection, whose pushed messages go to `on_push`. Also returns whether the
+    /// server supports pushes.
     pub(super) async fn subscriber(
         &self,
         on_push: OnPush,
@@ -169,7 +163,7 @@ impl Server {
     /// Connects to one of the server's replicas, as the same user.
     ///
     /// # Errors
-    /// It cannot be reached from here, or refuses this user.
+    /// It cannot be reached from here, or rejects this user.
     pub(super) async fn replica(&self, host: &str, port: u16) -> Result<Arc<Connection>, Error> {
         let address = self.target.address.beside(host.to_owned(), port);
         let target = Target { address, ..self.target.clone() };
@@ -181,26 +175,20 @@ impl Server {
         &self.connection
     }
 
-    /// Sends one command, and returns the reply, which may be a refusal.
+    /// Sends one command, and returns the reply, which may be an error reply.
     ///
     /// # Errors
-    /// The server is gone, or does not answer in time.
+    /// The connection fails, or the reply times out.
     pub(super) async fn request(&self, command: Cmd) -> Result<Reply, Error> {
         Ok(self.request_all(vec![command]).await?.remove(0))
     }
 
     /// Sends several commands in one write, and returns one reply for each.
-    ///
-    /// # Errors
-    /// Errors of [`Server::request`].
     pub(super) async fn request_all(&self, commands: Vec<Cmd>) -> Result<Vec<Reply>, Error> {
         self.request_on(&self.connection, commands).await
     }
 
-    /// The same, on another connection.
-    ///
-    /// # Errors
-    /// Errors of [`Server::request`].
+    /// Like [`Server::request_all`], but on `connection`.
     pub(super) async fn request_on(
         &self,
         connection: &Connection,
@@ -211,7 +199,7 @@ impl Server {
         let values = in_time(&self.target, connection.request(&commands, deadline)).await?;
         let replies: Vec<Reply> =
             values.map_err(|error| fault(error.into()))?.into_iter().map(reply).collect();
-        // A server in this state refuses every command.
+        // A server in this state rejects every command.
         let is_stopped = |reply: &&Reply| matches!(reply, Reply::Error(code, _) if code == "LOADING" || code == "BUSY");
         match replies.iter().find(is_stopped) {
             Some(refusal) => Err(fault(CommandError::refused(refusal.clone(), "INFO"))),
@@ -229,7 +217,7 @@ impl Server {
         &self.target.space
     }
 
-    /// Returns the keys of our own lock.
+    /// Returns the keys of the test lock.
     pub(super) fn keys(&self) -> Keys {
         self.space().keys(&self.name)
     }
@@ -239,17 +227,15 @@ impl Server {
         self.info.get(field).map(String::as_str)
     }
 
-    /// Returns the field as a number.
     pub(super) fn info_number(&self, field: &str) -> Option<u64> {
         self.info(field)?.parse().ok()
     }
 
-    /// A setting.
+    /// A setting from `CONFIG GET`.
     pub(super) fn config(&self, name: &str) -> Option<&str> {
         self.config.get(name).map(String::as_str)
     }
 
-    /// Returns the setting as a number.
     pub(super) fn config_number(&self, name: &str) -> Option<u64> {
         self.config(name)?.parse().ok()
     }
@@ -259,8 +245,7 @@ impl Server {
         self.target.address.host().unwrap_or("this host")
     }
 
-    /// Returns a command line that sends these words to this server. Its user needs more permissions
-    /// than we have.
+    /// Returns a `redis-cli` command line for this server, to be run by a more privileged user.
     pub(super) fn command<S: AsRef<str>>(&self, words: impl IntoIterator<Item = S>) -> String {
         let place = match &self.target.address {
             Address::Unix(path) => vec!["-s".into(), path.display().to_string()],
@@ -334,7 +319,6 @@ fn add_greeting(info: &mut HashMap<String, String>, hello: &HashMap<String, Stri
     );
 }
 
-/// The text of a reply, if it is one.
 pub(super) fn text(reply: &Reply) -> Option<String> {
     match reply {
         Reply::Bytes(bytes) => Some(String::from_utf8_lossy(bytes).into_owned()),
@@ -344,12 +328,11 @@ pub(super) fn text(reply: &Reply) -> Option<String> {
     }
 }
 
-/// The number in a reply, if it is one.
 pub(super) fn number(reply: &Reply) -> Option<i64> {
     text(reply)?.parse().ok()
 }
 
-/// The items of a list, or keys and values of a map in turn.
+/// Returns the items of a list, or the alternating keys and values of a map.
 pub(super) fn items(reply: &Reply) -> &[Reply] {
     match reply {
         Reply::List(items) => items,
@@ -368,16 +351,14 @@ fn pairs(reply: &Reply) -> HashMap<String, String> {
     items(reply).chunks_exact(2).filter_map(pair).collect()
 }
 
-/// A command of words.
-pub(super) fn words<S: AsRef<[u8]>>(words: impl IntoIterator<Item = S>) -> Cmd {
+pub(super) fn words<S: AsRef<[u8]>>(args: impl IntoIterator<Item = S>) -> Cmd {
     let mut command = Cmd::new();
-    for word in words {
+    for word in args {
         command.arg(word.as_ref());
     }
     command
 }
 
-/// Returns the prefix with the special characters of patterns escaped.
 pub(super) fn escaped(prefix: &str) -> String {
     let escape = |character| match character {
         '*' | '?' | '[' | ']' | '\\' | '^' => vec!['\\', character],
@@ -386,7 +367,6 @@ pub(super) fn escaped(prefix: &str) -> String {
     prefix.chars().flat_map(escape).collect()
 }
 
-/// Formats a number of bytes for people.
 pub(super) fn bytes(count: u64) -> String {
     match count {
         0..10_000 => format!("{count} B"),

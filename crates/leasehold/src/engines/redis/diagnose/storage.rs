@@ -3,7 +3,6 @@
 use super::server::{Server, bytes};
 use crate::finding::Finding;
 
-/// Runs all checks of settings and statistics.
 pub(super) fn checks(server: &Server) -> Vec<Finding> {
     [eviction(server), memory(server), persistence(server), fsync(server), disk(server)]
         .into_iter()
@@ -32,7 +31,7 @@ fn eviction(server: &Server) -> Option<Finding> {
     let whose = if policy.starts_with("volatile") {
         "every lock has a TTL, which is what this policy evicts"
     } else {
-        "any key may go"
+        "any key may be evicted"
     };
     let check = if limit == 0 {
         Finding::warning(id, "the server would evict locks if it had a maxmemory", seen).means(
@@ -42,8 +41,8 @@ fn eviction(server: &Server) -> Option<Finding> {
         )
     } else {
         Finding::danger(id, "the server may evict locks", seen).means(format!(
-            "two may hold the lock after an eviction, {whose}: another is granted, and the holder is notified at its next renewal, up to a \
-             third of its TTL later. Tokens rise as far as the server's clock does not go back"
+            "two may hold the lock after an eviction, {whose}: the lock is granted again, and the holder is notified at its next renewal, up to a \
+            third of its TTL later. Tokens keep rising unless the server's clock goes back"
         ))
     };
     Some(check.remedy(server.set("maxmemory-policy", "noeviction")))
@@ -60,8 +59,8 @@ fn memory(server: &Server) -> Option<Finding> {
         ));
     }
     let seen = format!("{} of {} used", bytes(used), bytes(limit));
-    let means = "where keys are not evicted, claims are refused with OOM: nobody is granted a lock that is free. Renewals and \
-                 releases go on, so locks stay safe";
+    let means = "unless keys are evicted, claims are rejected with OOM, so free locks are not granted. Renewals and \
+    releases still work, so locks stay safe";
     let remedy = more_memory(server)?;
     Some(if used >= limit {
         Finding::danger(id, "the server's memory is used up", seen).means(means).remedy(remedy)
@@ -74,8 +73,7 @@ fn memory(server: &Server) -> Option<Finding> {
     })
 }
 
-/// Returns the command that raises `maxmemory` to about 1.5 times the larger of limit and used
-/// memory.
+/// Returns the command that sets `maxmemory` to about 1.5 times the larger of limit and usage.
 fn more_memory(server: &Server) -> Option<String> {
     let most = maxmemory(server)?.max(server.info_number("used_memory")?);
     Some(server.set("maxmemory", &format!("{}mb", (most >> 20) * 3 / 2 + 64)))
@@ -88,8 +86,8 @@ fn persistence(server: &Server) -> Option<Finding> {
     if aof {
         return Some(Finding::ok(id, "grants are written to a log", "appendonly yes"));
     }
-    let forgets = "two may hold the lock after a restart: others are granted, and old holders are told at their next renewal, up to a third of \
-                   their TTL later. Tokens rise as far as the server's clock does not go back";
+    let forgets = "two may hold the lock after a restart: locks are granted again, and old holders are notified at their next renewal, up to a third of \
+    their TTL later. Tokens keep rising unless the server's clock goes back";
     let check = match server.config("save") {
         Some("") => Finding::danger(
             id,
@@ -99,10 +97,10 @@ fn persistence(server: &Server) -> Option<Finding> {
         .means(forgets),
         Some(points) => Finding::warning(
             id,
-            "only snapshots are kept: a crash forgets all locks that are younger",
+            "only snapshots are kept: a crash loses all locks since the last one",
             format!("appendonly no, save points {points:?}"),
         )
-        .means(format!("a shutdown in order keeps all. By a crash {forgets}")),
+        .means(format!("a clean shutdown keeps all locks. If the server crashes, {forgets}")),
         None => Finding::warning(
             id,
             "there is no log of grants: a crash forgets locks",
@@ -141,21 +139,21 @@ fn disk(server: &Server) -> Option<Finding> {
     }
     Some(
         Finding::warning(id, "the server cannot write to its disk", seen)
-            .means("a restart forgets what was not written, so two may hold the lock; and the server may refuse all writes with MISCONF")
+            .means("a restart loses what was not written, so two may hold the lock; and the server may reject all writes with MISCONF")
             .remedy(format!("{}\n{}", server.command(["CONFIG", "GET", "dir"]), server.command(["BGSAVE"]))),
     )
 }
 
-/// Reports the result of a write under a name of our own, if one was tried.
+/// Reports the result of the test write, if there was one.
 pub(super) fn writes(server: &Server, wrote: Option<&Result<(), String>>) -> Option<Finding> {
     let code = wrote?.as_ref().err().map(String::as_str);
     Some(written(server, code))
 }
 
-/// Reports the result of the write. `code` is the server's refusal, if it refused.
+/// `code` is the server's error code, if it rejected the write.
 fn written(server: &Server, code: Option<&str>) -> Finding {
     let id = "redis.writes";
-    let seen = |code: &str| format!("SET under a name of our own: {code}");
+    let seen = |code: &str| format!("SET of a test key: {code}");
     let refused = |title: &str, code: &str| {
         Finding::danger(id, title, seen(code))
             .means("locks do not work: nothing is granted until the server takes writes again")
@@ -185,7 +183,7 @@ fn written(server: &Server, code: Option<&str>) -> Finding {
             refused("the server is a node of a cluster", code)
                 .remedy("# name a server without cluster-enabled in the URL")
         }
-        Some(code) => refused("the server refuses to write", code).remedy(server.command([
+        Some(code) => refused("the server rejects writes", code).remedy(server.command([
             "SET",
             &server.keys().lock,
             "1",

@@ -1,4 +1,4 @@
-//! The checks of several servers: who the primary is, who has the slots, and each server by itself.
+//! Checks of Sentinel and Cluster: the primary, slot coverage, and each server individually.
 
 use super::{check, own_name};
 use crate::engine::{ClientInfo, Context, EventSender};
@@ -11,7 +11,7 @@ use crate::finding::Finding;
 use crate::world::World;
 use std::sync::Arc;
 
-/// Checks the primary that sentinels name, and whether they agree.
+/// Checks that the Sentinels agree on the primary, and then checks the primary.
 pub(super) async fn sentinel(
     url: &str,
     world: &World,
@@ -38,8 +38,8 @@ pub(super) async fn sentinel(
             .means("a failover is under way, or this sentinel was cut off; locks follow the others"),
             Ok(None) => Finding::warning(id, "the sentinel does not know the primary", place)
                 .means("it takes no part in a failover; if half of the sentinels do not know it, no client can connect"),
-            Err(error) => Finding::warning(id, "a sentinel does not answer", error.to_string())
-                .means("if half of them do not answer, no client can connect, and no failover happens"),
+            Err(error) => Finding::warning(id, "a sentinel does not respond", error.to_string())
+            .means("if half of them do not respond, no client can connect, and no failover happens"),
         });
     }
     findings.extend(
@@ -66,12 +66,12 @@ pub(super) async fn cluster(
         Finding::ok(id, "every slot has a node", format!("{} primaries", nodes.len()))
     } else {
         Finding::danger(id, "slots have no node", format!("{missing} of 16384"))
-            .means("locks in these slots cannot be had; with cluster-require-full-coverage, no lock at all")
+            .means("locks in these slots are unavailable; with cluster-require-full-coverage, all locks are")
             .remedy("redis-cli --cluster fix HOST:PORT")
     }];
     for node in nodes {
         let place = format!("{:?}", node.target.address);
-        // The checks write a lock of their own, which must be in a slot of this node.
+        // The test lock must be in a slot of this node.
         let name = std::iter::repeat_with(own_name).take(200_000).find(|name| {
             cluster.owner(space.slot_of(name)).is_ok_and(|owner| Arc::ptr_eq(&owner, &node))
         });
@@ -87,7 +87,7 @@ pub(super) async fn cluster(
                     format!("{place} cannot be used"),
                     error.on(NAME).to_string(),
                 )
-                .means("its locks cannot be had until a replica takes over; other locks go on"),
+                .means("its locks are unavailable until a replica takes over; other locks still work"),
             ),
         }
     }
