@@ -1,4 +1,4 @@
-//! The client: one connection to a store, and the handles made from it.
+//! The client, which connects to a store and creates lock handles.
 
 use crate::driver::{self, Driver, DriverParts, Inbox, Observers};
 use crate::engine::{ClaimState, ClientInfo, Context, Engine, Inspection};
@@ -19,40 +19,39 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the calls without a claim wait.
+/// The timeout of calls that belong to no claim.
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 
-/// How long a list may take in all, while the store goes on answering.
+/// The total timeout of a list, while the store keeps replying.
 const LIST_LIMIT: Duration = Duration::from_secs(60);
 
-/// How long a notice stays visible: longer than a monitor pauses between two surveys.
+/// Longer than the interval between two snapshots of a monitor.
 const NOTICE_LIFE: Duration = Duration::from_secs(30);
 
-/// The limit of [`ClientBuilder::label`] and [`ClientBuilder::program`], in bytes.
+/// Applies to [`ClientBuilder::label`] and [`ClientBuilder::program`].
 const LONGEST_LABEL: usize = 4096;
 
-/// One connection to a store. Clones share it; it closes with the last clone, handle or guard.
+/// A connection to a store. Clones share it, and it closes with the last clone, lock or guard.
 ///
-/// Dropping the last of them waits up to 200 ms for the replies to releases in flight.
+/// Dropping the last of them blocks for up to 200 ms while releases are in flight.
 #[derive(Clone, Debug)]
 pub struct Client {
     session: Arc<ClientSession>,
-    /// About TLS opt-outs in the URLs.
+    /// Warnings about TLS opt-outs in the URLs.
     url_warnings: Arc<[String]>,
 }
 
 impl Client {
-    /// Connects to the store that `url` names: `memory:`, `sqlite:PATH`, `redis://…`, `rediss://…`,
+    /// Connects to the store at `url`: `memory:`, `sqlite:PATH`, `redis://…`, `rediss://…`,
     /// `redis+unix:…`, `redlock://…`, `postgres://…`, `mysql://…`, `etcd://…`, `zookeeper://…`,
-    /// `s3://…`, `gs://…`, `az://…`, `kubernetes://…`.
-    /// Each but `memory:` needs its feature of this crate.
+    /// `s3://…`, `gs://…`, `az://…` or `kubernetes://…`. All except `memory:` need a Cargo feature.
     ///
     /// # Errors
-    /// [`ErrorKind::Config`](crate::ErrorKind::Config) for a URL that is not understood,
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) for an invalid URL,
     /// [`ErrorKind::Permission`](crate::ErrorKind::Permission) for wrong credentials or missing
-    /// permissions, [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) at once if the store
-    /// cannot be reached, [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) for a store
-    /// that is too old.
+    /// permissions, [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) without a retry if
+    /// the store is unreachable, [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) if the
+    /// store's version is too old.
     ///
     /// # Cancel safety
     /// Dropping the future closes its connections and leaves nothing in the store.
@@ -75,7 +74,7 @@ impl Client {
         Client::builder().connect(url).await
     }
 
-    /// A client with options.
+    /// Returns a builder for a client with custom options.
     pub fn builder() -> ClientBuilder {
         ClientBuilder::default()
     }
@@ -83,21 +82,21 @@ impl Client {
     /// Returns a lock on `name` with one holder at a time.
     ///
     /// # Errors
-    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if `name` is not a legal [`ResourceName`].
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if `name` is not a valid [`ResourceName`].
     pub fn mutex(&self, name: impl AsRef<str>) -> Result<Lock, Error> {
         Lock::new(&self.session, name.as_ref(), Want::ALL_OF_ONE)
     }
 
     /// Returns a lock on `name` with up to `permits` holders at a time.
     ///
-    /// A permit is leased to its holder, so a crash gives it back after one TTL. If clients disagree
-    /// about the number of permits, they all follow the one in use, and observers get
-    /// [`What::Capacity`](crate::What::Capacity); [`Client::resize`] changes it. So a deployment can
-    /// change the number without locking anyone out.
+    /// Permits are leased, so those of a crashed holder are freed after one TTL. If clients
+    /// disagree about the number of permits, they all follow the number in use, and observers
+    /// receive [`What::Capacity`](crate::What::Capacity); [`Client::resize`] changes it. So a
+    /// rolling deployment can change the number without locking any client out.
     ///
     /// # Errors
-    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if `name` is not a legal [`ResourceName`], or
-    /// for no permits, [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) on `redlock://`.
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) for an invalid [`ResourceName`] or zero
+    /// permits, [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) on `redlock://`.
     ///
     /// # Examples
     /// ```
@@ -111,24 +110,23 @@ impl Client {
     /// # }
     /// ```
     pub fn semaphore(&self, name: impl AsRef<str>, permits: u32) -> Result<Lock, Error> {
-        let none = || Error::config("a semaphore has at least one permit");
+        let none = || Error::config("a semaphore needs at least one permit");
         Lock::new(&self.session, name.as_ref(), Want::new(1, permits).ok_or_else(none)?)
     }
 
     /// Returns a lock on `name` with one writer or many readers.
     ///
     /// # Errors
-    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if `name` is not a legal [`ResourceName`],
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if `name` is not a valid [`ResourceName`],
     /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) on `redlock://`.
     pub fn rw_lock(&self, name: impl AsRef<str>) -> Result<RwLock, Error> {
         RwLock::new(&self.session, name.as_ref())
     }
 
-    /// Returns mutexes that are held together. Names that occur twice count once.
+    /// Returns a set of mutexes that are held together. Duplicate names are ignored.
     ///
     /// # Errors
-    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if one of the names is not a legal
-    /// [`ResourceName`], or if there is none.
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) for an invalid [`ResourceName`] or no names.
     pub fn lock_all<N: AsRef<str>>(
         &self,
         names: impl IntoIterator<Item = N>,
@@ -141,15 +139,15 @@ impl Client {
     /// Returns an election, whose leader is the holder of the mutex `name`.
     ///
     /// # Errors
-    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if `name` is not a legal [`ResourceName`].
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if `name` is not a valid [`ResourceName`].
     pub fn election(&self, name: impl AsRef<str>) -> Result<Election, Error> {
         Ok(Election::new(self.mutex(name)?))
     }
 
-    /// A hold that outlives its client, by its claim's id.
+    /// Returns a handle to the detached hold with this claim id. Sends no request.
     ///
     /// # Errors
-    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if `name` is not a legal [`ResourceName`].
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if `name` is not a valid [`ResourceName`].
     pub fn claimed(&self, name: impl AsRef<str>, claim: ClaimId) -> Result<Claimed, Error> {
         Ok(Claimed::new(Arc::clone(&self.session), ResourceName::new(name.as_ref())?, claim))
     }
@@ -157,17 +155,17 @@ impl Client {
     /// Returns the holders and waiters of `name`.
     ///
     /// # Errors
-    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store does not answer
-    /// within 2 s, and those of [`Client::mutex`].
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store does not reply within
+    /// 2 s, and the errors of [`Client::mutex`].
     ///
     /// # Cancel safety
-    /// Nothing is changed.
+    /// This method is cancel safe: it only reads.
     pub async fn inspect(&self, name: impl AsRef<str>) -> Result<Inspection, Error> {
         self.session.driver().inspect(&ResourceName::new(name.as_ref())?).await
     }
 
-    /// Returns the same once the holders of `name` are others than in `seen`. Waits while the store is
-    /// down.
+    /// Like [`Client::inspect`], but first waits until the holders differ from those in `previous`.
+    /// Keeps waiting while the store is down.
     ///
     /// # Examples
     /// ```
@@ -182,10 +180,10 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Those of [`LeaderChanges::next`](crate::LeaderChanges::next), and of [`Client::mutex`].
+    /// Same as [`LeaderChanges::next`](crate::LeaderChanges::next) and [`Client::mutex`].
     ///
     /// # Cancel safety
-    /// Nothing is changed.
+    /// This method is cancel safe: it only reads.
     pub async fn changed(
         &self,
         name: impl AsRef<str>,
@@ -194,27 +192,26 @@ impl Client {
         self.session.driver().watch(&ResourceName::new(name.as_ref())?, Some(seen)).await
     }
 
-    /// Every resource that a client of Leasehold holds or waits for in this store, sorted by name.
+    /// Returns every lock that a Leasehold client holds or waits for in this store, sorted by name.
     /// On Redis, a lock may be missing for its first second, because each client registers its
     /// locks at most once a second. [`Client::inspect`] has no such delay.
     ///
     /// # Errors
-    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store does not answer
-    /// within 2 s.
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store is silent for 2 s.
     ///
     /// # Cancel safety
-    /// Nothing is changed.
+    /// This method is cancel safe: it only reads.
     pub async fn list(&self) -> Result<Vec<Inspection>, Error> {
         Ok(self.read_all().await?.locks)
     }
 
-    /// Returns [`Client::list`], and the evidence that a monitor needs to tell how holds ended.
+    /// Returns [`Client::list`], plus the data from which a monitor infers how holds ended.
     ///
     /// # Errors
-    /// Those of [`Client::list`].
+    /// Same as [`Client::list`].
     ///
     /// # Cancel safety
-    /// Nothing is changed.
+    /// This method is cancel safe: it only reads.
     pub async fn survey(&self) -> Result<Survey, Error> {
         let driver = self.session.driver();
         let generation = || driver.call(CALL_LIMIT, |limit| driver.engine().generation(limit));
@@ -228,7 +225,7 @@ impl Client {
         Ok(Survey { generation, ..survey })
     }
 
-    /// Returns how many locks the latest list or survey has read so far, and of how many. Both are
+    /// Returns how many locks the latest list or snapshot has read so far, and the total. Both are
     /// zero on stores that list in one step, and with Redlock.
     pub fn list_progress(&self) -> (usize, usize) {
         *self.session.driver().monitoring.listed.locked()
@@ -239,7 +236,7 @@ impl Client {
         self.session.driver().engine().capabilities()
     }
 
-    /// Deletes what the store keeps of a free lock whose name is never used again.
+    /// Deletes the stored data of a free lock. Its name must never be used again.
     #[cfg(feature = "diagnose")]
     pub(crate) async fn discard(&self, name: &str) -> Result<(), Error> {
         let (resource, driver) = (ResourceName::new(name)?, self.session.driver());
@@ -256,14 +253,14 @@ impl Client {
         Ok(Survey { usage, ..Survey::of(locks) })
     }
 
-    /// Shows a notice in each [`Client::survey`] until the guard is released, and for at least 30 s.
-    /// Returns `None` on object storage, where each notice would leave an object behind.
+    /// Publishes a notice, which each [`Client::survey`] includes until the guard is released, and
+    /// for at least 30 s. Returns `None` on object storage, where it would leave an object behind.
     ///
     /// # Errors
-    /// Those of [`Lock::try_acquire`].
+    /// Same as [`Lock::try_acquire`].
     ///
     /// # Cancel safety
-    /// The notice may be posted all the same.
+    /// The notice may still be published.
     pub async fn post(&self, notice: Notice) -> Result<Option<Guard>, Error> {
         let driver = self.session.driver();
         if driver.engine().capabilities().keeps_free_locks {
@@ -273,27 +270,27 @@ impl Client {
         Lock::of(&self.session, name, Want::ALL_OF_ONE)?.min_hold(NOTICE_LIFE).try_acquire().await
     }
 
-    /// What endangers locks in this store, as found when the client connected: a setting of the
-    /// server, several sets of locks, or a certificate that is not verified. With a fallback, also
-    /// those of its database. `leasehold doctor` finds more.
+    /// Returns the risks to locks that the client found when it connected, such as an unsafe server
+    /// setting, several sets of locks, or an unverified certificate. Includes those of a fallback
+    /// database. `leasehold doctor` runs more checks.
     pub fn warnings(&self) -> Vec<String> {
         self.url_warnings.iter().cloned().chain(self.session.driver().engine().warnings()).collect()
     }
 
-    /// A warning about the lock `name`, if its name has a surprising effect in this store: in
-    /// Kubernetes, that it does not use the Lease of that name. Sends no request.
+    /// Returns a warning if `name` has a surprising effect in this store: in Kubernetes, if the
+    /// lock does not use the Lease of that name. Sends no request.
     pub fn lock_warning(&self, name: impl AsRef<str>) -> Option<String> {
         self.session.driver().engine().lock_warning(&ResourceName::new(name.as_ref()).ok()?)
     }
 
-    /// Revokes the holds of `name`, as an operator. Returns how many there were.
+    /// Force-releases all holds of `name`, and returns how many there were.
     ///
-    /// Each holder is notified that it lost the hold, and the next grant waits for its release or
-    /// for the old end of its lease. With `now` the next grant does not wait: that breaks mutual
-    /// exclusion, since the old holder may still be working.
+    /// Each holder is notified of the loss, and the next grant waits until it releases or its lease
+    /// expires. With `now`, the next grant does not wait. That breaks mutual exclusion, because the
+    /// old holder may still be working.
     ///
     /// # Errors
-    /// Those of [`Client::inspect`].
+    /// Same as [`Client::inspect`].
     ///
     /// # Cancel safety
     /// The holds that were revoked so far stay revoked.
@@ -309,20 +306,18 @@ impl Client {
         Ok(revoked)
     }
 
-    /// Opens `name` if `min_hold` keeps it closed, though its holder has released it. Returns false
-    /// and changes nothing if it is free, in use, or closed by `lock_delay`: then its holder may
-    /// still be working.
+    /// Cancels the `min_hold` cooldown of `name`. Returns false and changes nothing if the lock is
+    /// free, held, or in a `lock_delay` cooldown, during which its holder may still be working.
     ///
     /// # Errors
-    /// Those of [`Client::inspect`].
+    /// Same as [`Client::inspect`].
     ///
     /// # Cancel safety
-    /// The lock may be opened all the same.
+    /// The cooldown may still be cancelled.
     pub async fn reopen(&self, name: impl AsRef<str>) -> Result<bool, Error> {
         let resource = ResourceName::new(name.as_ref())?;
         let mut is_open = false;
-        // Both kinds of a closed lock look alike. Only that of `min_hold` is still the same after it
-        // was revoked.
+        // Both kinds of cooldown look alike. Only that of `min_hold` is unchanged by a revocation.
         for manner in [ReleaseMode::Revoke, ReleaseMode::RevokeNow] {
             for holder in self.inspect(&resource).await?.holders {
                 if let (ClaimState::Cooldown, Some(claim)) = (holder.state, holder.claim) {
@@ -335,26 +330,25 @@ impl Client {
         Ok(is_open)
     }
 
-    /// Changes how many permits a semaphore has, while claims use it. Returns the number before.
-    /// `None`, and no change, if no claim uses it: then the next claim brings its own number. Also
-    /// `None` if `name` is in use as a mutex or as a read-write lock.
+    /// Changes the number of permits of a semaphore that is in use, and returns the previous
+    /// number. Returns `None` and changes nothing if `name` is in use as a mutex or a read-write
+    /// lock, or if it is unused: then the next claim sets the number.
     ///
-    /// Holders keep their permits. With a smaller number, the next grant waits until enough of them
-    /// have ended.
+    /// Holders keep their permits. After a reduction, the next grant waits until enough are free.
     ///
     /// # Errors
-    /// [`ErrorKind::Config`](crate::ErrorKind::Config) for fewer than two permits, which only a
-    /// mutex has, and for 65,536, which only a read-write lock has; and those of
-    /// [`Client::semaphore`] and [`Client::inspect`].
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) for fewer than two permits (reserved for
+    /// mutexes) or 65,536 (reserved for read-write locks), and the errors of [`Client::semaphore`]
+    /// and [`Client::inspect`].
     ///
     /// # Cancel safety
-    /// The number may be changed all the same.
+    /// The number may still be changed.
     pub async fn resize(&self, name: impl AsRef<str>, permits: u32) -> Result<Option<u32>, Error> {
         let resource = ResourceName::new(name.as_ref())?;
         self.session.check_writable()?;
         let refused = match permits {
-            0 | 1 => Some("a semaphore that is in use keeps at least two permits"),
-            Want::READERS => Some("only a read-write lock has 65536 permits: take another number"),
+            0 | 1 => Some("a semaphore cannot be resized to fewer than two permits"),
+            Want::READERS => Some("65536 permits are reserved for a read-write lock"),
             _ => None,
         };
         if let Some(why) = refused {
@@ -365,15 +359,15 @@ impl Client {
         driver.call(CALL_LIMIT, |deadline| engine.resize(resource, permits, deadline)).await
     }
 
-    /// Releases every hold of this client, ends its waits, waits up to 2 s for the store's replies,
-    /// and closes the connections. A release without a reply by then goes on in the background, or
-    /// the hold ends with its lease. Later calls of other clones and handles of this client fail.
+    /// Releases all holds of this client, cancels its waits, waits up to 2 s for the store's
+    /// replies, and closes the connections. An unconfirmed release continues in the background, or
+    /// its lease expires. Later calls on this client's clones and locks fail.
     ///
-    /// Call it last in a service. A process that SIGTERM ends releases nothing: its locks stay
-    /// closed until their leases end.
+    /// Call it before a service exits. A process that is killed by SIGTERM releases nothing, so its
+    /// locks stay held until their leases expire.
     ///
     /// # Cancel safety
-    /// The releases go on in the background.
+    /// The releases continue in the background.
     ///
     /// # Examples
     /// ```no_run
@@ -398,9 +392,9 @@ impl Client {
     }
 }
 
-/// Options of a [`Client`].
+/// A builder for a [`Client`] with custom options.
 #[derive(Clone, Default)]
-#[must_use = "options do nothing until the client connects"]
+#[must_use = "a builder does nothing until it connects"]
 pub struct ClientBuilder {
     label: Option<String>,
     program: Option<String>,
@@ -413,8 +407,7 @@ pub struct ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Sets the label that `list` and `inspect` show for this client, beside host, process and
-    /// program. At most 4,096 bytes.
+    /// Sets the label that `list` and `inspect` show for this client. At most 4,096 bytes.
     pub fn label(mut self, label: impl Into<Option<String>>) -> ClientBuilder {
         self.label = label.into();
         self
@@ -434,7 +427,7 @@ impl ClientBuilder {
         self
     }
 
-    /// The bound on clock drift, and the margin taken off every deadline.
+    /// Sets the clock drift bound, and the safety margin that is subtracted from every deadline.
     pub fn timing(mut self, timing: Timing) -> ClientBuilder {
         self.timing = timing;
         self
@@ -447,23 +440,23 @@ impl ClientBuilder {
         self
     }
 
-    /// Makes the client one that only inspects, lists and watches locks. It creates nothing in the
-    /// store, and needs only read privileges; a store that was never used has no locks. Any other
+    /// Restricts the client to inspecting, listing and watching locks. It creates nothing in the
+    /// store and needs only read privileges; a store that was never used appears empty. Any other
     /// call fails with [`ErrorKind::Config`](crate::ErrorKind::Config). Default: false.
     pub fn read_only(mut self, read_only: bool) -> ClientBuilder {
         self.read_only = read_only;
         self
     }
 
-    /// Names a PostgreSQL or MySQL database that serves while Redis is down. **It must always be
-    /// up: Redis makes locks faster, not more available.**
+    /// Sets a PostgreSQL or MySQL database that serves locks while Redis is down. **The database
+    /// must always be up: Redis makes locks faster, not more available.**
     ///
-    /// All clients must name the same two stores. Default: no fallback. `docs/stores/fallback.md`
-    /// describes each outage.
+    /// All clients must use the same two stores. Default: no fallback. `docs/stores/fallback.md`
+    /// describes each kind of outage.
     ///
     /// # Guarantees
-    /// Two processes never hold one lock, whichever store each of them can reach. Tokens rise
-    /// across both stores, and are larger than 2^53: keep them in a BIGINT, not in a double.
+    /// Two processes never hold the same lock, whichever store each can reach. Tokens increase
+    /// across both stores and exceed 2^53: store them as a BIGINT, not as a double.
     ///
     /// # Examples
     /// ```no_run
@@ -483,10 +476,10 @@ impl ClientBuilder {
     /// ZooKeeper, in place of the one in the URL. Use it for rotated passwords and IAM tokens.
     /// Other stores and a fallback database ignore it.
     ///
-    /// `provider` runs on a thread of its own, one call at a time, and may block. The first
-    /// connection waits up to 10 s for it, and fails if it fails. A later connection waits 500 ms,
-    /// and otherwise tries the last credentials. Once the client has connected, refused credentials
-    /// count as an outage for 30 s, so that waiters outlast a rotation.
+    /// `provider` runs on its own thread, one call at a time, and may block. The first connection
+    /// waits up to 10 s for it, and fails if it fails. Later connections wait 500 ms, and otherwise
+    /// try the previous credentials. Once the client has connected, rejected credentials count as
+    /// an outage for 30 s, so that waiters survive a rotation.
     ///
     /// # Examples
     /// ```no_run
@@ -506,10 +499,10 @@ impl ClientBuilder {
         self
     }
 
-    /// Connects to the store that `url` names; see [`Client::connect`].
+    /// Connects to the store at `url`; see [`Client::connect`].
     ///
     /// # Errors
-    /// Those of [`Client::connect`].
+    /// Same as [`Client::connect`].
     ///
     /// # Cancel safety
     /// Dropping the future closes its connections and leaves nothing in the store.
@@ -541,11 +534,11 @@ impl ClientBuilder {
         Ok(Client { url_warnings: url_warnings.into(), ..self.connect_with(open).await? })
     }
 
-    /// Connects by an engine of your own, or by one of ours with options that a URL cannot carry.
+    /// Connects with a custom engine, or a built-in one with options that a URL cannot express.
     ///
     /// # Errors
-    /// Those of `engine`, and [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the
-    /// operating system grants no more threads or files.
+    /// The errors of `engine`, and [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the
+    /// process has run out of threads or file descriptors.
     ///
     /// # Cancel safety
     /// Dropping the future closes its connections and leaves nothing in the store.
@@ -566,13 +559,12 @@ impl ClientBuilder {
         for (what, text) in [("label", &self.label), ("program name", &self.program)] {
             if let Some(length) = text.as_ref().map(String::len).filter(|it| *it > LONGEST_LABEL) {
                 let why =
-                    format!("a client's {what} has at most {LONGEST_LABEL} bytes, got {length}");
+                    format!("the {what} must be at most {LONGEST_LABEL} bytes, got {length}");
                 return Err(Error::config(why));
             }
         }
         let refused = |error| {
-            Error::unavailable("the operating system grants no more threads or files")
-                .caused_by(error)
+            Error::unavailable("cannot create more threads or open more files").caused_by(error)
         };
         driver::start_threads().map_err(refused)?;
         let world = World::with_thread("leasehold-driver").map_err(refused)?;
@@ -600,7 +592,7 @@ impl ClientBuilder {
     }
 }
 
-/// Ends the driver's thread of a client that did not get an engine.
+/// Stops the driver thread if opening the engine fails or is cancelled.
 struct Unfinished(Option<World>);
 
 impl Drop for Unfinished {
@@ -628,7 +620,7 @@ mod tests {
     use std::sync::mpsc::channel;
     use std::time::Instant;
 
-    /// The unit tests run the deadline thread of systems without a timerfd.
+    /// Unit tests use the portable alarm, which is meant for systems without a timerfd.
     #[test]
     fn the_portable_deadline_thread_tells_a_loss_in_time_while_the_driver_is_blocked() {
         let client = block_on(Client::connect("memory:")).unwrap();
@@ -644,7 +636,7 @@ mod tests {
         let after = lost.recv().unwrap() - begun;
         assert!(
             after >= left && after < Duration::from_secs(2),
-            "told after {after:?}, {left:?} were left"
+            "notified after {after:?}, expected {left:?}"
         );
     }
 }

@@ -1,13 +1,13 @@
-//! The error type. Its kinds tell callers how to react.
+//! The error type, whose kinds indicate how to react.
 
 use leasehold_core::{NameError, PolicyError, RequestError, ResourceName};
 use std::error::Error as StdError;
 use std::fmt;
 use std::sync::Arc;
 
-/// An error, with its resource and its engine.
+/// An error, with the resource and the engine that it concerns.
 ///
-/// "Held by another" is never an error: see [`Mutex::try_acquire`](crate::Mutex::try_acquire).
+/// A busy lock is never an error: see [`Mutex::try_acquire`](crate::Mutex::try_acquire).
 #[derive(Clone)]
 pub struct Error {
     inner: Arc<Inner>,
@@ -21,11 +21,11 @@ struct Inner {
     resource: Option<ResourceName>,
     outcome_unknown: bool,
     source: Option<Arc<dyn StdError + Send + Sync>>,
-    /// What an administrator of the database runs to fix this.
+    /// Statements with which a database administrator can fix the error.
     sql: Option<String>,
 }
 
-/// The kind of an error, by the caller's way to react.
+/// The category of an error, which indicates how the caller should react.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
@@ -33,15 +33,15 @@ pub enum ErrorKind {
     Config,
     /// The lease ended without a release: stop the work that it protected.
     Lost,
-    /// The store refuses this user.
+    /// The store rejected the credentials, or the user lacks a permission.
     Permission,
-    /// The store does not answer, or cannot at present: try again later.
+    /// The store is unreachable or temporarily unable to serve: retry later.
     Unavailable,
-    /// The store or this build cannot do that.
+    /// The store or this build does not support the operation.
     Unsupported,
 }
 
-/// Errors are equal if they say the same; their sources are not compared.
+/// Compares everything except the sources.
 impl PartialEq for Error {
     fn eq(&self, other: &Error) -> bool {
         let said = |error: &Error| {
@@ -54,8 +54,8 @@ impl PartialEq for Error {
 }
 
 impl Error {
-    /// An error of this kind. `message` is lower case, has no full stop, no source's text and no
-    /// secret.
+    /// Creates an error. `message` must be lower case, without a full stop, a secret or the text of
+    /// its source.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Error {
         Error {
             inner: Arc::new(Inner {
@@ -90,14 +90,14 @@ impl Error {
         Error::new(ErrorKind::Unsupported, message)
     }
 
-    /// The store gave an answer that we do not know. While a client connects, that is final. Later it
-    /// passes: see [`Error::once_started`].
+    /// A reply that the engine does not understand: permanent while the client connects, and
+    /// transient afterwards. See [`Error::after_connect`].
     pub(crate) fn unknown_answer(message: impl Into<String>) -> Error {
         Error::unsupported(message).maybe_done()
     }
 
-    /// The same error after a successful start. The store could serve this client, so an answer that
-    /// we do not know means "try again": a failover, a limit, or a proxy in between.
+    /// Makes an unexpected reply retryable. The store has already served this client, so the likely
+    /// cause is a failover, a limit or a proxy.
     pub(crate) fn once_started(mut self) -> Error {
         if self.inner.kind == ErrorKind::Unsupported && self.inner.outcome_unknown {
             Arc::make_mut(&mut self.inner).kind = ErrorKind::Unavailable;
@@ -122,7 +122,7 @@ impl Error {
         self
     }
 
-    /// Names the server in an error that speaks of it.
+    /// Replaces a leading "the server" in the message with `server`.
     pub(crate) fn at(mut self, place: &str) -> Error {
         let inner = Arc::make_mut(&mut self.inner);
         if let Some(rest) = inner.message.strip_prefix("the server") {
@@ -131,7 +131,6 @@ impl Error {
         self
     }
 
-    /// Appends a hint to the message.
     pub(crate) fn with_hint(mut self, hint: &str) -> Error {
         let inner = Arc::make_mut(&mut self.inner);
         inner.message = format!("{}; {hint}", inner.message);
@@ -150,8 +149,8 @@ impl Error {
         self
     }
 
-    /// Adds the statements that fix this. They are printed last, after the causes, and on a line of
-    /// their own, so that an administrator can paste them.
+    /// Adds the statements that fix the error. They are printed after the causes, on their own
+    /// line, so that an administrator can paste them.
     pub(crate) fn mended_by(mut self, sql: impl Into<String>) -> Error {
         Arc::make_mut(&mut self.inner).sql = Some(sql.into());
         self
@@ -162,12 +161,12 @@ impl Error {
         self.inner.kind
     }
 
-    /// The resource, if it is about one.
+    /// Returns the resource that the error concerns, if any.
     pub fn resource(&self) -> Option<&ResourceName> {
         self.inner.resource.as_ref()
     }
 
-    /// The engine's name, if it happened on one.
+    /// Returns the name of the engine that the error came from, if any.
     pub fn engine(&self) -> Option<&'static str> {
         self.inner.engine
     }
@@ -177,7 +176,7 @@ impl Error {
         self.inner.outcome_unknown
     }
 
-    /// Writes what happened, without causes and statements.
+    /// Writes the error without its causes and its SQL.
     fn write_event(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(engine) = self.inner.engine {
             write!(f, "{engine}: ")?;
@@ -204,7 +203,7 @@ impl fmt::Display for Error {
     }
 }
 
-/// One sentence with its causes: a `main` that returns an error prints this text.
+/// Formats one sentence with all causes, since a `main` that returns an error prints this.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.write_event(f)?;

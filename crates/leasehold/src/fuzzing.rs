@@ -1,4 +1,4 @@
-//! The parsers that the programs in `fuzz/` cannot reach otherwise. No other build has this module.
+//! Exposes private parsers to the targets in `fuzz/`, in fuzzing builds only.
 
 use crate::engine::{ClientInfo, Context, EventSender};
 use crate::engines::{redis, zookeeper};
@@ -6,11 +6,11 @@ use crate::urls::destination;
 use crate::world::World;
 use std::sync::OnceLock;
 
-/// Reads the URL of any store.
+/// Parses the URL of any store.
 pub fn url(url: &str) {
     static CONTEXT: OnceLock<Context> = OnceLock::new();
     let context = CONTEXT.get_or_init(|| Context {
-        world: World::with_thread("fuzzing").expect("the system has room for a thread"),
+        world: World::with_thread("fuzzing").expect("a thread can be spawned"),
         client: 1,
         about: ClientInfo::this_process(None),
         events: EventSender::new(|_| {}),
@@ -18,17 +18,17 @@ pub fn url(url: &str) {
     let _ = destination(url, context);
 }
 
-/// Reads what a ZooKeeper server sends.
+/// Parses a message from a ZooKeeper server.
 pub fn zookeeper(bytes: &[u8]) {
     zookeeper::read_any(bytes);
 }
 
-/// Reads the certificate of a server.
+/// Parses a server certificate.
 pub fn certificate(bytes: &[u8]) {
     crate::net::tls::read_any(bytes);
 }
 
-/// Reads what a node of a Redis Cluster says about its slots.
+/// Parses the slot map of a Redis Cluster node.
 pub fn cluster(bytes: &[u8]) {
     redis::read_any(bytes);
 }

@@ -18,29 +18,31 @@
 //!
 //! Start with [`Client`], [`Lock`] and [`Guard`]. Code without async uses [`blocking`].
 //!
-//! | for | use |
+//! | task | API |
 //! |---|---|
 //! | locks in a service | [`Client`], [`Lock`], [`Guard`], [`Error`] |
-//! | readers and writers, several locks at once, one leader | [`RwLock`], [`LockSet`], [`Election`] |
+//! | read-write locks, lock sets, leader election | [`RwLock`], [`LockSet`], [`Election`] |
 //! | threads without async | [`blocking`] |
-//! | the resource, so that it refuses late holders | [`fence`] |
+//! | rejecting writes from stale holders | [`fence`] |
 //! | metrics and logs | [`observers`], [`Observer`] |
 //! | the options in the URL of a store | [`engines`] |
 //! | a URL without its password, for logs | [`url`] |
-//! | an engine of your own, for another store | [`engine`], [`world`], `conformance`; no other code needs them |
+//! | a custom engine for another store | [`engine`], [`world`], `conformance` |
 //!
-//! # What it promises
-//! No lease lock gives mutual exclusion in an asynchronous world: a process can be paused between a
-//! check and the act behind it. So there are three separate promises: *reported exclusion* under a
-//! bound on clock drift (see [`Guard`]), *tokens* that rise with every grant (see [`Token`]), and,
-//! for a resource that checks tokens, that an older holder never overwrites a newer.
+//! # Guarantees
+//! No lease-based lock gives strict mutual exclusion in an asynchronous system, because a process
+//! can be paused between checking the lock and acting on it. So there are three separate
+//! guarantees: *reported exclusion* under bounded clock drift (see [`Guard`]), *tokens* that
+//! increase with every grant (see [`Token`]), and, for a resource that checks tokens, that an older
+//! holder never overwrites a newer one.
 //!
 //! # Features
-//! `redis` and `tls` (on by default): Redis 6.0 or newer and Valkey. `postgres`, `mysql`, `etcd`,
-//! `zookeeper`, `kubernetes`: locks in these stores. `objects`: locks in a bucket. `sqlite` (off by default): the embedded engine, for the
-//! processes of one host. `memory:` is always there. `conformance`: the suites that every engine
-//! passes. `metrics` and `tracing`: lock events for these two crates ([`observers`]). `diagnose`:
-//! dangers for locks in a store, as `leasehold doctor` prints them.
+//! - `redis`, `tls` (default): Redis 6.0 or newer, and Valkey. `memory:` needs no feature.
+//! - `postgres`, `mysql`, `etcd`, `zookeeper`, `kubernetes`, `objects` (object storage): stores.
+//! - `sqlite`: the embedded engine, for the processes of one host.
+//! - `metrics`, `tracing`: [`observers`] that report lock events to these crates.
+//! - `diagnose`: the checks of `leasehold doctor`.
+//! - `conformance`: the test suites that every engine must pass.
 #![cfg_attr(
     all(test, not(feature = "_simulation")),
     allow(unused, reason = "some unit tests need all engines")

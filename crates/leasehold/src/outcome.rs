@@ -1,4 +1,4 @@
-//! The state of a hold, and the names of all ends: of a hold, of its release, and of an attempt.
+//! The state of a hold, and the outcomes of a release and of an attempt.
 
 use crate::error::Error;
 use leasehold_core::ClaimId;
@@ -8,14 +8,14 @@ pub use leasehold_core::LostWhy;
 /// The state of a hold, as its guard sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum GuardState {
-    /// It holds.
+    /// The lock is held.
     Held,
-    /// It holds, but less than a third of the lease is left and no renewal has come through; it may
+    /// Held, but less than a third of the lease is left and no renewal has succeeded. It may
     /// recover.
     InDoubt,
     /// The lease ended without a release. This is final.
     Lost,
-    /// It was released.
+    /// The lock was released.
     Released,
 }
 
@@ -23,18 +23,18 @@ pub enum GuardState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Released {
-    /// The lease had expired before; the lock is free now.
+    /// The lease had already expired, and the lock is free.
     Expired,
-    /// The lease was in force by our clock, but the store did not have it: the store lost it, or an
-    /// earlier reply was lost.
+    /// The lease was valid by the local clock, but the store did not have it: the store lost it, or
+    /// the reply to an earlier attempt was lost.
     Gone,
-    /// It was held until now, and is not any more.
+    /// The lock was held until this release.
     Released,
-    /// This many clones of the guard are left, and the hold goes on.
+    /// This many clones of the guard remain, so the lock is still held.
     StillHeld(usize),
-    /// The lease had ended before, and another holds now.
+    /// The lease had already ended, and another claim holds the lock.
     Taken {
-        /// The claim that holds now, if it belongs to a client of Leasehold.
+        /// The new holder, if it is a Leasehold client.
         by: Option<ClaimId>,
     },
 }
@@ -47,11 +47,11 @@ pub enum Failure {
     Cancelled,
     /// The request failed.
     Error(Error),
-    /// Another claim held, and the attempt did not wait.
+    /// Another claim held the lock, and the attempt did not wait.
     Held,
     /// The grant came too late, or the store had forgotten the claim. Another attempt follows.
     GrantTooLate,
-    /// Other claims held until the end of its wait.
+    /// Other claims held the lock until the timeout.
     TimedOut,
 }
 

@@ -1,4 +1,4 @@
-//! What the crate `leasehold-sim` needs of the library. Not a part of the public API.
+//! Internals for the `leasehold-sim` crate, which are not part of the public API.
 
 use crate::engine::{Context, Engine};
 use crate::error::Error;
@@ -7,13 +7,13 @@ use std::sync::Arc;
 pub use crate::engines::simulated::{Row, RowOutcome, Statement};
 pub use crate::world::simulation::{Boxed, NetworkRequest, NetworkResponse, Simulator, install};
 
-/// Opens the engine that `url` names, so that a negative control can wrap it.
+/// Opens the engine for `url`, so that a negative control can wrap it.
 ///
 /// # Errors
-/// Those of [`Client::connect`](crate::Client::connect).
+/// Same as [`Client::connect`](crate::Client::connect).
 ///
 /// # Cancel safety
-/// If the future is dropped, nothing stays behind.
+/// Dropping the future leaves nothing behind.
 pub async fn open(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     crate::engines::open(url, context).await
 }

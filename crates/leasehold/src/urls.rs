@@ -1,4 +1,4 @@
-//! Reads the URL of any store without a connection, for tests.
+//! Resolves the URL of any store without connecting, for tests.
 
 use crate::engine::Context;
 use crate::engines::{
@@ -7,10 +7,7 @@ use crate::engines::{
 use crate::error::Error;
 use crate::url::{Scheme, Url};
 
-/// Where [`open`](crate::engines::open) would connect to.
-///
-/// # Errors
-/// Those of the URL.
+/// Returns where [`open`](crate::engines::open) would connect to.
 pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error> {
     let url = &clean_url(url)?;
     match Url::parse(url).scheme() {
@@ -40,8 +37,7 @@ mod tests {
     use crate::engine::{ClientInfo, EventSender};
     use crate::world::World;
 
-    /// A URL as a provider's console or a store's own client writes it, and where it leads. `Err` has
-    /// words of the message.
+    /// A URL from a provider's console or another client, and its destination or part of its error.
     type Row = (&'static str, Result<&'static str, &'static str>);
 
     const DATABASES: &[Row] = &[
@@ -218,7 +214,7 @@ mod tests {
         ("host=h port=5432 dbname=app user=app password=pw", Ok("h:5432/app")),
         ("Host=h;Database=app;Username=app", Err("postgres://USER:PASSWORD@HOST")),
         ("x.redis.cache.windows.net:6380,password=pw=,ssl=True", Err("rediss://:PASSWORD@HOST")),
-        // The programs of the clouds, Terraform, Hadoop, fsspec and MinIO.
+        // Cloud CLIs, Terraform, Hadoop, fsspec and MinIO.
         ("s3://my-bucket/locks/", Ok("my-bucket/locks/leasehold")),
         ("s3a://my-bucket", Ok("my-bucket/leasehold")),
         ("s3://b?endpoint=localhost:9000", Ok("b/leasehold at https://localhost:9000")),

@@ -4,7 +4,6 @@ use rustc_hash::FxHashMap;
 use std::hash::Hash;
 use std::sync::{Arc, Weak};
 
-/// A map of weak references.
 #[derive(Debug)]
 pub(crate) struct WeakMap<K, V> {
     places: FxHashMap<K, Weak<V>>,
@@ -12,7 +11,6 @@ pub(crate) struct WeakMap<K, V> {
     crowded: usize,
 }
 
-/// The smallest size at which dead entries are removed.
 const FEW: usize = 64;
 
 impl<K, V> Default for WeakMap<K, V> {
@@ -31,8 +29,8 @@ impl<K: Hash + Eq, V> WeakMap<K, V> {
     pub(crate) fn insert(&mut self, key: K, value: &Arc<V>) {
         if self.places.len() >= self.crowded {
             self.places.retain(|_, value| value.strong_count() > 0);
-            // Twice the live entries: so there are as many inserts between two clearings as entries
-            // to check.
+            // Doubling amortizes the cost: each prune is preceded by as many inserts as it keeps
+            // entries.
             self.crowded = FEW.max(2 * self.places.len());
         }
         self.places.insert(key, Arc::downgrade(value));

@@ -115,7 +115,7 @@ async fn an_ordinary_hold_is_told_at_debug_with_its_claim_and_its_token() {
     let (claim, token) = (guard.claim(), guard.token());
     guard.release().await.unwrap();
     let lines = lines("ordinary", "released").await;
-    assert_eq!(heads(&lines), ["DEBUG asked for", "DEBUG granted", "DEBUG released"]);
+    assert_eq!(heads(&lines), ["DEBUG requested", "DEBUG granted", "DEBUG released"]);
     assert!(
         lines
             .iter()

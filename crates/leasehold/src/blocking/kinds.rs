@@ -1,4 +1,4 @@
-//! Read-write locks, several locks at once, and elections, without async.
+//! Blocking read-write locks, lock sets and elections.
 
 use super::{Guard, Lock};
 use crate::engine::ClaimInfo;
@@ -33,7 +33,7 @@ pub struct LockSet {
 
 /// Proof that all locks of a [`LockSet`] are held; see [`crate::GuardSet`].
 #[derive(Clone, Debug)]
-#[must_use = "guards that are dropped at once release their locks at once"]
+#[must_use = "if unused, the locks are released immediately"]
 pub struct GuardSet {
     inner: crate::GuardSet,
 }
@@ -47,7 +47,7 @@ impl LockSet {
     /// See [`crate::LockSet::try_acquire`].
     ///
     /// # Errors
-    /// Those of [`crate::LockSet::try_acquire`].
+    /// Same as [`crate::LockSet::try_acquire`].
     pub fn try_acquire(&self) -> Result<Option<GuardSet>, Error> {
         Ok(block_on(self.inner.try_acquire())?.map(|inner| GuardSet { inner }))
     }
@@ -55,7 +55,7 @@ impl LockSet {
     /// See [`crate::LockSet::acquire`].
     ///
     /// # Errors
-    /// Those of [`crate::LockSet::acquire`].
+    /// Same as [`crate::LockSet::acquire`].
     pub fn acquire(&self) -> Result<GuardSet, Error> {
         Ok(GuardSet { inner: block_on(self.inner.acquire())? })
     }
@@ -63,14 +63,14 @@ impl LockSet {
     /// See [`crate::LockSet::acquire_timeout`].
     ///
     /// # Errors
-    /// Those of [`crate::LockSet::acquire_timeout`].
+    /// Same as [`crate::LockSet::acquire_timeout`].
     pub fn acquire_timeout(&self, timeout: Duration) -> Result<Option<GuardSet>, Error> {
         Ok(block_on(self.inner.acquire_timeout(timeout))?.map(|inner| GuardSet { inner }))
     }
 }
 
 impl GuardSet {
-    /// Clones of the guards, in the order of their names; see [`crate::GuardSet::guards`].
+    /// Returns clones of the guards, sorted by lock name; see [`crate::GuardSet::guards`].
     pub fn guards(&self) -> Vec<Guard> {
         self.inner.guards().iter().cloned().map(Guard::of).collect()
     }
@@ -78,7 +78,7 @@ impl GuardSet {
     /// See [`crate::GuardSet::check`].
     ///
     /// # Errors
-    /// Those of [`crate::GuardSet::check`].
+    /// Same as [`crate::GuardSet::check`].
     pub fn check(&self, min_left: Duration) -> Result<(), Error> {
         self.inner.check(min_left)
     }
@@ -86,15 +86,15 @@ impl GuardSet {
     /// See [`crate::GuardSet::release`].
     ///
     /// # Errors
-    /// Those of [`crate::GuardSet::release`].
+    /// Same as [`crate::GuardSet::release`].
     pub fn release(self) -> Result<Vec<Released>, Error> {
         block_on(self.inner.release())
     }
 }
 
-/// One leader at a time among many clients; see [`crate::Election`].
+/// A leader election among many clients; see [`crate::Election`].
 #[derive(Clone, Debug)]
-#[must_use = "an election does nothing until a candidate stands"]
+#[must_use = "an election does nothing until a candidate campaigns"]
 pub struct Election {
     pub(super) inner: crate::Election,
 }
@@ -105,12 +105,11 @@ impl Election {
         Election { inner: self.inner.with(|inner| change(Lock { inner }).inner) }
     }
 
-    /// Waits until this client leads, which it does until the guard is released; see
-    /// [`crate::Election::campaign`]. There is no `run`: check the guard between the steps of your
-    /// work.
+    /// Blocks until this client is the leader, which it remains until the guard is released; see
+    /// [`crate::Election::campaign`]. There is no blocking `run`: check the guard between steps.
     ///
     /// # Errors
-    /// Those of [`crate::Election::campaign`].
+    /// Same as [`crate::Election::campaign`].
     pub fn campaign(&self) -> Result<Guard, Error> {
         Ok(Guard::of(block_on(self.inner.campaign())?))
     }
@@ -118,12 +117,12 @@ impl Election {
     /// See [`crate::Election::leader`].
     ///
     /// # Errors
-    /// Those of [`crate::Election::leader`].
+    /// Same as [`crate::Election::leader`].
     pub fn leader(&self) -> Result<Option<ClaimInfo>, Error> {
         block_on(self.inner.leader())
     }
 
-    /// The leader now, then each later one, without an end; see [`crate::Election::changes`].
+    /// Returns an endless iterator over the leaders; see [`crate::Election::changes`].
     pub fn changes(&self) -> LeaderChanges {
         LeaderChanges { inner: self.inner.changes() }
     }

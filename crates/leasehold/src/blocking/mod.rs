@@ -1,9 +1,8 @@
-//! The same lock for code without async.
+//! The blocking API, for code without an async runtime.
 //!
-//! Use it in programs and threads that have no async runtime: command-line tools, thread pools,
-//! `spawn_blocking`. In async code use [`crate::Client`], since a call of this module blocks its
-//! thread until the store answers. The promises are the same: a background thread renews the lock
-//! while yours works.
+//! Use it in command-line tools, thread pools and `spawn_blocking`. In async code use
+//! [`crate::Client`], because these calls block their thread until the store replies. The
+//! guarantees are the same: a background thread renews the lock while your thread works.
 //!
 //! ```
 //! use leasehold::blocking::Client;
@@ -37,7 +36,7 @@ use crate::{
 use crate::{ResourceName, Token};
 use std::time::Duration;
 
-/// One connection to a store; see [`crate::Client`].
+/// A connection to a store; see [`crate::Client`].
 #[derive(Clone, Debug)]
 pub struct Client {
     inner: crate::Client,
@@ -53,9 +52,9 @@ pub struct Lock {
 /// A [`Lock`] with one holder at a time.
 pub type Mutex = Lock;
 
-/// Proof of a hold; see [`crate::Guard`].
+/// Proof that a lock is held; see [`crate::Guard`].
 #[derive(Clone, Debug)]
-#[must_use = "a guard that is dropped at once releases the lock at once"]
+#[must_use = "if unused, the lock is released immediately"]
 pub struct Guard {
     inner: crate::Guard,
 }
@@ -67,10 +66,10 @@ pub struct Claimed {
 }
 
 impl Client {
-    /// Connects to the store that `url` names; see [`crate::Client::connect`].
+    /// Connects to the store at `url`; see [`crate::Client::connect`].
     ///
     /// # Errors
-    /// Those of [`crate::Client::connect`].
+    /// Same as [`crate::Client::connect`].
     ///
     /// # Examples
     /// ```
@@ -90,39 +89,39 @@ impl Client {
     /// Connects with the options of `builder`.
     ///
     /// # Errors
-    /// Those of [`crate::Client::connect`].
+    /// Same as [`crate::Client::connect`].
     pub fn connect_by(builder: ClientBuilder, url: &str) -> Result<Client, Error> {
         Ok(Client { inner: block_on(builder.connect(url))? })
     }
 
-    /// A lock on `name`; see [`crate::Client::mutex`].
+    /// Returns a lock on `name` with one holder at a time; see [`crate::Client::mutex`].
     ///
     /// # Errors
-    /// Those of [`crate::Client::mutex`].
+    /// Same as [`crate::Client::mutex`].
     pub fn mutex(&self, name: impl AsRef<str>) -> Result<Lock, Error> {
         Ok(Lock { inner: self.inner.mutex(name)? })
     }
 
-    /// A lock on `name` with up to `permits` holders; see [`crate::Client::semaphore`].
+    /// Returns a lock on `name` with up to `permits` holders; see [`crate::Client::semaphore`].
     ///
     /// # Errors
-    /// Those of [`crate::Client::semaphore`].
+    /// Same as [`crate::Client::semaphore`].
     pub fn semaphore(&self, name: impl AsRef<str>, permits: u32) -> Result<Lock, Error> {
         Ok(Lock { inner: self.inner.semaphore(name, permits)? })
     }
 
-    /// A lock on `name` with one writer or many readers; see [`crate::Client::rw_lock`].
+    /// Returns a lock on `name` with one writer or many readers; see [`crate::Client::rw_lock`].
     ///
     /// # Errors
-    /// Those of [`crate::Client::rw_lock`].
+    /// Same as [`crate::Client::rw_lock`].
     pub fn rw_lock(&self, name: impl AsRef<str>) -> Result<RwLock, Error> {
         Ok(RwLock { inner: self.inner.rw_lock(name)? })
     }
 
-    /// Locks that are held together; see [`crate::Client::lock_all`].
+    /// Returns a set of mutexes that are held together; see [`crate::Client::lock_all`].
     ///
     /// # Errors
-    /// Those of [`crate::Client::lock_all`].
+    /// Same as [`crate::Client::lock_all`].
     pub fn lock_all<N: AsRef<str>>(
         &self,
         names: impl IntoIterator<Item = N>,
@@ -130,10 +129,10 @@ impl Client {
         Ok(LockSet { inner: self.inner.lock_all(names)? })
     }
 
-    /// An election; see [`crate::Client::election`].
+    /// Returns a leader election; see [`crate::Client::election`].
     ///
     /// # Errors
-    /// Those of [`crate::Client::election`].
+    /// Same as [`crate::Client::election`].
     pub fn election(&self, name: impl AsRef<str>) -> Result<Election, Error> {
         Ok(Election { inner: self.inner.election(name)? })
     }
@@ -141,15 +140,15 @@ impl Client {
     /// Changes how many permits `name` has; see [`crate::Client::resize`].
     ///
     /// # Errors
-    /// Those of [`crate::Client::resize`].
+    /// Same as [`crate::Client::resize`].
     pub fn resize(&self, name: impl AsRef<str>, permits: u32) -> Result<Option<u32>, Error> {
         block_on(self.inner.resize(name, permits))
     }
 
-    /// A hold that outlives its client; see [`crate::Client::claimed`].
+    /// Returns a handle to a detached hold; see [`crate::Client::claimed`].
     ///
     /// # Errors
-    /// Those of [`crate::Client::claimed`].
+    /// Same as [`crate::Client::claimed`].
     pub fn claimed(&self, name: impl AsRef<str>, claim: ClaimId) -> Result<Claimed, Error> {
         Ok(Claimed { inner: self.inner.claimed(name, claim)? })
     }
@@ -157,54 +156,54 @@ impl Client {
     /// Returns the holders and waiters of `name`; see [`crate::Client::inspect`].
     ///
     /// # Errors
-    /// Those of [`crate::Client::inspect`].
+    /// Same as [`crate::Client::inspect`].
     pub fn inspect(&self, name: impl AsRef<str>) -> Result<Inspection, Error> {
         block_on(self.inner.inspect(name))
     }
 
-    /// Waits until the holders are others than in `seen`; see [`crate::Client::changed`].
+    /// Blocks until the holders differ from those in `previous`; see [`crate::Client::changed`].
     ///
     /// # Errors
-    /// Those of [`crate::Client::changed`].
+    /// Same as [`crate::Client::changed`].
     pub fn changed(&self, name: impl AsRef<str>, seen: &Inspection) -> Result<Inspection, Error> {
         block_on(self.inner.changed(name, seen))
     }
 
-    /// Every resource held or waited for; see [`crate::Client::list`].
+    /// Returns every lock that has a holder or a waiter; see [`crate::Client::list`].
     ///
     /// # Errors
-    /// Those of [`crate::Client::list`].
+    /// Same as [`crate::Client::list`].
     pub fn list(&self) -> Result<Vec<Inspection>, Error> {
         block_on(self.inner.list())
     }
 
-    /// What endangers locks in this store; see [`crate::Client::warnings`].
+    /// Returns warnings about this store's configuration; see [`crate::Client::warnings`].
     pub fn warnings(&self) -> Vec<String> {
         self.inner.warnings()
     }
 
-    /// A warning about the lock `name`; see [`crate::Client::lock_warning`].
+    /// Returns a warning about the lock `name`, if any; see [`crate::Client::lock_warning`].
     pub fn lock_warning(&self, name: impl AsRef<str>) -> Option<String> {
         self.inner.lock_warning(name)
     }
 
-    /// Takes `name` away from its holders; see [`crate::Client::revoke`].
+    /// Force-releases all holds of `name`; see [`crate::Client::revoke`].
     ///
     /// # Errors
-    /// Those of [`crate::Client::revoke`].
+    /// Same as [`crate::Client::revoke`].
     pub fn revoke(&self, name: impl AsRef<str>, now: bool) -> Result<usize, Error> {
         block_on(self.inner.revoke(name, now))
     }
 
-    /// Opens `name` if `min_hold` keeps it closed; see [`crate::Client::reopen`].
+    /// Cancels the `min_hold` cooldown of `name`; see [`crate::Client::reopen`].
     ///
     /// # Errors
-    /// Those of [`crate::Client::reopen`].
+    /// Same as [`crate::Client::reopen`].
     pub fn reopen(&self, name: impl AsRef<str>) -> Result<bool, Error> {
         block_on(self.inner.reopen(name))
     }
 
-    /// Ends every hold and wait, and closes; see [`crate::Client::shutdown`].
+    /// Releases all holds, cancels all waits and disconnects; see [`crate::Client::shutdown`].
     pub fn shutdown(self) {
         block_on(self.inner.shutdown());
     }
@@ -279,31 +278,31 @@ impl Lock {
     /// Acquires the lock if it is free; see [`crate::Lock::try_acquire`].
     ///
     /// # Errors
-    /// Those of [`crate::Lock::try_acquire`].
+    /// Same as [`crate::Lock::try_acquire`].
     pub fn try_acquire(&self) -> Result<Option<Guard>, Error> {
         Ok(block_on(self.inner.try_acquire())?.map(Guard::of))
     }
 
-    /// Acquires, waiting as long as it takes; see [`crate::Lock::acquire`].
+    /// Acquires the lock, waiting indefinitely; see [`crate::Lock::acquire`].
     ///
     /// # Errors
-    /// Those of [`crate::Lock::acquire`].
+    /// Same as [`crate::Lock::acquire`].
     pub fn acquire(&self) -> Result<Guard, Error> {
         Ok(Guard::of(block_on(self.inner.acquire())?))
     }
 
-    /// Acquires, waiting for `timeout` at most; see [`crate::Lock::acquire_timeout`].
+    /// Acquires the lock, waiting at most `timeout`; see [`crate::Lock::acquire_timeout`].
     ///
     /// # Errors
-    /// Those of [`crate::Lock::acquire_timeout`].
+    /// Same as [`crate::Lock::acquire_timeout`].
     pub fn acquire_timeout(&self, timeout: Duration) -> Result<Option<Guard>, Error> {
         Ok(block_on(self.inner.acquire_timeout(timeout))?.map(Guard::of))
     }
 
-    /// Acquires so many permits; see [`crate::Lock::acquire_many`].
+    /// Acquires the given number of permits; see [`crate::Lock::acquire_many`].
     ///
     /// # Errors
-    /// Those of [`crate::Lock::acquire_many`].
+    /// Same as [`crate::Lock::acquire_many`].
     pub fn acquire_many(&self, permits: u32) -> Result<Guard, Error> {
         Ok(Guard::of(block_on(self.inner.acquire_many(permits))?))
     }
@@ -358,7 +357,7 @@ impl Guard {
     /// See [`crate::Guard::check`].
     ///
     /// # Errors
-    /// Those of [`crate::Guard::check`].
+    /// Same as [`crate::Guard::check`].
     pub fn check(&self, min_left: Duration) -> Result<(), Error> {
         self.inner.check(min_left)
     }
@@ -366,7 +365,7 @@ impl Guard {
     /// See [`crate::Guard::transaction_check`].
     ///
     /// # Errors
-    /// Those of [`crate::Guard::transaction_check`].
+    /// Same as [`crate::Guard::transaction_check`].
     pub fn transaction_check(&self) -> Result<TransactionCheck, Error> {
         self.inner.transaction_check()
     }
@@ -384,7 +383,7 @@ impl Guard {
     /// Keeps one permit, so that a writer becomes a reader; see [`crate::Guard::downgrade`].
     ///
     /// # Errors
-    /// Those of [`crate::Guard::downgrade`].
+    /// Same as [`crate::Guard::downgrade`].
     pub fn downgrade(&self) -> Result<(), Error> {
         block_on(self.inner.downgrade())
     }
@@ -392,15 +391,15 @@ impl Guard {
     /// See [`crate::Guard::set_min_hold`].
     ///
     /// # Errors
-    /// Those of [`crate::Guard::set_min_hold`].
+    /// Same as [`crate::Guard::set_min_hold`].
     pub fn set_min_hold(&self, min_hold: Duration) -> Result<(), Error> {
         self.inner.set_min_hold(min_hold)
     }
 
-    /// Gives the hold back; see [`crate::Guard::release`].
+    /// Releases the hold; see [`crate::Guard::release`].
     ///
     /// # Errors
-    /// Those of [`crate::Guard::release`].
+    /// Same as [`crate::Guard::release`].
     pub fn release(self) -> Result<Released, Error> {
         block_on(self.inner.release())
     }
@@ -408,7 +407,7 @@ impl Guard {
     /// Leaves the hold in the store; see [`crate::Guard::detach`].
     ///
     /// # Errors
-    /// Those of [`crate::Guard::detach`].
+    /// Same as [`crate::Guard::detach`].
     pub fn detach(self) -> Result<Detached, Error> {
         block_on(self.inner.detach())
     }
@@ -418,7 +417,7 @@ impl Claimed {
     /// See [`crate::Claimed::renew`].
     ///
     /// # Errors
-    /// Those of [`crate::Claimed::renew`].
+    /// Same as [`crate::Claimed::renew`].
     pub fn renew(&self, ttl: Duration) -> Result<Option<Instant>, Error> {
         block_on(self.inner.renew(ttl))
     }
@@ -426,7 +425,7 @@ impl Claimed {
     /// See [`crate::Claimed::release`].
     ///
     /// # Errors
-    /// Those of [`crate::Claimed::release`].
+    /// Same as [`crate::Claimed::release`].
     pub fn release(&self) -> Result<Released, Error> {
         block_on(self.inner.release())
     }

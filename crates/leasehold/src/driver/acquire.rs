@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The lock to acquire, and its terms. Tasks of a client with equal specs share one [`LockQueue`].
+/// A lock and its options. Tasks of one client with equal specs share one [`LockQueue`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct LockSpec {
     pub(crate) resource: ResourceName,
@@ -21,7 +21,7 @@ pub(crate) struct LockSpec {
     pub(crate) policy: HoldPolicy,
     /// True if an acquire returns only once the full TTL is in force.
     pub(crate) full_ttl: bool,
-    /// False if each acquire has a claim of its own, as it always has unless this is a mutex.
+    /// False if each acquire makes its own claim. Locks other than mutexes always do.
     pub(crate) shared: bool,
     /// Shown instead of the client's label.
     pub(crate) label: Option<Arc<str>>,
@@ -29,7 +29,7 @@ pub(crate) struct LockSpec {
     pub(crate) resumed: Option<Resumed>,
 }
 
-/// A [`LockSpec`] to be used many times. Its queue is looked up once.
+/// A reusable [`LockSpec`] that caches its queue and the result of its policy check.
 #[derive(Clone)]
 pub(crate) struct PreparedLock {
     spec: LockSpec,
@@ -42,13 +42,11 @@ impl PreparedLock {
         PreparedLock { spec, queue: OnceLock::new(), checked: OnceLock::new() }
     }
 
-    /// The same lock on other terms.
     pub(crate) fn with(mut self, change: impl FnOnce(&mut LockSpec)) -> PreparedLock {
         change(&mut self.spec);
         PreparedLock::new(self.spec)
     }
 
-    /// Checks the policy, unless it passed before.
     pub(crate) fn check(
         &self,
         check: impl FnOnce(&HoldPolicy) -> Result<(), Error>,
@@ -78,16 +76,15 @@ impl fmt::Debug for PreparedLock {
 /// How long an acquire waits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum WaitLimit {
-    /// It sends one request to the store.
+    /// Sends one request and does not wait.
     Once,
     For(Duration),
     Forever,
 }
 
 impl Driver {
-    /// Acquires a lock. `None` if other claims held it until the end of the wait.
-    ///
-    /// Dropping the future gives the place in the queue back.
+    /// Acquires a lock. Returns `None` if other claims held it for the whole wait. Dropping the
+    /// future leaves the queue.
     pub(crate) async fn acquire(
         self: &Arc<Driver>,
         lock: &PreparedLock,
@@ -98,7 +95,7 @@ impl Driver {
             WaitLimit::For(span) => (true, self.world.now() + span),
             WaitLimit::Forever => (true, Instant::FAR),
         };
-        // Tasks that share a claim hold one after another, which is right for a mutex alone.
+        // Tasks that share a claim hold the lock in turn, which is only correct for a mutex.
         let queue = if waits && lock.shared && lock.want == Want::ALL_OF_ONE {
             lock.queue.get_or_init(|| self.shared_queue(lock)).clone()
         } else {
@@ -109,7 +106,7 @@ impl Driver {
             Err(Failed::Held(_)) => Ok(None),
             Err(Failed::Error(error)) => Err(error.about(&lock.resource)),
             Err(Failed::GrantTooLate) => {
-                Err(Error::unavailable("the store answered too late for the lease")
+                Err(Error::unavailable("the store's grant arrived too late to be used")
                     .about(&lock.resource))
             }
         }
@@ -125,15 +122,13 @@ impl Driver {
         })
     }
 
-    /// Ends a hold. `used` is false if its task never learnt that it holds.
+    /// Releases a hold without waiting for the reply. `used` is false if its task never saw it.
     pub(crate) fn give_back(self: &Arc<Driver>, hold: &Arc<ActiveHold>, used: bool) {
         self.step(&hold.queue, |step| step.give_back(hold, used));
     }
 
-    /// Ends a hold and waits for the store's response: for one heartbeat, or with a cooldown until
-    /// the lease would expire.
-    ///
-    /// Dropping the future changes nothing: the release is on its way.
+    /// Releases a hold and waits for the reply: for one heartbeat interval, or with a cooldown
+    /// until the lease would expire. Dropping the future does not cancel the release.
     pub(crate) async fn release(
         self: &Arc<Driver>,
         hold: &Arc<ActiveHold>,
@@ -155,7 +150,7 @@ impl Driver {
     }
 }
 
-/// A task in a queue. It leaves when this is dropped.
+/// A task's entry in a queue, which is removed on drop.
 struct PendingAcquire<'a> {
     driver: &'a Arc<Driver>,
     queue: Arc<LockQueue>,
@@ -171,7 +166,6 @@ impl PendingAcquire<'_> {
         PendingAcquire { driver, queue, ticket, verdict }
     }
 
-    /// Waits for the grant, or for the reason why there is none.
     async fn verdict(mut self) -> AcquireResult {
         let verdict = (&mut self.verdict).await;
         self.ticket = None;

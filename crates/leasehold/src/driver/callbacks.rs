@@ -10,10 +10,7 @@ type Callback = Box<dyn FnOnce() + Send>;
 
 static QUEUE: Mutex<Option<Sender<Callback>>> = Mutex::new(None);
 
-/// Starts the thread if it does not run yet. A client does so before its first lock.
-///
-/// # Errors
-/// Those of the operating system, if it refuses a thread.
+/// Starts the thread unless it is running. A client calls this before it creates any lock.
 pub(super) fn start() -> io::Result<()> {
     let mut queue = QUEUE.locked();
     if queue.is_none() {
@@ -24,7 +21,7 @@ pub(super) fn start() -> io::Result<()> {
     Ok(())
 }
 
-/// Runs `callback` after all callbacks that were handed over before.
+/// Runs `callback` after all callbacks that were queued earlier.
 pub(super) fn run_later(callback: Callback) {
     #[cfg(feature = "_simulation")]
     if let Some(simulator) = crate::world::simulation::current() {
@@ -32,13 +29,12 @@ pub(super) fn run_later(callback: Callback) {
     }
     let queue = QUEUE.locked();
     let queue = queue.as_ref().expect("the client has started the thread");
-    queue.send(callback).expect("the thread never ends");
+    queue.send(callback).expect("the callback thread never exits");
 }
 
 fn run(callbacks: Receiver<Callback>) {
     for callback in callbacks {
-        // A panic in a user's callback is reported by the panic hook; the callbacks behind it still
-        // run.
+        // The panic hook reports a panic, and later callbacks still run.
         let _ = catch_unwind(AssertUnwindSafe(callback));
     }
 }

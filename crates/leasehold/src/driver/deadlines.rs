@@ -8,14 +8,13 @@ use leasehold_core::Instant;
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-/// A queue with a deadline.
 struct Watched {
     driver: Weak<Driver>,
     queue: Weak<LockQueue>,
 }
 
 impl Watched {
-    /// Reports a lease that has expired. Runs no user code.
+    /// Detects an expired lease. Runs no user code.
     fn look(&self) {
         if let (Some(driver), Some(queue)) = (self.driver.upgrade(), self.queue.upgrade()) {
             driver.tick(&queue);
@@ -23,13 +22,12 @@ impl Watched {
     }
 }
 
-/// The queues that the thread watches, and the alarm that wakes it.
 struct DeadlineThread {
     timers: Timers<Watched>,
     alarm: Alarm,
 }
 
-/// Plans a check of a queue.
+/// Schedules a tick of `queue` on the deadline thread.
 pub(super) fn plan(at: Instant, driver: &Arc<Driver>, queue: &Arc<LockQueue>) -> Planned {
     let watched = Watched { driver: Arc::downgrade(driver), queue: Arc::downgrade(queue) };
     #[cfg(feature = "_simulation")]
@@ -40,7 +38,6 @@ pub(super) fn plan(at: Instant, driver: &Arc<Driver>, queue: &Arc<LockQueue>) ->
     thread.timers.plan(at, watched, |at| thread.alarm.set(at))
 }
 
-/// Cancels a plan.
 #[cfg_attr(not(feature = "_simulation"), allow(unused_variables))]
 pub(super) fn forget(planned: Planned, driver: &Driver) {
     #[cfg(feature = "_simulation")]
@@ -50,10 +47,7 @@ pub(super) fn forget(planned: Planned, driver: &Driver) {
     thread().timers.forget(planned);
 }
 
-/// Starts the thread if it does not run yet. A client does so before its first lock.
-///
-/// # Errors
-/// Those of the operating system, if it refuses a timer or a thread.
+/// Starts the thread unless it is running. A client calls this before it creates any lock.
 pub(super) fn start() -> io::Result<()> {
     static RUNS: Mutex<bool> = Mutex::new(false);
     let mut runs = RUNS.locked();
@@ -69,7 +63,7 @@ pub(super) fn start() -> io::Result<()> {
 static THREAD: OnceLock<DeadlineThread> = OnceLock::new();
 
 fn thread() -> &'static DeadlineThread {
-    THREAD.get().expect("the client has started it")
+    THREAD.get().expect("the client has started the deadline thread")
 }
 
 fn run(thread: &DeadlineThread) {

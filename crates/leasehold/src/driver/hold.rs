@@ -17,7 +17,6 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// Runs once, when the hold is lost.
 pub(crate) type OnLost = Box<dyn FnOnce(LostWhy) + Send>;
 
 /// The hold of one task, from the grant to the release.
@@ -25,15 +24,15 @@ pub(crate) struct ActiveHold {
     pub(super) queue: Arc<LockQueue>,
     pub(crate) claim: ClaimId,
     pub(crate) token: Token,
-    /// In nanoseconds; 0 if it does not hold any more. Atomic, so that reads need no mutex.
+    /// In nanoseconds; 0 once the lock is not held. Atomic, so that reads need no mutex.
     deadline: AtomicU64,
     changed: Notify,
     state: Mutex<HoldState>,
 }
 
-/// Locked after the queue, never before it.
+/// Lock order: the queue's mutex first, then this one.
 pub(crate) struct HoldState {
-    /// The permits that it has; fewer after a downgrade.
+    /// The permits that are held; fewer after a downgrade.
     pub(crate) want: Want,
     pub(crate) in_doubt: bool,
     pub(crate) lost: Option<LostWhy>,
@@ -44,7 +43,7 @@ pub(crate) struct HoldState {
     /// True after the last event.
     pub(crate) done: bool,
     pub(crate) last_deadline: Instant,
-    /// Counts the events.
+    /// Incremented by every change.
     pub(crate) changes: u64,
     pub(crate) cancellation: Option<CancellationToken>,
     pub(super) on_lost: Vec<OnLost>,
@@ -102,7 +101,7 @@ impl ActiveHold {
         self.state.locked()
     }
 
-    /// The deadline, without a look at the clock. `None` if it does not hold any more.
+    /// Returns the deadline without comparing it with the clock. `None` once the hold has ended.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let nanos = self.deadline.load(Ordering::Acquire);
         (nanos != 0).then(|| Instant::from_nanos(nanos))
@@ -120,7 +119,6 @@ impl ActiveHold {
         state.changes += 1;
     }
 
-    /// Wakes the tasks that wait for a change.
     pub(super) fn wake_all(&self) {
         self.changed.notify_waiters();
     }
@@ -130,7 +128,7 @@ impl ActiveHold {
         driver.tick(&self.queue);
     }
 
-    /// Runs `then` if the hold is lost, at once if it was lost already.
+    /// Registers a callback for the loss of the hold, or queues it now if the hold is already lost.
     pub(crate) fn on_lost(&self, then: OnLost) {
         let mut state = self.lock();
         match state.lost {
@@ -140,15 +138,15 @@ impl ActiveHold {
         }
     }
 
-    /// Waits until `look` finds something.
+    /// Waits until `condition` returns `Some`.
     pub(crate) async fn until<T>(&self, mut look: impl FnMut(&mut HoldState) -> Option<T>) -> T {
-        // Try once without registering for changes, which costs more. Nearly always that is enough.
+        // Fast path, which nearly always succeeds: registering for changes costs more.
         if let Some(found) = look(&mut self.lock()) {
             return found;
         }
         loop {
             let mut changed = pin!(self.changed.notified());
-            // Registered before the look, so that no change is missed.
+            // Register before checking, so that no change is missed.
             changed.as_mut().enable();
             if let Some(found) = look(&mut self.lock()) {
                 return found;
@@ -159,13 +157,12 @@ impl ActiveHold {
 }
 
 impl HoldState {
-    /// Notes that the task does not use the lock any more.
+    /// Records that the task has stopped using the lock.
     pub(super) fn end(&mut self, now: Instant) {
         self.ended_at.get_or_insert(now);
         self.changes += 1;
     }
 
-    /// Notes an event of the claim.
     pub(super) fn note(&mut self, event: &Event<Error>, now: Instant) {
         self.changes += 1;
         match event {
@@ -184,8 +181,8 @@ impl HoldState {
         }
     }
 
-    /// Returns the report of an event for observers: how long the hold lasted, how long the release
-    /// took, and the event. `None` if the end of the hold was reported before.
+    /// Returns the hold time, the release latency and the event to report to observers. `None` if
+    /// the end of the hold was already reported.
     pub(super) fn show(
         &mut self,
         what: What,
@@ -193,14 +190,13 @@ impl HoldState {
     ) -> Option<(Duration, Option<Duration>, What)> {
         let held_until = self.ended_at.unwrap_or(now);
         let what = self.shown.note(what)?;
-        // A lock that was handed on inside the process needed no reply of the store.
+        // A hand-off inside the process involves no reply from the store.
         let is_reply = matches!(what, What::Released(_)) && self.released.is_some();
         let took = is_reply.then(|| now.since(held_until));
         Some((held_until.since(self.granted_at), took, what))
     }
 }
 
-/// An event of a claim, as observers see it.
 pub(super) fn seen(event: &Event<Error>) -> Option<What> {
     Some(match event {
         Event::Detached => What::Detached,
@@ -216,7 +212,7 @@ pub(super) fn seen(event: &Event<Error>) -> Option<What> {
     })
 }
 
-/// Why an attempt failed, as observers see it; `waited` unless the store was asked only once.
+/// Converts a failed attempt for observers. `waited` is false for a non-blocking acquire.
 pub(super) fn failure(why: &Failed<Error>, waited: bool) -> Failure {
     match why {
         Failed::Held(_) if waited => Failure::TimedOut,
@@ -226,7 +222,6 @@ pub(super) fn failure(why: &Failed<Error>, waited: bool) -> Failure {
     }
 }
 
-/// The release's answer as the caller sees it.
 pub(crate) fn public_answer(answer: Released<Error>) -> Result<crate::outcome::Released, Error> {
     use crate::outcome::Released as Public;
     Ok(match answer {
@@ -238,7 +233,7 @@ pub(crate) fn public_answer(answer: Released<Error>) -> Result<crate::outcome::R
     })
 }
 
-/// The same for a release without a claim's state machine.
+/// Converts the reply to a release that was sent without a claim's state machine.
 pub(crate) fn plain_answer(reply: ReleaseReply) -> crate::outcome::Released {
     use crate::outcome::Released as Public;
     match reply {

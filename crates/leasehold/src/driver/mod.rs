@@ -1,9 +1,9 @@
 //! The driver: carries requests, events and time between local queues, engine and tasks.
 //!
-//! [`LocalQueue`](leasehold_core::LocalQueue) makes all decisions. Any thread may call it, under
-//! the queue's mutex: a task that acquires or releases, the thread that read a reply from a socket,
-//! the driver's thread with a timer, the deadline thread. Requests go to the engine under that
-//! mutex. So the requests of one claim reach the store in the right order.
+//! [`LocalQueue`](leasehold_core::LocalQueue) makes all decisions. Any thread may call it under the
+//! queue's mutex: a task that acquires or releases, the thread that read a reply, the driver thread
+//! when a timer fires, or the deadline thread. Requests go to the engine under the same mutex, so
+//! the requests of one claim reach the store in order.
 
 mod acquire;
 mod callbacks;
@@ -38,10 +38,7 @@ use std::{fmt, io};
 use timers::Timers;
 use tokio::sync::Notify;
 
-/// Starts the threads that all clients of this process share, if they do not run yet.
-///
-/// # Errors
-/// Those of the operating system, if it refuses a timer or a thread.
+/// Starts the threads that all clients of this process share, unless they are running.
 pub(crate) fn start_threads() -> io::Result<()> {
     #[cfg(feature = "_simulation")]
     if crate::world::simulation::current().is_some() {
@@ -60,14 +57,12 @@ pub(crate) struct Driver {
     observers: Observers,
     labels: Labels,
     pub(crate) monitoring: Arc<Monitoring>,
-    /// The queue of each claim that is not over.
+    /// The queue of each unfinished claim.
     live: Mutex<FxHashMap<ClaimId, Arc<LockQueue>>>,
-    /// True once the client was shut down. Changed and read under the lock of `live`, so that no
-    /// claim begins after that.
+    /// Set and checked under the mutex of `live_claims`, so that no claim starts after a shutdown.
     shut: AtomicBool,
-    /// Notified when `shut` is set.
     was_shut: Notify,
-    /// Requests without a claim's state machine.
+    /// Replies to requests that no claim's state machine sent.
     replies: PendingReplies,
     /// The queues that tasks share.
     queues: Mutex<WeakMap<LockSpec, LockQueue>>,
@@ -75,12 +70,11 @@ pub(crate) struct Driver {
     timers_changed: Notify,
     #[cfg(feature = "_simulation")]
     deadline_task: Option<Arc<deadlines::DeadlineTask>>,
-    /// The number of claims whose release was not answered yet.
+    /// The number of claims whose release is still in flight.
     ending: AtomicUsize,
     idle: Notify,
 }
 
-/// The parts of a new driver.
 pub(crate) struct DriverParts {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) world: World,
@@ -89,8 +83,8 @@ pub(crate) struct DriverParts {
     pub(crate) observers: Observers,
 }
 
-/// Takes an engine's events from before its driver starts. Until then there is no claim that an
-/// event could be for.
+/// Forwards an engine's events to its driver, which starts later. Events before that are dropped,
+/// since no claim exists yet.
 #[derive(Clone, Default)]
 pub(crate) struct Inbox {
     driver: Arc<OnceLock<Weak<Driver>>>,
@@ -99,7 +93,6 @@ pub(crate) struct Inbox {
 }
 
 impl Inbox {
-    /// Where the engine sends its events.
     pub(crate) fn events(&self) -> EventSender {
         let (inbox, notices) = (self.clone(), self.clone());
         let events = EventSender::new(move |event| {
@@ -121,7 +114,7 @@ impl Inbox {
 }
 
 impl Driver {
-    /// Starts to move claims; ends with the world's thread.
+    /// Starts the driver, which runs until the runtime's thread stops.
     pub(crate) fn start(parts: DriverParts, inbox: &Inbox) -> Arc<Driver> {
         let driver = Arc::new(Driver {
             #[cfg(feature = "_simulation")]
@@ -160,18 +153,15 @@ impl Driver {
         self.timing
     }
 
-    /// True if an observer asks for the spans of the `tracing` crate.
     #[cfg(feature = "tracing")]
     pub(crate) fn makes_spans(&self) -> bool {
         self.observers.want_spans
     }
 
-    /// Requests without a claim's state machine.
     pub(crate) fn replies(&self) -> &PendingReplies {
         &self.replies
     }
 
-    /// Passes an input to a claim.
     fn input(self: &Arc<Driver>, claim: ClaimId, input: Input<Error>) {
         if let Some(queue) = self.queue_of(claim) {
             self.step(&queue, |step| step.state.machine.handle(step.now, claim, input));
@@ -193,7 +183,7 @@ impl Driver {
         self.step(&hold.queue, |step| step.state.machine.keep_until(hold.claim, step.now + span));
     }
 
-    /// True if this client has a guard or a waiter with this claim.
+    /// True if this client has a guard or a waiter for this claim.
     pub(crate) fn drives(&self, claim: ClaimId) -> bool {
         self.live.locked().contains_key(&claim)
     }
@@ -233,8 +223,8 @@ impl Driver {
         }
     }
 
-    /// Reports to the observers that a claim wants a part of another number of permits than the
-    /// resource has. The caller may hold the mutex of a queue, or one of the engine.
+    /// Reports to the observers that a claim expects a different number of permits than the
+    /// resource has. The caller may hold the mutex of a queue or of the engine.
     fn show_capacity(&self, claim: ClaimId, in_use: u32) {
         if let Some(queue) = self.queue_of(claim) {
             let wanted = queue.spec.want.capacity();
@@ -245,7 +235,7 @@ impl Driver {
         }
     }
 
-    /// Registers a new claim. False once the client was shut down.
+    /// Returns false if the client is shut down.
     fn enlist(&self, claim: ClaimId, queue: &Arc<LockQueue>) -> bool {
         let mut live = self.live.locked();
         let is_open = !self.shut.load(Ordering::Relaxed);
@@ -255,7 +245,6 @@ impl Driver {
         is_open
     }
 
-    /// Forgets a claim that is over.
     fn forget(&self, claim: ClaimId, was_ending: bool) {
         self.live.locked().remove(&claim);
         self.engine.forget(claim);
@@ -265,7 +254,7 @@ impl Driver {
         self.idle.notify_waiters();
     }
 
-    /// Runs a call that belongs to no claim of ours on the driver's thread, within `limit`.
+    /// Runs a call that belongs to none of this client's claims on the driver thread.
     pub(crate) async fn call<T, F>(
         &self,
         limit: Duration,
@@ -284,7 +273,7 @@ impl Driver {
         answer.await.unwrap_or_else(|| Err(shut_down()))
     }
 
-    /// Refuses new claims from now on. Returns the queues of the existing ones.
+    /// Rejects all new claims, and returns the queues of the existing ones.
     fn shut(&self) -> Vec<Arc<LockQueue>> {
         let live = self.live.locked();
         self.shut.store(true, Ordering::Relaxed);
@@ -294,11 +283,10 @@ impl Driver {
         live.values().filter(|queue| seen.insert(Arc::as_ptr(queue))).cloned().collect()
     }
 
-    /// Ends every claim, even if tasks still need it, refuses new claims, and waits until the store
-    /// has answered.
+    /// Rejects new claims, releases existing ones even if tasks use them, and awaits the replies.
     pub(crate) async fn end_all(self: &Arc<Driver>) {
         let queues = self.shut();
-        // End the waits first. Otherwise the release of one claim would grant the lock to another.
+        // Cancel the waits first. Otherwise releasing one claim would grant the lock to another.
         for queue in &queues {
             self.step(queue, |step| {
                 step.state.machine.end_waits(step.now, &Failed::Error(shut_down()))
@@ -317,7 +305,7 @@ impl Driver {
         latest.map_or(Duration::ZERO, |due| due.since(self.world.now()))
     }
 
-    /// Waits until no release is under way.
+    /// Waits until no release is in flight.
     pub(crate) async fn wait_idle(&self) {
         loop {
             let mut idle = std::pin::pin!(self.idle.notified());
@@ -336,7 +324,6 @@ impl fmt::Debug for Driver {
     }
 }
 
-/// The error of a request to a client that was shut down.
 fn shut_down() -> Error {
     Error::unavailable("the client was shut down")
 }

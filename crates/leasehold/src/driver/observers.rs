@@ -1,4 +1,4 @@
-//! The observers of a client. Some are called at once, the others on the callbacks' thread.
+//! Delivers events to a client's observers, either inline or on the callback thread.
 
 use super::callbacks::run_later;
 use crate::observers::observer::{Observed, Observer, What};
@@ -9,18 +9,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// The pause between two reports that a resource has another number of permits than expected. Each
-/// claim would be one otherwise.
+/// Limits reports of a permit count mismatch per resource. Otherwise every claim would cause one.
 const CAPACITY_PAUSE: Duration = Duration::from_secs(60);
 
-/// The observers of one client.
 #[derive(Default)]
 pub(crate) struct Observers {
     at_once: Vec<Arc<dyn Observer>>,
     later: Arc<[Arc<dyn Observer>]>,
     #[cfg(feature = "tracing")]
     pub(super) want_spans: bool,
-    /// When the last [`What::Capacity`] about each resource was reported.
     capacities: Mutex<FxHashMap<ResourceName, Instant>>,
 }
 
@@ -37,12 +34,11 @@ impl Observers {
         }
     }
 
-    /// True if there is no observer.
     pub(super) fn is_empty(&self) -> bool {
         self.at_once.is_empty() && self.later.is_empty()
     }
 
-    /// Shows a [`What::Capacity`], unless there was one about this resource a short time ago.
+    /// Reports a [`What::Capacity`], unless one was reported for this resource recently.
     pub(super) fn show_capacity(&self, seen: Observed, now: Instant) {
         let mut last = self.capacities.locked();
         last.retain(|_, at| now.since(*at) < CAPACITY_PAUSE);
@@ -67,24 +63,22 @@ impl Observers {
     }
 }
 
-/// A panic is reported by the panic hook; the lock goes on, and the other observers see the event
-/// too.
+/// Catches a panic, which the panic hook reports, so that locks and other observers are unaffected.
 fn show_to(observer: &dyn Observer, seen: &Observed) {
     let _ = catch_unwind(AssertUnwindSafe(|| observer.saw(seen)));
 }
 
-/// The last event of a hold that was reported to observers. It keeps the end from being reported
-/// twice.
+/// What observers know about a hold. Prevents reporting its end twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shown {
     Holding,
-    /// It was lost. The task has not given it back yet.
+    /// Lost, but not yet released by its task.
     Lost,
     Over,
 }
 
 impl Shown {
-    /// Returns the event to report. `None` if it is an end that was reported before.
+    /// Returns the event to report, or `None` if it would report the end of the hold again.
     pub(super) fn note(&mut self, what: What) -> Option<What> {
         let (next, what) = match (*self, what) {
             (Shown::Holding, What::Lost(why)) => (Shown::Lost, What::Lost(why)),

@@ -20,47 +20,44 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-/// The tasks of this client that want the same lock on the same terms.
+/// The tasks of this client that wait for or hold the same lock with the same options.
 pub(crate) struct LockQueue {
     pub(super) spec: LockSpec,
-    /// False if the store is asked only once.
+    /// False for a non-blocking acquire.
     waits: bool,
     state: Mutex<QueueState>,
 }
 
-/// Each change of the machine is one [`QueueStep`], under this lock.
+/// Each change of the state machine is one [`QueueStep`] under the queue's mutex.
 pub(super) struct QueueState {
     pub(super) machine: LocalQueue<WaitingTask, Error>,
-    /// The claims that are not over, in the order in which they began.
+    /// The unfinished claims, oldest first.
     claims: Vec<Claim>,
     last_claim: Option<ClaimId>,
-    /// The next tick by the driver's thread, for all timers of the machine.
+    /// The next tick on the driver thread, for all timers of the state machine.
     tick: Option<Planned>,
-    /// The next tick by the deadline thread, for the end of the lease.
+    /// The next tick on the deadline thread, for the expiry of the lease.
     alarm: Option<Planned>,
 }
 
 struct Claim {
     id: ClaimId,
     began: Instant,
-    /// The hold of the task that has the lock by this claim.
+    /// The hold of the task that currently uses this claim.
     hold: Option<Arc<ActiveHold>>,
-    /// When four fifths of that task's `max_hold` are over; `None` once observers were notified.
+    /// When four fifths of that task's `max_hold` have elapsed; `None` once this was reported.
     near_max_hold: Option<Instant>,
-    /// True once it is counted in [`Driver::ending`].
+    /// True once it is counted in [`Driver::ending_claims`].
     ending: bool,
 }
 
-/// A task in the queue.
 pub(super) struct WaitingTask {
     pub(super) verdict: oneshot::Sender<AcquireResult>,
     pub(super) since: Instant,
 }
 
-/// The result that a waiting task receives.
 pub(super) type AcquireResult = Result<Arc<ActiveHold>, Failed<Error>>;
 
-/// A step in progress.
 pub(super) struct QueueStep<'a> {
     driver: &'a Arc<Driver>,
     queue: &'a Arc<LockQueue>,
@@ -71,7 +68,7 @@ pub(super) struct QueueStep<'a> {
     effects: Effects,
 }
 
-/// Work to do after the state's mutex is unlocked. Wakers and callbacks are users' code, and a
+/// Work to do after the queue's mutex is unlocked. Wakers and callbacks are user code, and a
 /// callback may own a guard of this queue.
 #[derive(Default)]
 struct Effects {
@@ -99,7 +96,7 @@ impl LockQueue {
 }
 
 impl Driver {
-    /// Applies `act` to a queue, then sends the requests and delivers the events that follow.
+    /// Applies `action` to a queue, then sends the resulting requests and delivers the events.
     pub(super) fn step<T>(
         self: &Arc<Driver>,
         queue: &Arc<LockQueue>,
@@ -166,8 +163,7 @@ impl QueueStep<'_> {
         }
     }
 
-    /// Releases a task's hold. Returns true if the lock was handed on to the next task. `used` is
-    /// false if the task never learnt that it holds.
+    /// Returns true if the lock was handed off locally. `used` is false if the task never saw it.
     pub(super) fn give_back(&mut self, hold: &Arc<ActiveHold>, used: bool) -> bool {
         let mut state = hold.lock();
         state.end(self.now);
@@ -185,7 +181,7 @@ impl QueueStep<'_> {
         self.state.machine.give_back(self.now, hold.claim, used)
     }
 
-    /// Gives every hold back, for a shutdown.
+    /// Releases every claim, for a shutdown.
     pub(super) fn release_all(&mut self) {
         let claims: Vec<ClaimId> = self.state.claims.iter().map(|claim| claim.id).collect();
         for hold in self.state.claims.iter().filter_map(|claim| claim.hold.as_ref()) {
@@ -197,7 +193,7 @@ impl QueueStep<'_> {
         }
     }
 
-    /// Until when a release of this queue can still start its cooldown.
+    /// Returns the latest time at which a pending release can still start its cooldown.
     pub(super) fn cooldown_due(&self) -> Option<Instant> {
         let QueueState { machine, claims, .. } = &*self.state;
         claims.iter().filter_map(|claim| machine.claim(claim.id)?.cooldown_due()).max()
@@ -262,8 +258,9 @@ impl QueueStep<'_> {
             resource: resource.clone(),
             claim,
             number: request.no,
-            // A part is named, since a store takes one for all permits after there were fewer for a
-            // while. A hold of all may have become smaller, or follow another number.
+            // Renew a partial hold by its count, since a store treats it as exclusive once the
+            // capacity has temporarily shrunk. An exclusive hold may have been downgraded or
+            // resized.
             want: if is_renewal && want.is_exclusive() { self.driver.as_held() } else { *want },
             terms,
             durability: policy.durability,
@@ -292,7 +289,7 @@ impl QueueStep<'_> {
                 self.effects.verdicts.push((task, Ok(hold)));
             }
             QueueEvent::Failed { task, why } => {
-                // For observers, a shutdown is no fault of the store.
+                // Observers see a shutdown as a cancellation, not as a store failure.
                 let shut = self.driver.shut.load(Ordering::Relaxed);
                 let seen =
                     if shut { Failure::Cancelled } else { hold::failure(&why, self.queue.waits) };
@@ -311,7 +308,7 @@ impl QueueStep<'_> {
         }
     }
 
-    /// Returns the hold before.
+    /// Returns the previous hold.
     fn set_hold(
         &mut self,
         claim: ClaimId,
@@ -367,7 +364,6 @@ impl QueueStep<'_> {
         self.driver.forget(id, claim.ending);
     }
 
-    /// Reports an event of a claim to the observers.
     pub(super) fn show_claim(&self, id: ClaimId, what: What) {
         let Some(claim) = self.state.claims.iter().find(|claim| claim.id == id) else { return };
         match &claim.hold {
@@ -386,7 +382,6 @@ impl QueueStep<'_> {
         }
     }
 
-    /// Reports an event of a waiting task to the observers.
     fn show_attempt(&self, since: Instant, what: What) {
         if let Some(claim) = self.state.last_claim {
             self.show(claim, (self.now.since(since), None), what);
@@ -404,8 +399,7 @@ impl QueueStep<'_> {
     fn publish(&mut self) {
         let QueueState { machine, claims, .. } = &mut *self.state;
         let mut near_max_hold = None;
-        // Of a claim that was released, nothing changes any more. While the store is silent, there
-        // may be thousands of them.
+        // Skip released claims: they do not change, and an outage can leave thousands of them.
         for claim in claims.iter_mut().filter(|claim| !claim.ending) {
             let Some(holder) = machine.claim(claim.id) else { continue };
             if holder.is_ending() {
@@ -425,13 +419,12 @@ impl QueueStep<'_> {
         }
     }
 
-    /// Plans the next tick of both threads.
+    /// Schedules the next tick on the driver thread and on the deadline thread.
     fn plan(&mut self) {
         let (driver, now, state) = (self.driver, self.now, &mut *self.state);
         let near_max_hold = state.claims.iter().filter_map(|claim| claim.near_max_hold);
         let wake = state.machine.poll_wake().into_iter().chain(near_max_hold).min();
-        // Keep a plan that is too early: it costs one tick. Moving it at every step would cost
-        // more.
+        // Keep a timer that is too early: one extra tick is cheaper than moving it at every step.
         if state
             .tick
             .is_some_and(|planned| planned.at <= now || wake.is_none_or(|wake| wake < planned.at))
@@ -445,8 +438,7 @@ impl QueueStep<'_> {
         }
         let deadline =
             state.claims.iter().filter_map(|claim| claim.hold.as_ref()?.deadline()).min();
-        // Move this plan with each renewal: an unnecessary wake-up of the deadline thread costs ten
-        // times as much.
+        // Move this timer at each renewal: waking the deadline thread costs ten times as much.
         let is_settled = deadline.is_some() || state.claims.is_empty();
         if is_settled && state.alarm.map(|planned| planned.at) != deadline {
             state.alarm.take().into_iter().for_each(|planned| deadlines::forget(planned, driver));

@@ -1,4 +1,4 @@
-//! Renewals that no claim's machine sends: of holds without a client, and for fewer permits.
+//! Renewals outside a claim's state machine: for detached holds and for downgrades.
 
 use super::Driver;
 use super::hold::ActiveHold;
@@ -7,11 +7,10 @@ use crate::error::Error;
 use leasehold_core::{HoldPolicy, LeaseTerms, RenewReply, Want};
 use std::time::Duration;
 
-/// How long a renewal waits for its reply.
 const LIMIT: Duration = Duration::from_secs(2);
 
 impl Driver {
-    /// The permits of a renewal that keeps them all. An engine without permits knows one of one.
+    /// Returns the permit request of a renewal that keeps all permits.
     pub(crate) fn as_held(&self) -> Want {
         if self.engine.capabilities().permits { Want::AS_HELD } else { Want::ALL_OF_ONE }
     }
@@ -25,13 +24,12 @@ impl Driver {
         reply.await.map_err(|error| error.about(&resource))
     }
 
-    /// Keeps one permit of a hold, and gives the others back.
+    /// Keeps one permit of a hold, and releases the others.
     pub(crate) async fn downgrade(&self, hold: &ActiveHold) -> Result<(), Error> {
         let spec = &hold.queue.spec;
         let one = Want::new(1, spec.want.capacity()).filter(|one| !one.is_exclusive());
         let Some(one) = one else {
-            let why =
-                "a lock with one permit has no readers: take a read-write lock or a semaphore";
+            let why = "a mutex cannot be downgraded: use a read-write lock or a semaphore";
             return Err(Error::config(why).about(&spec.resource));
         };
         let renewal = Operation::Renew { detached: false, tokens: 0 };
@@ -47,7 +45,6 @@ impl Driver {
     }
 }
 
-/// The terms of a lease by this policy.
 pub(crate) fn lease_terms(policy: &HoldPolicy) -> LeaseTerms {
     LeaseTerms {
         ttl: policy.ttl,

@@ -1,4 +1,4 @@
-//! Holds that another client acquired. Their claims never reach the store.
+//! Holds that another client acquired. Their claim requests never reach the store.
 
 use crate::error::Error;
 use leasehold_core::{
@@ -14,13 +14,13 @@ pub(crate) struct Resumed {
     pub(crate) deadline: Instant,
     /// False while the client that acquired it still uses it.
     pub(crate) is_detached: bool,
-    /// True if this client now owns the hold, so that it ends like one that it has acquired.
+    /// True if this client owns the hold, and releases it like one that it acquired itself.
     pub(crate) is_owned: bool,
 }
 
 impl Resumed {
-    /// Answers a claim with the lease that is in force, and the release of a hold that is not
-    /// owned without effect.
+    /// Replies without the store: grants a claim with the current lease, and confirms the release
+    /// of a hold that is not owned without executing it.
     pub(super) fn answer(self, verb: Verb, now: Instant) -> Option<Reply<Error>> {
         let Resumed { claim, token, deadline, .. } = self;
         let grant =

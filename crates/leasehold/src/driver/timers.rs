@@ -1,4 +1,4 @@
-//! A queue of instants at which a claim is to be looked at.
+//! A timer queue, which schedules the ticks of lock queues.
 
 use crate::world::{Unpoisoned, World};
 use leasehold_core::Instant;
@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use tokio::sync::Notify;
 
-/// A queue of instants, each with its due item. The threads that plan share it with the thread that
-/// waits.
+/// Items ordered by due time. Any thread may insert them, and one thread waits for them.
 #[derive(Debug)]
 pub(crate) struct Timers<T> {
     schedule: Mutex<Schedule<T>>,
@@ -16,16 +15,15 @@ pub(crate) struct Timers<T> {
 #[derive(Debug)]
 struct Schedule<T> {
     due: BTreeMap<Planned, T>,
-    /// The instant at which the waiting thread will wake. An earlier plan must wake it.
+    /// When the waiting thread will wake. Inserting an earlier timer must wake it.
     armed: Instant,
     last_number: u64,
 }
 
-/// A place in the queue; kept to remove it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Planned {
     pub(crate) at: Instant,
-    /// Of plans for one instant the first comes first.
+    /// Orders timers with the same due time by insertion.
     number: u64,
 }
 
@@ -40,9 +38,8 @@ impl<T> Timers<T> {
         }
     }
 
-    /// Adds a plan. Calls `wake` if the waiting thread would wake too late for it.
-    // `wake` runs under the mutex, so that of two concurrent calls the last one sets the right
-    // time.
+    /// Adds a timer. Calls `wake` if the waiting thread would otherwise wake too late.
+    // `wake` runs under the mutex, so that the last of two concurrent calls sets the right time.
     pub(crate) fn plan(&self, at: Instant, what: T, wake: impl FnOnce(Instant)) -> Planned {
         let mut schedule = self.schedule.locked();
         schedule.last_number += 1;
@@ -55,21 +52,20 @@ impl<T> Timers<T> {
         planned
     }
 
-    /// Removes a plan; no harm if it is gone already.
-    // Do not reset the waiting thread: one unnecessary wake-up costs less than two resets per lock.
+    /// Removes a timer, if it still exists.
+    // Does not rearm the waiting thread: one spurious wake-up is cheaper than two resets per lock.
     pub(crate) fn forget(&self, planned: Planned) {
         let gone = self.schedule.locked().due.remove(&planned);
         drop(gone);
     }
 
-    /// Takes out one plan that is due at `now`.
     pub(crate) fn pop_due(&self, now: Instant) -> Option<T> {
         let mut schedule = self.schedule.locked();
         let first = schedule.due.first_entry().filter(|first| first.key().at <= now)?;
         Some(first.remove())
     }
 
-    /// Sets the waiting thread, by `set`, to the earliest instant planned.
+    /// Calls `set` with the earliest due time, at which the waiting thread must wake.
     pub(crate) fn arm(&self, set: impl FnOnce(Instant)) {
         let mut schedule = self.schedule.locked();
         schedule.armed =
@@ -77,8 +73,7 @@ impl<T> Timers<T> {
         set(schedule.armed);
     }
 
-    /// Passes each item to `act` when it is due, and never returns. An earlier plan must notify
-    /// `changed`.
+    /// Calls `on_due` for each due item, forever. Inserting an earlier timer must notify `changed`.
     pub(crate) async fn run(&self, world: &World, changed: &Notify, act: impl Fn(T)) {
         loop {
             while let Some(due) = self.pop_due(world.now()) {
@@ -138,14 +133,13 @@ mod tests {
         timers.arm(|next| assert_eq!(next, at(7)));
         assert_eq!(timers.pop_due(at(20_000)), Some("stays"));
         assert_eq!(timers.pop_due(at(20_000)), None);
-        // Its place may be another's by now.
+        // A stale key must not cancel a newer timer.
         let another = timers.plan(at(9), "another", |_| {});
         timers.forget(stays);
         assert_eq!(timers.pop_due(at(9)), Some("another"));
         timers.forget(another);
     }
 
-    /// A sequence of numbers without a pattern, always the same.
     fn numbers() -> impl Iterator<Item = u64> {
         std::iter::successors(Some(1_u64), |last| {
             Some(
@@ -166,7 +160,7 @@ mod tests {
         for number in 0..20_000 {
             match next(8) {
                 0..=3 => {
-                    // Up to some spans ahead, now and then as far as it goes, or past already.
+                    // Usually in the near future or past, occasionally at the maximum.
                     let far = if next(50) == 0 { u64::MAX - now } else { next(1 << 29) };
                     let planned =
                         timers.plan(at((now + far).saturating_sub(1 << 27)), number, |_| {});

@@ -10,19 +10,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How long a read waits for its reply.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The shortest and the longest interval between two reads, if the store sends no notifications.
+/// The minimum and maximum poll interval, if the store sends no notifications.
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// The interval where requests cost money.
+/// For stores that charge per request.
 const COSTLY_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The shortest interval while the store is down.
+/// Applies while the store is down.
 const INTERVAL_AFTER_ERROR: Duration = Duration::from_millis(500);
 
-/// After this time the driver reads the lock itself, since a notification may be lost.
+/// After this time the driver polls, since a notification may be lost.
 const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Driver {
@@ -32,7 +31,7 @@ impl Driver {
         self.call(READ_TIMEOUT, |io_deadline| engine.inspect(resource, io_deadline)).await
     }
 
-    /// The same, once the holders are others than in `seen`. Waits while the store is down.
+    /// Waits until the holders differ from those in `previous`, even while the store is down.
     pub(crate) async fn watch(
         &self,
         resource: &ResourceName,
@@ -59,7 +58,7 @@ impl Driver {
             if let Some(seen) = seen {
                 let (engine, name) = (Arc::clone(&self.engine), resource.clone());
                 let changed = self.call(NOTIFICATION_TIMEOUT, |_| engine.watch(name, seen.clone()));
-                // An error says that the store does not notify, or that the time is over.
+                // An error means that the store has no notifications, or that the wait timed out.
                 if let Ok(now) = changed.await {
                     return Ok(now);
                 }
@@ -80,9 +79,8 @@ impl Driver {
         }
     }
 
-    /// The interval between two reads of a lock whose holders have been the same for so long.
     fn poll_interval(&self, unchanged: Duration) -> Duration {
-        // Such a store has longer heartbeat intervals, for the same reason.
+        // Stores that charge per request also have a longer heartbeat interval.
         if self.engine.capabilities().longest_beat > HoldPolicy::LONGEST_BEAT {
             return COSTLY_POLL_INTERVAL;
         }

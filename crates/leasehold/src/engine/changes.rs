@@ -1,4 +1,4 @@
-//! What engines share to implement [`Engine::watch`](super::Engine::watch) by notifications.
+//! Helpers to implement [`Engine::watch`](super::Engine::watch) with notifications.
 
 use super::Inspection;
 use crate::error::Error;
@@ -10,13 +10,13 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Is ready at the next change of a lock in the store. It may also be ready without a change.
+/// Completes at the next change of a lock in the store, or spuriously.
 pub(crate) type NextChange = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The shortest time between two reads. The heartbeats of many waiters change a lock all the time.
+/// Limits reads, since the heartbeats of many waiters change a lock constantly.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
 
-/// Reads a lock after each notification, until its holders differ from those in `seen`.
+/// Reads a lock after each notification, until its holders differ from those in `previous`.
 ///
 /// `subscribe_and_read` must subscribe before it reads, so that no change is missed.
 pub(crate) async fn until_changed<F>(
@@ -40,12 +40,12 @@ where
     }
 }
 
-/// The tasks that wait for the next change, by the key that the store's notifications name.
+/// The tasks that wait for the next change, indexed by the key in the store's notifications.
 #[derive(Debug, Default)]
 pub(crate) struct Subscribers(Mutex<BTreeMap<String, Vec<oneshot::Sender<()>>>>);
 
 impl Subscribers {
-    /// Returns the next change of `key`. It is also ready when the subscribers are dropped.
+    /// Returns a future for the next change of `key`. It also completes when `self` is dropped.
     pub(crate) fn subscribe(&self, key: &str) -> NextChange {
         let (sender, change) = oneshot::channel();
         let mut keys = self.0.locked();

@@ -13,47 +13,47 @@ use std::thread;
 /// An event that an engine reports.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A request was answered.
+    /// The reply to a request.
     Reply {
-        /// The claim that sent it.
+        /// The claim that sent the request.
         claim: ClaimId,
         /// The number of the request.
         number: ReqNo,
         /// The store's reply.
         reply: Reply,
     },
-    /// A waiter holds now.
+    /// The lock was granted to a waiter.
     Granted(Grant),
-    /// The claim repeats its request: the connection is back, or the resource may have changed.
+    /// The claim must resend its request, after a reconnect or a possible change of the resource.
     AskAgain(ClaimId),
-    /// An operator took the hold or the place away.
+    /// An operator revoked the hold or the queue entry.
     Revoked(ClaimId),
-    /// One of several servers did not serve a request of this claim. The others may have.
+    /// One of several servers failed a request of this claim. The others may have served it.
     ServerFailed(ClaimId, Arc<str>),
-    /// The store is down, and the claim holds in this process only.
+    /// The store is down, and the hold only excludes other tasks of this process.
     Unprotected(ClaimId),
 }
 
-/// Delivers the events of one engine. Clones deliver to the same place.
+/// Delivers the events of one engine. Clones share the receiver.
 ///
-/// An engine may use it anywhere, also inside [`Engine::send`](super::Engine::send), but never
-/// while it holds a lock that `send` takes. Events may come late, twice or never: the library
-/// repeats its requests by time.
+/// An engine may use it anywhere, even inside [`Engine::send`](super::Engine::send), but never
+/// while holding a mutex that `send` takes. Events may be delayed, duplicated or lost: the library
+/// resends its requests on a timer.
 #[derive(Clone)]
 pub struct EventSender {
     deliver: Arc<dyn Fn(Event) + Send + Sync>,
-    /// Receives [`EventSender::capacity`]; `None` if no observer can be told.
+    /// Receives [`EventSender::capacity`] reports; `None` if they cannot reach an observer.
     capacity: Option<Arc<dyn Fn(ClaimId, u32) + Send + Sync>>,
     labels: Labels,
     monitoring: Arc<Monitoring>,
     read_only: bool,
 }
 
-/// What the driver and the engine of one client share for monitors.
+/// Data for monitors, shared by the driver and the engine of one client.
 #[derive(Debug, Default)]
 pub(crate) struct Monitoring {
     pub(crate) usage: UsageCounter,
-    /// How many locks the latest list has read, and of how many.
+    /// How many locks the latest list has read, and the total.
     pub(crate) listed: Mutex<(usize, usize)>,
 }
 
@@ -63,7 +63,7 @@ thread_local! {
 }
 
 impl EventSender {
-    /// A sender that hands each event to `deliver`.
+    /// Creates a sender that passes each event to `deliver`.
     pub fn new(deliver: impl Fn(Event) + Send + Sync + 'static) -> EventSender {
         EventSender {
             deliver: Arc::new(deliver),
@@ -74,7 +74,6 @@ impl EventSender {
         }
     }
 
-    /// The same, and each [`EventSender::capacity`] goes to `capacity`.
     pub(crate) fn and_capacity(
         self,
         capacity: impl Fn(ClaimId, u32) + Send + Sync + 'static,
@@ -82,12 +81,10 @@ impl EventSender {
         EventSender { capacity: Some(Arc::new(capacity)), ..self }
     }
 
-    /// Lets the engine read these labels.
     pub(crate) fn and_labels(self, labels: Labels) -> EventSender {
         EventSender { labels, ..self }
     }
 
-    /// Shares this state with the engine.
     pub(crate) fn and_monitoring(self, monitoring: Arc<Monitoring>) -> EventSender {
         EventSender { monitoring, ..self }
     }
@@ -97,13 +94,12 @@ impl EventSender {
         &self.monitoring
     }
 
-    /// The same, and each [`EventSender::capacity`] goes on to `outer`, whose claims keep their
-    /// labels; for an engine that uses another one.
+    /// For an engine that wraps another: forwards [`EventSender::capacity`] reports to `outer`, and
+    /// uses the labels of its claims.
     pub fn and_capacity_to(self, outer: &EventSender) -> EventSender {
         EventSender { deliver: self.deliver, ..outer.clone() }
     }
 
-    /// Marks the client of these events as read-only, or not.
     pub(crate) fn and_read_only(self, read_only: bool) -> EventSender {
         EventSender { read_only, ..self }
     }
@@ -115,24 +111,23 @@ impl EventSender {
     }
 
     /// The labels of the claims whose events this delivers.
-    // Not a field of `Request` or `Context`: engines outside of this crate build those.
+    // Not a field of `Request` or `Context`, because external engines construct those.
     pub(crate) fn labels(&self) -> &Labels {
         &self.labels
     }
 
-    /// Reports that `claim` wants a part of another number of permits than the `in_use` that the
-    /// resource has at present. Once for each claim is enough, and none for a claim for all
-    /// permits.
+    /// Reports that `claim` expects a different number of permits than the `in_use` that the
+    /// resource has. One report per claim is enough, and exclusive claims need none.
     ///
-    /// Unlike [`EventSender::send`], an engine may call it under any lock of its own.
-    // Not an event: engines outside of this crate match all events, and one more would break them.
+    /// Unlike [`EventSender::send`], this may be called while the engine holds its own mutexes.
+    // Not an `Event`: external engines match on all variants, so a new one would break them.
     pub fn capacity(&self, claim: ClaimId, in_use: u32) {
         if let Some(capacity) = &self.capacity {
             capacity(claim, in_use);
         }
     }
 
-    /// Delivers `event`: at once, or when the calling thread has unlocked its claim.
+    /// Delivers `event`. If the calling thread has a claim locked, delivery waits for the unlock.
     pub fn send(&self, event: Event) {
         let mut event = Some(event);
         let known = DEFERRED.try_with(|deferred| {
@@ -143,7 +138,7 @@ impl EventSender {
         match (known, event) {
             (_, None) => {}
             (Ok(()), Some(event)) => (self.deliver)(event),
-            // The thread is ending, so whether it has a claim locked is not known any more.
+            // The thread is exiting, so it is unknown whether it has a claim locked.
             (Err(_), Some(event)) => self.deliver_elsewhere(event),
         }
     }
@@ -160,7 +155,7 @@ impl fmt::Debug for EventSender {
     }
 }
 
-/// Defers the events that this thread emits until it is dropped. Make it before a claim is locked.
+/// Defers this thread's events until it is dropped. Create it before locking a claim.
 pub(crate) struct DeliverAfter {
     outermost: bool,
 }
@@ -220,7 +215,7 @@ mod tests {
         drop(outer);
         assert!(heard.try_recv().is_ok());
         events.send(Event::AskAgain(CLAIM));
-        assert!(heard.try_recv().is_ok(), "nothing is locked any more");
+        assert!(heard.try_recv().is_ok(), "delivery is immediate when nothing is locked");
     }
 
     #[test]
@@ -229,7 +224,7 @@ mod tests {
         let panicked = catch_unwind(AssertUnwindSafe(|| {
             let _deferred = DeliverAfter::new();
             events.send(Event::AskAgain(CLAIM));
-            panic!("as a broken engine may");
+            panic!("simulated engine bug");
         }));
         assert!(panicked.is_err());
         assert!(heard.recv_timeout(Duration::from_secs(30)).is_ok());
@@ -237,7 +232,6 @@ mod tests {
         assert!(heard.recv_timeout(Duration::from_secs(30)).is_ok());
     }
 
-    /// Emits an event when its thread ends.
     struct Last(EventSender);
 
     impl Drop for Last {

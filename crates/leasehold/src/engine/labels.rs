@@ -1,7 +1,7 @@
-//! Labels of single claims, which are stored inside the description of their client.
+//! Per-claim labels, which are stored inside the client info.
 //!
 //! A store keeps each client's [`ClientInfo`] as JSON. Labels are one more field of it,
-//! `"labels":{"SERIAL":"text"}`, which earlier versions skip: they show the client's label.
+//! `"labels":{"SERIAL":"text"}`, which older versions ignore: they show the client's label.
 
 use super::{ClientInfo, ClientUsage};
 use crate::world::Unpoisoned;
@@ -9,7 +9,7 @@ use leasehold_core::{ClaimId, ResourceName};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 
-/// The bytes of labels in one description. Further claims show the label of their client.
+/// The limit per client info. Claims beyond it show their client's label.
 const MOST_BYTES: usize = 32 * 1024;
 
 /// The labels of one client's open claims. The driver writes them, and engines read them.
@@ -33,17 +33,16 @@ impl Labels {
         }
     }
 
-    /// Returns the label of one claim, if it has its own.
     pub(crate) fn of(&self, resource: &ResourceName, claim: ClaimId) -> Option<Arc<str>> {
         self.0.locked().get(resource.as_str())?.get(&claim.serial()).cloned()
     }
 
-    /// Adds the labels of all claims to `about`, a text that ends with a client's JSON.
+    /// Adds the labels of all claims to `client_json`, a string that ends with a client's JSON.
     pub(crate) fn all_in(&self, about: &str) -> Option<String> {
         with_labels(about, self.0.locked().values().flatten())
     }
 
-    /// Adds the label of one claim to `about`. `None` if it has none.
+    /// Adds the label of one claim to `client_json`. `None` if it has none.
     pub(crate) fn of_claim_in(
         &self,
         resource: &str,
@@ -54,7 +53,7 @@ impl Labels {
         with_labels(about, all.get(resource)?.get_key_value(&claim.serial()).into_iter())
     }
 
-    /// Adds the labels of the claims on one resource to `about`. `None` if there are none.
+    /// Adds the labels of the claims on one resource to `client_json`. `None` if there are none.
     pub(crate) fn of_resource_in(&self, resource: &ResourceName, about: &str) -> Option<String> {
         with_labels(about, self.0.locked().get(resource.as_str())?.iter())
     }
@@ -79,7 +78,7 @@ fn with_labels<'a>(
     Some(format!("{start},\"labels\":{}{end}", serde_json::to_string(&fields).ok()?))
 }
 
-/// A client's description as a store keeps it.
+/// The client info in its stored form.
 #[derive(Clone, Debug, serde::Deserialize)]
 pub(crate) struct StoredClient {
     #[serde(flatten)]
@@ -96,7 +95,7 @@ impl StoredClient {
         serde_json::from_slice(json).ok()
     }
 
-    /// Returns the client of a claim, with the claim's own label if it has one.
+    /// Returns the client info, with the claim's own label if it has one.
     pub(crate) fn of(&self, claim: ClaimId) -> ClientInfo {
         let own = self.labels.get(&format!("{:016x}", claim.serial()));
         ClientInfo { label: own.or(self.about.label.as_ref()).cloned(), ..self.about.clone() }

@@ -1,4 +1,4 @@
-//! The contract of an engine: [`Engine::send`] takes requests, events bring the replies.
+//! The engine contract: [`Engine::send`] takes requests, and events deliver the replies.
 
 pub(crate) mod changes;
 mod events;
@@ -30,60 +30,56 @@ pub type Answer<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'sta
 /// The reply to a [`Request`].
 pub type Reply = leasehold_core::Reply<Error>;
 
-/// Carries requests to one store and reports its replies.
+/// An adapter that sends requests to one store and reports its replies.
 ///
 /// # Contract
 ///
-/// **Atomicity.** Each request takes effect at one instant of the store, or not at all.
+/// **Atomicity.** Each request takes effect at a single instant in the store, or not at all.
 ///
-/// **Settle first.** Every request first settles the resource's record at the store's now: it ends
-/// leases that expired, drops places that expired, never grants to a place with less than its
-/// `place_margin` left, then grants in arrival order to the longest prefix of claims that fits.
-/// [`leasehold_core::Table`] is the reference.
+/// **Settle first.** Every request first brings the resource's record up to the store's current
+/// time: it removes expired leases and queue entries, then grants in arrival order to the longest
+/// prefix of claims that fits. It never grants to an entry with less than its `place_margin` left.
+/// [`leasehold_core::Table`] is the reference implementation.
 ///
-/// **Permits.** Clients may disagree about how many permits a resource has. While claims use it, the
-/// number in use counts: a claim for all permits waits for all of these, and any other claim gets as
-/// many as it asks for, at most all. A semaphore never shares the permits of a read-write lock:
-/// see [`Want::permits_of`]. The engine reports the difference by
-/// [`EventSender::capacity`].
+/// **Permits.** Clients may disagree about how many permits a resource has. While it has claims,
+/// the number in use applies: an exclusive claim waits for all of them, and any other claim gets as
+/// many as it requests, up to all. A semaphore never shares the permits of a read-write lock: see
+/// [`Want::permits_of`]. The engine reports a mismatch with [`EventSender::capacity`].
 ///
-/// **Clocks.** Only the store's clock, or a span measured on one client's clock, ends a lease. A
-/// client's wall clock never decides. An engine never computes a deadline.
+/// **Clocks.** A lease expires only by the store's clock, or by a duration measured on a single
+/// client's clock, never by a client's wall clock. An engine never computes a deadline.
 ///
-/// **Idempotence.** A claim is idempotent per claim id: a repeat refreshes the lease or the place
-/// and never shortens it; a repeat by the owner is granted again, with a new token and the full
-/// TTL. A claim whose id the record marks as released or revoked is
+/// **Idempotence.** Claims are idempotent per claim id: a repeated claim extends the lease or the
+/// queue entry and never shortens it. If the holder repeats its claim, it is granted again with a
+/// new token and the full TTL. A claim whose id the record marks as released or revoked gets
 /// [`ClaimReply::Stale`](leasehold_core::ClaimReply::Stale). A release is idempotent and also
-/// withdraws a waiter. A renewal never acquires and never revives.
+/// withdraws a waiter. A renewal never acquires a lock and never revives an expired lease.
 ///
-/// **Order.** Requests of one claim reach the store in the order of the calls of
-/// [`send`](Engine::send). A release follows every unanswered request of its claim, on each
-/// connection that carried one.
+/// **Order.** Requests of one claim reach the store in the order of the [`send`](Engine::send)
+/// calls. A release follows every pending request of its claim, on each connection that has one.
 ///
-/// **No repeats.** An engine never repeats a request that the store may have executed. It sends one
-/// again only after a definite refusal (such as `NOSCRIPT`), before the request's deadline, and
-/// while no later request of the same claim was handed over. Otherwise it replies with an error,
-/// and the claim's machine repeats the request.
+/// **No retries.** An engine never resends a request that the store may have executed. It resends
+/// one only after a definite rejection (such as `NOSCRIPT`), before the request's deadline, and if
+/// it has received no later request of the same claim. Otherwise it replies with an error, and the
+/// claim's state machine retries.
 ///
-/// **Reconnects.** An engine first answers the open requests of a broken connection with an error
-/// whose outcome is unknown, then emits [`Event::AskAgain`] for each claim that it was not told to
-/// forget.
+/// **Reconnects.** An engine first fails the pending requests of a broken connection with an error
+/// whose outcome is unknown. It then emits [`Event::AskAgain`] for each claim for which
+/// [`forget`](Engine::forget) has not been called.
 ///
-/// **Tokens** are larger than that of every grant of the resource that the store made before, and
-/// of all resources if [`Capabilities::one_token_order`] says so. No grant of a resource has the
-/// token of another.
+/// **Tokens.** A token is larger than that of every earlier grant of the resource, and of any
+/// resource if [`Capabilities::one_token_order`] is set. Grants of a resource never share a token.
 pub trait Engine: Send + Sync + fmt::Debug {
-    /// The features and limits of this engine.
+    /// Returns the features and limits of this engine.
     fn capabilities(&self) -> Capabilities;
 
-    /// Takes a request. Never blocks and never fails. Returns the reply if it is known at once;
-    /// otherwise the reply comes as [`Event::Reply`].
+    /// Submits a request. Never blocks and never fails. Returns the reply if it is available
+    /// immediately; otherwise the reply arrives as [`Event::Reply`].
     ///
-    /// The library calls this while the claim is locked. Events that are emitted inside are
-    /// delivered after it is unlocked.
+    /// The claim is locked during this call. Events emitted inside are delivered after the unlock.
     fn send(&self, request: Request) -> Option<Reply>;
 
-    /// The claim has ended: no request of it follows.
+    /// Called when a claim has finished and will send no more requests.
     fn forget(&self, claim: ClaimId) {
         let _ = claim;
     }
@@ -91,33 +87,33 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// Reads the holders and the waiters of a resource. Writes nothing.
     fn inspect(&self, resource: ResourceName, deadline: Instant) -> Answer<Inspection>;
 
-    /// Reads every resource that a client of Leasehold holds or waits for, without scanning foreign
-    /// keys, sorted by name.
+    /// Reads every resource that a Leasehold client holds or waits for, sorted by name. Must not
+    /// scan unrelated keys.
     fn list(&self, deadline: Instant) -> Answer<Vec<Inspection>>;
 
-    /// Does the same, and adds the clients' reports if this store has them. Only monitors use it.
+    /// Like [`Engine::list`], plus the clients' usage reports if this store has them. For monitors.
     fn list_with_usage(&self, deadline: Instant) -> Answer<(Vec<Inspection>, Option<Usage>)> {
         let list = self.list(deadline);
         Box::pin(async move { Ok((list.await?, None)) })
     }
 
-    /// Returns a text that changes when the store may have lost its data, as in a flush or a restart.
-    /// `None` if the store cannot tell. Only monitors use it.
+    /// Returns a string that changes when the store may have lost its data, as in a flush or a
+    /// restart. `None` if the store cannot detect that. For monitors.
     fn generation(&self, deadline: Instant) -> Answer<Option<String>> {
         let _ = deadline;
         Box::pin(std::future::ready(Ok(None)))
     }
 
-    /// Waits until the holders of a resource are others than in `seen`, and returns them; at once if
-    /// they are already. Implement it if the store notifies its clients of changes: the library
-    /// then needs no polling. Dropping the future ends the wait.
+    /// Waits until the holders of a resource differ from those in `previous`, and returns them.
+    /// Completes immediately if they already do. Implement it if the store has change
+    /// notifications, so that the library need not poll. Dropping the future cancels the wait.
     fn watch(&self, resource: ResourceName, seen: Inspection) -> Answer<Inspection> {
         let _ = (resource, seen);
         cannot(self.capabilities().name, "this store does not notify its clients of changes")
     }
 
-    /// Changes how many permits a resource has while claims use it. Returns the number before.
-    /// `None`, and no change, if no claim uses it, or a mutex or a read-write lock does.
+    /// Changes the number of permits of a resource in use, and returns the previous number. Returns
+    /// `None` and changes nothing if it is unused, or is a mutex or a read-write lock.
     fn resize(
         &self,
         resource: ResourceName,
@@ -128,47 +124,44 @@ pub trait Engine: Send + Sync + fmt::Debug {
         cannot(self.capabilities().name, "this store grants a lock to one holder at a time")
     }
 
-    /// Deletes what the store keeps of a free lock. Call it only for a name that no client uses
-    /// again, since a store may need that data to keep the lock's tokens rising.
+    /// Deletes the stored data of a free lock. Call it only for a name that is never used again,
+    /// since a store may need that data to keep the lock's tokens increasing.
     fn discard(&self, resource: ResourceName, deadline: Instant) -> Answer<()> {
         let _ = (resource, deadline);
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// For a database: the statement that fails in a transaction of the user unless a claim holds,
-    /// and that keeps other clients from getting the lock until the transaction ends. Its
-    /// parameters are texts: the resource's name and the claim's id.
+    /// For a database: returns a statement for the user's transaction that fails unless a claim
+    /// holds the lock, and that blocks other clients from acquiring it until the transaction ends.
+    /// Its two text parameters are the resource name and the claim id.
     fn transaction_check(&self) -> Option<String> {
         None
     }
 
-    /// What endangers locks in this store, as found when it was connected: for people, in a few words
-    /// each.
+    /// Returns short, human-readable warnings about risks to locks that were found on connecting.
     fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
 
-    /// A warning for the user of this lock, if its name has a surprising effect in this store.
+    /// Returns a warning if this lock's name has a surprising effect in this store.
     fn lock_warning(&self, resource: &ResourceName) -> Option<String> {
         let _ = resource;
         None
     }
 
-    /// Applies a request to the store's [access record](leasehold_core::access), atomically. For a
-    /// store that decides whether it or a faster one is in use; all others refuse.
+    /// Atomically applies a request to the store's [access record](leasehold_core::access). Only
+    /// for stores that can arbitrate a fallback, by deciding which store is in use; others fail.
     fn access(&self, request: AccessRequest, deadline: Instant) -> Answer<AccessReply> {
         let _ = (request, deadline);
         cannot_decide(self.capabilities().name)
     }
 
-    /// Sends the requests that are still queued, delivers their replies, removes this client's
-    /// entries from the store, and closes the connections. It does not end any hold. Once the
-    /// future is ready, the engine emits no more events, and [`send`](Engine::send) replies with an
-    /// error.
+    /// Sends the queued requests, delivers their replies, removes this client's entries from the
+    /// store, and closes the connections. It releases no hold. Once the future completes, the
+    /// engine emits no more events, and [`send`](Engine::send) replies with an error.
     fn close(&self) -> Answer<()>;
 }
 
-/// Changes the error of a reply, if it has one.
 pub(crate) fn map_error(reply: Reply, change: impl FnOnce(Error) -> Error) -> Reply {
     match reply {
         Reply::Claim(answer) => Reply::Claim(answer.map_err(change)),
@@ -177,14 +170,13 @@ pub(crate) fn map_error(reply: Reply, change: impl FnOnce(Error) -> Error) -> Re
     }
 }
 
-/// The refusal of a method that an engine does not have.
 fn cannot<T: Send + 'static>(engine: &'static str, why: &str) -> Answer<T> {
     Box::pin(std::future::ready(Err(Error::unsupported(why).on(engine))))
 }
 
-/// The refusal of [`Engine::access`].
+/// The result of [`Engine::access`] on a store that cannot arbitrate a fallback.
 pub(crate) fn cannot_decide(engine: &'static str) -> Answer<AccessReply> {
-    let why = "this store cannot decide which of two stores is in use: take PostgreSQL or MySQL as the fallback";
+    let why = "this store cannot decide which of two stores is in use: the fallback must be PostgreSQL or MySQL";
     Box::pin(std::future::ready(Err(Error::config(why).on(engine))))
 }
 
@@ -198,16 +190,16 @@ pub struct Capabilities {
     pub reach: Reach,
     /// Waiters are queued and served in arrival order.
     pub queue: bool,
-    /// More than one permit per resource.
+    /// A resource can have more than one permit.
     pub permits: bool,
     /// The store pushes a grant to the waiter. Otherwise the waiter's next request finds it.
     pub push: bool,
     /// A release itself grants the lock to the next waiter. Otherwise the waiter is notified and
     /// requests the lock again.
     pub hand_off: bool,
-    /// A renewal can set tokens aside for hand-offs inside the process.
+    /// A renewal can reserve tokens for hand-offs inside the process.
     pub spare_tokens: bool,
-    /// Tokens rise across all resources. Otherwise they rise from grant to grant of one resource.
+    /// Tokens increase across all resources. Otherwise they only increase per resource.
     pub one_token_order: bool,
     /// A hold can outlive its client.
     pub detached_holds: bool,
@@ -215,14 +207,12 @@ pub struct Capabilities {
     pub durability: bool,
     /// The record of a lock stays in the store forever, also while the lock is free.
     pub keeps_free_locks: bool,
-    /// The longest heartbeat of a waiter, unless the user sets another one. Longer where requests cost
-    /// money.
+    /// The default maximum heartbeat interval of a waiter. Longer where requests cost money.
     pub longest_beat: Duration,
 }
 
 impl Capabilities {
-    /// Capabilities of an engine with this name and reach, whose holds can outlive their clients,
-    /// all else false.
+    /// Returns capabilities in which only `detached_holds` is true.
     pub const fn new(name: &'static str, reach: Reach) -> Capabilities {
         let (queue, permits, push) = (false, false, false);
         let (hand_off, spare_tokens, one_token_order) = (false, false, false);
@@ -242,8 +232,8 @@ impl Capabilities {
         }
     }
 
-    /// Capabilities of a store that has a queue and one token counter: it hands locks off and sets
-    /// tokens aside.
+    /// Returns the capabilities of a store with a queue and a single token counter, which also
+    /// supports hand-offs and spare tokens.
     pub const fn with_queue(name: &'static str, reach: Reach) -> Capabilities {
         let new = Capabilities::new(name, reach);
         Capabilities {
@@ -272,18 +262,18 @@ pub enum Reach {
 pub struct Request {
     /// The resource of the claim.
     pub resource: ResourceName,
-    /// Which claim.
+    /// The claim that sends the request.
     pub claim: ClaimId,
-    /// Rises with each request of the claim.
+    /// Increases with each request of the claim.
     pub number: ReqNo,
-    /// The permits that it asks for. A renewal for fewer than the claim holds gives the others back;
+    /// The requested permits. A renewal for fewer than the claim holds releases the others;
     /// [`Want::AS_HELD`] keeps them all.
     pub want: Want,
     /// The terms of its lease.
     pub terms: LeaseTerms,
-    /// What must have a grant or a renewal before the store reports it.
+    /// Where a grant or a renewal must be stored before the store confirms it.
     pub durability: Durability,
-    /// The operation that the store is to execute.
+    /// The operation to execute.
     pub operation: Operation,
     /// True if a task of the calling thread's runtime awaits the reply. An engine may prefer a
     /// connection of that runtime then.
@@ -293,8 +283,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// A request that no task awaits, for one permit of one, without a deadline; the fields say
-    /// otherwise where it matters.
+    /// Creates a request for a mutex, which has no deadline and which no task awaits.
     pub fn new(
         resource: ResourceName,
         claim: ClaimId,
@@ -315,7 +304,7 @@ impl Request {
         }
     }
 
-    /// The reply that this request gets if it fails.
+    /// Returns the reply that fails this request with `error`.
     pub fn refuse(&self, error: Error) -> Reply {
         match self.operation {
             Operation::Claim(_) => Reply::Claim(Err(error)),
@@ -324,28 +313,27 @@ impl Request {
         }
     }
 
-    /// The event that brings the reply to this request.
     pub(crate) fn answered(&self, reply: Reply) -> Event {
         Event::Reply { claim: self.claim, number: self.number, reply }
     }
 }
 
-/// The client as others see it in `list` and `inspect`.
+/// Describes a client in `list` and `inspect`.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ClientInfo {
-    /// Name of its host.
+    /// The host name.
     pub host: String,
-    /// Id of its process on that host.
+    /// The process id on that host.
     pub pid: u32,
-    /// Name of its program.
+    /// The program name.
     pub program: String,
-    /// The label that the user gave it.
+    /// The user-defined label.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
 }
 
 impl ClientInfo {
-    /// This process.
+    /// Describes the current process.
     pub fn this_process(label: Option<String>) -> ClientInfo {
         let host = crate::world::system::host_name();
         let path = std::env::current_exe().ok();
@@ -364,15 +352,15 @@ impl ClientInfo {
 pub struct Context {
     /// Clock, timers, threads and randomness.
     pub world: World,
-    /// The client's half of every claim id.
+    /// The client id, which forms half of each of its claim ids.
     pub client: u64,
-    /// The client as others see it.
+    /// The client info that `list` and `inspect` show.
     pub about: ClientInfo,
-    /// Where the engine's events go.
+    /// The sender for the engine's events.
     pub events: EventSender,
 }
 
-/// The holders and waiters of a resource, at one instant of the store.
+/// A snapshot of the holders and waiters of a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Inspection {
@@ -382,18 +370,18 @@ pub struct Inspection {
     pub holders: Vec<ClaimInfo>,
     /// The claims that wait for it, in queue order.
     pub waiters: Vec<ClaimInfo>,
-    /// How many permits its holders share; `None` for a mutex, or if no claim holds.
+    /// The total number of permits; `None` for a mutex, or if there is no holder.
     pub permits: Option<u32>,
 }
 
 impl Inspection {
-    /// A resource without holders and waiters.
+    /// Returns the inspection of a resource without holders or waiters.
     pub fn free(resource: ResourceName) -> Inspection {
         Inspection { resource, holders: Vec::new(), waiters: Vec::new(), permits: None }
     }
 
-    /// True if the same claims hold, in the same states, and their clients and tokens are known as
-    /// before; for [`Engine::watch`].
+    /// True if both have the same holders in the same states, and agree on whether each holder's
+    /// client and token are known. For [`Engine::watch`].
     pub fn has_holders_of(&self, other: &Inspection) -> bool {
         fn hold(holder: &ClaimInfo) -> (Option<ClaimId>, Option<&str>, ClaimState, [bool; 2]) {
             let known = [holder.about.is_some(), holder.token.is_some()];
@@ -403,30 +391,30 @@ impl Inspection {
     }
 }
 
-/// A holder or a waiter, as far as the store knows.
+/// What the store knows about a holder or a waiter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClaimInfo {
-    /// Its claim; `None` if the record is a foreign client's.
+    /// The claim id; `None` if the record was not written by a Leasehold client.
     pub claim: Option<ClaimId>,
-    /// The record of a foreign client, as text.
+    /// The raw record, if it was not written by a Leasehold client.
     pub foreign: Option<String>,
     /// How many permits it holds or waits for, if the store knows.
     pub permits: Option<u32>,
-    /// The token of its grant, if it holds and the store remembers.
+    /// The fencing token of a holder, if the store knows it.
     pub token: Option<Token>,
     /// How long it has held or waited.
     pub since: Option<Duration>,
-    /// The time left of its lease or of its place in the queue; `None` if it has no end.
+    /// The remaining time of its lease or queue entry; `None` if it never expires.
     pub lease_left: Option<Duration>,
     /// Its client, if the store knows.
     pub about: Option<ClientInfo>,
-    /// Its state: ordinary, detached, in cooldown, revoked or unreachable.
+    /// Its state: live, detached, in cooldown, revoked or unreachable.
     pub state: ClaimState,
 }
 
 impl ClaimInfo {
-    /// A holder or waiter of a [`Record`](leasehold_core::table::Record), and its client.
+    /// Describes a holder or waiter of a [`Record`](leasehold_core::table::Record).
     pub fn new(view: &ClaimView, about: Option<ClientInfo>) -> ClaimInfo {
         let state = match view.standing {
             HoldState::Live => ClaimState::Live,
@@ -448,7 +436,7 @@ impl ClaimInfo {
     }
 }
 
-/// The state of a holder or waiter, as the store's record has it.
+/// The state of a holder or waiter, according to the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -456,14 +444,14 @@ pub enum ClaimState {
     /// An ordinary holder or waiter.
     #[default]
     Live,
-    /// A holder that outlives its client and is renewed or released by its claim.
+    /// A hold that outlives its client, and is renewed or released by its claim id.
     Detached,
-    /// The holder is gone, and the lock stays closed for a while (`min_hold`, `lock_delay`).
+    /// The holder is gone, but the lock cannot be acquired yet (`min_hold`, `lock_delay`).
     #[serde(alias = "ghost")]
     Cooldown,
-    /// An operator took the hold away; it ends with its release or its old lease.
+    /// An operator revoked the hold. It remains until its holder releases it or its lease expires.
     Revoked,
-    /// The server that has the lock does not answer. This is what the claim's client noted last.
+    /// The lock's server is unreachable. The data is what the claim's client last registered.
     Unreachable,
 }
 

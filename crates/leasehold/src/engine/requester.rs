@@ -1,4 +1,4 @@
-//! Requests of operators, which belong to no claim's machine, and the futures of their replies.
+//! Matches replies to requests that no claim's state machine sent, such as an operator's.
 
 use super::{Engine, Reply, Request};
 use crate::error::Error;
@@ -8,8 +8,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::sync::oneshot;
 
-/// The futures that await a reply. Feed it every [`Event::Reply`](super::Event::Reply) that is not
-/// a claim machine's.
+/// The futures that await a reply. Pass it every [`Event::Reply`](super::Event::Reply) that is not
+/// for a claim's state machine.
 #[derive(Debug, Default)]
 pub(crate) struct PendingReplies {
     waiting: Mutex<Vec<Waiting>>,
@@ -23,12 +23,11 @@ struct Waiting {
     reply: oneshot::Sender<Reply>,
 }
 
-/// Numbers from here on are not those of a claim's machine.
+/// A claim's state machine only uses request numbers below this one.
 const FIRST_NUMBER: u32 = 1 << 31;
 
 impl PendingReplies {
-    /// Sends a claim at once, and returns the future of its reply. Dropping the future does not
-    /// take the request back.
+    /// Sends a claim immediately. Dropping the returned future does not cancel the request.
     pub(crate) fn claim(
         &self,
         engine: &dyn Engine,
@@ -38,7 +37,7 @@ impl PendingReplies {
         async { if let Reply::Claim(reply) = reply.await { reply } else { Err(wrong_kind()) } }
     }
 
-    /// Sends a renewal at once, and returns the future of its reply, under a number of its own.
+    /// Sends a renewal immediately, with a fresh request number.
     pub(crate) fn renew(
         &self,
         engine: &dyn Engine,
@@ -48,7 +47,7 @@ impl PendingReplies {
         async { if let Reply::Renew(reply) = reply.await { reply } else { Err(wrong_kind()) } }
     }
 
-    /// Sends a release at once, and returns the future of its reply, under a number of its own.
+    /// Sends a release immediately, with a fresh request number.
     pub(crate) fn release(
         &self,
         engine: &dyn Engine,
@@ -73,7 +72,7 @@ impl PendingReplies {
         let (reply, answered) = oneshot::channel();
         let (claim, number) = (request.claim, request.number);
         let unanswered = request.refuse(Error::unanswered());
-        // Before the request leaves: the reply may come on another thread before `send` returns.
+        // Register first: the reply may arrive on another thread before `send` returns.
         self.waiting.locked().push(Waiting { claim, number, reply });
         if let Some(reply) = engine.send(request) {
             self.deliver(claim, number, reply);
@@ -81,7 +80,7 @@ impl PendingReplies {
         async { answered.await.unwrap_or(unanswered) }
     }
 
-    /// True if a request with this number was sent here, and not by a claim's machine.
+    /// True if this request number was assigned here, and not by a claim's state machine.
     pub(crate) fn is_own(number: ReqNo) -> bool {
         number.0 >= FIRST_NUMBER
     }
@@ -102,5 +101,5 @@ impl PendingReplies {
 }
 
 fn wrong_kind() -> Error {
-    Error::unsupported("the engine's reply does not fit the request")
+    Error::unsupported("the engine's reply does not match the request")
 }

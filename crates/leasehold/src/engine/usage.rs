@@ -1,7 +1,7 @@
-//! Counts of a client's holds, which it reports to monitors inside its description.
+//! Counts of a client's holds, which it reports to monitors inside its client info.
 //!
-//! The report is one more member of the description's JSON, `"usage":{…}`, which earlier versions
-//! skip. All counts are cumulative, so a monitor may miss reports.
+//! The report is an extra JSON field, `"usage":{…}`, which older versions ignore. All counts are
+//! cumulative, so a monitor may miss reports.
 #![cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only Redis has reports"))]
 
 use crate::world::Unpoisoned;
@@ -14,13 +14,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The most locks in a report.
 const MAX_REPORTED_LOCKS: usize = 32;
 
-/// The most locks that are counted by name between two reports.
+/// How many locks are counted by name between two reports.
 const MAX_COUNTED_LOCKS: usize = 1024;
 
-/// How long a hold waits for its report. A process that exits right after its work writes none.
+/// From the end of a hold to its report, so a process that exits right after its work writes none.
 const DELAY: Duration = Duration::from_millis(500);
 
 /// What the clients of a store report about their holds. The counts are lower bounds: a process
@@ -28,11 +27,11 @@ const DELAY: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Usage {
-    /// The latest report of each client, with the client's half of its claim ids.
+    /// The latest report of each client, with its client id.
     pub clients: Vec<(u64, ClientUsage)>,
 }
 
-/// The holds that one client has ended. It reports at most once a second.
+/// The completed holds of one client, which reports them at most once a second.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -87,7 +86,6 @@ impl UsageCounter {
         self.is_enabled.store(true, Ordering::Relaxed);
     }
 
-    /// Counts a hold that has ended.
     pub(crate) fn count(
         &self,
         name: &ResourceName,
@@ -121,12 +119,11 @@ impl UsageCounter {
         }
     }
 
-    /// Returns when the next report is due.
     pub(crate) fn due(&self) -> Instant {
         self.state.locked().due.unwrap_or(Instant::FAR)
     }
 
-    /// Makes the next report and returns true, if one is due. Locks that do not fit are forgotten.
+    /// Builds the next report and returns true, if one is due. Locks that do not fit are dropped.
     pub(crate) fn advance(&self, now: Instant) -> bool {
         let state = &mut *self.state.locked();
         if state.due.take_if(|due| *due <= now).is_none() {
@@ -146,7 +143,6 @@ impl UsageCounter {
         true
     }
 
-    /// Adds the latest report to `about`, the JSON of a client.
     pub(crate) fn add_to(&self, about: &str) -> Option<String> {
         let report = self.state.locked().report.clone();
         let report = serde_json::to_string(&report).ok()?;

@@ -1,15 +1,15 @@
-//! The other half of fencing: what a lock protects refuses the writes of late holders.
+//! Fencing: makes the protected resource reject writes from stale holders.
 //!
-//! A process can be paused between its last look at the lock and its write, and another holds the
-//! lock by then. [`Guard::fence`](crate::Guard::fence) returns a [`Fence`], which goes with each
-//! write. What is written to compares it in one call, and refuses it if a newer holder has written:
+//! A process can be paused between checking its lock and writing, while another acquires the lock.
+//! [`Guard::fence`](crate::Guard::fence) returns a [`Fence`] to send with each write. The resource
+//! checks it in one call, and rejects the write if a newer holder has written:
 //!
 //! | you write to | use |
 //! |---|---|
 //! | rows of PostgreSQL or SQLite | [`Fence::sql`], in your transaction |
 //! | rows of MySQL or MariaDB | [`Fence::mysql`], in your transaction |
 //! | a value in Redis | [`Fence::redis`] |
-//! | a service of your own | [`Checker`], in that service |
+//! | your own service | [`Checker`], in that service |
 //!
 //! If the lock itself is in the database that you write to,
 //! [`Guard::transaction_check`](crate::Guard::transaction_check) needs no table.
@@ -44,7 +44,7 @@ use std::str::FromStr;
 use std::sync::{Arc, Mutex};
 use tokio::sync::OwnedMutexGuard;
 
-/// The token of a hold, and its claim. It travels as text, such as the header of a request.
+/// The fencing token and claim id of a hold. It converts to and from a string, as for a header.
 ///
 /// # Examples
 /// ```
@@ -58,8 +58,7 @@ use tokio::sync::OwnedMutexGuard;
 pub struct Fence {
     /// The fencing token.
     pub token: Token,
-    /// The claim that got it. It tells two equal tokens apart, which a store that lost its data may
-    /// issue.
+    /// The claim id. It distinguishes equal tokens, which a store that lost its data may issue.
     pub claim: ClaimId,
 }
 
@@ -71,7 +70,7 @@ pub struct SqlFence {
     pub create_table: &'static str,
     /// The statement. Its parameters are `resource`, `token` and `claim`.
     pub sql: &'static str,
-    /// The name of what is written to.
+    /// The name of the protected resource.
     pub resource: String,
     /// The token of the writer.
     pub token: i64,
@@ -85,9 +84,9 @@ pub struct SqlFence {
 pub struct RedisFence {
     /// The script, for `EVAL`. It has two keys, then the arguments `token`, `claim` and the value.
     pub script: &'static str,
-    /// The first key: the value.
+    /// The first key, which stores the value.
     pub value_key: String,
-    /// The second key, which has the newest writer.
+    /// The second key, which records the newest writer.
     pub fence_key: String,
     /// The token of the writer.
     pub token: String,
@@ -96,17 +95,17 @@ pub struct RedisFence {
 }
 
 impl Fence {
-    /// The call for rows in PostgreSQL or SQLite. `resource` names what you write to, such as
+    /// Returns the statement for PostgreSQL or SQLite. `resource` names what you write to, such as
     /// `order:123`.
     ///
-    /// Run it first in the transaction that writes. It fails if a newer holder has written, and your
-    /// transaction with it. Other writers of the same resource wait until the transaction ends.
+    /// Run it first in the transaction that writes. It fails the transaction if a newer holder has
+    /// written. Other writers of the same resource wait until the transaction ends.
     pub fn sql(self, resource: impl Into<String>) -> SqlFence {
         let (create_table, sql) = (include_str!("table.sql"), include_str!("write.sql"));
         self.statement(resource.into(), (create_table, sql))
     }
 
-    /// The same for MySQL 8.0.16 or newer, and MariaDB.
+    /// Like [`Fence::sql`], for MySQL 8.0.16 or newer and MariaDB.
     pub fn mysql(self, resource: impl Into<String>) -> SqlFence {
         let (create_table, sql) =
             (include_str!("mysql_table.sql"), include_str!("mysql_write.sql"));
@@ -119,11 +118,11 @@ impl Fence {
         SqlFence { create_table, sql, resource, token, claim }
     }
 
-    /// The call that sets the value at `key` in Redis. It returns `OK`, or the error `STALE` if a
-    /// newer holder has set it.
+    /// Returns a script call that sets the value at `key` in Redis. It replies `OK`, or the error
+    /// `STALE` if a newer holder has set the value.
     ///
-    /// The newest writer is in a key beside it, `KEY:fence`. In a Cluster, give the key a tag, as in
-    /// `{stock:7}`, so that both have the same slot.
+    /// The newest writer is recorded in `KEY:fence`. In a Cluster, give the key a hash tag, as in
+    /// `{stock:7}`, so that both keys have the same slot.
     ///
     /// # Examples
     /// ```no_run
@@ -176,11 +175,11 @@ impl FromStr for Fence {
     }
 }
 
-/// Refuses late holders in a service that a lock protects.
+/// Rejects stale holders in a service that a lock protects.
 ///
-/// It remembers the newest writer of each resource in the memory of this process. Where several
-/// processes write to the same place, or must remember it after a restart, use [`Fence::sql`] there.
-/// Use it too for names without end, such as one for each order: this forgets none.
+/// It keeps the newest writer of each resource in memory, and never evicts one. Use [`Fence::sql`]
+/// instead if several processes write to the resource, if the check must survive a restart, or if
+/// the set of names is unbounded, such as one per order.
 ///
 /// # Examples
 /// ```
@@ -192,7 +191,7 @@ impl FromStr for Fence {
 /// # let guard = leasehold::Client::connect("memory:").await?.mutex("a")?.acquire().await?;
 /// let header = guard.fence().to_string(); // comes with the request
 ///
-/// let writing = checker.enter("order:123", header.parse()?).await?; // an error: refuse the request
+/// let writing = checker.enter("order:123", header.parse()?).await?; // on error, reject it
 /// // … write …
 /// drop(writing);
 /// # Ok(())
@@ -206,7 +205,7 @@ pub struct Checker {
 /// Locked by the request that writes.
 type NewestWriter = tokio::sync::Mutex<Option<Fence>>;
 
-/// A write that a [`Checker`] has let in. Others of the same resource wait until it is dropped.
+/// A write that a [`Checker`] admitted. Other writes to the resource wait until it is dropped.
 #[derive(Debug)]
 #[must_use = "keep it until the write is done, or a newer holder may write in between"]
 pub struct FencedWrite {
@@ -214,18 +213,18 @@ pub struct FencedWrite {
 }
 
 impl Checker {
-    /// A checker that has seen no holder yet.
+    /// Creates a checker that has seen no holder yet.
     pub fn new() -> Checker {
         Checker::default()
     }
 
-    /// Waits for the write to `resource` that is under way, then lets the next one in.
+    /// Waits until no other write to `resource` is in progress, then admits this one.
     ///
     /// # Errors
     /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if a newer holder has written.
     ///
     /// # Cancel safety
-    /// Nothing is changed.
+    /// Dropping the future changes nothing.
     pub async fn enter(&self, resource: &str, fence: Fence) -> Result<FencedWrite, Error> {
         let mut newest = self.writer(resource).lock_owned().await;
         if newest.is_some_and(|newest| !fence.may_follow(newest)) {

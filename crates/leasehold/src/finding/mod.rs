@@ -12,9 +12,9 @@ pub enum Severity {
     Ok,
     /// No problem, but worth knowing.
     Note,
-    /// A promise may be broken, or locks may be slow.
+    /// A guarantee may be violated, or locks may be slow.
     Warning,
-    /// A promise is broken sooner or later, or locks do not work.
+    /// A guarantee will eventually be violated, or locks do not work.
     Danger,
 }
 
@@ -29,7 +29,7 @@ pub struct Finding {
     pub title: String,
     /// The observed values.
     pub seen: String,
-    /// The consequence for the promises.
+    /// The consequence for the guarantees.
     pub means: Option<String>,
     /// The remedy: commands, one per line.
     #[serde(rename = "do")]
@@ -37,7 +37,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// A check without a problem.
+    /// Creates the result of a check that passed.
     pub fn ok(id: &'static str, title: &str, seen: impl Into<String>) -> Finding {
         Finding {
             id,
@@ -49,7 +49,7 @@ impl Finding {
         }
     }
 
-    /// A check with a finding.
+    /// Creates a finding with the given severity.
     pub fn found(
         id: &'static str,
         severity: Severity,
@@ -59,22 +59,22 @@ impl Finding {
         Finding { severity, title: title.into(), ..Finding::ok(id, "", seen) }
     }
 
-    /// A finding that is no problem, but worth knowing.
+    /// Creates a finding with [`Severity::Note`].
     pub fn note(id: &'static str, title: impl Into<String>, seen: impl Into<String>) -> Finding {
         Finding::found(id, Severity::Note, title, seen)
     }
 
-    /// A finding that may break a promise.
+    /// Creates a finding with [`Severity::Warning`].
     pub fn warning(id: &'static str, title: impl Into<String>, seen: impl Into<String>) -> Finding {
         Finding::found(id, Severity::Warning, title, seen)
     }
 
-    /// A finding that breaks a promise.
+    /// Creates a finding with [`Severity::Danger`].
     pub fn danger(id: &'static str, title: impl Into<String>, seen: impl Into<String>) -> Finding {
         Finding::found(id, Severity::Danger, title, seen)
     }
 
-    /// Adds the consequence for the promises.
+    /// Adds the consequence for the guarantees.
     pub fn means(mut self, text: impl Into<String>) -> Finding {
         self.means = Some(text.into());
         self

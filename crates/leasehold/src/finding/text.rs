@@ -1,9 +1,9 @@
-//! Texts for people: times, shell commands, and URLs without their secrets.
+//! Human-readable formatting of durations, shell commands and redacted URLs.
 
 use crate::url::Url;
 use std::time::Duration;
 
-/// Formats a time: 340ms, 12s, 3m 5s, 2h 1m.
+/// Formats a duration: 340ms, 12s, 3m 5s, 2h 1m.
 pub fn humane(span: Duration) -> String {
     let seconds = span.as_secs();
     match seconds {
@@ -27,7 +27,7 @@ pub fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', "'\\''"))
 }
 
-/// Escapes a character for a format of `printf` in single quotes.
+/// Escapes a character for a single-quoted `printf` format string.
 fn for_printf(character: char) -> String {
     match character {
         '\'' => "'\\''".into(),
@@ -38,12 +38,12 @@ fn for_printf(character: char) -> String {
     }
 }
 
-/// Joins words to one command line for a shell.
+/// Quotes and joins words into a shell command line.
 pub fn command_line<S: AsRef<str>>(words: impl IntoIterator<Item = S>) -> String {
     words.into_iter().map(|word| quoted(word.as_ref())).collect::<Vec<_>>().join(" ")
 }
 
-/// Returns a command line of the program `leasehold` for the store at `url`, without its secrets.
+/// Returns a `leasehold` command line for the store at `url`. Omits a URL that has secrets.
 pub fn leasehold<S: AsRef<str>>(
     url: &str,
     command: &str,
@@ -58,7 +58,7 @@ pub fn leasehold<S: AsRef<str>>(
     command_line(all) + if is_secret { "    # with the store's URL in LEASEHOLD_URL" } else { "" }
 }
 
-/// True if the URL names a user or a password.
+/// True if the URL contains a user or a password.
 pub fn has_secret(url: &str) -> bool {
     redacted(url) != url
 }

@@ -1,4 +1,4 @@
-//! A hold that outlives its client, by its claim's id.
+//! A handle to a detached hold, which outlives its client.
 
 use crate::driver::{LockSpec, PreparedLock, Resumed, WaitLimit, lease_terms, plain_answer};
 use crate::engine::{ClaimInfo, ClaimState, Operation, Request};
@@ -12,8 +12,8 @@ use leasehold_core::{
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A hold that outlives its client ([`Guard::detach`](crate::Guard::detach)): renewed and released
-/// by its claim's id.
+/// A handle to a hold that outlives its client (see [`Guard::detach`](crate::Guard::detach)). It
+/// renews and releases the hold by its claim id.
 #[derive(Clone, Debug)]
 pub struct Claimed {
     session: Arc<ClientSession>,
@@ -21,14 +21,12 @@ pub struct Claimed {
     claim: ClaimId,
 }
 
-/// How long a call waits for its reply.
 const LIMIT: Duration = Duration::from_secs(2);
 
-/// The first and the longest pause before a retry.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
-/// Only a renewal shows a resumed hold that an operator has revoked it.
+/// A resumed hold only detects a revocation when it renews.
 const LONGEST_RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Claimed {
@@ -40,12 +38,12 @@ impl Claimed {
         Claimed { session, resource, claim }
     }
 
-    /// Lengthens the hold to `ttl` from now; never shortens it. `None` if the claim does not hold.
+    /// Extends the lease to `ttl` from now, and never shortens it. Returns the deadline, or `None`
+    /// if the claim does not hold the lock.
     ///
     /// # Errors
-    /// [`ErrorKind::Config`](crate::ErrorKind::Config) for a TTL out of its limits,
-    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store does not answer
-    /// within 4 s.
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if the TTL is out of range,
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) after 4 s without a reply.
     ///
     /// # Cancel safety
     /// The store may still execute the renewal.
@@ -53,16 +51,16 @@ impl Claimed {
         Ok(self.renewed(&HoldPolicy::with_ttl(ttl)).await?.map(|resumed| resumed.deadline))
     }
 
-    /// Renews the hold, and returns a guard that keeps renewing it by `ttl`, at least every 5 s.
-    /// `None` if the claim does not hold.
+    /// Renews the hold, and returns a guard that keeps renewing it with `ttl`, at least every 5 s.
+    /// Returns `None` if the claim does not hold the lock.
     ///
-    /// Dropping this guard leaves the hold in the store, and [`Guard::detach`] leaves it with a full
-    /// TTL. Only [`Guard::release`] ends it, as [`Claimed::release`] does. If the store has lost the
-    /// hold's token, the guard has the lowest one, which a fenced resource rejects.
+    /// Dropping this guard leaves the hold in the store, and [`Guard::detach`] leaves it with a
+    /// full TTL. Only [`Guard::release`] releases it, like [`Claimed::release`]. If the store has
+    /// lost the hold's token, the guard gets the lowest token, which a fenced resource rejects.
     ///
     /// # Errors
-    /// Those of [`Claimed::renew`], and [`ErrorKind::Config`](crate::ErrorKind::Config) if this
-    /// client has a guard of the hold already.
+    /// The errors of [`Claimed::renew`], and [`ErrorKind::Config`](crate::ErrorKind::Config) if
+    /// this client already has a guard for the hold.
     ///
     /// # Cancel safety
     /// The store may still execute the renewal.
@@ -75,7 +73,7 @@ impl Claimed {
         self.guard(spec, resumed).await
     }
 
-    /// Returns a guard that continues the hold on the terms of `spec`. Sends no request.
+    /// Returns a guard that continues the hold with the options of `spec`. Sends no request.
     pub(crate) async fn guard(
         &self,
         mut spec: LockSpec,
@@ -91,7 +89,7 @@ impl Claimed {
         Ok(hold.map(Guard::of))
     }
 
-    /// Renews the hold once. `None` if the claim does not hold.
+    /// Returns `None` if the claim does not hold the lock.
     pub(crate) async fn renewed(&self, policy: &HoldPolicy) -> Result<Option<Resumed>, Error> {
         let driver = self.session.driver();
         self.session.check_writable()?;
@@ -107,19 +105,18 @@ impl Claimed {
         let reply = driver.renew(Request { want, durability, ..request }).await?;
         Ok(matches!(reply, RenewReply::Renewed(_)).then(|| Resumed {
             claim: self.claim,
-            token: holder.token.or(Token::new(0, 1)).expect("1 is a token"),
+            token: holder.token.or(Token::new(0, 1)).expect("1 is a valid token"),
             deadline: driver.timing().deadline(sent_at, policy.ttl),
             is_detached: detached,
             is_owned: false,
         }))
     }
 
-    /// Ends the hold. A hold that was not detached is revoked instead: its holder is notified, and
-    /// the next grant waits for its release.
+    /// Releases the hold. A hold that was not detached is revoked instead: its holder is notified,
+    /// and the next grant waits for its release.
     ///
     /// # Errors
-    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store does not answer
-    /// within 4 s.
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) after 4 s without a reply.
     ///
     /// # Cancel safety
     /// The store may still execute the release.
@@ -133,14 +130,13 @@ impl Claimed {
         .await
     }
 
-    /// Releases a hold whose client was killed, as that client would have done: the lock stays
-    /// closed for `keep` more.
+    /// Releases a hold on behalf of a client that was killed. The lock then stays in cooldown for
+    /// `cooldown`.
     ///
-    /// Call it only if no work under the lock goes on: the next client gets the lock at once.
+    /// Call it only if all work under the lock has stopped: the next grant does not wait for it.
     ///
     /// # Errors
-    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store does not answer
-    /// within 2 s.
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) after 2 s without a reply.
     ///
     /// # Cancel safety
     /// The store may still execute the release.
@@ -179,7 +175,7 @@ impl Claimed {
         }
     }
 
-    /// The claim as the store shows it. One that it does not show counts as detached.
+    /// Reads the claim from the store. A claim that is missing there counts as detached.
     async fn holder(&self) -> Result<ClaimInfo, Error> {
         let inspection = self.session.driver().inspect(&self.resource).await;
         let inspection = inspection.map_err(|error| error.about(&self.resource))?;

@@ -1,4 +1,4 @@
-//! The guard: proof of a hold. The hold ends when the last clone is released or dropped.
+//! The guard, which holds a lock until its last clone is released or dropped.
 
 use crate::driver::HoldState;
 use crate::error::Error;
@@ -13,14 +13,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Proof of a hold. Clones share it; the hold ends with the last of them.
+/// Proof that a lock is held. Clones share the hold, and the last of them releases it.
 ///
 /// # Guarantees
-/// Under the bound on clock drift ([`Timing`](crate::Timing), 1 % by default), no two guards of one
-/// resource report themselves held at the same time: a guard reports the end of its lease before
-/// the store can grant the lock to another claim, even if the store is frozen, the network is down
-/// or the runtime is blocked. A loss by the store's state (a flush, an eviction, a failover) is
-/// reported at the next renewal.
+/// Within the clock drift bound ([`Timing`](crate::Timing), 1 % by default), two guards of one
+/// resource never report themselves as held at the same time. A guard reports that its lease has
+/// expired before the store can grant the lock to another claim, even if the store is frozen, the
+/// network is down or the runtime is blocked. If the store loses the lock (in a flush, an eviction
+/// or a failover), the guard reports it at the next renewal.
 ///
 /// # Examples
 /// ```
@@ -32,10 +32,10 @@ use tokio_util::sync::CancellationToken;
 /// let client = leasehold::Client::connect("memory:").await?; // or redis://localhost
 /// let guard = client.mutex("order:123:pay")?.acquire().await?;
 ///
-/// // Stops the work if the lock is lost. The first `?` is for the loss, the second for the work's own error.
+/// // Cancels the work if the lock is lost. The first `?` is the loss, the second the work's error.
 /// guard.run(charge(guard.token().as_i64())).await??;
 ///
-/// // Or ask before each step that two processes must not do at once.
+/// // Or check before each step that two processes must not do at once.
 /// guard.check(Duration::from_secs(1))?;
 ///
 /// guard.release().await?; // or drop it
@@ -43,12 +43,12 @@ use tokio_util::sync::CancellationToken;
 /// # }
 /// ```
 #[derive(Clone)]
-#[must_use = "a guard that is dropped at once releases the lock at once"]
+#[must_use = "if unused, the lock is released immediately"]
 pub struct Guard {
     hold: Arc<Hold>,
 }
 
-/// A hold that outlives its client: any process that has the claim's id can renew or release it.
+/// The result of [`Guard::detach`]. Any process can renew or release the hold by its claim id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Detached {
@@ -58,7 +58,7 @@ pub struct Detached {
     pub claim: ClaimId,
     /// Its fencing token.
     pub token: Token,
-    /// Until when it holds, by this host's clock.
+    /// When the lease expires, on this host's clock.
     pub deadline: Instant,
 }
 
@@ -79,52 +79,52 @@ impl Guard {
         Guard { hold }
     }
 
-    /// The resource that is held.
+    /// Returns the name of the lock.
     pub fn resource(&self) -> &ResourceName {
         self.hold.active.resource()
     }
 
-    /// The fencing token: larger than that of every grant that the store made before.
+    /// Returns the fencing token, which is larger than that of every earlier grant of this lock.
     ///
-    /// Write it with each change, and let the resource refuse a smaller token. Then a holder that
-    /// was paused past its lease cannot overwrite its successor's work.
+    /// Send it with each write, and make the resource reject smaller tokens. Then a holder that was
+    /// paused past its lease cannot overwrite its successor's work.
     pub fn token(&self) -> Token {
         self.hold.active.token
     }
 
-    /// The claim's id. Write it beside the token: a store that lost its counter may issue an equal
-    /// token, and the id tells the two apart.
+    /// Returns the claim id. Store it with the token: a store that lost its counter may issue a
+    /// token twice, and the id distinguishes the two.
     pub fn claim(&self) -> ClaimId {
         self.hold.active.claim
     }
 
-    /// The token and the claim in one value. What you write to compares it, and refuses a holder
-    /// whose successor has written: see [`fence`](crate::fence).
+    /// Returns the token and the claim id as one value, with which a resource can reject a holder
+    /// whose successor has written. See [`fence`](crate::fence).
     pub fn fence(&self) -> Fence {
         Fence { token: self.token(), claim: self.claim() }
     }
 
-    /// Returns the state of the hold at the present time.
+    /// Returns the current state of the hold.
     pub fn state(&self) -> GuardState {
         self.hold.state()
     }
 
-    /// How long the hold lasts still without a renewal; zero once it is lost or released.
+    /// Returns the time until the lease expires unless renewed; zero once it is lost or released.
     pub fn remaining(&self) -> Duration {
         self.hold.remaining()
     }
 
-    /// Until when the hold lasts without a further renewal, on this host's suspend-counting clock.
-    /// Once it is over, when it was.
+    /// Returns when the lease expires unless renewed, on a clock of this host that counts suspend.
+    /// After the hold has ended, returns its last deadline.
     pub fn deadline(&self) -> Instant {
         self.hold.active.deadline().unwrap_or_else(|| self.hold.active.lock().last_deadline)
     }
 
-    /// Succeeds if the hold lasts for at least `min_left` more. Call it before each step that two
+    /// Checks that at least `min_remaining` of the lease is left. Call it before each step that two
     /// processes must not do at once.
     ///
     /// # Errors
-    /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if it does not.
+    /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if less is left, or the hold has ended.
     pub fn check(&self, min_left: Duration) -> Result<(), Error> {
         let left = self.remaining();
         if !left.is_zero() && left >= min_left {
@@ -138,21 +138,21 @@ impl Guard {
         Err(Error::lost(message).about(self.resource()))
     }
 
-    /// A statement for a transaction of yours in the database that keeps the locks. It fails if
-    /// this lock was lost, and your transaction with it. Until the transaction ends, no other
-    /// client can get the lock. So your commit is safe however long your process was paused.
+    /// Returns a statement for your own transaction in the database that stores the locks. It fails
+    /// the transaction if this lock was lost. Otherwise no other client can acquire the lock until
+    /// the transaction ends, so the commit is safe however long your process is paused.
     ///
-    /// Run it last, right before the commit: until then, the lock can't be renewed.
+    /// Run it right before the commit: the lock cannot be renewed between the two.
     ///
     /// # Errors
-    /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) if the store is no SQL database.
+    /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) unless the store is an SQL
+    /// database.
     ///
     /// `docs/guides/transactions.md` has examples for PostgreSQL, MySQL and SQLite.
     pub fn transaction_check(&self) -> Result<TransactionCheck, Error> {
         let engine = self.hold.driver().engine();
         let Some(sql) = engine.transaction_check() else {
-            let message =
-                "this store keeps no locks in an SQL database: use the fencing token instead";
+            let message = "this store is not an SQL database: use the fencing token instead";
             return Err(Error::unsupported(message)
                 .on(engine.capabilities().name)
                 .about(self.resource()));
@@ -164,19 +164,19 @@ impl Guard {
         })
     }
 
-    /// Waits until the hold is lost. Does not end after a release.
+    /// Waits until the hold is lost. Never completes after a release.
     ///
     /// # Cancel safety
-    /// Nothing is lost by dropping the future.
+    /// This method is cancel safe.
     pub async fn lost(&self) -> LostWhy {
         self.hold.active.until(|state| state.lost).await
     }
 
-    /// Waits for the next renewal, doubt, recovery, loss or release after this call, and returns
-    /// the state then.
+    /// Waits until the hold is next renewed, in doubt, recovered, lost or released, and returns the
+    /// new state.
     ///
-    /// Changes count from the call, not from the first poll: call it, then look at
-    /// [`Guard::deadline`], then await it, and no change is missed.
+    /// Changes are tracked from the call, not from the first poll. To miss none, call this method,
+    /// read [`Guard::deadline`], and then await the future.
     ///
     /// # Cancel safety
     /// Dropping the future loses only the changes that it waited for.
@@ -188,16 +188,14 @@ impl Guard {
         }
     }
 
-    /// Runs `then` once, on the callbacks' own thread, if the hold is lost; at once if it is lost
-    /// already.
+    /// Runs `callback` once on the callback thread when the hold is lost, or if it already is.
     ///
-    /// A clone of the guard inside `then` counts as a clone: the hold then ends only when it is
-    /// lost.
+    /// If `callback` owns a clone of the guard, that clone keeps the lock held until it is lost.
     pub fn on_lost(&self, then: impl FnOnce(LostWhy) + Send + 'static) {
         self.hold.active.on_lost(Box::new(then));
     }
 
-    /// A token that is cancelled when the hold is lost.
+    /// Returns a token that is cancelled when the hold is lost.
     pub fn cancellation_token(&self) -> CancellationToken {
         let mut state = self.hold.active.lock();
         let lost = state.lost.is_some();
@@ -213,10 +211,10 @@ impl Guard {
     /// [`Client::shutdown`](crate::Client::shutdown) releases it.
     ///
     /// # Errors
-    /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if the hold was over before `work` ended.
+    /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if the hold ended before `work` completed.
     ///
     /// # Cancel safety
-    /// Dropping the future drops `work`; the hold stays.
+    /// Dropping the future drops `work` and keeps the lock held.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, Error> {
         #[cfg(feature = "tracing")]
         let work = tracing::Instrument::instrument(work, self.span());
@@ -237,23 +235,23 @@ impl Guard {
         self.hold.span()
     }
 
-    /// Waits until the hold is lost or released, and returns the error of work that goes on.
+    /// Waits until the hold is lost or released, and returns the error for unfinished work.
     pub(crate) async fn ended(&self) -> Error {
         self.hold.ended().await;
         self.hold.why_over()
     }
 
-    /// Keeps one permit and gives the others back: a writer becomes a reader, and no other writer
-    /// comes in between. All clones of the guard share the smaller hold.
+    /// Keeps one permit and releases the others: a writer becomes a reader, and no other writer can
+    /// acquire the lock in between. This affects all clones of the guard.
     ///
     /// # Errors
     /// [`ErrorKind::Config`](crate::ErrorKind::Config) for a mutex, which has one permit,
     /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if the hold was lost,
-    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store did not answer within
-    /// 2 s. Then it may have done so; call this again.
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) after 2 s without a reply. The
+    /// outcome is then unknown; call this again.
     ///
     /// # Cancel safety
-    /// The store may still execute it.
+    /// The store may still execute the downgrade.
     pub async fn downgrade(&self) -> Result<(), Error> {
         self.hold.driver().downgrade(&self.hold.active).await
     }
@@ -271,18 +269,17 @@ impl Guard {
         Ok(())
     }
 
-    /// Releases the hold and returns the result. While other clones of the guard exist, the hold
-    /// goes on.
+    /// Releases the hold and returns the result. If other clones of the guard exist, it stays held.
     ///
     /// Only a release starts the cooldown of [`min_hold`](crate::Lock::min_hold). So during an outage,
     /// such a release waits for the store until the lease would expire.
     ///
     /// # Errors
-    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store did not answer; the
-    /// release is then repeated in the background until it does, or until the lease has expired.
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store did not reply. The
+    /// release is then retried in the background until it does, or until the lease has expired.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop the release: it goes on in the background.
+    /// Dropping the future does not cancel the release: it continues in the background.
     pub async fn release(self) -> Result<Released, Error> {
         let clones = Arc::strong_count(&self.hold) - 1;
         match Arc::into_inner(self.hold) {
@@ -291,14 +288,14 @@ impl Guard {
         }
     }
 
-    /// Makes the release of this hold go to the store, even if other tasks of this client wait. Its
-    /// claim id then never names a later hold.
+    /// Sends this hold's release to the store even if other tasks of this client are waiting, so
+    /// that its claim id never identifies a later hold.
     #[doc(hidden)]
     pub fn forbid_hand_off(&self) {
         self.hold.active.lock().may_hand_off = false;
     }
 
-    /// Ends the hold as one that was never used, unless other clones exist.
+    /// Releases the hold without a `min_hold` cooldown, unless other clones exist.
     pub(crate) fn give_back_unused(self) {
         if let Some(hold) = Arc::into_inner(self.hold) {
             hold.give_back_unused();
@@ -309,14 +306,13 @@ impl Guard {
     /// ([`Client::claimed`](crate::Client::claimed)). The full TTL is in force when this returns.
     ///
     /// # Errors
-    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if clones of the guard are left,
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if other clones of the guard exist,
     /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if the hold was lost,
-    /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) with a fallback: then the hold is
-    /// released.
+    /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) with a fallback, in which case the
+    /// hold is released.
     ///
     /// # Cancel safety
-    /// Dropping the future releases the hold in the background, or leaves it detached if that had
-    /// come through.
+    /// Dropping the future releases the hold in the background, unless it was already detached.
     pub async fn detach(self) -> Result<Detached, Error> {
         let Some(hold) = Arc::into_inner(self.hold) else {
             return Err(Error::config("a guard with clones cannot be detached"));

@@ -1,4 +1,4 @@
-//! What users hold: the kinds of lock, their guards, and the state that they share.
+//! The lock handles, their guards, and the state that they share.
 
 pub(crate) mod claimed;
 pub(crate) mod guard;

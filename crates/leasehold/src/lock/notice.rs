@@ -6,7 +6,6 @@
 use crate::engine::{ClaimInfo, Inspection, Usage};
 use leasehold_core::{ClaimId, ResourceName};
 
-/// The start of each notice's name.
 const PREFIX: &str = ResourceName::NOTICE;
 
 /// A fact about a claim, from [`Client::post`](crate::Client::post).
@@ -17,30 +16,31 @@ pub enum Notice {
     Revoked(ClaimId),
     /// The holder crashed or hung, and another process released this hold for it.
     Abandoned(ClaimId),
-    /// The holder has lost this hold, or has given it up because its lease was about to expire.
+    /// The holder lost this hold, or released it because its lease was about to expire.
     Lost(ClaimId),
-    /// The client of this claim keeps its locks until the client that posts the notice is done.
+    /// The publisher is nested in this claim, whose client keeps its locks until the publisher is
+    /// done.
     Inside(ClaimId),
-    /// The client that posts the notice does nothing else while it waits, and releases no lock.
+    /// The publisher does nothing else while it waits, and releases no lock.
     Blocked,
 }
 
-/// What a monitor reads from a store, by [`Client::survey`](crate::Client::survey).
+/// A monitor's snapshot of a store, from [`Client::survey`](crate::Client::survey).
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Survey {
     /// The result of [`Client::list`](crate::Client::list).
     pub locks: Vec<Inspection>,
-    /// The current notices, each with the claim that posted it.
+    /// The current notices, each with the claim that published it.
     pub notices: Vec<(Notice, ClaimInfo)>,
-    /// Changes when the store may have lost its data; `None` if the store cannot tell.
+    /// Changes when the store may have lost its data; `None` if the store cannot detect that.
     pub generation: Option<String>,
     /// The clients' counts of their holds; `None` on stores other than Redis, and with Redlock.
     pub usage: Option<Usage>,
 }
 
 impl Notice {
-    /// Returns the name of its lock. `nonce` keeps equal notices from waiting for each other.
+    /// `nonce` keeps equal notices from contending for the same lock.
     pub(crate) fn name(self, nonce: u64) -> String {
         let (kind, claim) = match self {
             Notice::Revoked(claim) => ("revoked", claim),
@@ -52,7 +52,7 @@ impl Notice {
         format!("{PREFIX}{kind}:{claim}:{nonce:x}")
     }
 
-    /// Reads a name without its prefix. `None` for a notice of a later version.
+    /// Parses a lock name without its prefix. `None` for a notice from a newer version.
     fn parse(name: &str) -> Option<Notice> {
         if name.starts_with("blocked:") {
             return Some(Notice::Blocked);

@@ -1,4 +1,4 @@
-//! Warns of a task that waits for a lock which it acquired before (feature `tracing`).
+//! Warns when a task waits for a lock that it already holds (feature `tracing`).
 
 use crate::driver::ActiveHold;
 use crate::world::{TaskKey, Unpoisoned, World};
@@ -9,28 +9,25 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// The claims by which the tasks of one client hold locks.
+/// The holds of one client, by the task that acquired them.
 #[derive(Default)]
 pub(crate) struct HeldByTask {
     claims: Mutex<FxHashMap<(TaskKey, ResourceName), Arc<ActiveHold>>>,
 }
 
 impl HeldByTask {
-    /// Notes that the calling task holds by this claim. Returns the task, for
-    /// [`HeldByTask::remove`].
+    /// Records a hold of the calling task, and returns the key for [`HeldByTask::remove`].
     pub(crate) fn add(&self, active: &Arc<ActiveHold>) -> TaskKey {
         let task = World::current_task();
         self.claims.locked().insert((task, active.resource().clone()), Arc::clone(active));
         task
     }
 
-    /// Notes that the hold has ended.
     pub(crate) fn remove(&self, task: TaskKey, active: &ActiveHold) {
         self.claims.locked().remove(&(task, active.resource().clone()));
     }
 
-    /// Awaits `acquire`. Logs a warning if that takes longer than `beat` while the calling task
-    /// holds `resource`.
+    /// Awaits `acquire`, and warns if the calling task still holds `resource` after `delay`.
     pub(crate) async fn warn<F: Future>(
         &self,
         resource: &ResourceName,

@@ -1,4 +1,4 @@
-//! A session: what the handles and guards of one client share, and the hold of a guard's clones.
+//! The state that a client's locks and guards share, and the hold that a guard's clones share.
 
 use crate::driver::{ActiveHold, Driver, LockSpec, PreparedLock, WaitLimit};
 use crate::error::Error;
@@ -13,31 +13,29 @@ use std::fmt;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-/// How long the drop of the last handle waits for releases in flight.
+/// How long dropping the last handle waits for releases in flight.
 const FLUSH_LIMIT: Duration = Duration::from_millis(200);
 
-/// How long a shutdown waits for the store's answers.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);
 
 /// The state that the handles and guards of one client share.
 pub(crate) struct ClientSession {
     driver: Arc<Driver>,
     read_only: bool,
-    /// Holds that an owner can find again.
+    /// For re-entrant acquires.
     owned: Mutex<WeakMap<(Owner, ResourceName), Hold>>,
     #[cfg(feature = "tracing")]
     pub(crate) held_by_task: crate::lock::self_wait::HeldByTask,
 }
 
-/// A part of your program that may acquire a lock again while it holds it.
+/// An identity that may acquire a lock again while it holds it (re-entrancy).
 ///
-/// An owner is a value that you create and pass around, so a task may move to another thread. All
-/// acquires of one resource with an equal owner, on one client, share one hold. Two acquires at the
-/// same time do not: the second waits for the first. So use an owner for one acquire at a time.
+/// An owner is a value that you create and pass around, so it is not tied to a thread. All acquires
+/// of one resource with an equal owner, on one client, share one hold. Concurrent acquires do not:
+/// the second waits for the first. So use an owner for one acquire at a time.
 ///
-/// An owner that holds all permits gets the same hold if it asks for fewer. One that holds fewer
-/// gets an error if it asks for more, such as a reader that wants to write: it would wait for
-/// itself.
+/// An owner that holds all permits gets the same hold if it requests fewer. Requesting more permits
+/// than it holds, as a reader that wants to write, is an error: it would wait for itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Owner(OwnerId);
 
@@ -48,14 +46,14 @@ enum OwnerId {
 }
 
 impl Owner {
-    /// An owner that is equal to no other.
+    /// Creates a unique owner.
     #[allow(clippy::new_without_default, reason = "two defaults would not be equal")]
     pub fn new() -> Owner {
         Owner(OwnerId::Value(crate::world::World::unique()))
     }
 
-    /// The calling thread as owner; for blocking code, since a task may move to another thread at
-    /// any await.
+    /// Returns the calling thread as an owner. Only for blocking code, since an async task may move
+    /// to another thread at any await.
     pub fn current_thread() -> Owner {
         Owner(OwnerId::Thread(World::current_thread()))
     }
@@ -76,7 +74,6 @@ impl ClientSession {
         &self.driver
     }
 
-    /// Returns a lock with the default options for this store.
     pub(crate) fn spec(&self, resource: ResourceName, want: Want) -> LockSpec {
         let mut policy = HoldPolicy::default();
         policy.longest_beat = self.driver.engine().capabilities().longest_beat;
@@ -91,12 +88,11 @@ impl ClientSession {
         }
     }
 
-    /// Refuses a write of a read-only client.
     pub(crate) fn check_writable(&self) -> Result<(), Error> {
         if self.read_only { Err(Error::config("this client is read-only")) } else { Ok(()) }
     }
 
-    /// Acquires the lock that `order` describes, or joins the hold that `owner` already has.
+    /// Acquires `lock`, or returns the hold that `owner` already has.
     pub(crate) async fn acquire(
         self: &Arc<ClientSession>,
         order: &PreparedLock,
@@ -139,17 +135,17 @@ impl ClientSession {
         Ok(hold)
     }
 
-    /// Refuses a policy out of its limits. Also refuses a policy whose grants could end by our
-    /// clock before they arrive: the client would release and request them again without end.
+    /// Rejects an out-of-range policy, and one whose grants could expire on the local clock before
+    /// they arrive: the client would release and request them again forever.
     fn check(&self, policy: &HoldPolicy) -> Result<(), Error> {
         self.check_writable()?;
         policy.check()?;
         let capabilities = self.driver.engine().capabilities();
         if policy.durability != Durability::Server && !capabilities.durability {
-            let why = "only a single Redis server, Sentinel and Cluster can wait for replicas or the disk; other stores keep a lock as durable as they are set up";
+            let why = "only a single Redis server, Sentinel and Cluster can wait for replicas or the disk; in other stores, durability depends on the server's configuration";
             return Err(Error::unsupported(why).on(capabilities.name));
         }
-        // A pushed grant may come up to two heartbeats after the request from which its lease counts.
+        // A pushed grant may arrive up to two heartbeats after the request that starts its lease.
         let start = Instant::from_nanos(0);
         let place = self.driver.timing().deadline(start, policy.place_life());
         if place.since(start) > policy.beat() * 2 {
@@ -161,8 +157,8 @@ impl ClientSession {
         )))
     }
 
-    /// Returns the hold that `owner` has already. Refuses a request for more permits than that: it
-    /// would wait for its own owner.
+    /// Returns the hold that `owner` already has. Rejects a request for more permits, which would
+    /// wait for itself.
     fn held_by(&self, owner: Owner, spec: &LockSpec) -> Result<Option<Arc<Hold>>, Error> {
         let owned = self.owned.locked();
         let hold = owned.get(&(owner, spec.resource.clone()));
@@ -182,7 +178,7 @@ impl ClientSession {
         owned.insert((owner, hold.active.resource().clone()), hold);
     }
 
-    /// Ends every hold and wait, waits for the store's replies for a limited time, and closes the
+    /// Releases all holds, cancels all waits, awaits the replies with a timeout, and closes the
     /// engine.
     pub(crate) async fn shut_down(&self) {
         let end_all = async |timeout| {
@@ -193,8 +189,8 @@ impl ClientSession {
             };
             self.driver.call(timeout, all).await.is_ok()
         };
-        // A store that does not respond forgets this client after one lease. But it would not start
-        // a cooldown, so that is worth the wait.
+        // Without a release, the leases simply expire. But their cooldowns would not start, so keep
+        // waiting for those.
         if end_all(SHUTDOWN_LIMIT).await || end_all(self.driver.time_for_cooldowns()).await {
             let _ = self.driver.call(FLUSH_LIMIT, |_| self.driver.engine().close()).await;
         }
@@ -209,7 +205,7 @@ impl Drop for ClientSession {
         let stop = world.clone();
         world.spawn(async move {
             driver.wait_idle().await;
-            // The same as in `shut_down`.
+            // Ignore an error, as `shut_down` does.
             let _ = driver.engine().close().await;
             let _ = done.send(());
             stop.stop();
@@ -226,16 +222,16 @@ impl fmt::Debug for ClientSession {
     }
 }
 
-/// True if a hold of `has` leaves nothing to wait for to one that wants `wanted`.
+/// True if a hold of `held` already satisfies a request for `wanted`.
 fn covers(has: Want, wanted: Want) -> bool {
     has.is_exclusive() || (!wanted.is_exclusive() && wanted.permits() <= has.permits())
 }
 
-/// The hold that the clones of a guard share. It ends when this is dropped.
+/// The hold that the clones of a guard share. Dropping it releases the lock.
 pub(crate) struct Hold {
     session: Arc<ClientSession>,
     pub(crate) active: Arc<ActiveHold>,
-    /// True once the driver was told to end the hold, so that the drop does not repeat it.
+    /// Prevents a second release on drop.
     ended: bool,
     /// The task that acquired it.
     #[cfg(feature = "tracing")]
@@ -259,7 +255,7 @@ impl Hold {
         let Some(deadline) = self.active.deadline() else { return Duration::ZERO };
         let left = deadline.since(self.driver().world().now());
         if left.is_zero() {
-            // Make the end final now: no renewal may revive a hold that was reported as over.
+            // Make the expiry final now: no renewal may revive a hold that was reported as expired.
             self.active.tick(self.driver());
             let renewed = self.active.deadline().unwrap_or(Instant::from_nanos(0));
             return renewed.since(self.driver().world().now());
@@ -285,7 +281,7 @@ impl Hold {
         self.active.until(|state| state.ended_at).await;
     }
 
-    /// The error of work that outlasted the hold.
+    /// Returns the error for work that outlasted the hold.
     pub(crate) fn why_over(&self) -> Error {
         let message = match self.active.lock().lost {
             Some(why) => format!("the lease was lost: {why}"),
@@ -294,7 +290,7 @@ impl Hold {
         Error::lost(message).about(self.active.resource())
     }
 
-    /// Ends a hold that was never used: `min_hold` does not keep the lock closed.
+    /// Releases a hold that was never used, without a `min_hold` cooldown.
     pub(crate) fn give_back_unused(mut self) {
         self.ended = true;
         self.driver().give_back(&self.active, false);

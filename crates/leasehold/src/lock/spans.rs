@@ -10,7 +10,7 @@ use std::time::Duration;
 use tracing::field::Empty;
 use tracing::{Span, info_span};
 
-/// Makes a span with the fields of both kinds. Its parent is the caller's current span.
+/// Creates an acquire or hold span, as a child of the caller's current span.
 macro_rules! lock_span {
     ($name:literal, $spec:expr) => {
         info_span!(
@@ -27,7 +27,7 @@ macro_rules! lock_span {
     };
 }
 
-/// The span of an acquire. It is cancelled if it is dropped before its end.
+/// The span of an acquire. Its outcome is `cancelled` if it is dropped unfinished.
 pub(crate) struct AcquireSpan {
     span: Span,
     outcome: &'static str,
@@ -54,7 +54,7 @@ impl AcquireSpan {
                 words::kind(error.kind())
             }
         };
-        // A text, since a token may exceed the integers of an exporter.
+        // A string, since a token may exceed an exporter's integer range.
         let token = result.as_ref().ok()?.as_ref()?.token.as_u64().to_string();
         let hold = lock_span!("leasehold.hold", spec);
         for span in [&self.span, &hold] {
@@ -70,7 +70,6 @@ impl Drop for AcquireSpan {
     }
 }
 
-/// Records how a hold has ended.
 pub(crate) fn end_hold(span: &Span, hold: &ActiveHold) {
     let state = hold.lock();
     let loss = match (state.lost, &state.released) {
@@ -90,7 +89,7 @@ pub(crate) fn end_hold(span: &Span, hold: &ActiveHold) {
     }
 }
 
-/// Marks a span as an error, without a message: that may name a host.
+/// Records no error message, since that may contain a host name.
 fn fail(span: &Span, cause: &'static str) {
     span.record("otel.status_code", "ERROR").record("error.type", cause);
 }

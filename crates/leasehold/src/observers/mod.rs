@@ -1,4 +1,4 @@
-//! Observers that are ready to use: they report lock events to the crates `metrics` and `tracing`.
+//! Built-in observers, which report lock events to the `metrics` and `tracing` crates.
 //!
 //! ```
 //! # #[cfg(all(feature = "metrics", feature = "tracing"))]
@@ -7,7 +7,7 @@
 //! use leasehold::observers::{Metrics, Tracing};
 //! use std::sync::Arc;
 //!
-//! // Behind the installation of the recorder and of the subscriber.
+//! // Install the recorder and the subscriber first.
 //! let builder = Client::builder().observer(Arc::new(Metrics::new())).observer(Arc::new(Tracing));
 //! let client = builder.connect("memory:").await?;
 //! # let _ = client;

@@ -8,9 +8,8 @@ use std::time::Duration;
 
 /// Receives all events of a client's locks.
 ///
-/// One separate thread delivers the events, one after the other. A slow observer delays later
-/// events, never a lock. A panic is caught and dropped. An observer with [`Observer::is_prompt`] is
-/// called at once instead.
+/// A separate thread delivers the events in order. A slow observer delays later events, but never a
+/// lock. Panics are caught. With [`Observer::is_prompt`], an observer is called inline instead.
 ///
 /// Each attempt begins with [`What::Attempt`] and ends with one [`What::Granted`] or
 /// [`What::Failed`]. Each grant ends with one [`What::Released`], [`What::Lost`] or
@@ -19,18 +18,19 @@ pub trait Observer: Send + Sync {
     /// Receives one event.
     fn saw(&self, event: &Observed);
 
-    /// Returns true if [`Observer::saw`] must be called at once, on the thread of the event. That
-    /// may be a thread that drives all locks. The client reads this once, when it connects.
+    /// Returns true if [`Observer::saw`] must be called inline, on the thread that causes the
+    /// event. That thread may drive all locks. The client reads this once, when it connects.
     ///
-    /// Return true only if `saw` never blocks, takes well below a microsecond, and never calls this
-    /// library: the driver holds its mutexes meanwhile, and every lock of the client waits. Several
-    /// threads may call `saw` at the same time. The events of one claim come in order.
+    /// Return true only if [`Observer::saw`] never blocks, takes well under a microsecond, and
+    /// never calls this library: the driver holds its mutexes during the call, so all locks of the
+    /// client wait. Several threads may call it concurrently. The events of one claim arrive in
+    /// order.
     fn is_prompt(&self) -> bool {
         false
     }
 
-    /// Returns true if the client is to make the spans `leasehold.acquire` and `leasehold.hold`,
-    /// with the feature `tracing`. The client reads this once, when it connects.
+    /// Returns true if the client should create the spans `leasehold.acquire` and `leasehold.hold`
+    /// (feature `tracing`). The client reads this once, when it connects.
     fn wants_spans(&self) -> bool {
         false
     }
@@ -42,66 +42,65 @@ pub trait Observer: Send + Sync {
 pub struct Observed {
     /// The resource.
     pub resource: ResourceName,
-    /// The attempt.
+    /// The claim id.
     pub claim: ClaimId,
-    /// How long the attempt has lasted. From the grant on, how long the hold has lasted, up to its
+    /// The time since the attempt began. For events after the grant, the hold time up to the
     /// release.
     pub after: Duration,
-    /// How long the store took to answer the release. `None` if the lock went to the next task of
-    /// this client without a request to the store, and for all events but [`What::Released`].
+    /// The latency of the release. `None` if the lock was handed off to another task of this client
+    /// without a request, and for all events except [`What::Released`].
     pub took: Option<Duration>,
-    /// The event.
+    /// What happened.
     pub what: What,
 }
 
-/// An event of a claim.
+/// The kind of a lock event.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum What {
     /// The attempt began.
     Attempt,
-    /// The resource is in use with another number of permits than this client asks for, as during a
-    /// deployment that changes the number. The client follows the number in use. Emitted at most
-    /// once a minute for each resource, with [`Observed::after`] zero.
+    /// The resource is in use with a different number of permits than this client expects, as
+    /// during a deployment that changes it. The client follows the number in use. Emitted at most
+    /// once a minute per resource, with [`Observed::after`] set to zero.
     Capacity {
-        /// How many permits the resource has at present.
+        /// The number of permits in use.
         in_use: u32,
-        /// How many this client says it has.
+        /// The number that this client expects.
         wanted: u32,
     },
     /// The hold was left in the store, for any process that has its claim id.
     Detached,
-    /// It was not granted.
+    /// The attempt failed.
     Failed(Failure),
-    /// It was granted.
+    /// The lock was granted.
     Granted(Token),
-    /// Less than a third of its lease is left, and no renewal has come through.
+    /// Less than a third of the lease is left, and no renewal has succeeded.
     InDoubt,
-    /// The holder released a lock that it had lost before. Contains the store's reply.
+    /// The holder released a lock that it had already lost. Contains the store's reply.
     LetGo(Result<Released, Error>),
-    /// Its lease ended without a release.
+    /// The lease ended without a release.
     Lost(LostWhy),
-    /// Four fifths of its `max_hold` are over.
+    /// Four fifths of `max_hold` have elapsed.
     NearMaxHold,
-    /// A renewal came through after doubt.
+    /// A renewal succeeded while the hold was in doubt.
     Recovered,
-    /// It was released, or handed on to the next task of this client ([`Observed::took`]).
+    /// The lock was released, or handed off to another task of this client ([`Observed::took`]).
     Released(Result<Released, Error>),
-    /// A renewal came through.
+    /// A renewal succeeded.
     Renewed,
-    /// A renewal did not come through; it is tried again.
+    /// A renewal failed, and will be retried.
     RenewalFailed(Error),
-    /// A request for the lock failed; it is tried again while the wait lasts.
+    /// A request for the lock failed. It is retried as long as the acquire waits.
     RequestFailed(Error),
-    /// One of the store's servers, named by its address, did not serve a request of this claim. The
-    /// others may have.
+    /// The server with this address failed a request of this claim. Others may have served it.
     ServerFailed(Arc<str>),
     /// The store is down, and the lock excludes only tasks of this process
     /// ([`Fallback::LocalUnsafe`](crate::Fallback::LocalUnsafe)).
     Unprotected,
-    /// Another claim holds. Emitted at every reply of the store while the claim waits.
+    /// Another claim holds the lock. Emitted for every reply of the store while this claim waits.
     Waiting {
-        /// The claim that holds, if it belongs to a client of Leasehold.
+        /// The holder, if it is a Leasehold client.
         by: Option<ClaimId>,
     },
 }

@@ -1,4 +1,4 @@
-//! Lock events as events of the `tracing` crate.
+//! Reports lock events to the `tracing` crate.
 
 use super::words::{answer, failure, kind, loss};
 use crate::error::Error;
@@ -6,19 +6,19 @@ use crate::observers::observer::{Observed, Observer, What};
 use crate::outcome::{Failure, Released};
 use tracing::{debug, error, warn};
 
-/// Emits lock events through the `tracing` crate, on the thread of the callbacks.
+/// Emits lock events through the `tracing` crate, on the callback thread.
 ///
-/// The target is `leasehold`. Each event has the fields `resource`, `claim` and `after_ms`, where
-/// there is one also `token`, `cause` (one word), `error` and `took_ms`. The level is `error` for a
+/// The target is `leasehold`. Each event has the fields `resource`, `claim` and `after_ms`, and
+/// where they apply `token`, `cause` (one word), `error` and `took_ms`. The level is `error` for a
 /// loss, `warn` for events that may lead to a loss and for releases that the store did not confirm,
 /// and `debug` for all others. No event contains a URL or a password.
 ///
-/// The client also makes the spans `leasehold.acquire` and `leasehold.hold` at the level `info`, as
-/// children of the caller's span. [`Guard::run`](crate::Guard::run) runs its work inside the latter.
+/// The client also creates the `info` spans `leasehold.acquire` and `leasehold.hold`, as children
+/// of the caller's span. [`Guard::run`](crate::Guard::run) runs its work inside the latter.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tracing;
 
-/// One event at one level, with the fields that all have and some of its own.
+/// Emits an event with the common fields and any extra ones.
 macro_rules! tell {
     ($level:ident, $event:expr, $text:literal $(, $($field:tt)*)?) => {
         $level!(
@@ -39,42 +39,42 @@ impl Observer for Tracing {
 
     fn saw(&self, event: &Observed) {
         match &event.what {
-            What::Attempt => tell!(debug, event, "asked for"),
+            What::Attempt => tell!(debug, event, "requested"),
             What::Capacity { in_use, wanted } => tell!(
                 warn,
                 event,
-                "clients disagree about the number of permits; the one in use counts",
+                "clients disagree about the number of permits; the number in use applies",
                 in_use = *in_use,
                 wanted = *wanted
             ),
-            What::Detached => tell!(debug, event, "left to others by its claim"),
+            What::Detached => tell!(debug, event, "detached"),
             What::Failed(why) => failed(event, why),
             What::Granted(token) => tell!(debug, event, "granted", token = token.as_u64()),
-            What::InDoubt => tell!(warn, event, "in doubt: no renewal has come through"),
+            What::InDoubt => tell!(warn, event, "in doubt: no renewal has succeeded"),
             What::LetGo(said) => {
-                tell!(debug, event, "let go of, after it had been lost", cause = answer(said))
+                tell!(debug, event, "released after a loss", cause = answer(said))
             }
             What::Lost(why) => tell!(error, event, "lost", cause = loss(*why)),
-            What::NearMaxHold => tell!(warn, event, "four fifths of max_hold are over"),
-            What::Recovered => tell!(debug, event, "recovered: a renewal came through"),
+            What::NearMaxHold => tell!(warn, event, "four fifths of max_hold have elapsed"),
+            What::Recovered => tell!(debug, event, "recovered: a renewal succeeded"),
             What::Released(said) => released(event, said),
             What::Renewed => tell!(debug, event, "renewed"),
             What::RenewalFailed(why) => {
-                tell!(warn, event, "not renewed, is tried again", cause = kind(why.kind()), error = %why);
+                tell!(warn, event, "not renewed, retrying", cause = kind(why.kind()), error = %why);
             }
             What::RequestFailed(why) => {
-                tell!(warn, event, "a request failed, is tried again", cause = kind(why.kind()), error = %why);
+                tell!(warn, event, "request failed, retrying", cause = kind(why.kind()), error = %why);
             }
             What::ServerFailed(server) => {
-                tell!(debug, event, "a server did not answer", server = &**server)
+                tell!(debug, event, "a server failed", server = &**server)
             }
             What::Unprotected => tell!(
                 warn,
                 event,
                 "unprotected: the store is down, and other processes are not excluded"
             ),
-            What::Waiting { by: Some(by) } => tell!(debug, event, "waits", by = %by),
-            What::Waiting { by: None } => tell!(debug, event, "waits"),
+            What::Waiting { by: Some(by) } => tell!(debug, event, "waiting", by = %by),
+            What::Waiting { by: None } => tell!(debug, event, "waiting"),
         }
     }
 }
@@ -92,15 +92,15 @@ fn failed(event: &Observed, why: &Failure) {
 
 fn released(event: &Observed, said: &Result<Released, Error>) {
     match (said, event.took) {
-        (Ok(Released::Released), None) => tell!(debug, event, "handed on to the next task"),
+        (Ok(Released::Released), None) => tell!(debug, event, "handed off to the next task"),
         (Ok(Released::Released), Some(took)) => {
             tell!(debug, event, "released", took_ms = millis(took))
         }
         (Ok(_), _) => {
-            tell!(warn, event, "was not held any more at its release", cause = answer(said))
+            tell!(warn, event, "already lost when released", cause = answer(said))
         }
         (Err(error), _) => {
-            tell!(warn, event, "not released, is tried again", cause = answer(said), error = %error)
+            tell!(warn, event, "not released, retrying", cause = answer(said), error = %error)
         }
     }
 }

@@ -1,9 +1,8 @@
-//! One fixed word for each outcome, for searchable labels and fields.
+//! Stable one-word names of outcomes, for metric labels and log fields.
 
 use crate::error::{Error, ErrorKind};
 use crate::outcome::{Failure, LostWhy, Released};
 
-/// Why an attempt failed, in one word.
 pub(super) fn failure(why: &Failure) -> &'static str {
     match why {
         Failure::Cancelled => "cancelled",
@@ -14,9 +13,8 @@ pub(super) fn failure(why: &Failure) -> &'static str {
     }
 }
 
-/// The kind of an error, in one word.
-pub(crate) fn kind(kind: ErrorKind) -> &'static str {
-    match kind {
+pub(crate) fn kind(category: ErrorKind) -> &'static str {
+    match category {
         ErrorKind::Config => "config",
         ErrorKind::Lost => "lost",
         ErrorKind::Permission => "permission",
@@ -25,7 +23,6 @@ pub(crate) fn kind(kind: ErrorKind) -> &'static str {
     }
 }
 
-/// Why a lease ended without a release, in one word.
 pub(crate) fn loss(why: LostWhy) -> &'static str {
     match why {
         LostWhy::Ended => "ended",
@@ -36,12 +33,11 @@ pub(crate) fn loss(why: LostWhy) -> &'static str {
     }
 }
 
-/// The store's reply to a release, in one word.
-pub(super) fn answer(answer: &Result<Released, Error>) -> &'static str {
-    match answer {
+pub(super) fn answer(result: &Result<Released, Error>) -> &'static str {
+match result {
         Ok(Released::Expired) => "expired",
         Ok(Released::Gone) => "gone",
-        // A guard returns the number of clones left; the store never does.
+        // Only a guard returns `StillHeld`, never the store.
         Ok(Released::Released | Released::StillHeld(_)) => "released",
         Ok(Released::Taken { .. }) => "taken",
         Err(_) => "unknown",

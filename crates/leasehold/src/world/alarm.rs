@@ -6,8 +6,7 @@ use std::io;
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-/// The longest sleep. The timer behind it stops during suspend, so the alarm goes off at most this
-/// much late after a wake-up.
+/// The underlying timer stops during suspend, so the alarm fires at most this late after a resume.
 const SLICE: Duration = Duration::from_millis(250);
 
 /// An alarm that one thread waits on and any thread sets.
@@ -18,21 +17,18 @@ pub(crate) struct Alarm {
 }
 
 impl Alarm {
-    /// An alarm that is not set.
-    ///
-    /// # Errors
-    /// None. Other systems may refuse a timer.
+    /// Creates an unset alarm. Never fails, but has the signature of the Linux alarm.
     pub(crate) fn new() -> io::Result<Alarm> {
         Ok(Alarm { at: Mutex::new(Instant::FAR), changed: Condvar::new() })
     }
 
-    /// Sets the alarm, and replaces its earlier time.
+    /// Sets the alarm, replacing any previous time.
     pub(crate) fn set(&self, at: Instant) {
         *self.at.lock().unwrap_or_else(PoisonError::into_inner) = at;
         self.changed.notify_one();
     }
 
-    /// Waits until the alarm goes off.
+    /// Blocks until the alarm fires.
     pub(crate) fn wait(&self) {
         let mut at = self.at.lock().unwrap_or_else(PoisonError::into_inner);
         while *at > boottime() {
@@ -59,7 +55,7 @@ mod tests {
     #[test]
     fn an_alarm_goes_off_when_it_is_set_and_not_before() {
         let alarm = Alarm::new().unwrap();
-        // Longer than one slice.
+        // Needs more than one sleep.
         let at = boottime() + SLICE + Duration::from_millis(20);
         alarm.set(at);
         alarm.wait();

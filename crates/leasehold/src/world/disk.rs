@@ -1,30 +1,29 @@
-//! What every operating system tells about a file and its file system.
+//! Portable information about a file and its file system.
 
 /// The kind of a file system, as far as it matters to a lock database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(dead_code, reason = "not every system has every kind, and only checks show the text")]
 pub(crate) enum FileSystem {
-    /// All processes of the host share its locks and memory maps. The text describes it.
+    /// All processes of the host share its locks and memory maps. Contains a description.
     Local(String),
-    /// It is local, and lost at boot.
+    /// Local, and lost on reboot.
     InMemory,
-    /// It is the upper layer of a container.
+    /// The upper layer of a container.
     Overlay,
-    /// Its locks may not hold. The text names it.
+    /// Its file locks are unreliable. Contains its name.
     Unsafe(String),
 }
 
-/// A file, whatever its name.
+/// The identity and size of a file, independent of its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FileFacts {
-    /// Its device, and its number there.
+    /// The device and inode number.
     pub(crate) id: (u64, u64),
     pub(crate) bytes: u64,
-    /// The number of its hard links.
     pub(crate) names: u64,
 }
 
-/// The room that this user has left on a file system.
+/// The space that is available to this user on a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FreeSpace {
     pub(crate) bytes: u64,

@@ -1,6 +1,6 @@
-//! For authors of engines: clock, timers, threads and random numbers.
+//! Clock, timers, threads and random numbers, for engine authors.
 
-// No other module names one of these. Each kind of operating system has a folder for its own code.
+// Other modules never use these directly. Platform-specific code is in `unix` and `windows`.
 
 #[cfg(any(test, not(target_os = "linux")))]
 mod alarm;
@@ -15,7 +15,7 @@ pub(crate) mod simulation;
 pub(crate) mod system;
 mod unpoisoned;
 
-// The unit tests run the portable alarm, also on Linux; all other tests run that of the system.
+// Unit tests use the portable alarm even on Linux; all other tests use the system's.
 #[cfg(any(test, not(target_os = "linux")))]
 pub(crate) use alarm::Alarm;
 #[cfg(feature = "redis")]
@@ -49,7 +49,7 @@ pub(crate) enum TaskKey {
     Thread(ThreadKey),
 }
 
-/// Clock, random numbers, threads and the driver's runtime.
+/// A handle to the driver thread, with access to the clock, timers and random numbers.
 #[derive(Clone, Debug)]
 pub struct World {
     driver: DriverThread,
@@ -68,10 +68,10 @@ enum DriverThread {
 }
 
 impl World {
-    /// A world whose spawned work runs on a new thread with this name, until [`World::stop`].
+    /// Starts a driver thread with this name, which runs spawned tasks until [`World::stop`].
     ///
     /// # Errors
-    /// Those of the operating system, if it refuses a thread or a poller.
+    /// Fails if the operating system cannot create a thread or a poller.
     pub fn with_thread(name: &str) -> io::Result<World> {
         #[cfg(feature = "_simulation")]
         if let Some(simulator) = simulation::current() {
@@ -89,15 +89,15 @@ impl World {
         Ok(World { driver, thread: running.thread().id() })
     }
 
-    /// Checks that this process can open the files of another runtime. Without them, tokio panics.
+    /// Checks that there are enough file descriptors for another tokio runtime, which would panic.
     ///
     /// # Errors
-    /// Those of the operating system, if too many files are open.
+    /// Fails if too many files are open.
     pub fn check_files() -> io::Result<()> {
         system::check_files()
     }
 
-    /// Ends the driver's thread and drops the tasks that still run on it.
+    /// Stops the driver thread and drops its remaining tasks.
     pub fn stop(&self) {
         match &self.driver {
             DriverThread::Real { stop, .. } => stop.notify_one(),
@@ -110,41 +110,40 @@ impl World {
         }
     }
 
-    /// True on the driver's own thread.
+    /// Returns true on the driver thread.
     pub fn on_driver(&self) -> bool {
         thread::current().id() == self.thread
     }
 
-    /// The calling thread.
+    /// Identifies the calling thread.
     pub fn current_thread() -> ThreadKey {
         thread::current().id()
     }
 
-    /// The calling task.
     #[cfg(feature = "tracing")]
     pub(crate) fn current_task() -> TaskKey {
         tokio::task::try_id()
             .map_or_else(|| TaskKey::Thread(World::current_thread()), TaskKey::Task)
     }
 
-    /// The runtime that the calling thread is in, if any.
+    /// Returns the id of the calling thread's tokio runtime, if any.
     pub fn current_runtime() -> Option<Id> {
         World::current_handle().map(|handle| handle.id())
     }
 
-    /// Returns a handle of the calling thread's runtime. `None` while a blocking call parks one of
-    /// its threads: that call must not wait for a task of the runtime that it blocks.
+    /// Returns a handle to the calling thread's tokio runtime. `None` inside a call of the blocking
+    /// API, which must not wait for a task of the runtime that it blocks.
     pub fn current_handle() -> Option<Handle> {
         Handle::try_current().ok().filter(|_| !PARKS.get())
     }
 
-    /// Now, on a clock that counts suspend.
+    /// Returns the current time on a monotonic clock that counts suspend.
     pub fn now(&self) -> Instant {
         boottime()
     }
 
-    /// Microseconds since 1970 by the wall clock: for output to people and for token floors, never
-    /// for a lease.
+    /// Returns the Unix time in microseconds. Use it for display and token floors, never for
+    /// leases.
     pub fn wall_micros(&self) -> u64 {
         #[cfg(feature = "_simulation")]
         if let Some(simulator) = simulation::current() {
@@ -154,12 +153,12 @@ impl World {
         u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// 64 bits from the operating system's random source.
+    /// Returns 64 bits from the operating system's random source, buffered per thread.
     pub fn random(&self) -> u64 {
         random()
     }
 
-    /// The same, read for this call alone: so a forked process never gets the same number.
+    /// Like [`World::random`], but unbuffered, so that a forked process gets a different number.
     pub fn unique() -> u64 {
         #[cfg(feature = "_simulation")]
         if let Some(simulator) = simulation::current() {
@@ -168,7 +167,7 @@ impl World {
         getrandom::u64().expect("the operating system has a random source")
     }
 
-    /// Runs `future` on the driver's thread.
+    /// Spawns `future` on the driver thread.
     pub fn spawn<F>(&self, future: F)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -184,8 +183,8 @@ impl World {
         }
     }
 
-    /// Spawns `future` at once, and returns its output: `None` if the driver's thread has ended
-    /// first. Any executor can await the output, and the task goes on if nobody does.
+    /// Spawns `future` immediately, and returns its output, or `None` if the driver thread stops
+    /// first. Any executor can await the output. Dropping it does not cancel the task.
     pub(crate) fn run<F>(&self, future: F) -> impl Future<Output = Option<F::Output>> + use<F>
     where
         F: Future<Output: Send + 'static> + Send + 'static,
@@ -195,13 +194,13 @@ impl World {
         output.map(Result::ok)
     }
 
-    /// Ends after `span`, also on a runtime without timers.
+    /// Sleeps on the driver thread, so that the caller's runtime needs no timers.
     pub(crate) async fn sleep_anywhere(&self, span: Duration) {
         let world = self.clone();
         self.run(async move { world.sleep(span).await }).await;
     }
 
-    /// Runs `future` on the runtime whose task calls, as a task of its own.
+    /// Spawns `future` on the calling task's runtime.
     pub fn spawn_beside<F>(future: F)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -213,7 +212,7 @@ impl World {
         tokio::spawn(future);
     }
 
-    /// Lets other threads and the runtime's other tasks run. Only inside work given to [`World::spawn`].
+    /// Yields to other threads and tasks. Only for tasks started by [`World::spawn`].
     pub(crate) async fn yield_now() {
         #[cfg(feature = "_simulation")]
         if simulation::current().is_some() {
@@ -224,10 +223,10 @@ impl World {
         tokio::task::yield_now().await;
     }
 
-    /// Waits for `span`. Only inside work given to [`World::spawn`].
+    /// Sleeps for `duration`. Only for tasks started by [`World::spawn`].
     ///
     /// # Cancel safety
-    /// Dropping it ends the wait, nothing else.
+    /// This method is cancel safe.
     pub async fn sleep(&self, span: Duration) {
         #[cfg(feature = "_simulation")]
         if let Some(simulator) = simulation::current() {
@@ -236,12 +235,12 @@ impl World {
         tokio::time::sleep(span).await;
     }
 
-    /// Waits until `instant`. Only inside work given to [`World::spawn`].
+    /// Sleeps until `instant`. Only for tasks started by [`World::spawn`].
     ///
     /// # Cancel safety
-    /// Dropping it ends the wait, nothing else.
+    /// This method is cancel safe.
     pub async fn sleep_until(&self, instant: Instant) {
-        // Tokio's clock stops in suspend: never sleep long on it without a look at ours.
+        // Tokio's clock stops during suspend, so check our own clock regularly.
         loop {
             let left = instant.since(self.now());
             if left.is_zero() {
@@ -251,8 +250,8 @@ impl World {
         }
     }
 
-    /// Waits for `future` until `deadline`; `None` if it did not end by then. Only inside work
-    /// given to [`World::spawn`].
+    /// Awaits `future`, or returns `None` at `deadline`. Only for tasks started by
+    /// [`World::spawn`].
     ///
     /// # Cancel safety
     /// Dropping it drops `future`.
@@ -260,7 +259,7 @@ impl World {
         World::within(deadline.since(self.now()), future).await
     }
 
-    /// Waits for `future` for at most `span`. Only on a runtime with timers.
+    /// Awaits `future`, or returns `None` after `duration`. Needs a tokio runtime with timers.
     ///
     /// # Cancel safety
     /// Dropping it drops `future`.
@@ -277,22 +276,21 @@ impl World {
         tokio::time::timeout(span, future).await.ok()
     }
 
-    /// Runs `work` on a thread of its own.
+    /// Runs `work` on a new thread.
     ///
     /// # Errors
-    /// Those of the operating system, if it refuses a thread.
+    /// Fails if the operating system cannot create a thread.
     pub fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
         thread::Builder::new().name(name.into()).spawn(work).map(|_| ())
     }
 
-    /// Puts the calling thread to sleep for `span`. For threads made by [`World::thread`], never on
-    /// a runtime.
+    /// Blocks the calling thread. Only for threads from [`World::thread`], never in async code.
     pub fn pause(span: Duration) {
         thread::sleep(span);
     }
 }
 
-/// Now, on a clock that counts suspend.
+/// Returns the current time on a monotonic clock that counts suspend.
 pub(crate) fn boottime() -> Instant {
     #[cfg(feature = "_simulation")]
     if let Some(simulator) = simulation::current() {
@@ -301,7 +299,7 @@ pub(crate) fn boottime() -> Instant {
     system::now()
 }
 
-/// 64 bits from the operating system's random source.
+/// Returns 64 bits from the operating system's random source, buffered per thread.
 pub(crate) fn random() -> u64 {
     #[cfg(feature = "_simulation")]
     if let Some(simulator) = simulation::current() {
@@ -310,8 +308,7 @@ pub(crate) fn random() -> u64 {
     RANDOM.with(|random| random.borrow_mut().next())
 }
 
-/// Random numbers of one thread, fetched from the operating system in bulk: a call for each would
-/// cost a lock a few percent.
+/// Random bytes, fetched in bulk: one system call per number would slow locks by a few percent.
 struct Random {
     numbers: [u8; 512],
     used: usize,
@@ -331,17 +328,15 @@ impl Random {
 
 thread_local! {
     static RANDOM: RefCell<Random> = const { RefCell::new(Random { numbers: [0; 512], used: 512 }) };
-    /// True while this thread is inside [`block_on`].
     static PARKS: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `future` to its end on the calling thread, without a runtime, also if the thread belongs to
-/// one.
+/// Runs `future` to completion on the calling thread. Works inside or outside of a tokio runtime.
 pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
     let _parked = Parked { outer: PARKS.replace(true) };
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut context = Context::from_waker(&waker);
-    // A task's budget is refilled by a scheduler that does not run while its thread parks here.
+    // Only the scheduler refills a task's coop budget, and it cannot run while this thread parks.
     let mut future = pin!(tokio::task::unconstrained(future));
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
@@ -351,7 +346,7 @@ pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
     }
 }
 
-/// Puts [`PARKS`] back, also if the future panics.
+/// Restores [`IN_BLOCK_ON`], even if the future panics.
 struct Parked {
     outer: bool,
 }
@@ -381,7 +376,7 @@ mod tests {
         let inner = world.clone();
         world.spawn(async move {
             inner.sleep(Duration::from_millis(1)).await;
-            tx.send(7).expect("it is waited for");
+            tx.send(7).expect("the receiver is alive");
         });
         assert_eq!(block_on(rx).unwrap(), 7);
         world.stop();

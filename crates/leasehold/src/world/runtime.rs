@@ -1,4 +1,4 @@
-//! The async runtime of a caller, on which the library can run tasks of its own.
+//! The caller's async runtime, on which the library can spawn its own tasks.
 
 use super::World;
 use futures_util::FutureExt;

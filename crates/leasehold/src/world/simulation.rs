@@ -1,4 +1,4 @@
-//! The seam through which a simulator replaces clock, threads, randomness and network.
+//! The hooks through which a simulator replaces clock, threads, randomness and network.
 //!
 //! Only builds with the feature `_simulation` have it, and it affects only the threads that
 //! [`install`] a simulator.
@@ -11,10 +11,10 @@ use std::time::Duration;
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc::UnboundedReceiver;
 
-/// A future of any type.
+/// A boxed future.
 pub type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// A simulated world. Each method applies to the simulated process whose task is running.
+/// A simulated environment. Each method applies to the simulated process whose task is running.
 pub trait Simulator: Sync {
     /// The monotonic clock.
     fn now(&self) -> Instant;
@@ -22,7 +22,7 @@ pub trait Simulator: Sync {
     fn wall_micros(&self) -> u64;
     /// 64 seeded random bits.
     fn random(&self) -> u64;
-    /// Completes after `span` on the monotonic clock.
+    /// Completes after `duration` on the monotonic clock.
     fn sleep(&self, span: Duration) -> Boxed<()>;
     /// Returns a new id for a thread or a connection pool.
     fn new_id(&self) -> u64;
@@ -41,11 +41,11 @@ pub trait Simulator: Sync {
 /// A request to a simulated store, in the form of HTTP.
 #[derive(Clone, Debug, Default)]
 pub struct NetworkRequest {
-    /// The verb.
+    /// The HTTP method.
     pub method: String,
     /// The URL, or the name of a remote procedure.
     pub target: String,
-    /// The names are in lower case.
+    /// The headers, with lower-case names.
     pub headers: Vec<(String, String)>,
     /// The payload.
     pub body: Vec<u8>,
@@ -56,7 +56,7 @@ pub struct NetworkRequest {
 pub struct NetworkResponse {
     /// The HTTP status.
     pub status: u16,
-    /// The names are in lower case.
+    /// The headers, with lower-case names.
     pub headers: Vec<(&'static str, String)>,
     /// The payload.
     pub body: Vec<u8>,

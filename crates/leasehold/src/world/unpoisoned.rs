@@ -4,7 +4,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Ignores poisoning: a panic in one task must not keep the others from renewing and releasing.
 pub(crate) trait Unpoisoned<T> {
-    /// Locks the mutex, even if a thread has panicked while it held it.
+    /// Locks the mutex, even if it is poisoned.
     fn locked(&self) -> MutexGuard<'_, T>;
 }
 

@@ -1,4 +1,4 @@
-//! The election: the holder of a lock leads, and all others can see which client that is.
+//! Leader election: the holder of a lock is the leader, and other clients can watch it.
 
 use super::Lock;
 use crate::engine::{ClaimInfo, ClaimState, Inspection};
@@ -9,11 +9,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// One leader at a time among many clients, from [`Client::election`](crate::Client::election).
+/// A leader election among many clients, from [`Client::election`](crate::Client::election).
 ///
-/// The leader is the holder of the mutex of the same name, so it has all guarantees of a [`Guard`].
-/// Other clients see it by [`Election::leader`] and [`Election::changes`], with the label of its
-/// client. Put the leader's address there, by [`ClientBuilder::label`](crate::ClientBuilder::label).
+/// The leader holds the mutex of the same name, so it has all guarantees of a [`Guard`].
+/// [`Election::leader`] and [`Election::changes`] return the leader with its client's label. To
+/// advertise the leader's address, set it as the [label](crate::ClientBuilder::label).
 ///
 /// # Examples
 /// ```
@@ -26,7 +26,7 @@ use tokio::sync::Notify;
 /// let client = Client::builder().label(address).connect("memory:").await?; // or redis://localhost
 /// let election = client.election("scheduler")?;
 ///
-/// // Waits until this client leads. The work ends if the lead is lost, and the lead with the work.
+/// // Waits for leadership, and keeps it until the work completes. A loss cancels the work.
 /// election.run(|term: Guard| async move {
 ///     println!("leads, with token {}", term.token());
 ///     schedule().await;
@@ -35,10 +35,10 @@ use tokio::sync::Notify;
 /// # }
 /// ```
 #[derive(Clone, Debug)]
-#[must_use = "an election does nothing until a candidate stands"]
+#[must_use = "an election does nothing until a candidate campaigns"]
 pub struct Election {
     lock: Lock,
-    /// Ends each [`Election::run`] of this election's clones.
+    /// Cancels each [`Election::run`] of this election's clones.
     resigned: Arc<Notify>,
 }
 
@@ -51,21 +51,21 @@ pub struct LeaderChanges {
 
 impl Election {
     pub(crate) fn new(lock: Lock) -> Election {
-        // With a claim of its own for each term, a change of the leader is one in the store.
+        // Each term needs its own claim, so that a change of leader is visible in the store.
         Election { lock: lock.local_queue(false), resigned: Arc::default() }
     }
 
-    /// Sets options of the lock behind it: `election.with(|lock| lock.ttl(TTL))`. After a crash of
-    /// the leader, the next one leads after one TTL.
+    /// Sets options of the underlying lock: `election.with(|lock| lock.ttl(TTL))`. If the leader
+    /// crashes, the next candidate takes over after one TTL.
     pub fn with(self, change: impl FnOnce(Lock) -> Lock) -> Election {
         Election { lock: change(self.lock).local_queue(false), ..self }
     }
 
-    /// Waits until this client leads. It does so until the last clone of the guard is released or
-    /// dropped.
+    /// Waits until this client is the leader, which it remains until the last clone of the guard is
+    /// released or dropped.
     ///
     /// # Errors
-    /// Those of [`Lock::acquire`].
+    /// Same as [`Lock::acquire`].
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the candidate.
@@ -73,15 +73,15 @@ impl Election {
         self.lock.acquire().await
     }
 
-    /// Waits until this client leads, then runs `work`. The lead ends with `work`. If it is lost
-    /// before, `work` is dropped; call this again to stand again.
+    /// Waits until this client is the leader, runs `work`, and then resigns. If leadership is lost
+    /// first, `work` is dropped; call this again to campaign again.
     ///
     /// # Errors
-    /// Those of [`Lock::acquire`], and [`ErrorKind::Lost`](crate::ErrorKind::Lost) if the lead was
-    /// lost or given up before `work` ended.
+    /// The errors of [`Lock::acquire`], and [`ErrorKind::Lost`](crate::ErrorKind::Lost) if this
+    /// client lost leadership or resigned before `work` completed.
     ///
     /// # Cancel safety
-    /// Dropping the future drops `work`, and then gives the lead up.
+    /// Dropping the future drops `work`, and then resigns.
     pub async fn run<F: Future>(&self, work: impl FnOnce(Guard) -> F) -> Result<F::Output, Error> {
         let mut resigned = pin!(self.resigned.notified());
         // Registered now, so that no call of `resign` is missed.
@@ -98,30 +98,30 @@ impl Election {
     async fn lead<F: Future>(&self, work: impl FnOnce(Guard) -> F) -> Result<F::Output, Error> {
         let term = self.campaign().await?;
         let output = term.run(work(term.clone())).await?;
-        // An error means that the release goes on in the background.
+        // After an error, the release continues in the background.
         let _ = term.release().await;
         Ok(output)
     }
 
-    /// Ends every [`Election::run`] of this election and its clones: their work is dropped, the lead
-    /// is given up, and candidates that still wait are withdrawn.
+    /// Cancels every [`Election::run`] of this election and its clones: a leader drops its work and
+    /// releases the lock, and waiting candidates are withdrawn.
     pub fn resign(&self) {
         self.resigned.notify_waiters();
     }
 
-    /// Returns the leader. `None` if there is none at present.
+    /// Returns the current leader, if there is one.
     ///
     /// # Errors
-    /// Those of [`Client::inspect`](crate::Client::inspect).
+    /// Same as [`Client::inspect`](crate::Client::inspect).
     ///
     /// # Cancel safety
-    /// Nothing is changed.
+    /// This method is cancel safe: it only reads.
     pub async fn leader(&self) -> Result<Option<ClaimInfo>, Error> {
         let seen = self.lock.session().driver().inspect(self.lock.resource()).await?;
         Ok(leader_of(&seen).cloned())
     }
 
-    /// Returns the leader now, and each later one, to clients that need not stand themselves.
+    /// Watches the current leader and each later one. The caller need not be a candidate.
     ///
     /// # Examples
     /// ```
@@ -145,19 +145,19 @@ impl Election {
 }
 
 impl LeaderChanges {
-    /// Returns the leader at the first call, and the next one at each later call; `None` while there
-    /// is none. Waits while the store is down. Leaders that follow each other within moments may be
-    /// skipped, never the last of them.
+    /// Returns the current leader on the first call, and waits for the next change on later calls.
+    /// `None` means that there is no leader. Keeps waiting while the store is down. Leaders in
+    /// quick succession may be skipped, but never the latest.
     ///
-    /// On Redis the store may learn the leader's client and token a moment later. Then the same
-    /// leader is returned again, with these.
+    /// On Redis, the leader's client info and token may become known slightly later. The same
+    /// leader is then returned again, with those fields set.
     ///
     /// # Errors
     /// [`ErrorKind::Permission`](crate::ErrorKind::Permission), and
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) once the client was shut down.
     ///
     /// # Cancel safety
-    /// Nothing is lost by dropping the future.
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Result<Option<ClaimInfo>, Error> {
         loop {
             let driver = self.lock.session().driver();
@@ -178,7 +178,7 @@ fn is_news(before: Option<&ClaimInfo>, now: Option<&ClaimInfo>) -> bool {
         || (now.token.is_some() && before.token.is_none())
 }
 
-/// The claim that leads, unless its leadership was revoked or is over.
+/// Returns the holder, unless it is revoked or in cooldown.
 fn leader_of(seen: &Inspection) -> Option<&ClaimInfo> {
     let is_over = |state: ClaimState| matches!(state, ClaimState::Cooldown | ClaimState::Revoked);
     seen.holders.iter().find(|holder| !is_over(holder.state))

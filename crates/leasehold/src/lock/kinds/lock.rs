@@ -1,4 +1,4 @@
-//! The handle of every kind of lock: a claim for some of a resource's permits.
+//! The handle for every kind of lock, which claims some or all of a resource's permits.
 
 use crate::driver::{LockSpec, PreparedLock, WaitLimit};
 use crate::error::Error;
@@ -8,26 +8,25 @@ use leasehold_core::{Durability, HoldPolicy, Renewal, ResourceName, Want};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The limit of [`Lock::label`], in bytes.
 const LONGEST_LABEL: usize = 256;
 
-/// A lock. This is a cheap handle: clone it, keep it, or make a new one for each use.
+/// A lock. This is a cheap handle: clone it, keep it, or create a new one for each use.
 ///
 /// All kinds of locks have this type and these options. They differ in how many permits a resource
 /// has, and how many of them one holder takes:
 ///
-/// | made by | takes | holders at a time |
+/// | created by | permits taken | holders at a time |
 /// |---|---|---|
 /// | [`Client::mutex`](crate::Client::mutex) | all | one |
 /// | [`Client::semaphore`](crate::Client::semaphore) | one of *n*, or [more](Lock::permits) | up to *n* |
 /// | [`RwLock::read`](crate::RwLock::read) | one | any number of readers |
 /// | [`RwLock::write`](crate::RwLock::write) | all | one |
 ///
-/// Options are set by value: `client.mutex("order:123:pay")?.ttl(Duration::from_secs(10))`. An
-/// acquire checks them.
+/// Options are set by chaining, as in
+/// `client.mutex("order:123:pay")?.ttl(Duration::from_secs(10))`, and validated on acquire.
 ///
-/// A task that acquires a lock which it holds already waits for itself, unless both handles have
-/// the same [`Lock::owner`]. With the feature `tracing` such a wait logs a warning.
+/// A task that acquires a lock that it already holds waits for itself, unless both handles have the
+/// same [`Lock::owner`]. With the `tracing` feature, such a wait logs a warning.
 ///
 /// # Examples
 /// ```
@@ -52,7 +51,7 @@ pub struct Lock {
     session: Arc<ClientSession>,
     order: PreparedLock,
     owner: Option<Owner>,
-    /// A number of permits that the resource cannot have. An acquire refuses it.
+    /// An out-of-range argument of [`Lock::permits`], which makes an acquire fail.
     misfit: Option<u32>,
 }
 
@@ -60,12 +59,11 @@ pub struct Lock {
 pub type Mutex = Lock;
 
 impl Lock {
-    /// Fails if `name` is not legal, or if the store cannot grant a part of the permits.
     pub(crate) fn new(session: &Arc<ClientSession>, name: &str, want: Want) -> Result<Lock, Error> {
         Lock::of(session, ResourceName::new(name)?, want)
     }
 
-    /// Fails if the store cannot grant a part of the permits.
+    /// Fails if the lock has several permits and the store only supports mutexes.
     pub(crate) fn of(
         session: &Arc<ClientSession>,
         resource: ResourceName,
@@ -73,7 +71,7 @@ impl Lock {
     ) -> Result<Lock, Error> {
         let capabilities = session.driver().engine().capabilities();
         if want != Want::ALL_OF_ONE && !capabilities.permits {
-            let why = "this store grants a lock to one holder at a time: it has mutexes and elections only";
+            let why = "this store grants a lock to one holder at a time: it supports only mutexes and elections";
             return Err(Error::unsupported(why).on(capabilities.name).about(&resource));
         }
         let order = PreparedLock::new(session.spec(resource, want));
@@ -97,12 +95,12 @@ impl Lock {
         self.order.want
     }
 
-    /// The resource.
+    /// Returns the name of the lock.
     pub fn resource(&self) -> &ResourceName {
         &self.order.resource
     }
 
-    /// How many permits an acquire takes: 1 by default, at most as many as the semaphore has.
+    /// Sets how many permits an acquire takes, up to the semaphore's total. Default: 1.
     ///
     /// # Examples
     /// ```
@@ -123,33 +121,31 @@ impl Lock {
         }
     }
 
-    /// How long the store keeps a hold without a renewal: 400 ms to 24 h, default 30 s. A longer
-    /// one survives longer pauses; after a crash the next holder waits for its end.
+    /// Sets how long a lease lasts without a renewal: 400 ms to 24 h, default 30 s. A longer TTL
+    /// survives longer pauses, but the next holder waits longer after a crash.
     pub fn ttl(self, ttl: Duration) -> Lock {
         self.with(|order| order.policy.ttl = ttl)
     }
 
-    /// Whether a hold is renewed in the background, at a third of the TTL; default
+    /// Sets whether the lease is renewed in the background, after each third of the TTL. Default:
     /// [`Renewal::Auto`].
     pub fn renew(self, renew: Renewal) -> Lock {
         self.with(|order| order.policy.renew = renew)
     }
 
-    /// No renewal is sent later than this after the grant; the lease in force then expires by
-    /// itself. Default: no limit.
+    /// Stops renewing this long after the grant, so that the lease expires. Default: no limit.
     pub fn max_hold(self, max_hold: Duration) -> Lock {
         self.with(|order| order.policy.max_hold = Some(max_hold))
     }
 
-    /// After a release, the lock stays closed until this long after the grant. For short jobs that
-    /// must not run twice. A semaphore becomes a limit of the rate: with 10 permits and 1 s, 10
-    /// grants per second. Default: zero.
+    /// Keeps a released lock in cooldown until this long after the grant. Use it for short jobs
+    /// that must not run twice. It turns a semaphore into a rate limiter: 10 permits and 1 s allow
+    /// 10 grants per second. Default: zero.
     pub fn min_hold(self, min_hold: Duration) -> Lock {
         self.with(|order| order.policy.min_hold = min_hold)
     }
 
-    /// After a lost hold, the lock stays closed for this much longer. A release has no such delay.
-    /// Default: zero.
+    /// Keeps a lost lock in cooldown for this long. A release has no such delay. Default: zero.
     pub fn lock_delay(self, lock_delay: Duration) -> Lock {
         self.with(|order| order.policy.lock_delay = lock_delay)
     }
@@ -160,16 +156,16 @@ impl Lock {
         self.with(|order| order.label = Some(label.as_ref().into()))
     }
 
-    /// What must have the lock before it counts as held, on Redis: one or more replicas, or the
-    /// disk. Each grant and renewal then takes as long as that does. Default: the server alone.
+    /// On Redis, sets where a grant must be stored before the lock counts as held: on one or more
+    /// replicas, or on disk. Each grant and renewal then waits for that. Default: the server only.
     ///
-    /// Where they do not confirm it in time, the lock is released and the acquire goes on.
+    /// If the confirmation does not arrive in time, the lock is released and the acquire continues.
     pub fn durable(self, durability: Durability) -> Lock {
         self.with(|order| order.policy.durability = durability)
     }
 
-    /// Sets the whole hold policy. A [`longest_beat`](HoldPolicy::longest_beat) that is the default
-    /// becomes that of the store.
+    /// Sets the whole hold policy. If [`longest_beat`](HoldPolicy::longest_beat) has its default
+    /// value, the store's default is used instead.
     pub fn policy(self, policy: HoldPolicy) -> Lock {
         self.with(|order| {
             let of_store = order.policy.longest_beat;
@@ -180,24 +176,23 @@ impl Lock {
         })
     }
 
-    /// Whether a hand-off between the tasks of one client also renews the lease, at the cost of a
-    /// round trip. Without it, the next task continues the current lease. A grant by the store
-    /// always starts with the full TTL. Default: false.
+    /// Sets whether a hand-off between tasks of one client also renews the lease, at the cost of a
+    /// round trip. Otherwise the next task continues the current lease. A grant by the store always
+    /// starts with the full TTL. Default: false.
     pub fn full_ttl(self, full_ttl: bool) -> Lock {
         self.with(|order| order.full_ttl = full_ttl)
     }
 
-    /// Whether the lock is handed on inside the process, to tasks of the same client that wait for
-    /// the same resource on the same terms. Default: true.
+    /// Sets whether the lock is handed off inside the process, to tasks of the same client that
+    /// wait for the same resource with the same options. Default: true.
     ///
-    /// These tasks share one claim in the store and get the lock in the order in which they came. A
-    /// hand-off needs no request to the store. Once another process may wait, the lock goes back to
-    /// the store after up to 16 hand-offs or 50 ms. Tokens rise with each hand-off; among
-    /// *different* resources they rise in the order of the store's grants only. With false, each
-    /// acquire has its own claim in the store's queue, as if it came from another process.
+    /// These tasks share one claim in the store and get the lock in arrival order, without a
+    /// request to the store. If another process may be waiting, the lock is released to the store
+    /// after at most 16 hand-offs or 50 ms. Tokens increase with each hand-off; across *different*
+    /// resources they only follow the order of the store's grants. If disabled, each acquire has
+    /// its own claim in the store's queue, as if it came from another process.
     ///
-    /// This is for mutexes. All other locks behave as with false, since several tasks hold them at
-    /// once.
+    /// This only affects mutexes, since several tasks can hold any other lock at once.
     pub fn local_queue(self, shared: bool) -> Lock {
         self.with(|order| order.shared = shared)
     }
@@ -220,11 +215,11 @@ impl Lock {
     /// holds it.
     ///
     /// # Errors
-    /// [`ErrorKind::Config`](crate::ErrorKind::Config) for a policy out of its limits, more permits
-    /// than there are, or a name in other use,
-    /// [`ErrorKind::Permission`](crate::ErrorKind::Permission),
-    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store did not answer within
-    /// one heartbeat (a quarter of the TTL, 2 s at most; 10 s in object storage and Kubernetes).
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) for an out-of-range policy, too many permits
+    /// or a name that is used for something else,
+    /// [`ErrorKind::Permission`](crate::ErrorKind::Permission), and
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) without a reply in one heartbeat
+    /// interval (a quarter of the TTL, at most 2 s; 10 s in object storage and Kubernetes).
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the claim and leaves nothing behind.
@@ -232,7 +227,7 @@ impl Lock {
         self.take(WaitLimit::Once).await
     }
 
-    /// Acquires the lock. Waits in the queue without a limit, also while the store is down.
+    /// Acquires the lock. Waits in the queue indefinitely, even while the store is down.
     ///
     /// # Errors
     /// Only errors that waiting cannot fix: [`ErrorKind::Config`](crate::ErrorKind::Config),
@@ -241,19 +236,19 @@ impl Lock {
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) once the client was shut down.
     ///
     /// # Cancel safety
-    /// Dropping the future gives up the place in the queue and leaves nothing behind.
+    /// Dropping the future withdraws the claim from the queue and leaves nothing behind.
     pub async fn acquire(&self) -> Result<Guard, Error> {
         let guard = self.take(WaitLimit::Forever).await?;
-        Ok(guard.expect("a wait without end ends with a grant or an error"))
+        Ok(guard.expect("a wait without a timeout cannot time out"))
     }
 
-    /// Acquires so many permits, as [`Lock::permits`] and [`Lock::acquire`] do.
+    /// Acquires the given number of permits: shorthand for [`Lock::permits`] and [`Lock::acquire`].
     ///
     /// # Errors
-    /// Those of [`Lock::acquire`].
+    /// Same as [`Lock::acquire`].
     ///
     /// # Cancel safety
-    /// Dropping the future gives up the place in the queue and leaves nothing behind.
+    /// Dropping the future withdraws the claim from the queue and leaves nothing behind.
     pub async fn acquire_many(&self, permits: u32) -> Result<Guard, Error> {
         self.clone().permits(permits).acquire().await
     }
@@ -262,11 +257,12 @@ impl Lock {
     /// of zero sends one request, as [`Lock::try_acquire`] does.
     ///
     /// # Errors
-    /// Those of [`Lock::acquire`], and [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable)
-    /// if the store was down at the end of the wait.
+    /// The errors of [`Lock::acquire`], and
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store was down at the
+    /// timeout.
     ///
     /// # Cancel safety
-    /// Dropping the future gives up the place in the queue and leaves nothing behind.
+    /// Dropping the future withdraws the claim from the queue and leaves nothing behind.
     pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Option<Guard>, Error> {
         self.take(WaitLimit::For(timeout)).await
     }
@@ -280,7 +276,7 @@ impl Lock {
         if let Some(length) = self.order.label.as_deref().map(str::len)
             && length > LONGEST_LABEL
         {
-            let why = format!("a lock's label has at most {LONGEST_LABEL} bytes, got {length}");
+            let why = format!("the label must be at most {LONGEST_LABEL} bytes, got {length}");
             return Err(Error::config(why).about(self.resource()));
         }
         Ok(self.session.acquire(&self.order, self.owner, limit).await?.map(Guard::of))

@@ -1,4 +1,4 @@
-//! Several locks at once: taken one by one in the order of their names.
+//! Lock sets: several locks that are acquired one by one, sorted by name.
 
 use super::Lock;
 use crate::driver::{Resumed, WaitLimit};
@@ -17,8 +17,8 @@ use std::time::Duration;
 
 /// Several locks that are held together, from [`Client::lock_all`](crate::Client::lock_all).
 ///
-/// They are acquired one by one in the order of their names. So clients that want some of the same
-/// locks cannot deadlock, in whatever order they name them.
+/// They are acquired one by one, sorted by name. So clients with overlapping sets cannot deadlock,
+/// in whatever order they list the names.
 ///
 /// # Examples
 /// ```
@@ -40,11 +40,11 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 #[must_use = "locks do nothing until they are acquired"]
 pub struct LockSet {
-    /// In the order of their names, none of them twice.
+    /// Sorted by name, without duplicates.
     locks: Vec<Lock>,
 }
 
-/// A set of one.
+/// Creates a set of one lock.
 impl From<Lock> for LockSet {
     fn from(lock: Lock) -> LockSet {
         LockSet { locks: vec![lock] }
@@ -53,18 +53,17 @@ impl From<Lock> for LockSet {
 
 /// Proof that all locks of a [`LockSet`] are held. Each is released with its last clone.
 #[derive(Clone, Debug)]
-#[must_use = "guards that are dropped at once release their locks at once"]
+#[must_use = "if unused, the locks are released immediately"]
 pub struct GuardSet {
     guards: Vec<Guard>,
 }
 
 impl LockSet {
-    /// Returns a set of any locks, such as several readers. Of two locks with the same name, the
-    /// first counts.
+    /// Creates a set of locks of any kind, such as readers. Of duplicate names, the first is kept.
     ///
     /// # Errors
-    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if there is no lock, or if one name occurs
-    /// with different permits.
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) if `locks` is empty, or if a name occurs
+    /// twice with different permits.
     pub fn new(locks: impl IntoIterator<Item = Lock>) -> Result<LockSet, Error> {
         let mut locks: Vec<Lock> = locks.into_iter().collect();
         locks.sort_by(|one, other| one.resource().cmp(other.resource()));
@@ -72,12 +71,12 @@ impl LockSet {
             pair[0].resource() == pair[1].resource() && pair[0].want() != pair[1].want()
         };
         if let Some(pair) = locks.windows(2).find(differ) {
-            let why = "a set of locks names this one twice, with different permits";
+            let why = "a lock set contains this name twice, with different permits";
             return Err(Error::config(why).about(pair[0].resource()));
         }
         locks.dedup_by(|one, other| one.resource() == other.resource());
         if locks.is_empty() {
-            return Err(Error::config("a set of locks has at least one name"));
+            return Err(Error::config("a lock set needs at least one name"));
         }
         Ok(LockSet { locks })
     }
@@ -90,48 +89,47 @@ impl LockSet {
     /// Acquires all locks if they are free. `None` if another claim holds one of them.
     ///
     /// # Errors
-    /// Those of [`Lock::try_acquire`].
+    /// Same as [`Lock::try_acquire`].
     ///
     /// # Cancel safety
-    /// Dropping the future gives back the locks that were acquired so far.
+    /// Dropping the future releases the locks that were acquired so far.
     pub async fn try_acquire(&self) -> Result<Option<GuardSet>, Error> {
         self.take(|| WaitLimit::Once).await
     }
 
-    /// Acquires all locks. Waits for each without a limit, also while the store is down.
+    /// Acquires all locks. Waits indefinitely, even while the store is down.
     ///
     /// # Errors
-    /// Those of [`Lock::acquire`], and [`ErrorKind::Lost`](crate::ErrorKind::Lost) if a lock was
-    /// lost during the wait for another.
+    /// The errors of [`Lock::acquire`], and [`ErrorKind::Lost`](crate::ErrorKind::Lost) if one lock
+    /// was lost while waiting for another.
     ///
     /// # Cancel safety
-    /// Dropping the future gives back the locks that were acquired so far.
+    /// Dropping the future releases the locks that were acquired so far.
     pub async fn acquire(&self) -> Result<GuardSet, Error> {
         let guards = self.take(|| WaitLimit::Forever).await?;
-        Ok(guards.expect("a wait without end ends with a grant or an error"))
+        Ok(guards.expect("a wait without a timeout cannot time out"))
     }
 
-    /// Acquires all locks. Waits for `timeout` at most, for all of them together, then returns
-    /// `None` and holds none.
+    /// Acquires all locks within a total of `timeout`. Otherwise returns `None` and holds none.
     ///
     /// # Errors
-    /// Those of [`LockSet::acquire`] and [`Lock::acquire_timeout`]. Each lock gets the rest of the
-    /// timeout. If that ends before the store can answer, the error is
+    /// Same as [`LockSet::acquire`] and [`Lock::acquire_timeout`]. Each lock gets the rest of the
+    /// timeout. If that elapses before the store can reply, the error is
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable), since the lock may be free.
     ///
     /// # Cancel safety
-    /// Dropping the future gives back the locks that were acquired so far.
+    /// Dropping the future releases the locks that were acquired so far.
     pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Option<GuardSet>, Error> {
         let give_up = self.now() + timeout;
         self.take(|| WaitLimit::For(give_up.since(self.now()))).await
     }
 
-    /// Takes over detached holds of these locks, whose claims and tokens `hold_of` returns. Unlike
-    /// those of [`Claimed::resume`], the guards have the options of the locks, and a drop releases
-    /// them. `None` if one of the holds is lost; the others are then released.
+    /// Takes over detached holds of these locks, whose claims and tokens `fence_for` returns.
+    /// Unlike with [`Claimed::resume`], the guards use the locks' options and release on drop.
+    /// Returns `None` if one of the holds is lost; the others are then released.
     ///
     /// # Errors
-    /// Those of [`Claimed::resume`]. If the store does not answer, the holds stay detached.
+    /// Same as [`Claimed::resume`]. If the store does not reply, the holds stay detached.
     ///
     /// # Cancel safety
     /// Dropping the future leaves the holds detached, or releases them if all were renewed.
@@ -158,9 +156,9 @@ impl LockSet {
     }
 
     async fn take(&self, limit: impl Fn() -> WaitLimit) -> Result<Option<GuardSet>, Error> {
-        // A return drops it, and so does the caller that drops this future.
+        // Releases the acquired locks on an early return, or if this future is dropped.
         let mut part = PartOfSet { guards: Vec::with_capacity(self.locks.len()) };
-        let (first, others) = self.locks.split_first().expect("a set has a lock");
+        let (first, others) = self.locks.split_first().expect("a lock set is never empty");
         let Some(guard) = first.take(limit()).await? else { return Ok(None) };
         part.guards.push(guard);
         if !others.is_empty() && !Box::pin(part.take(others, limit)).await? {
@@ -175,14 +173,14 @@ impl LockSet {
     }
 }
 
-/// The locks that were acquired before the others of their set. No work was done under them.
+/// The locks of a set that were acquired so far. No work has been done under them.
 struct PartOfSet {
     guards: Vec<Guard>,
 }
 
 impl PartOfSet {
-    /// Acquires the other locks in turn; false if one is busy. Stops waiting once an earlier one is
-    /// lost: the set is not held as a whole any more, and others may wait for the rest.
+    /// Acquires the remaining locks in order; false if one is busy. Stops waiting if an earlier one
+    /// is lost, since the set is then incomplete and other clients may be waiting for the rest.
     async fn take(&mut self, locks: &[Lock], limit: impl Fn() -> WaitLimit) -> Result<bool, Error> {
         // Each guard is watched once, so that the work is linear in the number of locks.
         let mut ends = FuturesUnordered::new();
@@ -208,15 +206,15 @@ impl Drop for PartOfSet {
 }
 
 impl GuardSet {
-    /// The guards, in the order of their names.
+    /// Returns the guards, sorted by lock name.
     pub fn guards(&self) -> &[Guard] {
         &self.guards
     }
 
-    /// Succeeds if each hold lasts for at least `min_left` more. See [`Guard::check`].
+    /// Checks that at least `min_remaining` of each lease is left. See [`Guard::check`].
     ///
     /// # Errors
-    /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if one does not.
+    /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if less is left of one, or a hold has ended.
     pub fn check(&self, min_left: Duration) -> Result<(), Error> {
         self.guards.iter().try_for_each(|guard| guard.check(min_left))
     }
@@ -224,10 +222,10 @@ impl GuardSet {
     /// Runs `work` while all holds last. Drops `work` when one of them ends. See [`Guard::run`].
     ///
     /// # Errors
-    /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if a hold was over before `work` ended.
+    /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if a hold ended before `work` completed.
     ///
     /// # Cancel safety
-    /// Dropping the future drops `work`; the holds stay.
+    /// Dropping the future drops `work` and keeps the locks held.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, Error> {
         #[cfg(feature = "tracing")]
         let work = tracing::Instrument::instrument(work, self.guards[0].span());
@@ -239,13 +237,13 @@ impl GuardSet {
         }
     }
 
-    /// Releases all holds and returns the results, in the order of the names.
+    /// Releases all holds and returns the results, sorted by lock name.
     ///
     /// # Errors
-    /// Those of [`Guard::release`]. The other holds are released all the same.
+    /// Same as [`Guard::release`]. The other holds are still released.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop the releases: they go on in the background.
+    /// Dropping the future does not cancel the releases: they continue in the background.
     pub async fn release(mut self) -> Result<Vec<Released>, Error> {
         if self.guards.len() == 1 {
             return Ok(vec![self.guards.remove(0).release().await?]);

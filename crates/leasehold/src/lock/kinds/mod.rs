@@ -1,4 +1,4 @@
-//! The kinds of lock: each is a way to claim permits; no kind knows an engine.
+//! The kinds of lock, each of which claims permits and is independent of the engine.
 
 mod election;
 mod lock;

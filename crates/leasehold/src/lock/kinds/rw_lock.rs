@@ -6,12 +6,12 @@ use crate::lock::session::ClientSession;
 use leasehold_core::Want;
 use std::sync::Arc;
 
-/// A lock with one writer or many readers. [`RwLock::read`] and [`RwLock::write`] return it as a
-/// [`Lock`], with all options of one.
+/// A lock with one writer or many readers. [`RwLock::read`] and [`RwLock::write`] each return a
+/// [`Lock`], with all of its options.
 ///
 /// # Guarantees
-/// Claims are served in the order in which they came, so that neither side starves: readers that
-/// come after a waiting writer wait behind it. A mutex of the same name is a writer.
+/// Claims are served in arrival order, so that neither side starves: new readers queue behind a
+/// waiting writer. A mutex of the same name acts as a writer.
 ///
 /// # Examples
 /// ```
@@ -25,7 +25,7 @@ use std::sync::Arc;
 /// drop((one, other));
 ///
 /// let guard = prices.write().acquire().await?;
-/// guard.downgrade().await?; // goes on as a reader, and no other writer came in between
+/// guard.downgrade().await?; // continues as a reader, with no other writer in between
 /// assert!(prices.read().try_acquire().await?.is_some());
 /// # Ok(())
 /// # }
@@ -41,12 +41,12 @@ impl RwLock {
         Ok(RwLock { reader: Lock::new(session, name, one)? })
     }
 
-    /// The lock for a reader, which shares it with other readers.
+    /// Returns the lock for shared read access.
     pub fn read(&self) -> Lock {
         self.reader.clone()
     }
 
-    /// The lock for a writer, which holds it alone.
+    /// Returns the lock for exclusive write access.
     pub fn write(&self) -> Lock {
         self.read().permits(Want::READERS)
     }

@@ -8,7 +8,6 @@ use metrics::{
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Why attempts fail.
 const FAILURES: [&str; 9] = [
     "cancelled",
     "config",
@@ -20,17 +19,13 @@ const FAILURES: [&str; 9] = [
     "unavailable",
     "unsupported",
 ];
-/// Why leases end without a release.
 const LOSSES: [&str; 5] = ["ended", "expired", "other", "revoked", "store"];
-/// The possible results of a release.
 const ANSWERS: [&str; 5] = ["expired", "gone", "released", "taken", "unknown"];
-/// Why renewals do not come through.
 const RENEWAL_FAILURES: [&str; 5] = ["config", "lost", "permission", "unavailable", "unsupported"];
 
 static METADATA: Metadata<'_> =
     Metadata::new("leasehold", Level::INFO, Some("leasehold::observers"));
 
-/// The counters, gauges and histograms of one group of resources.
 pub(super) struct Instruments {
     attempts: Counter,
     grants: Counter,
@@ -72,31 +67,31 @@ impl Instruments {
             ),
             releases: on.counters(
                 "leasehold_releases_total",
-                "Holds that were given back, by answer",
+                "Holds that were released, by the store's answer",
                 ("answer", &ANSWERS),
             ),
             detached: on.counter("leasehold_detached_total", "Holds that were detached"),
             hand_offs: on.counter(
                 "leasehold_hand_offs_total",
-                "Releases that handed the hold on to a task of the same client",
+                "Releases that handed the lock off to a task of the same client",
             ),
-            renewals: on.counter("leasehold_renewals_total", "Renewals that came through"),
+            renewals: on.counter("leasehold_renewals_total", "Successful renewals"),
             renewal_failures: on.counters(
                 "leasehold_renewal_failures_total",
-                "Renewals that did not come through, by cause; each is tried again",
+                "Failed renewals, by cause; each is retried",
                 ("cause", &RENEWAL_FAILURES),
             ),
             in_doubt: on.counter(
                 "leasehold_in_doubt_total",
-                "Holds that fell in doubt: less than a third of the lease was left",
+                "Holds that became in doubt: less than a third of the lease was left",
             ),
             recovered: on.counter("leasehold_recovered_total", "Holds that recovered from doubt"),
             near_max_hold: on.counter(
                 "leasehold_near_max_hold_total",
                 "Holds that passed four fifths of their max_hold",
             ),
-            waiting: on.gauge("leasehold_waiting", (Unit::Count, "Attempts that wait at present")),
-            held: on.gauge("leasehold_held", (Unit::Count, "Holds at present")),
+            waiting: on.gauge("leasehold_waiting", (Unit::Count, "Attempts now waiting")),
+            held: on.gauge("leasehold_held", (Unit::Count, "Current holds")),
             acquire_granted: on.histogram(
                 "leasehold_acquire_seconds",
                 ACQUIRE,
@@ -109,12 +104,12 @@ impl Instruments {
             ),
             hold: on.histogram(
                 "leasehold_hold_seconds",
-                "From the grant to the release, the loss or the detaching",
+                "Time from the grant to the release, loss or detach",
                 None,
             ),
             release: on.histogram(
                 "leasehold_release_seconds",
-                "From a release to its answer",
+                "Time from a release to its reply",
                 None,
             ),
             success: Part::new(on.gauge("leasehold_success_ratio", (Unit::Count, SUCCESS))),
@@ -173,7 +168,7 @@ impl Instruments {
         self.waiting.decrement(1.0);
         self.failures.at(cause).increment(1);
         self.acquire_failed.at(cause).record(after);
-        // Another attempt follows, and counts the end of the acquire.
+        // After a late grant, another attempt follows and is counted instead.
         if cause != "spent" {
             self.success.bad();
         }
@@ -186,21 +181,20 @@ impl Instruments {
     }
 }
 
-/// Counts a request that one of several servers did not serve. The counter is registered here,
-/// since the servers are not known before.
+/// Counts a request that one of several servers failed. The counter is registered on demand, since
+/// the servers are not known in advance.
 pub(super) fn count_server_failure(recorder: &dyn Recorder, server: &str) {
     let name = "leasehold_server_failures_total";
-    let text = "Requests that one of several servers did not serve, by server";
+    let text = "Requests that one of several servers failed, by server";
     recorder.describe_counter(name.into(), Some(Unit::Count), text.into());
     let key = Key::from_parts(name, vec![Label::new("server", server.to_owned())]);
     recorder.register_counter(&key, &METADATA).increment(1);
 }
 
-const SUCCESS: &str =
-    "The part of the attempts that ended which was granted; those that were spent do not count";
-const ACQUIRE: &str = "From an attempt to its grant, or to its failure, by outcome";
+const SUCCESS: &str = "Share of finished attempts that were granted, excluding spent ones";
+const ACQUIRE: &str = "Time from an attempt to its grant or failure, by outcome";
 
-/// A recorder, and the group of all metrics that are registered with it.
+/// Registers metrics with a recorder, all under the same `group` label.
 struct MetricRegistry<'a> {
     recorder: &'a dyn Recorder,
     group: Option<&'a SharedString>,
@@ -268,11 +262,11 @@ impl<T> Labelled<T> {
 
     fn at(&self, value: &str) -> &T {
         let found = self.by_value.iter().find(|(known, _)| *known == value);
-        &found.expect("each word that is counted is among the values").1
+        &found.expect("every label value is registered").1
     }
 }
 
-/// A gauge of the good part of a whole. It is 1 while the whole is empty.
+/// A gauge of the share of successes. It is 1 before the first outcome.
 struct Part {
     good: AtomicU64,
     bad: AtomicU64,
@@ -303,7 +297,6 @@ impl Part {
     }
 }
 
-/// A gauge that shows the mean of times.
 struct Mean {
     nanos: AtomicU64,
     count: AtomicU64,
@@ -322,8 +315,8 @@ impl Mean {
     }
 }
 
-/// Sets a gauge to a value computed from two sums. The last thread to set it has seen all changes:
-/// another thread may have set a newer value before an older one.
+/// Sets a gauge to a value computed from two sums. Repeats until the sums are stable, since this
+/// thread may have overwritten another thread's newer value.
 fn publish(gauge: &Gauge, sums: [&AtomicU64; 2], value: impl Fn(f64, f64) -> f64) {
     let read = || sums.map(|sum| sum.load(Ordering::SeqCst));
     let mut seen = read();

@@ -1,4 +1,4 @@
-//! Lock events as metrics of the `metrics` crate.
+//! Reports lock events to the `metrics` crate.
 
 mod instruments;
 
@@ -10,25 +10,24 @@ use rustc_hash::FxHashMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
-/// The largest number of groups. Later resources are counted in the last group, [`REST`].
+/// Includes [`OVERFLOW_GROUP`], which counts all resources beyond the limit.
 const MOST_GROUPS: usize = 200;
 
-/// The group of all resources beyond [`MOST_GROUPS`].
 const REST: &str = "(rest)";
 
 type Group = dyn Fn(&ResourceName) -> SharedString + Send + Sync;
 
 /// Counts and times lock events with the `metrics` crate.
 ///
-/// All names begin with `leasehold_`; they are listed in the document on operating. Every metric is
-/// there, at zero, from the first event on, so that an alert sees the first loss as a rise. No
-/// label holds a resource's name, since each costs a series in every metric: [`Metrics::by`] puts
-/// resources into groups. One adapter may serve several clients, which are then counted together.
+/// All metric names begin with `leasehold_`; `docs/operations/telemetry.md` lists them. Every
+/// metric is registered at zero on the first event, so that alerts see the first loss as an
+/// increase. Resource names are not labels, since each would add a series to every metric: use
+/// [`Metrics::by`] to group resources. Clients that share an observer are counted together.
 ///
-/// It is called at once ([`Observer::is_prompt`]), since that costs less than a send to another
-/// thread. So the recorder must not block. The recorder of `metrics-exporter-prometheus` keeps each
-/// time until its next rendering or upkeep: render, or run the upkeep, every few seconds. It makes
-/// histograms only if it is given [`Metrics::BUCKETS`].
+/// It is called inline ([`Observer::is_prompt`]), which is cheaper than sending the event to
+/// another thread, so the recorder must not block. `metrics-exporter-prometheus` buffers each
+/// timing until its next render or upkeep: run either every few seconds. It only exports histograms
+/// if it is given [`Metrics::BUCKETS`].
 ///
 /// # Examples
 /// ```
@@ -45,7 +44,7 @@ type Group = dyn Fn(&ResourceName) -> SharedString + Send + Sync;
 /// # }
 /// ```
 pub struct Metrics {
-    /// The recorder; `None` for the process's own.
+    /// `None` for the global recorder.
     recorder: Option<Arc<dyn Recorder + Send + Sync>>,
     group: Option<Box<Group>>,
     /// The metrics of all resources, if there are no groups.
@@ -60,19 +59,18 @@ impl Metrics {
         15.0, 60.0, 300.0, 900.0, 3600.0,
     ];
 
-    /// Metrics of the process's recorder (`metrics::set_global_recorder`), which must be there
+    /// Reports to the global recorder (`metrics::set_global_recorder`), which must be installed
     /// before the first event.
     pub fn new() -> Metrics {
         Metrics { recorder: None, group: None, all: OnceLock::new(), groups: RwLock::default() }
     }
 
-    /// Metrics of a recorder of your own.
+    /// Reports to the given recorder.
     pub fn on(recorder: Arc<dyn Recorder + Send + Sync>) -> Metrics {
         Metrics { recorder: Some(recorder), ..Metrics::new() }
     }
 
-    /// Puts resources into groups: `group` maps a resource's name to the label `group` of all its
-    /// metrics.
+    /// Groups resources: `group` maps a resource name to the `group` label of all its metrics.
     ///
     /// `group` must not block and must return few different values: from the 200th group on, all
     /// others are counted together as `(rest)`.
@@ -84,8 +82,8 @@ impl Metrics {
         self
     }
 
-    /// Registers every metric now, at zero, instead of at the first event. With [`Metrics::by`]
-    /// there is none before that.
+    /// Registers every metric now, at zero, instead of at the first event. Does nothing with
+    /// [`Metrics::by`], whose groups are not known yet.
     pub fn register(&self) {
         if self.group.is_none() {
             self.all();
@@ -106,8 +104,7 @@ impl Metrics {
         })
     }
 
-    /// Registers the handles of a group once. If two threads register the same group at the same
-    /// time, both get the same metrics, and one set of handles is kept.
+    /// Registers a group unless it exists, so that racing threads get the same metrics.
     fn add_group(&self, group: SharedString) -> Arc<Instruments> {
         let mut known = self.groups.write().unwrap_or_else(PoisonError::into_inner);
         let register = || {

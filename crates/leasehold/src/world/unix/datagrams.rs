@@ -1,4 +1,4 @@
-//! Datagrams between the processes of a Unix host, by sockets in a directory.
+//! Datagrams between the processes of a Unix host, through sockets in a directory.
 
 use rustix::fs::{AtFlags, Mode, OFlags, open, unlinkat};
 use std::fs::{self, Permissions};
@@ -9,13 +9,12 @@ use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Longer than any message there is.
+/// Longer than any actual message.
 const LONGEST: usize = 256;
 
 /// A directory of named sockets.
-// A socket's address has at most 107 bytes. On Linux the directory is reached by its descriptor, so
-// that the address is short however long the path is. Elsewhere a path that is too long is an
-// error.
+// A socket address is limited to 107 bytes. On Linux the directory is addressed by its descriptor,
+// which works for any path length. Elsewhere a path that is too long is an error.
 #[derive(Debug)]
 pub(crate) struct SocketFolder {
     path: PathBuf,
@@ -23,19 +22,17 @@ pub(crate) struct SocketFolder {
     out: UnixDatagram,
 }
 
-/// The name of a socket. Dropping it removes it.
+/// A socket's directory entry, which is removed on drop.
 #[derive(Debug)]
 pub(crate) struct SocketName {
     directory: Arc<OwnedFd>,
     name: String,
 }
 
-/// The messages to one socket.
 #[derive(Debug)]
 pub(crate) struct Datagrams(UnixDatagram);
 
 impl SocketFolder {
-    /// Opens the directory.
     pub(crate) fn open(path: &Path) -> io::Result<SocketFolder> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let directory = Arc::new(open(path, flags, Mode::empty())?);
@@ -47,13 +44,12 @@ impl SocketFolder {
     /// Sends a message, which may get lost.
     pub(crate) fn send(&self, name: &str, message: &[u8]) {
         let sent = self.out.send_to(message, self.address(name));
-        // No process has the socket open: its own was killed.
+        // No process has the socket open: its owner was killed.
         if sent.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
             remove(&self.directory, name);
         }
     }
 
-    /// Opens a socket with this name.
     pub(crate) fn bind(&self, name: &str) -> io::Result<(SocketName, Datagrams)> {
         let address = self.address(name);
         remove(&self.directory, name);
@@ -90,7 +86,7 @@ impl Drop for SocketName {
 }
 
 impl Datagrams {
-    /// Passes each message to `handle`, until this future is dropped.
+    /// Passes each message to `on_message`, until this future is dropped.
     pub(crate) async fn receive(self, handle: impl Fn(&[u8])) {
         let Ok(socket) = tokio::net::UnixDatagram::from_std(self.0) else { return };
         let mut buffer = [0; LONGEST];
@@ -103,6 +99,6 @@ impl Datagrams {
 }
 
 fn remove(directory: &OwnedFd, name: &str) {
-    // It is no error if the socket has gone already.
+    // The socket may already be gone.
     unlinkat(directory, name, AtFlags::empty()).ok();
 }

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 /// True if no process can delete or rename a file that SQLite has open.
 pub(crate) const OPEN_FILES_KEEP_NAMES: bool = false;
 
-/// File systems on a disk whose locks and memory maps all processes of the host share, by the magic
-/// number of statfs(2).
+/// The statfs(2) magic numbers of disk file systems whose locks and memory maps all processes of
+/// the host share.
 const LOCAL: [i64; 10] = [
     0xEF53,      // ext2, ext3, ext4
     0x5846_5342, // xfs
@@ -27,7 +27,7 @@ const LOCAL: [i64; 10] = [
     0xF15F,      // ecryptfs
 ];
 
-/// Names of file systems that are refused, for the message.
+/// Names of rejected file systems, for the error message.
 const OTHERS: [(i64, &str); 12] = [
     (0x6969, "NFS"),
     (0x517B, "SMB"),
@@ -43,7 +43,7 @@ const OTHERS: [(i64, &str); 12] = [
     (0x4D44, "FAT"),
 ];
 
-/// Tells the file system of a directory.
+/// Detects the file system of a directory.
 #[cfg(target_os = "linux")]
 pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
     // 32 bits: on some targets the field is signed and narrower.
@@ -51,7 +51,7 @@ pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
     Ok(of_magic((statfs(directory)?.f_type as i64) & 0xFFFF_FFFF))
 }
 
-/// Tells the file system of a directory. macOS says itself which ones are local.
+/// Detects the file system of a directory. macOS flags the local ones.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
     const MNT_LOCAL: u32 = 0x1000;
@@ -72,18 +72,17 @@ fn of_magic(magic: i64) -> FileSystem {
     }
 }
 
-/// The path without links.
+/// Resolves all symbolic links in a path.
 pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
     fs::canonicalize(path)
 }
 
-/// Inspects the file that a path leads to.
+/// Follows symbolic links.
 pub(crate) fn facts(path: &Path) -> io::Result<FileFacts> {
     let found = fs::metadata(path)?;
     Ok(FileFacts { id: (found.dev(), found.ino()), bytes: found.len(), names: found.nlink() })
 }
 
-/// Tells the free space on the file system of a path.
 pub(crate) fn free_space(path: &Path) -> io::Result<FreeSpace> {
     let found = statvfs(path)?;
     Ok(FreeSpace {
@@ -100,7 +99,7 @@ pub(crate) fn check_access(path: &Path) -> io::Result<()> {
     Ok(access(path, Access::WRITE_OK | enter)?)
 }
 
-/// Creates a directory for this user alone.
+/// Creates a directory that only this user can access.
 pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(path)?;
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -108,25 +107,25 @@ pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates a file for this user alone.
+/// Creates a file that only this user can access.
 pub(crate) fn create_file(path: &Path) -> io::Result<File> {
     let made = File::options().create_new(true).write(true).mode(0o600).open(path)?;
     give_to_owner(&made, path);
     Ok(made)
 }
 
-/// Gives what root has made at `path` to the owner of its directory. `sudo -E` keeps the HOME of
+/// If running as root, gives a new file to the owner of its directory. `sudo -E` keeps the HOME of
 /// another user, who must be able to use the lock database too.
 fn give_to_owner(made: impl AsFd, path: &Path) {
     let Some(Ok(owner)) = path.parent().map(fs::metadata) else { return };
     if geteuid().is_root() && owner.uid() != 0 {
         let (user, group) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
-        // Some containers do not permit this. Then the files are root's.
+        // Some containers do not permit this. The files then stay owned by root.
         fchown(made, Some(user), Some(group)).ok();
     }
 }
 
-/// Closes a directory to other users. Returns false if it belongs to one of them, or is none.
+/// Denies other users access. Returns false if it is not a directory, or belongs to another user.
 pub(crate) fn make_private(directory: &Path) -> io::Result<bool> {
     let (found, me) = (fs::symlink_metadata(directory)?, geteuid());
     if !found.is_dir() || !(me.is_root() || found.uid() == me.as_raw()) {

@@ -10,10 +10,7 @@ use std::io;
 /// Counts suspend.
 pub(super) const CLOCK: ClockId = ClockId::Boottime;
 
-/// Names the clock that all processes of this boot and this time namespace share.
-///
-/// # Errors
-/// Those of the operating system, if `/proc` is not mounted.
+/// Identifies the clock that all processes of this boot and time namespace share. Needs `/proc`.
 #[cfg(feature = "sqlite")]
 pub(crate) fn boot() -> io::Result<String> {
     use std::os::unix::fs::MetadataExt;
@@ -30,15 +27,12 @@ pub(crate) struct Alarm {
 }
 
 impl Alarm {
-    /// An alarm that is not set.
-    ///
-    /// # Errors
-    /// Those of the operating system, if it refuses a timer.
+    /// Creates an unset alarm.
     pub(crate) fn new() -> io::Result<Alarm> {
         Ok(Alarm { timer: timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)? })
     }
 
-    /// Sets the alarm, and replaces its earlier time.
+    /// Sets the alarm, replacing any previous time.
     pub(crate) fn set(&self, at: Instant) {
         // Zero would disarm it.
         let nanos = at.as_nanos().clamp(1, i64::MAX as u64);
@@ -52,13 +46,13 @@ impl Alarm {
             TimerfdTimerFlags::ABSTIME,
             &Itimerspec { it_interval, it_value },
         )
-        .expect("the timer is open and the time is legal");
+        .expect("the timer is open and the time is valid");
     }
 
-    /// Waits until the alarm goes off.
+    /// Blocks until the alarm fires.
     pub(crate) fn wait(&self) {
         let mut count = [0; 8];
-        // An interrupted wait is a look too early, which costs nothing.
+        // An interrupted read only causes an early check, which is harmless.
         let _ = rustix::io::read(&self.timer, &mut count);
     }
 }

@@ -1,4 +1,4 @@
-//! The code for Unix. `windows` has the same items.
+//! The Unix implementation, with the same items as `windows`.
 
 #[cfg(feature = "sqlite")]
 pub(crate) mod datagrams;
@@ -20,7 +20,7 @@ use rustix::time::clock_gettime;
 use std::io;
 use std::os::unix::net::UnixStream;
 
-/// Now, on a clock that counts suspend.
+/// Returns the current time on a monotonic clock that counts suspend.
 pub(super) fn now() -> Instant {
     let now = clock_gettime(kernel::CLOCK);
     let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
@@ -28,7 +28,7 @@ pub(super) fn now() -> Instant {
     Instant::from_nanos(seconds.saturating_mul(1_000_000_000).saturating_add(nanos))
 }
 
-/// Checks that this process can open the files of another runtime.
+/// Checks that there are enough file descriptors for another tokio runtime.
 pub(super) fn check_files() -> io::Result<()> {
     // A poller, its waker and copies of both, and the two ends of a socket for signals.
     let pair = UnixStream::pair;
@@ -36,16 +36,13 @@ pub(super) fn check_files() -> io::Result<()> {
     Ok(())
 }
 
-/// The name of this host.
 pub(crate) fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// A connection to a Unix socket.
 #[cfg(feature = "redis")]
 pub(crate) type LocalStream = tokio::net::UnixStream;
 
-/// Connects to a Unix socket.
 #[cfg(feature = "redis")]
 pub(crate) async fn connect_local(path: &std::path::Path) -> io::Result<LocalStream> {
     LocalStream::connect(path).await

@@ -1,14 +1,11 @@
-//! The clock of macOS, and of other systems that have no file of their own.
+//! The clock of macOS and of other Unix systems except Linux.
 
 use rustix::time::ClockId;
 
 /// Counts suspend on macOS.
 pub(super) const CLOCK: ClockId = ClockId::Monotonic;
 
-/// Names the clock that all processes of this boot share.
-///
-/// # Errors
-/// Those of the operating system, if it does not tell the boot's id.
+/// Identifies the clock that all processes of this boot share.
 #[cfg(feature = "sqlite")]
 pub(crate) fn boot() -> std::io::Result<String> {
     let told = std::process::Command::new("/usr/sbin/sysctl")

@@ -1,4 +1,4 @@
-//! Where a user's files are on Unix. `variable` reads the environment.
+//! The paths of a user's files on Unix, where `env` reads an environment variable.
 
 use std::ffi::OsString;
 use std::fs::Metadata;
@@ -9,18 +9,15 @@ use std::path::PathBuf;
 /// True if a path may begin with a drive letter.
 pub(crate) const HAS_DRIVES: bool = false;
 
-/// The file that is always empty.
 pub(crate) const EMPTY_FILE: &str = "/dev/null";
 
-/// The variables that [`state`] reads, for messages.
+/// The variables that [`state_dir`] reads, for messages.
 pub(crate) const STATE_VARIABLES: &str = "HOME, XDG_STATE_HOME";
 
-/// The home directory.
 pub(crate) fn home(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
     variable("HOME")
 }
 
-/// The directory for the settings of programs.
 pub(crate) fn settings(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
     Some(home(variable)? + "/.config")
 }
@@ -35,10 +32,9 @@ pub(crate) fn is_private(file: &Metadata) -> bool {
     file.permissions().mode() & 0o077 == 0
 }
 
-/// The directory for the state of programs.
 pub(crate) fn state(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
-    // The XDG base directory specification: a path that is not absolute is to be ignored. A line
-    // end, which an `.env` file may leave, would make another lock.
+    // The XDG specification says to ignore relative paths. Trim a trailing newline, which an `.env`
+    // file may leave: it would select a different lock database.
     let absolute = |name: &str| {
         from_bytes(variable(name)?.into_vec().trim_ascii_end().to_vec())
             .filter(|path| path.is_absolute())
@@ -46,7 +42,7 @@ pub(crate) fn state(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathB
     absolute("XDG_STATE_HOME").or_else(|| Some(absolute("HOME")?.join(".local/state")))
 }
 
-/// The path with these bytes, if the system allows them.
+/// Returns `None` if the bytes are not a valid path on this system.
 pub(crate) fn from_bytes(bytes: Vec<u8>) -> Option<PathBuf> {
     Some(OsString::from_vec(bytes).into())
 }

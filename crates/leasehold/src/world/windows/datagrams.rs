@@ -1,7 +1,7 @@
-//! Datagrams between the processes of a Windows host, by UDP on the loopback interface.
+//! Datagrams between the processes of a Windows host, over UDP on the loopback interface.
 //!
-//! Any user can send to such a port. So each socket has a file with its port and a secret, and takes
-//! only messages that begin with this secret.
+//! Any user can send to such a port. So each socket has a file with its port and a secret, and only
+//! accepts messages that begin with this secret.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -10,7 +10,7 @@ use std::os::windows::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use windows_sys::Win32::Storage::FileSystem::FILE_FLAG_DELETE_ON_CLOSE;
 
-/// Longer than any message there is.
+/// Longer than any actual message.
 const LONGEST: usize = 256;
 
 type SocketKey = [u8; 16];
@@ -22,13 +22,12 @@ pub(crate) struct SocketFolder {
     out: UdpSocket,
 }
 
-/// The name of a socket. The system removes it when this is dropped, or its process is killed.
+/// A socket's directory entry, which the system removes on drop or when the process is killed.
 #[derive(Debug)]
 pub(crate) struct SocketName {
     _file: File,
 }
 
-/// The messages to one socket.
 #[derive(Debug)]
 pub(crate) struct Datagrams {
     socket: UdpSocket,
@@ -36,7 +35,6 @@ pub(crate) struct Datagrams {
 }
 
 impl SocketFolder {
-    /// Opens the directory.
     pub(crate) fn open(path: &Path) -> io::Result<SocketFolder> {
         Ok(SocketFolder { path: path.into(), out: loopback()? })
     }
@@ -49,7 +47,6 @@ impl SocketFolder {
         self.out.send_to(&[secret, message].concat(), address).ok();
     }
 
-    /// Opens a socket with this name.
     pub(crate) fn bind(&self, name: &str) -> io::Result<(SocketName, Datagrams)> {
         let (socket, mut secret, path) = (loopback()?, SocketKey::default(), self.path.join(name));
         getrandom::fill(&mut secret).expect("the operating system has a random source");
@@ -60,12 +57,12 @@ impl SocketFolder {
         Ok((SocketName { _file: file }, Datagrams { socket, secret }))
     }
 
-    /// Removes a name that has outlived its socket. Only a power loss leaves one, and it does no harm.
+    /// Does nothing: only a power loss leaves a name without a socket, and that is harmless.
     pub(crate) fn remove_if_dead(&self, _name: &str) {}
 }
 
 impl Datagrams {
-    /// Passes each message to `handle`, until this future is dropped.
+    /// Passes each message to `on_message`, until this future is dropped.
     pub(crate) async fn receive(self, handle: impl Fn(&[u8])) {
         let Ok(socket) = tokio::net::UdpSocket::from_std(self.socket) else { return };
         let mut buffer = [0; LONGEST];

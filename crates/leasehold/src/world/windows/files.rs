@@ -17,17 +17,17 @@ use windows_sys::Win32::System::WindowsProgramming::{DRIVE_RAMDISK, DRIVE_REMOTE
 /// True if no process can delete or rename a file that SQLite has open.
 pub(crate) const OPEN_FILES_KEEP_NAMES: bool = true;
 
-/// Tells the file system of a directory.
+/// Detects the file system of a directory.
 pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
     let share = || FileSystem::Unsafe("a network share".into());
-    // A share is known by its name, also if its server does not answer.
+    // Recognize a share by its path, even if its server is unreachable.
     if drive_of(directory).is_none() {
         return Ok(share());
     }
     // A link may lead to a share.
     let Some(drive) = drive_of(&canonical(directory)?) else { return Ok(share()) };
     let root = wide(Path::new(&drive));
-    // SAFETY: the text ends with a zero.
+    // SAFETY: the string is null-terminated.
     Ok(match unsafe { GetDriveTypeW(root.as_ptr()) } {
         DRIVE_REMOTE => share(),
         DRIVE_RAMDISK => FileSystem::InMemory,
@@ -42,9 +42,9 @@ fn drive_of(path: &Path) -> Option<String> {
     (!is_share).then(|| format!("{}\\", prefix.as_os_str().display()))
 }
 
-/// The path without links. It has the prefix `\\?\` only if it needs that.
+/// Resolves all links in a path. The result has the prefix `\\?\` only if it needs it.
 pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
-    // Other paths have 260 characters at most, and those of the files beside this one are longer.
+    // Plain paths are limited to 260 characters, and the files beside this one have longer names.
     const LONGEST: usize = 220;
     let whole = fs::canonicalize(path)?;
     let plain = whole.to_str().and_then(|text| text.strip_prefix(r"\\?\"));
@@ -52,9 +52,9 @@ pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
     Ok(plain.map_or_else(|| whole.clone(), PathBuf::from))
 }
 
-/// Inspects the file that a path leads to.
+/// Follows symbolic links.
 pub(crate) fn facts(path: &Path) -> io::Result<FileFacts> {
-    // Without any access right, this handle is in no other process's way.
+    // A handle without access rights does not conflict with other processes.
     let file =
         File::options().access_mode(0).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)?;
     let mut found = BY_HANDLE_FILE_INFORMATION::default();
@@ -70,11 +70,10 @@ pub(crate) fn facts(path: &Path) -> io::Result<FileFacts> {
     })
 }
 
-/// Tells the free space on the file system of a path.
 pub(crate) fn free_space(path: &Path) -> io::Result<FreeSpace> {
     let directory = wide(path.parent().filter(|_| !path.is_dir()).unwrap_or(path));
     let mut bytes = 0;
-    // SAFETY: the text ends with a zero, and the other results are optional.
+    // SAFETY: the string is null-terminated, and the other out-parameters are optional.
     if unsafe { GetDiskFreeSpaceExW(directory.as_ptr(), &mut bytes, null_mut(), null_mut()) } == 0 {
         return Err(io::Error::last_os_error());
     }
@@ -87,18 +86,16 @@ pub(crate) fn check_access(path: &Path) -> io::Result<()> {
     options.read(true).write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path).map(drop)
 }
 
-/// Creates a directory.
 pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
     fs::create_dir(path)
 }
 
-/// Creates a file.
 pub(crate) fn create_file(path: &Path) -> io::Result<File> {
     File::create_new(path)
 }
 
-/// Returns true if this is a directory that this user may keep secrets in. Whoever can read it can
-/// also read the database beside it.
+/// Returns true if this is a directory, which is private enough for secrets: any user who can read
+/// it can also read the database beside it.
 pub(crate) fn make_private(directory: &Path) -> io::Result<bool> {
     Ok(fs::symlink_metadata(directory)?.is_dir())
 }

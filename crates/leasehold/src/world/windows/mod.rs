@@ -1,4 +1,4 @@
-//! The code for Windows. `unix` has the same items.
+//! The Windows implementation, with the same items as `unix`.
 
 #[cfg(feature = "sqlite")]
 pub(crate) mod datagrams;
@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 use windows_sys::Win32::System::Performance::{QueryPerformanceCounter, QueryPerformanceFrequency};
 use windows_sys::Win32::System::SystemInformation::{ComputerNameDnsHostname, GetComputerNameExW};
 
-/// Now, on a clock that counts suspend.
+/// Returns the current time on a monotonic clock that counts suspend.
 // The performance counter is the same in all processes, and includes standby and hibernation:
 // https://learn.microsoft.com/windows/win32/sysinfo/acquiring-high-resolution-time-stamps
 pub(super) fn now() -> Instant {
@@ -30,10 +30,7 @@ pub(super) fn now() -> Instant {
     Instant::from_nanos(u64::try_from(nanos).unwrap_or(0))
 }
 
-/// Names the clock that all processes of this boot share.
-///
-/// # Errors
-/// If the system does not tell the time of its boot.
+/// Identifies the clock that all processes of this boot share.
 #[cfg(feature = "sqlite")]
 pub(crate) fn boot() -> io::Result<String> {
     use windows_sys::Wdk::System::SystemInformation::{
@@ -45,17 +42,16 @@ pub(crate) fn boot() -> io::Result<String> {
     if unsafe { NtQuerySystemInformation(SystemTimeOfDayInformation, buffer, size, &mut 0) } < 0 {
         return Err(io::ErrorKind::Unsupported.into());
     }
-    // Setting the wall clock moves the time of the boot, and its bias by as much.
+    // Setting the wall clock shifts the boot time and its bias by the same amount.
     let [boot_time, _, _, _, bias, _] = fields;
     Ok(format!("windows/{}", boot_time.wrapping_sub(bias)))
 }
 
-/// Checks that this process can open the files of another runtime. Windows has no small limit.
+/// Always succeeds: Windows has no low limit on open files.
 pub(super) fn check_files() -> io::Result<()> {
     Ok(())
 }
 
-/// The name of this host.
 pub(crate) fn host_name() -> String {
     let mut name = [0; 256];
     let mut length = name.len() as u32;
@@ -66,11 +62,10 @@ pub(crate) fn host_name() -> String {
     String::from_utf16_lossy(&name[..length as usize])
 }
 
-/// Stands for a connection to a Unix socket.
+/// A placeholder for a connection to a Unix socket.
 #[cfg(feature = "redis")]
 pub(crate) type LocalStream = tokio::io::Empty;
 
-/// Refuses to connect to a Unix socket.
 #[cfg(feature = "redis")]
 pub(crate) async fn connect_local(_: &std::path::Path) -> io::Result<LocalStream> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "Unix sockets are not supported on Windows"))

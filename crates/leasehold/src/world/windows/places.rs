@@ -1,4 +1,4 @@
-//! Where a user's files are on Windows. `variable` reads the environment.
+//! The paths of a user's files on Windows, where `env` reads an environment variable.
 
 use std::ffi::OsString;
 use std::fs::Metadata;
@@ -7,18 +7,15 @@ use std::path::PathBuf;
 /// True if a path may begin with a drive letter.
 pub(crate) const HAS_DRIVES: bool = true;
 
-/// The file that is always empty.
 pub(crate) const EMPTY_FILE: &str = "NUL";
 
-/// The variables that [`state`] reads, for messages.
+/// The variables that [`state_dir`] reads, for messages.
 pub(crate) const STATE_VARIABLES: &str = "LOCALAPPDATA";
 
-/// The home directory.
 pub(crate) fn home(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
     variable("USERPROFILE").or_else(|| variable("HOME"))
 }
 
-/// The directory for the settings of programs.
 pub(crate) fn settings(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
     variable("APPDATA")
 }
@@ -33,15 +30,16 @@ pub(crate) fn is_private(_: &Metadata) -> bool {
     true
 }
 
-/// The directory for the state of programs. It does not roam to other hosts.
+/// Returns the directory for application state, which does not roam to other hosts.
 pub(crate) fn state(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     let value = variable("LOCALAPPDATA")?;
-    // `set NAME=VALUE && program` leaves a space at the end, which would make another lock.
+    // `set NAME=VALUE && program` leaves a trailing space, which would select another lock
+    // database.
     let path = value.to_str().map_or_else(|| PathBuf::from(&value), |text| text.trim_end().into());
     Some(path).filter(|path| path.is_absolute())
 }
 
-/// The path with these bytes, if the system allows them.
+/// Returns `None` if the bytes are not a valid path on this system.
 pub(crate) fn from_bytes(bytes: Vec<u8>) -> Option<PathBuf> {
     String::from_utf8(bytes).ok().map(PathBuf::from)
 }
