@@ -329,7 +329,7 @@ async fn permits_are_refused_with_the_reason() {
     let reply = engine.send(Request { want: Want::new(1, 4).unwrap(), ..request });
     let Some(Reply::Claim(Err(error))) = reply else { panic!("{reply:?}") };
     assert_eq!(error.kind(), ErrorKind::Unsupported);
-    assert!(error.to_string().contains("one holder at a time"), "{error}");
+    assert!(error.to_string().contains("does not support semaphores"), "{error}");
 }
 
 #[tokio::test]

@@ -108,7 +108,7 @@ async fn a_url_that_names_the_wrong_thing_is_refused_with_the_right_one() {
     assert!(kind == ErrorKind::Config && text.contains("redis+sentinel://HOST/NAME"), "{text}");
     let (kind, text) =
         refused(&format!("redis+sentinel://127.0.0.1:{}/orders", server.port())).await;
-    assert!(kind == ErrorKind::Config && text.contains("is no sentinel"), "{text}");
+    assert!(kind == ErrorKind::Config && text.contains("is not a Sentinel"), "{text}");
     let (kind, text) = refused(&at("orders?sentinel_user=a")).await;
     assert!(kind == ErrorKind::Config && text.contains("no sentinel_password"), "{text}");
 }

@@ -30,7 +30,7 @@ use transport::config::Target;
 use transport::node::Node;
 use transport::servers::Servers;
 
-/// Where a URL leads, without a connection.
+/// Describes the servers that a URL names, without connecting.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str) -> Result<String, Error> {
     let options = RedisOptions::new();
@@ -43,39 +43,40 @@ pub(crate) fn destination(url: &str) -> Result<String, Error> {
     Ok(targets.iter().map(place).collect::<Vec<_>>().join(", "))
 }
 
-/// Reads the reply to `CLUSTER SLOTS`, or a refusal that names another node.
+/// Parses a reply to `CLUSTER SLOTS`, or a redirect, for fuzzing.
 #[cfg(fuzzing)]
 pub(crate) fn read_any(bytes: &[u8]) {
     match ::redis::parse_redis_value(bytes).map(transport::errors::reply) {
         Ok(leasehold_wire::Reply::List(entries)) => {
             entries.iter().for_each(|entry| drop(leasehold_wire::SlotRange::read(entry)));
         }
-        Ok(refusal) => drop(transport::cluster::Redirect::of(
-            &transport::errors::CommandError::refused(refusal, "GET"),
+        Ok(rejection) => drop(transport::cluster::Redirect::from_error(
+        &transport::errors::CommandError::rejected(rejection, "GET"),
         )),
         Err(_) => {}
     }
 }
 
-/// A client of one Redis server.
+/// A client of one Redis server, of a Sentinel primary, or of a Cluster.
 pub struct RedisEngine {
     locks: Arc<Locks>,
 }
 
 impl RedisEngine {
     /// Connects to the server at `url`: `redis://[user[:password]@]host[:port][/db][?prefix=…]`,
-    /// `rediss://…` (also `?ca=FILE`, `?cert=FILE&key=FILE`), or `redis+unix:///path?db=…&user=…&password=…&prefix=…`.
+    /// `rediss://…` (also `?ca=FILE`, `?cert=FILE&key=FILE`), or
+    /// `redis+unix:///path?db=…&user=…&password=…&prefix=…`.
     ///
-    /// If this is called on a tokio runtime, tasks of that runtime have a connection of their own
-    /// there.
+    /// If this is called on a tokio runtime, that runtime's tasks get their own connection.
     ///
     /// # Errors
-    /// Config for a wrong URL, permission for user, password and privileges, unsupported for servers
-    /// that are too old or refuse scripts, otherwise unavailable. There is one attempt. If a
-    /// connection is lost later, the engine reconnects in the background.
+    /// `Config` for an invalid URL; `Permission` for a wrong user or password, or missing
+    /// permissions; `Unsupported` for a server that is too old or rejects scripts; otherwise
+    /// `Unavailable`. It makes one attempt. If a connection is lost later, the engine reconnects in
+    /// the background.
     ///
     /// # Cancel safety
-    /// If the future is dropped, nothing stays behind.
+    /// Dropping the future leaves nothing running.
     pub async fn connect(
         url: &str,
         options: RedisOptions,
@@ -97,7 +98,7 @@ impl RedisEngine {
             let client = inbox.client_end(&target.space, &context, |_| false);
             (target.space.clone(), Servers::One(Node::new(target, client)))
         };
-        // Its drop ends the background work, also if this future is dropped.
+        // Dropping the engine stops the background tasks, even if this future is dropped.
         let engine = Arc::new(RedisEngine { locks: Locks::new(space, servers, context, &inbox) });
         lock::permits::start(&engine.locks, &for_permits);
         engine.locks.events.monitoring().usage.enable();
@@ -107,7 +108,7 @@ impl RedisEngine {
     }
 
     fn permits(&self) -> &Arc<dyn Engine> {
-        &self.locks.permits.get().expect("it is set before the engine is handed out").engine
+        &self.locks.permits.get().expect("connect sets the permits engine").engine
     }
 
     /// Warnings about this server, for example that it may evict locks.

@@ -1,4 +1,4 @@
-//! Claims: a free lock by native commands, all others by a script.
+//! Claim requests: native commands for a free lock, and a script for all other cases.
 
 use super::locks::{Locks, Script, When, blocker, word};
 use super::registry;
@@ -12,7 +12,7 @@ use leasehold_core::{
     RequestError, ResourceName, Token,
 };
 use leasehold_wire::{
-    ClaimOutcome, HoldState, NativeClaim, NativeOutcome, Reply as Answer, claim, counter, raise,
+    ClaimOutcome, HoldState, NativeClaim, NativeOutcome, Reply as WireReply, claim, counter, raise,
     release,
 };
 use redis::Cmd;
@@ -46,7 +46,7 @@ impl Locks {
         }
     }
 
-    /// Claims once the replicas or the disk follow again. Until then, others can have the lock.
+    /// Claims once the replicas or the disk have caught up. Until then, others can get the lock.
     fn claim_once_durable(
         self: &Arc<Locks>,
         (request, ask): (Request, ClaimOptions),
@@ -56,7 +56,7 @@ impl Locks {
         self.once_following(request.clone(), move |followed| {
             let leaves = followed.and_then(|()| match locks.claims().leaves(&request, &by) {
                 true => Ok(()),
-                false => Err(Error::unavailable("a later request of the claim came first")),
+                false => Err(Error::unavailable("superseded by a later request of the claim")),
             });
             match leaves {
                 Ok(()) => locks.claim_by_script((request, ask), by, When::Again),
@@ -65,7 +65,6 @@ impl Locks {
         });
     }
 
-    /// A free lock needs no script.
     fn claim_natively(self: &Arc<Locks>, request: Request, by: Arc<Connection>) {
         let keys = self.keys(&request);
         let native = NativeClaim::new(&keys, request.claim, request.terms);
@@ -73,8 +72,7 @@ impl Locks {
         set.arg("SET").arg(&native.lock).arg(&native.value).arg("NX").arg("PX").arg(native.px_ms);
         let mut commands = vec![set, word("INCR", native.counter)];
         if !by.is_subscribed() {
-            // Without a subscription, no message reports that an operator took the lock away in
-            // between.
+            // Without a subscription, no message would report a revocation between these commands.
             commands.push(word("GET", &native.lock));
         }
         let (locks, value, deadline) = (Arc::clone(self), native.value, request.deadline);
@@ -131,7 +129,7 @@ impl Locks {
         self.run(Script::new(request, by, call, claimed_by_script), when, false);
     }
 
-    /// The store granted the claim; the counter is its token unless the store has lost its data.
+    /// Handles a grant. The counter is its token, unless the store has lost its data.
     fn granted(
         self: &Arc<Locks>,
         request: Request,
@@ -146,7 +144,7 @@ impl Locks {
         if request.durability == Durability::Server {
             return self.claimed(request, by, Ok(ClaimReply::Granted(grant)));
         }
-        // Until it is durable, others see who has the lock.
+        // Show the holder to other clients while the grant is being confirmed.
         if self.claims().stands(request.claim, HoldState::Held, Some(token), self.world.now()) {
             self.registry.notify_one();
         }
@@ -155,7 +153,7 @@ impl Locks {
             let waits = matches!(request.operation, Operation::Claim(ask) if ask.wait);
             let bound = match confirmed {
                 Ok(()) => bound,
-                // A waiting claim gives a grant without a lease back, and tries again as a new one.
+                // A waiter releases a grant whose lease is empty, and retries as a new claim.
                 Err(error) if waits && !error.is_permanent() => LeaseSpan::FromSend(Duration::ZERO),
                 Err(error) => return locks.claim_failed(request, by, error),
             };
@@ -168,8 +166,8 @@ impl Locks {
         Token::new(0, counter).filter(|token| floor > 0 && token.counter() >= floor)
     }
 
-    /// The claim holds without a token. Raises the counter to the server's clock and claims again;
-    /// where that fails, the hold is given back.
+    /// Handles a grant without a valid token: raises the counter to the server's clock and claims
+    /// again. If the counter cannot be raised, releases the hold.
     fn mend_token(
         self: &Arc<Locks>,
         request: Request,
@@ -194,7 +192,7 @@ impl Locks {
                     );
                     let given_back = locks.ask(&by, &back, request.deadline).await;
                     let error = raised.err().unwrap_or_else(|| {
-                        Error::unavailable("the store has no token for this claim")
+                        Error::unavailable("the store has no valid token for this claim")
                     });
                     let error = if given_back.is_ok() { error } else { error.maybe_done() };
                     locks.claim_failed(request, by, error);
@@ -203,10 +201,8 @@ impl Locks {
         });
     }
 
-    /// Raises the counter to the server's clock, and the floor to the counter.
-    ///
-    /// # Errors
-    /// Also if the server's clock is behind the tokens that it granted before.
+    /// Raises the token counter to the server's clock, and the token floor to the counter. Fails if
+    /// the server's clock is behind the tokens that it granted earlier.
     pub(crate) async fn raise(
         &self,
         by: &Arc<Connection>,
@@ -221,13 +217,12 @@ impl Locks {
         if counter < floor {
             let behind = Duration::from_micros(floor - counter);
             return Err(Error::unavailable(format!(
-                "the store's clock went back by {behind:?}, and its tokens with it"
+                "the store's clock went back by {behind:?}, so fencing tokens would decrease"
             )));
         }
         Ok(())
     }
 
-    /// Answers a claim.
     fn claimed(
         self: &Arc<Locks>,
         request: Request,
@@ -261,8 +256,8 @@ impl Locks {
             self.registry.notify_one();
         }
         let Some(change) = outdated else { return self.answer(&request, Reply::Claim(Ok(reply))) };
-        // The registry names an older token of this claim, which no client shall read once the new
-        // one is known.
+        // The registry has an older token of this claim. Correct it before replying, so that no
+        // client reads the old token once the new one is known.
         let locks = Arc::clone(self);
         self.world.spawn(async move {
             registry::correct(&locks, change, request.deadline).await;
@@ -276,7 +271,7 @@ impl Locks {
     }
 }
 
-fn claimed_by_script(locks: &Arc<Locks>, script: Script, reply: Result<Answer, CommandError>) {
+fn claimed_by_script(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, CommandError>) {
     let reply = match reply.and_then(|reply| Ok(ClaimOutcome::read(&reply)?)) {
         Ok(ClaimOutcome::Again) => return locks.run(script, When::Again, false),
         Ok(ClaimOutcome::Granted { counter, spare }) => {

@@ -10,21 +10,20 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a resource counts as contended after a claim met another there.
+/// How long a lock counts as contended after a claim found another claim on it.
 const CONTENDED_FOR: Duration = Duration::from_secs(5);
 
-/// How many contended resources are remembered; beyond that the old ones are forgotten.
+/// How many contended locks are remembered. At this limit, expired entries are dropped.
 const MOST_CONTENDED: usize = 4096;
 
-/// Connections that carry requests of one claim.
 pub(crate) type Connections = SmallVec<[Arc<Connection>; 1]>;
 
-/// The claims of one engine that have not ended. Nothing here waits or sends.
+/// The open claims of one engine. No method blocks or sends.
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
     open: FxHashMap<ClaimId, OpenClaim>,
     contended: HashMap<ResourceName, Instant>,
-    /// Claims that have ended and that the registry still names.
+    /// Finished claims that are still in the registry.
     gone: Vec<ClaimId>,
     changed: bool,
 }
@@ -32,50 +31,45 @@ pub(crate) struct Claims {
 #[derive(Debug)]
 struct OpenClaim {
     resource: ResourceName,
-    /// The last request that was handed over.
+    /// The latest request that was passed to the engine.
     last: ReqNo,
-    /// Each connection that carries an unanswered claim, as often as it does.
+    /// The connection of each claim request that has no reply yet. May contain duplicates.
     carriers: Connections,
     since: Instant,
-    /// `None` until the store has replied.
     state: Option<HoldState>,
     token: Option<Token>,
-    /// How long its lease or place lives without another request.
+    /// How long its lease or queue entry lives without another request.
     life: Duration,
-    /// True once a claim request has left.
     sent: bool,
-    /// Its last request, if a grant must be confirmed.
+    /// Its latest request, if a grant must be confirmed as durable.
     durable: Option<Box<Request>>,
-    /// The entry in the registry.
     written: Option<(HoldState, Option<Token>)>,
 }
 
-/// Changes to write to the registry.
 #[derive(Debug)]
 pub(crate) struct Delta {
     pub(crate) gone: Vec<ClaimId>,
     pub(crate) changes: Vec<Change>,
-    /// How many entries there are once this is written.
+    /// The number of entries in the registry once this is written.
     pub(crate) entries: usize,
-    /// How long the longest lease or place lives; `None` if the client neither holds nor waits.
+    /// See [`ClaimTable::max_lifetime`].
     pub(crate) life: Option<Duration>,
 }
 
 impl Claims {
-    /// Notes a claim that is about to leave on `by`.
     pub(crate) fn claims(&mut self, request: &Request, by: &Arc<Connection>, now: Instant) {
         let open = self.enter(request, now);
         open.sent = true;
         open.carriers.push(Arc::clone(by));
     }
 
-    /// Notes a claim that may leave later, by [`Claims::leaves`]. True if no server knows it yet.
+    /// Records a claim request that may be sent later. True if no server knows the claim yet.
     pub(crate) fn prepares(&mut self, request: &Request, now: Instant) -> bool {
         !self.enter(request, now).sent
     }
 
-    /// Notes that a claim which was held back is about to leave on `by`. False if it must not, since
-    /// a later request came first.
+    /// Records that a deferred claim request is about to be sent. Returns false if it must not be
+    /// sent, because a later request has superseded it.
     pub(crate) fn leaves(&mut self, request: &Request, by: &Arc<Connection>) -> bool {
         let Some(open) = self.open.get_mut(&request.claim) else { return false };
         if open.last != request.number {
@@ -107,7 +101,7 @@ impl Claims {
         open
     }
 
-    /// Does the same as [`Claims::stands`], also for a claim that is not recorded yet.
+    /// Like [`ClaimTable::set_state`], but adds the claim if it is missing.
     pub(crate) fn lists(
         &mut self,
         request: &Request,
@@ -119,7 +113,7 @@ impl Claims {
         self.stands(request.claim, state, token, now)
     }
 
-    /// Notes a renewal or a release. Returns the connections that carry an unanswered claim.
+    /// Records a renewal or a release. Returns the connections with a claim request in flight.
     pub(crate) fn follows(&mut self, request: &Request) -> Connections {
         let Some(open) = self.open.get_mut(&request.claim) else { return Connections::new() };
         open.last = request.number;
@@ -132,14 +126,13 @@ impl Claims {
         once
     }
 
-    /// True if no later request of the claim was handed over.
+    /// True if no later request of the claim was passed to the engine.
     pub(crate) fn is_last(&self, request: &Request) -> bool {
-        // A claim that this engine did not make, such as an operator's target, has one request at a
-        // time.
+        // A claim made elsewhere, such as an operator's target, has one request at a time.
         self.open.get(&request.claim).is_none_or(|open| open.last == request.number)
     }
 
-    /// Notes that a claim on `by` has got its reply, or will never get one.
+    /// Records that a claim request on `conn` has its reply, or will never get one.
     pub(crate) fn answered(&mut self, claim: ClaimId, by: &Arc<Connection>) {
         let Some(open) = self.open.get_mut(&claim) else { return };
         if let Some(at) = open.carriers.iter().position(|carrier| Arc::ptr_eq(carrier, by)) {
@@ -147,12 +140,10 @@ impl Claims {
         }
     }
 
-    /// The last request of a claim whose grant must be confirmed.
     pub(crate) fn durable(&self, claim: ClaimId) -> Option<Request> {
         Some(*self.open.get(&claim)?.durable.clone()?)
     }
 
-    /// Notes that a claim leaves again, on another connection.
     pub(crate) fn moves(&mut self, claim: ClaimId, from: &Arc<Connection>, to: &Arc<Connection>) {
         self.answered(claim, from);
         if let Some(open) = self.open.get_mut(&claim) {
@@ -160,7 +151,6 @@ impl Claims {
         }
     }
 
-    /// The claims on some resources that have not ended.
     pub(crate) fn ids(&self, of: impl Fn(&ResourceName) -> bool) -> Vec<ClaimId> {
         self.open.iter().filter(|(_, open)| of(&open.resource)).map(|(claim, _)| *claim).collect()
     }
@@ -170,18 +160,15 @@ impl Claims {
         self.open.contains_key(&claim)
     }
 
-    /// The resource of a claim that has not ended.
     pub(crate) fn resource(&self, claim: ClaimId) -> Option<ResourceName> {
         Some(self.open.get(&claim)?.resource.clone())
     }
 
-    /// True if other claims may wait for `resource`.
     pub(crate) fn is_contended(&self, resource: &ResourceName, now: Instant) -> bool {
         !self.contended.is_empty()
             && self.contended.get(resource).is_some_and(|at| now.since(*at) < CONTENDED_FOR)
     }
 
-    /// Notes whether another claim held or waited for `resource`.
     pub(crate) fn met(&mut self, resource: &ResourceName, contention: bool, now: Instant) {
         if !contention {
             if !self.contended.is_empty() {
@@ -197,7 +184,7 @@ impl Claims {
         }
     }
 
-    /// Records the state of a claim after a reply. True if the registry's writer must be woken.
+    /// Records a claim's state after a reply. Returns true if the registry writer must be woken.
     pub(crate) fn stands(
         &mut self,
         claim: ClaimId,
@@ -213,7 +200,7 @@ impl Claims {
         open.written != Some((state, open.token)) && !std::mem::replace(&mut self.changed, true)
     }
 
-    /// The entry that the registry must show at once, if it names an older token of this claim.
+    /// Returns the entry to write immediately if the registry has an older token of this claim.
     pub(crate) fn outdated(&mut self, claim: ClaimId, now: Instant) -> Option<Change> {
         let open = self.open.get_mut(&claim)?;
         let (state, (_, Some(written))) = (open.state?, open.written?) else { return None };
@@ -230,20 +217,20 @@ impl Claims {
         })
     }
 
-    /// How long the longest lease or place lives; `None` if the client neither holds nor waits.
+    /// The longest lifetime of a lease or queue entry; `None` without holders and waiters.
     pub(crate) fn longest_life(&self) -> Option<Duration> {
         self.open.values().filter(|open| open.state.is_some()).map(|open| open.life).max()
     }
 
-    /// Marks the registry's entry of this claim as one that outlives the client. It is not written
-    /// again. Returns its token.
+    /// Marks a claim's registry entry as outliving the client, so that the registry writer does not
+    /// overwrite it. Returns the claim's token.
     pub(crate) fn outlives(&mut self, claim: ClaimId) -> Option<Token> {
         let open = self.open.get_mut(&claim)?;
         (open.state, open.written) = (None, None);
         open.token
     }
 
-    /// Removes a claim that has ended. True if the registry's writer must be woken.
+    /// Removes a finished claim. Returns true if the registry writer must be woken.
     pub(crate) fn ended(&mut self, claim: ClaimId) -> bool {
         let Some(open) = self.open.remove(&claim) else { return false };
         if open.written.is_none() {
@@ -253,7 +240,6 @@ impl Claims {
         !std::mem::replace(&mut self.changed, true)
     }
 
-    /// Takes the changed entries, or all of them, to write them.
     pub(crate) fn delta(&mut self, now: Instant, all: bool) -> Delta {
         self.changed = false;
         let mut changes = Vec::new();
@@ -271,7 +257,7 @@ impl Claims {
         Delta { gone: std::mem::take(&mut self.gone), changes, entries, life }
     }
 
-    /// Takes back changes that could not be written, so that the next call returns them again.
+    /// Restores changes that could not be written, so that the next delta contains them again.
     pub(crate) fn put_back(&mut self, delta: Delta) {
         self.gone.extend(delta.gone);
         for change in delta.changes {

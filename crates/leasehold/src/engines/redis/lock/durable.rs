@@ -1,4 +1,4 @@
-//! Durable locks: a grant or a renewal counts once replicas, or the server's disk, have it.
+//! Durable locks: a grant or a renewal counts only once it is on the replicas or on disk.
 
 use super::locks::Locks;
 use crate::engine::Request;
@@ -10,7 +10,7 @@ use leasehold_wire::{Call, RenewOutcome, Reply, raise, renew};
 use std::sync::atomic::Ordering;
 
 impl Locks {
-    /// Calls `then` once a claim that holds is as durable as its request wants.
+    /// Calls `on_done` once the claim's hold is as durable as its request requires.
     pub(crate) fn once_durable(
         &self,
         request: Request,
@@ -31,8 +31,7 @@ impl Locks {
         );
     }
 
-    /// Calls `then` once the replicas, or the disk, keep up with the server. This proves nothing about
-    /// a claim.
+    /// Calls `on_done` once the replicas or the disk catch up. This proves nothing about a claim.
     pub(crate) fn once_following(
         &self,
         request: Request,
@@ -42,7 +41,7 @@ impl Locks {
         self.confirm(request, vec![raise], Box::new(move |reply| then(reply.map(drop))));
     }
 
-    /// Runs the script `read`, and calls `then` with its reply once what it has read is durable.
+    /// Runs the script `read`, and passes its reply to `on_done` once what it read is durable.
     pub(crate) fn read_durably(&self, request: Request, read: Call, then: OnConfirmed) {
         let raise = raise(&self.keys(&request).counter);
         self.confirm(request, vec![read, raise], then);
@@ -58,7 +57,7 @@ impl Locks {
         }
     }
 
-    /// True if the replicas, or the disk, did not have the last write in time.
+    /// True if the replicas or the disk did not confirm the last write in time.
     pub(crate) fn lags(&self, resource: &ResourceName) -> bool {
         let node = self.servers.of(self.slot(resource));
         node.is_ok_and(|node| node.confirmations.lags.load(Ordering::Relaxed))

@@ -16,10 +16,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time between two sweeps.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The longest time between two checks of a detached hold, which any process may renew or release.
+/// The longest interval between checks of a detached hold, which any process may renew or release.
 const MAX_RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The entries of this client's registry that no open claim removes.
@@ -32,12 +31,12 @@ pub(crate) struct Expiries {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Expiry {
     due: Instant,
-    /// The lock of a detached hold, and the time between its checks; `None` for a cooldown.
+    /// The lock of a detached hold, and the interval between its checks; `None` for a cooldown.
     detached: Option<(ResourceName, Duration)>,
 }
 
 impl Locks {
-    /// Plans the removal of an entry that `request` lists for `life`.
+    /// Schedules the removal of the registry entry that `request` creates for `lifetime`.
     pub(crate) fn unlist_after(self: &Arc<Locks>, request: &Request, life: Duration) {
         if request.claim.client() != self.client {
             return;
@@ -54,7 +53,6 @@ impl Locks {
     }
 }
 
-/// Runs until no entry is left, or the engine closes.
 async fn sweep(locks: Arc<Locks>) {
     while !locks.is_closing() {
         locks.world.sleep(SWEEP_INTERVAL).await;
@@ -79,7 +77,7 @@ async fn remove_ended(locks: &Locks, due: &[(ClaimId, Expiry)]) {
     let mut ended = Vec::new();
     for ((claim, expiry), has_ended) in due.iter().zip(checks) {
         let mut expiries = locks.expiries.locked();
-        // A later request may have listed the claim again.
+        // A later request may have registered the claim again.
         let Some(entry) = expiries.entries.get_mut(claim).filter(|it| *it == expiry) else {
             continue;
         };
@@ -104,7 +102,7 @@ async fn remove_ended(locks: &Locks, due: &[(ClaimId, Expiry)]) {
 async fn has_ended(locks: &Locks, claim: ClaimId, expiry: &Expiry) -> bool {
     let Some((resource, _)) = &expiry.detached else { return true };
     let Ok(node) = locks.servers.of(locks.slot(resource)) else { return false };
-    // Not the connection of renewals, which hundreds of reads would delay.
+    // Avoid the connection for renewals, which hundreds of reads would delay.
     let Ok(by) = node.for_looks().await else { return false };
     let read = read_lock(locks, &by, locks.space.keys(resource), locks.world.now() + CONNECT);
     let Ok(seen) = read.await else { return false };

@@ -1,4 +1,4 @@
-//! Tells a monitor when the server may have lost its data.
+//! Lets a monitor detect that the server may have lost its data.
 
 use super::locks::Locks;
 use crate::engines::redis::transport::script::replies;

@@ -1,4 +1,4 @@
-//! Read-only requests: one resource, or all of them.
+//! Read-only requests: inspects one lock, or lists all of them.
 
 use super::locks::{Locks, word};
 use super::permits;
@@ -21,19 +21,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How many waiters are shown of one resource.
 const MOST_WAITERS: usize = 1000;
 
-/// How many locks are read at the same time.
 pub(crate) const AT_ONCE: usize = 500;
 
-/// How many registries one request reads.
 const REGISTRIES: usize = 100;
 
-/// Registries may take this many times as long as other replies: one can have many megabytes.
+/// Multiplies the timeout for reading registries, since one can be many megabytes.
 const REGISTRY_PATIENCE: u32 = 5;
 
-/// The registries of clients, by client.
 pub(crate) type Registries = HashMap<u64, Registry>;
 
 #[derive(Debug, Default)]
@@ -43,7 +39,6 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    /// Returns the client as it is shown for one of its claims.
     pub(crate) fn about(&self, claim: ClaimId) -> Option<ClientInfo> {
         self.about.as_ref().map(|client| client.of(claim))
     }
@@ -65,7 +60,7 @@ pub(crate) async fn one(
             .chain(seen.waiters.iter().map(|waiting| waiting.claim));
         let registries = match locks.servers.shared() {
             Ok(shared) => registries_of(locks, &shared, claims, deadline).await?,
-            // Another node of a Cluster has them. The lock is then shown without its clients' names.
+            // They are on another Cluster node. Show the lock without client info.
             Err(_) => Registries::new(),
         };
         Ok((seen, registries))
@@ -75,7 +70,7 @@ pub(crate) async fn one(
     Ok(inspection(resource, &seen, &registries))
 }
 
-/// Reads all locks, in pieces. `deadline` is that of the first piece, and each has as long.
+/// Reads all locks in several steps. `deadline` is the first step's, and each step gets as long.
 pub(crate) async fn all(
     locks: &Locks,
     deadline: Instant,
@@ -103,7 +98,7 @@ pub(crate) async fn all(
     while let Some((seen, resource)) = views.next().await {
         all.push(match (seen, &locks.servers) {
             (Ok(seen), _) => inspection(resource, &seen, &registries),
-            // The other nodes of a Cluster still say what they have.
+            // The other Cluster nodes can still report their locks.
             (Err(_), Servers::Cluster(_)) => unreachable_lock(resource, &registries),
             (Err(error), Servers::One(_)) => return Err(error),
         });
@@ -123,7 +118,7 @@ fn usage(registries: &Registries) -> Usage {
     usage
 }
 
-/// What the clients have noted about a lock whose server does not answer.
+/// Describes a lock whose server is unreachable, from the clients' registries.
 fn unreachable_lock(resource: ResourceName, registries: &Registries) -> Inspection {
     let mut shown = Inspection::free(resource);
     for registry in registries.values() {
@@ -153,7 +148,7 @@ pub(crate) async fn read_lock(
 ) -> Result<LockView, CommandError> {
     if !locks.refuses_scripts.load(Ordering::Relaxed) {
         match locks.ask(by, &inspect(keys.clone(), MOST_WAITERS), deadline).await {
-            // A command inside a script is refused with ERR.
+            // A forbidden command inside a script is rejected with ERR.
             Err(error)
                 if locks.events.is_read_only() && (error.says("NOPERM") || error.says("ERR")) =>
             {
@@ -165,8 +160,8 @@ pub(crate) async fn read_lock(
     Ok(LockView::read(&read_without_script(locks, by, &keys, deadline).await?)?)
 }
 
-/// Builds the reply of `inspect.lua` from commands of the ACL category `@read`. They are not atomic,
-/// and without the permission to `TIME`, this host's clock stands for the server's.
+/// Builds the reply of `inspect.lua` from commands of the ACL category `@read`. They are not
+/// atomic. Without permission for `TIME`, this host's clock replaces the server's.
 async fn read_without_script(
     locks: &Locks,
     by: &Arc<Connection>,
@@ -204,7 +199,7 @@ async fn read_without_script(
     Ok(Reply::List(vec![value, left.clone(), Reply::Int(now_us), waiters]))
 }
 
-/// The registries of the clients that made these claims, as far as they go.
+/// Reads the registry entries of these claims, and their clients' info, where they exist.
 pub(crate) async fn registries_of(
     locks: &Locks,
     by: &Arc<Connection>,
@@ -229,7 +224,8 @@ pub(crate) async fn registries_of(
         let fields =
             std::iter::once("about".to_owned()).chain(claims.into_iter().map(registry_field));
         let Reply::List(values) = answer else { return (client, Registry::default()) };
-        (client, registry(client, fields.map(|field| Reply::Bytes(field.into_bytes())).zip(values)))
+        let fields = fields.map(|field| Reply::Bytes(field.into_bytes())).zip(values);
+        (client, registry(client, fields))
     });
     Ok(registries.collect())
 }
@@ -254,7 +250,8 @@ pub(crate) async fn all_registries(
     let mut answers = Vec::with_capacity(clients.len());
     for some in clients.chunks(REGISTRIES) {
         let commands = some.iter().map(|client| word("HGETALL", &locks.space.client(*client)));
-        answers.extend(ask_all(locks, by, commands.collect(), deadline(REGISTRY_PATIENCE)).await?);
+        let deadline = deadline(REGISTRY_PATIENCE);
+        answers.extend(ask_all(locks, by, commands.collect(), deadline).await?);
     }
     let registries = clients.into_iter().zip(answers).map(|(client, answer)| {
         let Reply::List(items) = answer else { return (client, Registry::default()) };
@@ -336,7 +333,7 @@ fn inspection(resource: ResourceName, seen: &LockView, registries: &Registries) 
     Inspection { holders, waiters, ..Inspection::free(resource) }
 }
 
-/// What the registries say of a claim at `now_us`, by the server's clock.
+/// Describes a claim from the registries. `now_us` is the server's time.
 pub(crate) fn listed(
     registries: &Registries,
     resource: &ResourceName,

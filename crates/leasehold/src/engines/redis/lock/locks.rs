@@ -1,8 +1,8 @@
-//! The locks of one client: how its requests leave and come back.
+//! The shared state of one client's locks, and the dispatch of its requests.
 //!
-//! A request leaves inside [`Locks::send`]; its reply is handled on the task that reads it. A
-//! request is sent again only after a definite refusal, and only while no later request of its
-//! claim was handed over.
+//! [`Locks::send`] sends a request before it returns, and the task that reads the reply handles it.
+//! A request is resent only after a definite rejection, and only while no later request of its
+//! claim has been passed to the engine.
 
 use super::claims::Claims;
 use super::expiries::Expiries;
@@ -22,7 +22,7 @@ use leasehold_core::{
     ResourceName,
 };
 use leasehold_wire::{
-    Call, ClientRegistry, Detach, Keys, LockState, RenewOutcome, Reply as Answer, Space, detach,
+    Call, ClientRegistry, Detach, Keys, LockState, RenewOutcome, Reply as WireReply, Space, detach,
     forget, release, renew,
 };
 use redis::{Cmd, cmd};
@@ -31,52 +31,44 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The locks of one client on its servers.
 pub(crate) struct Locks {
     pub(crate) servers: Servers,
     pub(crate) space: Space,
     pub(crate) world: World,
     pub(crate) client: u64,
     pub(crate) events: EventSender,
-    /// For each token counter: smaller tokens were granted by a store that has lost the counter.
-    /// Zero until the counter was raised.
+    /// The smallest valid token of each token counter. A smaller one comes from a store that has
+    /// lost the counter. Zero until the counter has been raised.
     pub(crate) floors: Vec<AtomicU64>,
-    /// Wakes the registry's writer.
     pub(crate) registry: Notify,
-    /// True if the registry may have been lost: then it is written anew.
+    /// True if the registry may have been lost, and must be rewritten in full.
     pub(crate) rewrite: AtomicBool,
     pub(crate) claims: Mutex<Claims>,
     pub(crate) expiries: Mutex<Expiries>,
-    /// The client as others see it, as JSON.
+    /// The client info as JSON, without labels and usage counts.
     pub(crate) about: String,
-    /// Whether waiters are notified of their grants.
     pub(crate) notifications: Notifications,
-    /// True once a server has refused `CLIENT TRACKING`. Followers poll then.
+    /// True once a server has rejected `CLIENT TRACKING`. Watchers then poll.
     pub(crate) refuses_tracking: AtomicBool,
-    /// True once a server has refused the script of a read-only client.
+    /// True once a server has rejected the script of a read-only client.
     pub(crate) refuses_scripts: AtomicBool,
-    /// True once a server has refused the `INFO` of a monitor.
     pub(crate) refuses_info: AtomicBool,
-    /// Warnings for the user about this server.
     pub(crate) warnings: Mutex<Vec<String>>,
-    /// True once the engine takes no more requests.
     pub(crate) closing: AtomicBool,
-    /// The engine of locks with several permits; not set for the servers of a quorum.
+    /// The engine for locks with several permits. Not set on the members of a Redlock quorum.
     pub(crate) permits: OnceLock<Permits>,
 }
 
-/// A script that is called for a request.
+/// A script call on behalf of a request.
 pub(crate) struct Script {
     pub(crate) request: Request,
     pub(crate) by: Arc<Connection>,
     pub(crate) call: Call,
-    /// Handles the reply.
-    pub(crate) then: fn(&Arc<Locks>, Script, Result<Answer, CommandError>),
-    /// The other connections that carry the same release.
+    pub(crate) then: fn(&Arc<Locks>, Script, Result<WireReply, CommandError>),
+    /// Set if the same release is also sent on other connections.
     pub(crate) copies: Option<Arc<Copies>>,
-    /// How often a node of a Cluster has refused it because of the slot.
     pub(crate) refusals: u32,
-    /// True if it goes to a node that does not own the slot yet.
+    /// True if it needs `ASKING`, because its Cluster node does not own the slot yet.
     pub(crate) asking: bool,
 }
 
@@ -85,27 +77,26 @@ impl Script {
         request: Request,
         by: Arc<Connection>,
         call: Call,
-        then: fn(&Arc<Locks>, Script, Result<Answer, CommandError>),
+        then: fn(&Arc<Locks>, Script, Result<WireReply, CommandError>),
     ) -> Script {
         Script { request, by, call, then, copies: None, refusals: 0, asking: false }
     }
 }
 
-/// When a request may leave.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum When {
-    /// Now: it was just handed over.
+    /// The request was just passed to the engine, and is sent unconditionally.
     First,
-    /// Now, if it is still its claim's last request, and not overdue.
+    /// The request is sent only if it is still its claim's latest, and not overdue.
     Again,
 }
 
 impl Locks {
-    /// Returns this client's description for its registry, with the labels of its claims and the
-    /// counts of its holds.
+    /// Returns the client info for the registry, with claim labels and usage counts.
     pub(crate) fn about(&self) -> String {
-        let about = self.events.labels().all_in(&self.about).unwrap_or_else(|| self.about.clone());
-        self.events.monitoring().usage.add_to(&about).unwrap_or(about)
+        let labelled = self.events.labels().all_in(&self.about);
+        let info = labelled.unwrap_or_else(|| self.about.clone());
+        self.events.monitoring().usage.add_to(&info).unwrap_or(info)
     }
 
     pub(crate) fn claims(&self) -> MutexGuard<'_, Claims> {
@@ -116,7 +107,7 @@ impl Locks {
         self.closing.load(Ordering::Acquire)
     }
 
-    /// Hands a request over; see [`Engine::send`](crate::engine::Engine::send).
+    /// See [`Engine::send`](crate::engine::Engine::send).
     pub(crate) fn send(self: &Arc<Locks>, request: Request) -> Option<Reply> {
         if self.is_closing() {
             return refuse(&request, Error::unavailable("the engine is closed"));
@@ -161,7 +152,6 @@ impl Locks {
         self.space.slot_of(resource)
     }
 
-    /// The floor of the resource's counter.
     pub(crate) fn floor(&self, resource: &ResourceName) -> &AtomicU64 {
         &self.floors[usize::from(self.slot(resource).unwrap_or(0))]
     }
@@ -210,9 +200,9 @@ impl Locks {
         }
     }
 
-    /// Sends a request again, under the lock that a later request of its claim takes before it
-    /// leaves. If it cannot be sent, the outcome is unknown: an earlier part of the request may
-    /// have taken effect.
+    /// Resends a request while holding the mutex that any later request of its claim takes before
+    /// it is sent. If it cannot be resent, the outcome is unknown, because an earlier part of the
+    /// request may have taken effect.
     fn post_again(
         &self,
         by: &Arc<Connection>,
@@ -239,21 +229,20 @@ impl Locks {
         by: &Arc<Connection>,
         call: &Call,
         deadline: Instant,
-    ) -> Result<Answer, CommandError> {
+    ) -> Result<WireReply, CommandError> {
         self.ask_after(by, call, deadline, |_| {}).await
     }
 
-    /// Like [`Locks::ask`], but calls `prepare` first on each connection that a redirect leads to.
+    /// Like [`Locks::eval`], but first calls `setup` on each connection that a redirect leads to.
     pub(crate) async fn ask_after(
         &self,
         by: &Arc<Connection>,
         call: &Call,
         deadline: Instant,
         prepare: impl Fn(&Arc<Connection>),
-    ) -> Result<Answer, CommandError> {
+    ) -> Result<WireReply, CommandError> {
         let name = call.script.name;
-        // The request that this is for may be overdue already. A connection ends by an overdue
-        // request.
+        // The originating request may be overdue, and an overdue request closes its connection.
         let deadline = deadline.max(self.world.now() + CONNECT);
         let (mut by, mut whole, mut refusals) = (Arc::clone(by), false, 0);
         loop {
@@ -269,8 +258,7 @@ impl Locks {
         }
     }
 
-    /// Lists the claim for `life`, also if its client ends: for holds that outlive it, and for
-    /// locks that stay closed.
+    /// Keeps a detached hold or a cooldown in the registry for `life`, even if its client exits.
     pub(crate) async fn list_for(
         self: &Arc<Locks>,
         request: &Request,
@@ -278,25 +266,24 @@ impl Locks {
     ) -> Result<(), CommandError> {
         let by = &self.servers.shared().map_err(|_| CommandError::NotSent)?;
         if request.claim.client() == self.client {
-            // The client may end before the registry's writer has described it.
+            // The client may exit before the registry writer has stored its info.
             let own = ClientRegistry { client: self.client, life, about: &self.about() };
             let about = leasehold_wire::registry(&self.space, own, &[], &[]);
             self.ask(by, &about, request.deadline).await?;
         }
-        // First, so that the registry's writer does not write it as an ordinary entry meanwhile.
+        // Mark it first, so that the registry writer does not overwrite it with an ordinary entry.
         let token = self.claims().outlives(request.claim);
         self.unlist_after(request, life);
         let hold = Detach { claim: request.claim, life, token, resource: request.resource.clone() };
         self.ask(by, &detach(&self.space, &hold), request.deadline).await.map(|_| ())
     }
 
-    /// Removes a claim from the registry of its client, which may have ended.
+    /// Removes a claim from the registry of its client, which may have exited.
     pub(crate) fn forget_elsewhere(self: &Arc<Locks>, claim: ClaimId) {
         let (locks, call) = (Arc::clone(self), forget(&self.space, claim.client(), Some(claim)));
         self.world.spawn(async move {
             if let Ok(by) = locks.servers.shared() {
-                // A registry shows a hold only where the lock's key carries it, so a failure here
-                // does no harm.
+                // A failure is harmless: a hold is only shown if the lock's key names it.
                 let _ = locks.ask(&by, &call, locks.world.now() + CONNECT).await;
             }
         });
@@ -307,12 +294,12 @@ pub(crate) fn blocker(state: &LockState) -> Blocker {
     Blocker { by: state.record.claim(), lease_left: state.left }
 }
 
-fn renewed(locks: &Arc<Locks>, script: Script, reply: Result<Answer, CommandError>) {
+fn renewed(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, CommandError>) {
     let Script { request, by, .. } = script;
     let (others_wait, tokens) = match reply.and_then(|reply| Ok(RenewOutcome::read(&reply)?)) {
         Ok(RenewOutcome::Renewed { others_wait, tokens }) => (others_wait, tokens),
         Ok(RenewOutcome::Lost) => {
-            // A claim of another client may have permits, which the request does not say.
+            // Another client's claim may be in a permit record. The request does not show that.
             let may_have_permits =
                 locks.permits.get().is_some() && locks.claims().resource(request.claim).is_none();
             let reply = match may_have_permits {
@@ -339,7 +326,7 @@ fn renewed(locks: &Arc<Locks>, script: Script, reply: Result<Answer, CommandErro
     let locks = Arc::clone(locks);
     locks.world.clone().spawn(async move {
         if block.is_none() && wanted > 0 {
-            // If this fails, the next renewal that wants tokens tries again.
+            // If this fails, the next renewal that requests tokens retries.
             let _ = locks.raise(&by, &request.resource, request.deadline).await;
         }
         let life = request.terms.ttl + request.terms.lock_delay;
@@ -356,7 +343,7 @@ fn renewed(locks: &Arc<Locks>, script: Script, reply: Result<Answer, CommandErro
 }
 
 impl Locks {
-    /// The tokens up to `last`, unless the counter is below the floor: then they are no tokens.
+    /// Returns the `count` tokens up to `last`, or `None` if any is below the token floor.
     pub(crate) fn set_aside(
         &self,
         resource: &ResourceName,
@@ -366,13 +353,13 @@ impl Locks {
         Some(Block { first, count })
     }
 
-    /// Grants a free lock to the next waiter, by the release of a claim that never existed.
+    /// Grants a free lock to the next waiter, by releasing a claim that never existed.
     pub(crate) fn grant_next(self: &Arc<Locks>, mut request: Request, by: Arc<Connection>) {
-        // The renewal may have been answered late. A connection ends by an overdue request.
+        // The renewal's reply may have been late, and an overdue request closes its connection.
         request.deadline = request.deadline.max(self.world.now() + CONNECT);
         let never = ClaimId::new(self.client, self.world.random());
         let call = release(self.keys(&request), never, ReleaseMode::Own { keep: Duration::ZERO });
-        let then = |_: &Arc<Locks>, _: Script, _: Result<Answer, CommandError>| {};
+        let then = |_: &Arc<Locks>, _: Script, _: Result<WireReply, CommandError>| {};
         self.run(Script::new(request, by, call, then), When::First, false);
     }
 }

@@ -1,4 +1,4 @@
-//! Messages from the servers: grants, revocations, and hints to ask again.
+//! Messages that the servers publish to this client: grants, revocations, and hints to retry.
 
 use super::locks::Locks;
 use crate::engine::Event;
@@ -8,29 +8,28 @@ use leasehold_wire::{HoldState, Push};
 use std::sync::Arc;
 
 impl Locks {
-    /// Handles a message for this client.
-    pub(crate) fn message(self: &Arc<Locks>, message: &[u8]) {
-        match Push::read(message) {
+    pub(crate) fn message(self: &Arc<Locks>, payload: &[u8]) {
+    match Push::read(payload) {
             Some(Push::Revoked(claim)) => self.events.send(Event::Revoked(claim)),
-            // A claim for permits had waited among the mutexes. Its next request writes the record.
+            // A claim for permits waited in the mutex queue. Its next request writes the record.
             Some(Push::Granted { claim, .. }) if self.has_permits(claim) => {
                 self.events.send(Event::AskAgain(claim))
             }
             Some(Push::Granted { claim, ask, counter, spare }) => {
-                // A claim that has ended needs no grant.
+                // A finished claim needs no grant.
                 let Some(resource) = self.claims().resource(claim) else { return };
                 match self.token(&resource, counter) {
                     Some(token) => {
                         let bound = LeaseSpan::FromClaim(ask);
                         self.granted_by_message(Grant { claim, token, spare, bound });
                     }
-                    // The store has lost its counter, so this is no grant. Once the counter is
-                    // raised, the waiter claims again.
+                    // The store has lost its counter, so this grant is invalid. The waiter claims
+                    // again once the counter has been raised.
                     None => self.raise_and_ask_again(claim, resource),
                 }
             }
             Some(Push::AskAgain(claim)) => self.events.send(Event::AskAgain(claim)),
-            None => self.message_for_permits(message),
+            None => self.message_for_permits(payload),
         }
     }
 
@@ -47,7 +46,7 @@ impl Locks {
         request.deadline = now + request.terms.place_margin;
         let events = self.events.clone();
         self.once_durable(request, move |confirmed| {
-            // The reply to the next request tells what is wrong.
+            // On failure, the reply to the next request reports the cause.
             events.send(match confirmed {
                 Ok(()) => Event::Granted(grant),
                 Err(_) => Event::AskAgain(claim),

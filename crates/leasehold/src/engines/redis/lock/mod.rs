@@ -16,5 +16,4 @@ pub(super) mod registry;
 pub(super) mod release;
 pub(super) mod tracking;
 
-/// The engine's name, for errors.
 pub(super) const NAME: &str = "redis";

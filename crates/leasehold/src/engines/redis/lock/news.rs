@@ -1,4 +1,4 @@
-//! Creates and closes the locks of a client, and passes the servers' news to them.
+//! Creates and closes a client's [`Locks`], and passes node events to them.
 
 use super::locks::Locks;
 use super::notifications::Notifications;
@@ -12,12 +12,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use tokio::sync::Notify;
 
-/// Passes the news of the servers to the locks. There is no news before the servers are connected.
+/// Forwards node events to the locks, which are created after the nodes but before they connect.
 #[derive(Clone, Default)]
 pub(crate) struct NewsInbox(Arc<OnceLock<Weak<Locks>>>);
 
 impl NewsInbox {
-    /// `listens_first` gets all news first. If it returns true, the locks do not get them.
+    /// `intercept` sees each event first. If it returns true, the locks do not receive the event.
     pub(crate) fn client_end(
         &self,
         space: &Space,
@@ -57,7 +57,7 @@ impl Locks {
             world,
             client,
             about: serde_json::to_string(&about)
-                .expect("a struct of texts and a number has a JSON form"),
+                .expect("client info is serializable"),
             events,
             floors: (0..counters).map(|_| AtomicU64::new(0)).collect(),
             notifications: Notifications::default(),
@@ -88,8 +88,8 @@ impl Locks {
         *self.warnings.locked() = handshake.warnings;
         self.rewrite.store(true, Ordering::Release);
         self.registry.notify_one();
-        // Messages may have been missed. Collect the ids first: an event may end a claim, which
-        // locks the claims.
+        // Messages may have been missed. Collect the ids first: sending an event may finish a
+        // claim, which locks the claim table.
         let at_node =
             |resource: &ResourceName| self.servers.are_at(&node, self.space.slot_of(resource));
         let claims = self.claims().ids(at_node);

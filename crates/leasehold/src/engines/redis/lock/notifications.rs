@@ -15,7 +15,7 @@ use std::time::Duration;
 /// How often a waiter polls if the holder's release will not notify it.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What is known about notifications since the last connect.
+/// Whether notifications work, as observed since the last connect.
 #[derive(Default)]
 pub(crate) struct Notifications {
     is_subscribed: AtomicBool,
@@ -25,21 +25,20 @@ pub(crate) struct Notifications {
 }
 
 impl Notifications {
-    /// Notes a new connection, which may lead to another server.
+    /// Resets the probe, since a new connection may lead to another server.
     pub(crate) fn connected(&self, is_subscribed: bool) {
         self.is_subscribed.store(is_subscribed, Ordering::Release);
         self.is_probed.store(false, Ordering::Release);
     }
 
-    /// True unless the server rejects the subscription or the messages.
     pub(crate) fn arrive(&self) -> bool {
         self.is_subscribed.load(Ordering::Acquire) && !self.is_rejected.load(Ordering::Acquire)
     }
 }
 
 impl Locks {
-    /// Checks once that scripts may publish. The probe leaves just before a request that may queue,
-    /// so it adds no round trip, and its reply arrives first.
+    /// Checks once whether scripts may publish. The probe is sent just before a request that may
+    /// queue, so it adds no round trip, and its reply arrives first.
     pub(crate) fn probe_publish(self: &Arc<Locks>, by: &Connection, resource: &ResourceName) {
         if self.events.is_read_only() || self.notifications.is_probed.swap(true, Ordering::AcqRel) {
             return;
@@ -60,12 +59,11 @@ impl Locks {
         }
     }
 
-    /// Schedules a waiter's next request if the release of `holder` will not notify it. Another
-    /// library's release never does.
+    /// Schedules a poll if the release of `holder` will not notify, as with any other library.
     pub(crate) fn poll_unless_notified(self: &Arc<Locks>, request: &Request, holder: &LockState) {
         let is_foreign =
             matches!(holder.record, Record::Foreign(_)) && !self.is_record(&holder.record);
-        // At the end of a lease the waiter asks anyway.
+        // The waiter retries anyway when the lease expires.
         let ends_soon = holder.left.is_some_and(|left| left <= POLL_INTERVAL);
         if ends_soon || !is_foreign && self.notifications.arrive() {
             return;

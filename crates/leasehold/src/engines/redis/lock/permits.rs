@@ -1,8 +1,8 @@
-//! Locks with several permits: the record engine, with the records in the locks' own keys.
+//! Locks with several permits: the record engine, with each record in its lock's key.
 //!
-//! A mutex keeps its own form of the key, which costs the server less. A mutex that meets a record
-//! takes part in it, as the claim for all permits. Claims for permits that meet a mutex wait in the
-//! mutexes' queue. The first that has its turn there writes the record, and the others follow.
+//! A mutex keeps its own key format, which is cheaper for the server. A mutex claim that finds a
+//! record joins it, as a claim for all permits. Claims for permits that find a mutex wait in the
+//! mutex queue. The first of them to be granted there writes the record, and the others join it.
 
 use super::locks::{Locks, blocker, refuse};
 use crate::engine::{Context, Engine, Event, Inspection, Operation, Reply, Request};
@@ -21,57 +21,52 @@ use leasehold_wire::record::{
     FoundRecord, NewRecord, RecordMessage, RecordOutcome, RecordSwap, RecordValue, create, swap,
 };
 use leasehold_wire::{
-    Call, ClaimOutcome, HoldState, Malformed, Record as LockValue, ReleaseOutcome, Reply as Answer,
+    Call, ClaimOutcome, HoldState, Malformed, Record as LockValue, ReleaseOutcome, Reply as WireReply,
     claim, release,
 };
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// The engine for permits, and the claims that are its own.
 pub(crate) struct Permits {
     pub(crate) engine: Arc<dyn Engine>,
     claims: Claims,
 }
 
-/// Gives the locks of a client their engine for permits.
 pub(crate) fn start(locks: &Arc<Locks>, context: &Context) {
     let claims = Claims::new(context.events.clone());
     let engine = RecordEngine::start(Records(Arc::downgrade(locks)), context, claims.clone());
     locks.permits.get_or_init(|| Permits { engine, claims });
 }
 
-/// The holders and waiters in a record; `None` if the value is none, or of a newer version.
+/// Reads the holders and waiters of a record. `None` if `value` is not one, or has a newer format.
 pub(crate) fn inspection(resource: &ResourceName, value: &[u8], now_us: u64) -> Option<Inspection> {
     let stored = stored(FoundRecord { left: None, value: value.to_vec(), now_us });
     text::inspect(resource.clone(), &stored).ok().filter(|_| stored.blocker.is_none())
 }
 
 impl Locks {
-    /// True if the value of a lock's key is a record, so that the engine for permits decides.
+    /// True if the value of a lock's key is a record, so that the record engine is responsible.
     pub(crate) fn is_record(&self, value: &LockValue) -> bool {
         self.permits.get().is_some()
             && matches!(value, LockValue::Foreign(value) if RecordValue::read(value).is_some())
     }
 
-    /// True for a claim for a part of the permits, and for each later request of a claim that is in
-    /// a record.
+    /// True for a non-mutex claim, and for each later request of a claim that is in a record.
     pub(crate) fn is_for_permits(&self, request: &Request) -> bool {
         let is_claim = matches!(request.operation, Operation::Claim(_));
         (is_claim && request.want != Want::ALL_OF_ONE) || self.has_permits(request.claim)
     }
 
-    /// True if the engine for permits has this claim.
     pub(crate) fn has_permits(&self, claim: ClaimId) -> bool {
         self.permits.get().is_some_and(|permits| permits.claims.has(claim))
     }
 
-    /// Handles a message that a record's write has sent.
     pub(crate) fn message_for_permits(&self, message: &[u8]) {
         let (Some(permits), Ok(text)) = (self.permits.get(), std::str::from_utf8(message)) else {
             return;
         };
         match Notification::read(text) {
-            // The reply to its next request comes once the grant is durable.
+            // The claim's next request gets its reply once the grant is durable.
             Some(Event::Granted(grant)) if self.claims().durable(grant.claim).is_some() => {
                 self.events.send(Event::AskAgain(grant.claim))
             }
@@ -79,14 +74,13 @@ impl Locks {
         }
     }
 
-    /// Hands a request over to the engine for permits.
     pub(crate) fn send_for_permits(self: &Arc<Locks>, request: Request) -> Option<Reply> {
         let Some(engine) = self.permits.get().map(|permits| Arc::clone(&permits.engine)) else {
             return refuse(&request, Error::unsupported("more than one permit per resource"));
         };
         let outlives = match request.operation {
             Operation::Claim(_) => {
-                // So that `list` finds the lock. What it shows is in the record.
+                // Register the claim so that `list` finds the lock. The details are in the record.
                 let (state, now) = (HoldState::Waiting, self.world.now());
                 if self.claims().lists(&request, state, None, now) {
                     self.registry.notify_one();
@@ -113,7 +107,7 @@ impl Locks {
         let locks = Arc::clone(self);
         self.world.spawn(async move {
             let reply = match (locks.list_for(&request, life).await, request.operation) {
-                // A hold that no other process finds must not outlive this one.
+                // A hold must not be detached if other processes cannot find it.
                 (Err(error), Operation::Renew { .. }) => {
                     Some(request.refuse(error.into_error(&locks.space)))
                 }
@@ -149,13 +143,13 @@ impl Locks {
         });
     }
 
-    /// A mutex's claim, which `by` has carried, has met a record: it takes part there.
+    /// Moves a mutex claim that has found a record to the record engine.
     pub(crate) fn join_record(self: &Arc<Locks>, request: Request, by: &Arc<Connection>) {
         let now = self.world.now();
         let mut claims = self.claims();
         claims.answered(request.claim, by);
-        // Under the lock that a later request of the claim takes before it leaves: no claim may
-        // follow its own release.
+        // Send while holding the mutex that any later request of the claim takes before it is sent:
+        // a claim must never follow its own release.
         let reply = match self.permits.get() {
             Some(_) if !claims.is_last(&request) => Some(request.refuse(replaced())),
             Some(permits) => {
@@ -173,7 +167,6 @@ impl Locks {
     }
 }
 
-/// The records on the servers of one client.
 struct Records(Weak<Locks>);
 
 impl Records {
@@ -181,12 +174,11 @@ impl Records {
         self.0.upgrade().ok_or_else(closed)
     }
 
-    /// Calls a script. `read` turns its reply into the outcome.
     async fn call<T>(
         &self,
         name: &ResourceName,
         call: impl FnOnce(&Locks) -> Call + Send,
-        read: fn(&Answer) -> Result<T, Malformed>,
+        read: fn(&WireReply) -> Result<T, Malformed>,
     ) -> Result<T, Error> {
         let locks = self.locks()?;
         let by = locks.servers.of(locks.slot(name))?.driver()?;
@@ -198,14 +190,14 @@ impl Records {
         answer.and_then(|answer| Ok(read(&answer)?)).map_err(|error| error.into_error(&locks.space))
     }
 
-    /// Takes a place among the mutexes that wait, or refreshes it. `None` if the claim has its
-    /// turn, or if the lock has a record: then the place is gone.
+    /// Enters the mutex queue, or refreshes the claim's entry. Returns `None` if the claim was
+    /// granted, or if the lock has a record. In both cases the entry is gone.
     async fn wait_for_turn(
         &self,
         request: &Request,
         ask: ClaimOptions,
     ) -> Result<Option<ClaimReply>, Error> {
-        // The token of its turn is replaced by that of the record.
+        // The record's token replaces that of the mutex grant.
         let ask = ClaimOptions { spare: 0, ..ask };
         loop {
             let call =
@@ -219,7 +211,7 @@ impl Records {
         }
     }
 
-    /// Gives back a place among the mutexes, or a turn. `None` if the claim has neither.
+    /// Releases the claim's entry in the mutex queue, or its grant. `None` if it has neither.
     async fn give_up_turn(
         &self,
         request: &Request,
@@ -254,7 +246,7 @@ impl RecordStore for Records {
     }
 
     async fn create(&self, name: &ResourceName, text: &str, place: &str) -> Result<Write, Error> {
-        // The fifth word of a place is its life.
+        // The fifth field of a queue entry is its lifetime.
         let micros = place.split(' ').nth(4).and_then(|life| life.parse().ok()).unwrap_or(0);
         let place_life = Duration::from_micros(micros);
         let new = NewRecord { text, life: life(text), place, place_life };
@@ -303,7 +295,7 @@ impl RecordStore for Records {
         let nothing =
             NewRecord { text: "", life: Duration::ZERO, place: "", place_life: Duration::ZERO };
         let read = create(locks.keys(request), nothing);
-        // The client may have ended.
+        // The receiver may have been dropped.
         locks.read_durably(request.clone(), read, Box::new(|reply| drop(sender.send(reply))));
         let reply = confirmed.await.unwrap_or_else(|_| Err(closed()))?;
         Ok(match RecordOutcome::read(&reply) {
@@ -320,18 +312,18 @@ impl RecordStore for Records {
     }
 
     async fn list(&self, _: &str) -> Result<Vec<(String, Stored)>, Error> {
-        // The clients' registries name the locks.
+        // Locks are listed from the clients' registries instead.
         Ok(Vec::new())
     }
 
     fn suspect(&self, _: &ResourceName) {
-        // A connection that falls silent closes by itself.
+        // An unresponsive connection closes itself.
     }
 
     fn close(&self) {}
 }
 
-/// How long a record lives from its base on: as long as its last lease or place.
+/// The time from a record's base until its last lease or queue entry expires.
 fn life(text: &str) -> Duration {
     const BASE: Instant = Instant::from_nanos(1 << 60);
     let Ok(record) = Record::read(text, BASE, 1) else { return Duration::ZERO };

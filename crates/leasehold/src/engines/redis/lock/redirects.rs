@@ -1,4 +1,4 @@
-//! What only a Cluster needs: requests follow their slot, and each slot has a token counter.
+//! Cluster support: requests follow redirects, and each slot has its own token counter.
 
 use super::locks::{Locks, Script, When};
 use crate::engine::Operation;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Locks {
-    /// Sends a request again that a node refused because of its slot: it has done nothing.
+    /// Resends a request that a node redirected, and therefore did not execute.
     pub(crate) fn redirect(
         self: &Arc<Locks>,
         mut script: Script,
@@ -40,11 +40,8 @@ impl Locks {
         });
     }
 
-    /// The connection for a request of no claim after a refusal. Only on the driver's thread, unless
-    /// there is a single server.
-    ///
-    /// # Errors
-    /// The refusal, unless it is about the request's slot.
+    /// Returns the connection on which to retry a request that belongs to no claim, or `error` if
+    /// that is not a redirect. On a Cluster, this must run on the driver thread.
     pub(crate) async fn next_after(
         &self,
         error: CommandError,
@@ -59,13 +56,13 @@ impl Locks {
         next.map(|next| next.by).ok_or(CommandError::NotSent)
     }
 
-    /// Raises a slot's token counter to the server's clock, before the first request in this slot on
-    /// a connection. The server may be a replica that was promoted without the last grants.
+    /// Raises a slot's token counter to the server's clock before a connection's first request in
+    /// that slot. The server may be a replica that was promoted without the latest grants.
     pub(crate) fn raise_first(self: &Arc<Locks>, by: &Arc<Connection>, resource: &ResourceName) {
         if !matches!(self.servers, Servers::Cluster(_)) || !by.is_first_in(self.slot(resource)) {
             return;
         }
-        // Whole, since the server may have forgotten the script.
+        // Send the source, since the server may not have the script cached.
         let raise = eval(&raise(&self.space.keys(resource).counter), true);
         let (locks, resource) = (Arc::clone(self), resource.clone());
         let carrier = Arc::clone(by);
@@ -76,7 +73,7 @@ impl Locks {
             // The next request raises it.
             _ => carrier.forget_slot(locks.slot(&resource)),
         });
-        // If it cannot be sent, nor can the request behind it.
+        // If this cannot be sent, neither can the request that follows it.
         let _ = by.send(&[raise], self.world.now() + CONNECT, raised);
     }
 }

@@ -1,6 +1,4 @@
-//! The registry of a client, which shows its holds and places to other clients.
-//!
-//! It is written in the background, at most once a second.
+//! A client's registry, which shows its holders and waiters to other clients.
 
 use super::claims::Delta;
 use super::locks::Locks;
@@ -16,18 +14,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// The shortest time between two writes.
 const PACE: Duration = Duration::from_secs(1);
 
-/// The least life of a registry with new counts: longer than a monitor pauses between two lists.
+/// The minimum TTL of a registry with new counts. It exceeds a monitor's poll interval.
 const MIN_USAGE_TTL: Duration = Duration::from_secs(6);
 
-/// How many entries one script call writes: while it runs, the server serves no other client.
+/// The most entries that one script call writes. The server serves no other client meanwhile.
 const MOST_AT_ONCE: usize = 500;
 
-/// Keeps the registry up to date until the engine closes. It writes changes at most once a second,
-/// and extends the life of the registry from time to time. After a reconnect, or if the server has
-/// lost entries, it writes all entries again.
+/// Keeps the registry up to date until the engine closes, and periodically extends its TTL. After a
+/// reconnect, or if the server has lost entries, rewrites all entries.
 pub(crate) async fn keep(locks: Arc<Locks>) {
     let world = locks.world.clone();
     let (mut refresh_at, mut last_write) = (Instant::FAR, None);
@@ -44,7 +40,7 @@ pub(crate) async fn keep(locks: Arc<Locks>) {
         let now = world.now();
         let has_counts = usage.advance(now);
         let Ok(by) = locks.servers.shared() else {
-            // The next connection wakes us.
+            // A reconnect wakes this task.
             refresh_at = Instant::FAR;
             continue;
         };
@@ -59,7 +55,7 @@ pub(crate) async fn keep(locks: Arc<Locks>) {
         refresh_at = delta.life.map_or(Instant::FAR, |life| now + life / 3);
         let longest = delta.life.max(has_counts.then_some(MIN_USAGE_TTL));
         match write(&locks, &by, &delta, longest).await {
-            // One field does not belong to a claim.
+            // One field is the client info, so entries are missing.
             Ok(Some(fields)) if fields <= delta.entries => {
                 locks.rewrite.store(true, Ordering::Release);
                 refresh_at = now + PACE;
@@ -73,8 +69,7 @@ pub(crate) async fn keep(locks: Arc<Locks>) {
     }
 }
 
-/// Writes the changes. Returns the new number of fields in the registry; `None` if the registry is
-/// gone.
+/// Returns the new number of fields in the registry, or `None` if the registry was removed.
 async fn write(
     locks: &Locks,
     by: &Arc<Connection>,
@@ -103,14 +98,12 @@ async fn write(
     }
 }
 
-/// Takes as many as go into one call.
 fn first<'a, T>(rest: &mut &'a [T]) -> &'a [T] {
     let (now, later) = rest.split_at(rest.len().min(MOST_AT_ONCE));
     *rest = later;
     now
 }
 
-/// Writes one entry at once.
 pub(crate) async fn correct(locks: &Locks, change: Change, deadline: Instant) {
     let life = life(locks.claims().longest_life().unwrap_or_default());
     let own = ClientRegistry { client: locks.client, life, about: &locks.about() };
@@ -125,16 +118,16 @@ pub(crate) async fn correct(locks: &Locks, change: Change, deadline: Instant) {
     }
 }
 
-/// Removes entries at once. Returns false if that has failed.
+/// Removes entries immediately. Returns false on failure.
 pub(crate) async fn remove(locks: &Locks, claims: &[ClaimId]) -> bool {
     let (Ok(by), false) = (locks.servers.shared(), locks.is_closing()) else { return false };
-    // The script never shortens the life of a registry.
+    // The script never shortens a registry's TTL.
     let own = ClientRegistry { client: locks.client, life: PACE, about: &locks.about() };
     let call = registry(&locks.space, own, claims, &[]);
     locks.ask(&by, &call, locks.world.now() + CONNECT).await.is_ok()
 }
 
-/// Returns the life of the registry: the longest lease, plus the time until the next write.
+/// The longest lease, plus the time until the next write.
 fn life(longest: Duration) -> Duration {
     longest / 3 * 4 + PACE
 }

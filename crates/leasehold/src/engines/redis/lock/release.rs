@@ -1,4 +1,4 @@
-//! Releases, on each connection that may still carry the claim.
+//! Releases, which are sent on every connection that may still have the claim in flight.
 
 use super::claims::Connections;
 use super::locks::{Locks, Script, When, blocker, refuse, word};
@@ -9,16 +9,16 @@ use crate::engines::redis::transport::script::only_reply;
 use crate::error::Error;
 use crate::world::Unpoisoned;
 use leasehold_core::{ReleaseMode, ReleaseReply};
-use leasehold_wire::{Call, NativeClaim, ReleaseOutcome, Reply as Answer, release};
+use leasehold_wire::{Call, NativeClaim, ReleaseOutcome, Reply as WireReply, release};
 use std::iter::repeat_n;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 impl Locks {
-    /// Releases on the connection for this request, and behind each unanswered claim on the
-    /// connection that carries it. If that is the caller's, the release leaves on the driver's too:
-    /// the caller's runtime may have ended.
+    /// Sends the release after each claim request that has no reply yet, on that request's
+    /// connection. It then also goes on the driver's connection, since the caller's runtime may
+    /// have shut down. If no claim request is in flight, it goes on `conn` alone.
     pub(crate) fn release(
         self: &Arc<Locks>,
         request: Request,
@@ -33,7 +33,8 @@ impl Locks {
             Err(error) if ways.is_empty() => return refuse(&request, error),
             _ => {}
         }
-        // A waiter marks only a value without a delay. Any other would be deleted without a hand-off.
+        // A waiter marks the key only if its value has no lock delay. With a delay, a native delete
+        // would succeed despite waiters, and skip the hand-off.
         let plain = mode == ReleaseMode::Own { keep: Duration::ZERO }
             && request.terms.lock_delay.is_zero()
             && !self.claims().is_contended(&request.resource, self.world.now());
@@ -49,7 +50,7 @@ impl Locks {
         None
     }
 
-    /// Where no claim has waited, the server needs no script to delete the lock.
+    /// Deletes the lock without a script, which succeeds only if no claim has waited.
     fn release_natively(
         self: &Arc<Locks>,
         request: Request,
@@ -71,11 +72,11 @@ impl Locks {
         let on_reply = Box::new(move |values| {
             let script = Script::new(request, by, call, released);
             match only_reply(values, "DELEX") {
-                Ok(Answer::Int(1)) => released(&locks, script, Ok(Answer::Int(1))),
+                Ok(WireReply::Int(1)) => released(&locks, script, Ok(WireReply::Int(1))),
                 Err(error @ (CommandError::Unknown | CommandError::NotSent)) => {
                     released(&locks, script, Err(error))
                 }
-                // A claim waits by now, or the lock is lost, or the command is refused.
+                // A waiter has arrived, the lock is lost, or the command was rejected.
                 _ => locks.run(script, When::Again, false),
             }
         });
@@ -91,13 +92,13 @@ impl Locks {
             self.run(Script { copies: copies.clone(), ..script }, When::First, false);
         }
         if ways.len() > 1 {
-            // The claim was written. So its release must be too, also if the caller's runtime ends.
+            // The claim was written, so write its release too, even if the caller's runtime exits.
             ways.iter().for_each(|by| by.flush());
         }
     }
 }
 
-fn released(locks: &Arc<Locks>, script: Script, reply: Result<Answer, CommandError>) {
+fn released(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, CommandError>) {
     let outcome = reply.and_then(|reply| Ok(ReleaseOutcome::read(&reply)?));
     if matches!(outcome, Ok(ReleaseOutcome::Again)) {
         return locks.run(script, When::Again, false);
@@ -113,7 +114,7 @@ fn released(locks: &Arc<Locks>, script: Script, reply: Result<Answer, CommandErr
     let reply = match outcome {
         Ok(ReleaseOutcome::Released | ReleaseOutcome::Again) => ReleaseReply::Released,
         Ok(ReleaseOutcome::Absent) => ReleaseReply::Absent,
-        // The claim may be in there. An operator's request does not say so.
+        // The claim may be in the record. An operator's request does not show that.
         Ok(ReleaseOutcome::Taken(state)) if locks.is_record(&state.record) => {
             let reply = locks.send_for_permits(request.clone());
             return reply.into_iter().for_each(|reply| locks.answer(&request, reply));
@@ -126,8 +127,7 @@ fn released(locks: &Arc<Locks>, script: Script, reply: Result<Answer, CommandErr
     let Operation::Release(mode) = request.operation else { return };
     match (reply, mode) {
         (ReleaseReply::Released, ReleaseMode::Own { keep }) if !keep.is_zero() => {
-            // `list` finds a lock that min_hold keeps closed by this entry. The release has
-            // succeeded, also if this fails.
+            // Lets `list` find the `min_hold` cooldown. A failure here does not fail the release.
             let locks = Arc::clone(locks);
             locks.world.clone().spawn(async move {
                 let _ = locks.list_for(&request, keep).await;
@@ -145,16 +145,15 @@ fn released(locks: &Arc<Locks>, script: Script, reply: Result<Answer, CommandErr
     locks.answer(&request, Reply::Release(Ok(reply)));
 }
 
-/// One release on several connections.
+/// Combines the outcomes of one release that was sent on several connections.
 pub(crate) struct Copies {
     left: AtomicU64,
     best: Mutex<Option<Result<ReleaseOutcome, CommandError>>>,
 }
 
 impl Copies {
-    /// Adds the outcome of one copy. Once all are there, returns "released" if one of them says so.
-    /// Otherwise an unknown outcome comes first, since the claim's machine then repeats the
-    /// release.
+    /// Adds one outcome. After the last, returns `Released` if any connection reported it.
+    /// Otherwise an unknown outcome wins, since the claim's state machine then repeats the release.
     pub(crate) fn add(
         &self,
         outcome: Result<ReleaseOutcome, CommandError>,

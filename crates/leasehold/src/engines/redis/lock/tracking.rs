@@ -1,7 +1,7 @@
-//! Follows the holders of a lock by client tracking.
+//! Watches the holders of a lock with Redis client tracking.
 //!
-//! The server reports each change of a key that a connection has read. So writers publish nothing,
-//! and may be of any version or library.
+//! The server reports each change to a key that a connection has read. Writers therefore publish
+//! nothing, and may be of any version or library.
 
 use super::inspect;
 use super::locks::Locks;
@@ -25,7 +25,7 @@ pub(crate) async fn watch(
         holder.foreign.is_none() && (holder.about.is_none() || holder.token.is_none())
     };
     if seen.holders.iter().any(is_incomplete) {
-        // They are written to the client's registry, which leaves the lock's key unchanged.
+        // These arrive in the client's registry, which does not change the lock's key.
         return Err(Error::unsupported(
             "a holder's client and token arrive without a notification",
         ));
@@ -41,11 +41,11 @@ pub(crate) async fn watch(
 async fn subscribe(locks: &Locks, resource: &ResourceName) -> Result<NextChange, Error> {
     let refused = || Error::unsupported("the server does not track keys for this client");
     let node = locks.servers.of(locks.slot(resource))?;
-    // A subscription proves that the server speaks RESP3, without which tracking stays silent.
+    // A subscription proves that the server speaks RESP3, without which tracking reports nothing.
     if !node.driver()?.is_subscribed() || locks.refuses_tracking.load(Ordering::Relaxed) {
         return Err(refused());
     }
-    // Not the connection of renewals: some versions of Redis have put invalidations inside a reply.
+    // Avoid the connection for renewals: some Redis versions put invalidations inside a reply.
     let (connection, key) = (node.for_looks().await?, locks.space.keys(resource).lock);
     let change = connection.next_invalidation(&key);
     let words: [&[&str]; 3] =
@@ -60,6 +60,6 @@ async fn subscribe(locks: &Locks, resource: &ResourceName) -> Result<NextChange,
             Err(refused())
         }
         // The server is loading, or a Cluster has moved the slot.
-        Some(_) => Err(Error::unavailable("the server cannot track the key at present")),
+        Some(_) => Err(Error::unavailable("the server cannot currently track the key")),
     }
 }

@@ -1,4 +1,4 @@
-//! Claims: one round as a rule, and the gate where others wait.
+//! Claims: usually one round of votes. Under contention, waiters first queue at the gate.
 
 use super::gate::{Gate, replaced};
 use super::votes::{Unusable, Votes};
@@ -13,7 +13,7 @@ use leasehold_wire::HoldState;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a claim repeats a round at once.
+/// How many times a claim repeats a contested round before it withdraws.
 const MOST_ROUNDS: u32 = 8;
 
 impl Quorum {
@@ -32,7 +32,7 @@ impl Quorum {
             now < open.may_hold_until
         };
         let contended = self.members[0].locks.claims().is_contended(&request.resource, now);
-        // A claim whose last reply was lost may hold, and must not wait behind itself.
+        // A claim whose last reply was lost may hold the lock, and must not wait behind itself.
         if ask.wait && !may_hold && (!ask.first || contended) {
             let quorum = Arc::clone(self);
             return self.world.spawn(async move {
@@ -47,13 +47,13 @@ impl Quorum {
                 quorum.granted(&request, &votes);
                 return votes.rest(&quorum, &request).await;
             }
-            // What follows may need a timer, which the caller's runtime may not have.
+            // The rest may need a timer, which the caller's runtime may lack.
             let world = quorum.world.clone();
             world.spawn(async move { quorum.go_on((request, ask), votes, outcome).await });
         });
     }
 
-    /// Repeats a first round that may be granted yet; otherwise the claim waits, or is busy.
+    /// Repeats a first round that may still succeed. Otherwise the claim waits, or reports busy.
     async fn go_on(
         self: &Arc<Quorum>,
         (request, ask): (Request, ClaimOptions),
@@ -68,7 +68,7 @@ impl Quorum {
         self.answer(&request, Reply::Claim(Ok(ClaimReply::Busy(by))));
     }
 
-    /// Claims in the order of the gate. `by` had the lock when the claim was refused last.
+    /// Claims in the gate's order. `holder` had the lock when the claim was last rejected.
     async fn claim_by_gate(
         self: &Arc<Quorum>,
         (request, ask): (Request, ClaimOptions),
@@ -76,7 +76,7 @@ impl Quorum {
     ) {
         let by = match self.pass_gate(&request, ask).await {
             Err(error) => return self.failed(&request, error),
-            // When the lock is free is the business of the claim that has the gate.
+            // Only the claim that holds the gate needs to know when the lock becomes free.
             Ok(false) => Blocker { lease_left: None, ..by },
             Ok(true) => {
                 let Some(mut votes) = self.vote(&request, ask.spare) else {
@@ -91,8 +91,8 @@ impl Quorum {
         self.answer(&request, Reply::Claim(Ok(ClaimReply::Queued(by))));
     }
 
-    /// Repeats rounds while one may be granted at once. Answers the request, or returns the claim
-    /// that has the lock.
+    /// Repeats rounds while one may succeed right away. Either replies to the request and returns
+    /// `None`, or returns the claim that holds the lock.
     async fn rounds(
         &self,
         (request, ask): (&Request, ClaimOptions),
@@ -149,16 +149,17 @@ impl Quorum {
         let Some(token) = Token::new(0, votes.ballot) else {
             return self.failed(
                 request,
-                Error::unavailable("the servers' clocks are past the last token").maybe_done(),
+                Error::unavailable("the servers' clocks exceed the largest token").maybe_done(),
             );
         };
-        // The next claim tries.
+        // Let the next waiter try.
         if let Some(left) = self.leave_gate(request, ReleaseMode::Own { keep: Duration::ZERO }) {
             self.world.spawn(async move {
                 left.await;
             });
             if request.number == ReqNo(1) {
-                self.members[0].locks.claims().met(&request.resource, false, self.world.now());
+            let now = self.world.now();
+            self.members[0].locks.claims().met(&request.resource, false, now);
             }
         }
         self.list_as(request, HoldState::Held, Some(token));

@@ -1,4 +1,4 @@
-//! What a `redlock://` URL says: several servers, and how they are used together.
+//! Parses a `redlock://` URL: several servers, and their shared options.
 
 use super::NAME;
 use crate::engines::redis::transport::config::{Hosts, RedisOptions, Target};
@@ -7,41 +7,30 @@ use crate::url::clean_url;
 use leasehold_core::HoldPolicy;
 use std::time::Duration;
 
-/// The longest lease unless the URL says otherwise.
 const MAX_TTL: Duration = Duration::from_secs(300);
 
-/// What is needed to use several servers as one store.
 pub(super) struct Config {
-    /// The servers, in the order of the URL.
     pub(super) targets: Vec<Target>,
-    /// The URL of each by itself.
+    /// Each server's own `redis://` URL.
     pub(super) urls: Vec<String>,
-    /// The longest lease that a server may have forgotten when it comes back without its data.
+    /// The longest allowed lease, and so the longest that a server can forget by losing its data.
     pub(super) max_ttl: Duration,
 }
 
-/// Returns the URL of each server that a `redlock://` URL names. They may hold a password.
+/// Returns the URL of each server that a `redlock://` URL names. They may contain a password.
 ///
 /// # Errors
-/// Errors of the URL.
+/// The URL is invalid.
 pub fn servers(url: &str) -> Result<Vec<String>, Error> {
     Ok(Config::read(url).map_err(|error| error.on(NAME))?.urls)
 }
 
 impl Config {
-    /// Reads `redlock://[user:password@]host[:port],host[:port],…[/db][?prefix=…&max_ttl=5m]`, or
-    /// `redlocks://…` for TLS.
-    ///
-    /// # Errors
-    /// Config errors, which never repeat a password.
+    /// Parses the URL forms that [`super::RedlockEngine::connect`] lists. Errors omit the password.
     pub(super) fn read(url: &str) -> Result<Config, Error> {
         Config::read_with(url, &RedisOptions::new())
     }
 
-    /// Like [`Config::read`], with these options for each server.
-    ///
-    /// # Errors
-    /// Those of [`Config::read`].
     pub(super) fn read_with(url: &str, options: &RedisOptions) -> Result<Config, Error> {
         let url = clean_url(url)?;
         let mut hosts = Hosts::read(&url, "redlocks")?;
@@ -75,7 +64,6 @@ fn check_hosts(hosts: &[&str], targets: &[Target]) -> Result<(), Error> {
     }
 }
 
-/// Reads `500ms`, `90s`, `5m` or `2h`.
 fn duration(text: &str) -> Result<Duration, Error> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let ms = match &text[digits..] {
@@ -103,7 +91,7 @@ mod tests {
     use crate::ErrorKind;
 
     fn refused(url: &str) -> String {
-        let error = Config::read(url).err().expect("it is wrong");
+        let error = Config::read(url).err().expect("the URL is invalid");
         assert_eq!(error.kind(), ErrorKind::Config);
         error.to_string()
     }

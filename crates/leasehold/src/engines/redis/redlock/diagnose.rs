@@ -1,4 +1,4 @@
-//! The checks of a quorum: of each server by itself, and whether it votes.
+//! The `doctor` checks of a quorum: each server on its own, and whether it votes.
 
 use super::config::Config;
 use super::member::place_of;
@@ -10,8 +10,8 @@ use crate::finding::Finding;
 use crate::world::World;
 use futures_util::future::join_all;
 
-/// Checks of a single server that do not apply here. A server that lost its data, or was replaced
-/// by a replica, does not vote until all old leases have ended. The locks of the quorum look like
+/// Single-server checks that do not apply to a quorum. A server that lost its data, or was replaced
+/// by a replica, does not vote until all old leases have expired. The quorum's locks look like
 /// those of a foreign client.
 const NOT_HERE: [&str; 7] = [
     "redis.persistence",
@@ -23,10 +23,7 @@ const NOT_HERE: [&str; 7] = [
     "redis.min_replicas",
 ];
 
-/// Checks the servers that `url` names. Runs on the thread of `world`.
-///
-/// # Errors
-/// Errors of the URL.
+/// Checks the servers that `url` names. Runs on the driver thread. Fails if the URL is invalid.
 pub(crate) async fn diagnose(
     url: &str,
     world: &World,
@@ -35,11 +32,11 @@ pub(crate) async fn diagnose(
     let config = Config::read(url).map_err(|error| error.on(NAME))?;
     let urls = config.urls.clone();
     let places: Vec<String> = config.targets.iter().map(place_of).collect();
-    // Reading the votes founds a quorum that is new.
+    // Checking the votes creates the quorum if it is new, which is a write.
     let mut findings = if read_only { Vec::new() } else { votes(config, world).await };
     findings.extend((urls.len() % 2 == 0).then(|| even(urls.len())));
     for (place, url) in places.iter().zip(&urls) {
-        // A server that cannot be reached has its own finding already.
+        // An unreachable server already has a finding.
         let found = single::diagnose(url, world, read_only).await.unwrap_or_default();
         let found = found
             .into_iter()
@@ -56,7 +53,7 @@ async fn votes(config: Config, world: &World) -> Vec<Finding> {
     let (client, about) = (World::unique(), ClientInfo::this_process(None));
     let context = Context { world: world.clone(), client, about, events: EventSender::new(|_| {}) };
     let quorum = Quorum::new(config, &context);
-    // The vote of a server shows whether this succeeded.
+    // A failure to connect shows in the server's vote.
     join_all(quorum.members.iter().map(|member| member.node.keep_connected())).await;
     membership::refresh(&quorum, membership::PATIENCE).await;
     let refusals: Vec<Option<Error>> =
@@ -78,7 +75,7 @@ fn vote(place: &str, refusal: Option<&Error>, has_majority: bool) -> Finding {
         Finding::danger(id, format!("{place} does not vote"), refusal.to_string())
     };
     check.means(if has_majority {
-        "the other servers are a majority, and locks work; with each further server that is lost there is less to spare"
+        "the other servers are a majority, so locks work, but fewer further failures can be tolerated"
     } else {
         "no majority votes, so no lock is granted or renewed"
     })

@@ -1,8 +1,8 @@
-//! The gate: puts the claims that wait in order. Only the claim that has it sends vote requests.
+//! The gate, which orders the waiters: only the waiter that holds it sends vote requests.
 //!
-//! It is an ordinary lock on one of the servers, so its queue is the one of `redis://`. It decides
-//! which claim tries next, and never which one holds: if the gate is lost, or there are two, that
-//! costs time only. The server that has it tells its holder when the lock is released.
+//! The gate is an ordinary lock on one of the servers, so it has the queue of `redis://`. It
+//! decides which claim tries next, never which one holds the lock. If the gate is lost, or exists
+//! twice, that only costs time. Its server notifies the gate's holder when the lock is released.
 
 use super::Quorum;
 use super::member::ask;
@@ -14,22 +14,21 @@ use leasehold_wire::quorum::{QuorumKeys, gate_claim};
 use leasehold_wire::{ClaimOutcome, Push, ReleaseOutcome, release, slot};
 use std::time::Duration;
 
-/// How long after a release other servers may still be about to hear of it.
+/// How long after one server reported a release the others may still be about to receive it.
 const NEWS: Duration = Duration::from_millis(100);
 
-/// What a claim knows of the gate.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
-    /// The server where it has requested the gate last.
+    /// The server on which the claim last requested the gate.
     at: Option<usize>,
-    /// When it was last known to have it.
+    /// When the claim was last known to hold the gate.
     had_at: Option<Instant>,
-    /// When the server last said that the lock was released.
+    /// When the server last reported that the lock was released.
     freed_at: Option<Instant>,
 }
 
 impl Quorum {
-    /// Gets the news of a server first. True for what its locks are not to hear of.
+    /// Sees a server's events before its `Locks` do. Returns true to hide the event from them.
     pub(super) fn hear(&self, news: &News) -> bool {
         let (claim, is_grant) = match news {
             News::Connected(..) => {
@@ -51,13 +50,11 @@ impl Quorum {
         true
     }
 
-    /// The server that has the gate of a resource, as far as it can be reached: all clients rank
-    /// the servers in the same way.
+    /// Picks the reachable server that hosts a lock's gate. All clients rank the servers alike.
     pub(super) fn gate_server(&self, resource: &ResourceName) -> Option<usize> {
         let rank = |at: &usize| {
-            let run =
-                self.members[*at].node.driver().ok().and_then(|by| by.run().map(str::to_owned));
-            let run = run.unwrap_or_default();
+            let by = self.members[*at].node.driver().ok();
+            let run = by.and_then(|by| by.run().map(str::to_owned)).unwrap_or_default();
             (slot(&format!("{run}{resource}")), run)
         };
         let reachable =
@@ -65,7 +62,7 @@ impl Quorum {
         reachable.min_by_key(rank)
     }
 
-    /// Requests the gate, or keeps the claim's place there. True if the claim has it.
+    /// Requests the gate, or refreshes the claim's queue entry. Returns true if the claim holds it.
     pub(super) async fn pass_gate(
         &self,
         request: &Request,
@@ -86,8 +83,8 @@ impl Quorum {
             if open.gate.at == Some(server) && open.gate.had_at.is_some_and(fresh) {
                 return Ok(true);
             }
-            // Another server may have come back, or one may be gone. A place that is left behind
-            // would hold up the claims that come there later.
+            // The gate moves when a server returns or fails. A queue entry left on the old server
+            // would delay the claims that queue there later.
             let own = ReleaseMode::Own { keep: Duration::ZERO };
             if let Some(before) = open.gate.at.replace(server).filter(|at| *at != server)
                 && let Some(left) = self.leave_gate_at(before, request, own)
@@ -107,8 +104,8 @@ impl Quorum {
         let reply = asked.await.and_then(|reply| Ok(ClaimOutcome::read(&reply)?));
         let has_it = match reply.map_err(|error| error.into_error(&self.space)) {
             Ok(reply) => matches!(reply, ClaimOutcome::Granted { .. }),
-            // The server can't write, for example because its memory is full, so it puts no claims
-            // in order. The other servers can still grant the lock.
+            // The server can't write, for example because its memory is full, so it orders no
+            // claims. The other servers can still grant the lock.
             Err(error) if !error.outcome_unknown() && !error.is_permanent() => true,
             Err(error) => return Err(member.named(error)),
         };
@@ -118,15 +115,14 @@ impl Quorum {
         Ok(has_it)
     }
 
-    /// True if the lock was released just now, so that a server which refused may vote yes in a
-    /// moment.
+    /// True if the lock was just released, so a server that voted no may soon vote yes.
     pub(super) fn was_freed(&self, claim: ClaimId) -> bool {
         let freed_at = self.claims().get(&claim).and_then(|open| open.gate.freed_at);
         freed_at.is_some_and(|at| self.world.now().since(at) < NEWS)
     }
 
-    /// Gives the gate, or the place there, to the next claim. `None` if the claim was not there;
-    /// the reply is true if the server says that it was.
+    /// Releases the gate, or the claim's queue entry. Returns `None` if the claim was not at the
+    /// gate. The future yields true if the server confirms that it was.
     pub(super) fn leave_gate(
         &self,
         request: &Request,
@@ -134,7 +130,7 @@ impl Quorum {
     ) -> Option<impl Future<Output = bool> + Send + use<>> {
         let server = match self.claims().get_mut(&request.claim) {
             Some(open) => std::mem::take(&mut open.gate).at,
-            // A claim of another client may wait there.
+            // Another client's claim may be waiting there.
             None => self.gate_server(&request.resource),
         };
         let mode = match mode {
@@ -153,7 +149,8 @@ impl Quorum {
         let member = &self.members[server];
         let call =
             release(QuorumKeys::new(&self.space, &request.resource).gate, request.claim, mode);
-        let asked = ask(member, &member.node.driver().ok()?, call, self.patience(request));
+        let by = member.node.driver().ok()?;
+        let asked = ask(member, &by, call, self.patience(request));
         Some(async move {
             let outcome = asked.await.and_then(|reply| Ok(ReleaseOutcome::read(&reply)?));
             matches!(outcome, Ok(ReleaseOutcome::Released))
@@ -167,7 +164,6 @@ impl Quorum {
     }
 }
 
-/// The error of a request that a later one of its claim has replaced.
 pub(super) fn replaced() -> Error {
-    Error::unavailable("a later request of the claim came first")
+    Error::unavailable("superseded by a later request of the claim")
 }

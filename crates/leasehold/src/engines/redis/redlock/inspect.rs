@@ -1,4 +1,4 @@
-//! Requests that only read: one resource, and all. What a majority of the servers shows is merged.
+//! Inspects one lock, or lists all, by merging the views of a majority of the servers.
 
 use super::Quorum;
 use super::member::Member;
@@ -17,10 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the last servers are waited for once a majority has answered.
+/// How long to wait for the remaining servers once a majority has replied.
 const GRACE: Duration = Duration::from_millis(100);
 
-/// What one server shows of a resource.
 struct View {
     lock: LockView,
     gate: LockView,
@@ -34,7 +33,7 @@ impl View {
             .chain(self.waiters().map(|(claim, _)| claim))
     }
 
-    /// The claim that has the gate, then those that wait for it.
+    /// The claim that holds the gate, then those that wait for it.
     fn waiters(&self) -> impl Iterator<Item = (ClaimId, Option<Duration>)> {
         let first = self.gate.holder.record.claim().map(|claim| (claim, self.gate.holder.left));
         first
@@ -65,7 +64,7 @@ pub(super) async fn one(
 
 pub(super) async fn all(quorum: &Arc<Quorum>, deadline: Instant) -> Result<Vec<Inspection>, Error> {
     let patience = deadline.since(quorum.world.now());
-    // A registry can be large. A server that falls silent while it sends one fails by itself.
+    // No deadline: a registry can be large. If a server stalls while sending one, its read fails.
     let registries = gather(quorum, Instant::FAR, async |member| {
         let by = member.node.for_looks().await?;
         all_registries(&member.locks, &by, patience)
@@ -103,7 +102,7 @@ async fn view(
     lock.and_then(|lock| Ok(View { lock, gate: gate? })).map_err(|error| error.into_error(space))
 }
 
-/// What each server says, from a majority at least.
+/// Calls `read` for each server. Fails unless at least a majority succeeds.
 async fn gather<T, F>(
     quorum: &Arc<Quorum>,
     mut deadline: Instant,
@@ -127,8 +126,8 @@ where
     if seen.len() < quorum.majority() { Err(quorum.too_few(&errors)) } else { Ok(seen) }
 }
 
-/// What clients say of themselves at any server. A claim that outlives its client is marked so at a
-/// majority.
+/// Merges the registries of all servers. A detached claim is marked as such on a majority, so a
+/// mark on any server counts.
 fn merged(registries: Vec<Registries>) -> Registries {
     let mut merged = Registries::new();
     for (client, registry) in registries.into_iter().flatten() {
@@ -168,8 +167,8 @@ fn merge(
                     VoteState::Live if over => ClaimState::Cooldown,
                     VoteState::Live => info.state,
                 };
-                // Votes begin with the token as their ballot. Once servers that came back have voted
-                // again, or until the client has noted a new token, nobody can tell.
+                // A vote's ballot starts out as the token. The token is unknown once returning
+                // servers have voted again, or until the client has registered a new token.
                 let ballot = Token::new(0, vote.ballot);
                 let token = ballot.filter(|_| info.token.is_none_or(|noted| Some(noted) == ballot));
                 ClaimInfo { state, token, ..info }
@@ -186,8 +185,8 @@ fn merge(
     });
     let mut waiters: Vec<ClaimInfo> = Vec::new();
     for (claim, left) in views.iter().flat_map(View::waiters) {
-        let known = holder.iter().chain(&waiters).any(|known| known.claim == Some(claim));
-        if !known {
+        let is_listed = holder.iter().chain(&waiters).any(|info| info.claim == Some(claim));
+        if !is_listed {
             waiters.push(ClaimInfo { token: None, ..describe(claim, left) });
         }
     }
@@ -195,7 +194,7 @@ fn merge(
     Inspection { holders, waiters, ..Inspection::free(resource) }
 }
 
-/// The record that a majority of the servers may have, and what is left of its lease there.
+/// Returns the value that a majority of the servers may have, and its remaining lease there.
 fn holder<'a>(quorum: &Quorum, views: &'a [View]) -> Option<(&'a Record, Option<Duration>)> {
     let unknown = quorum.members.len() - views.len();
     let mut records: BTreeMap<Option<ClaimId>, Vec<&LockState>> = BTreeMap::new();
@@ -208,11 +207,10 @@ fn holder<'a>(quorum: &Quorum, views: &'a [View]) -> Option<(&'a Record, Option<
         .into_values()
         .max_by_key(Vec::len)
         .filter(|states| states.len() + unknown >= quorum.majority())?;
-    // The longest first; a lease without an end is the longest.
+    // Longest first. A lease that never expires is the longest.
     states.sort_by_key(|state| std::cmp::Reverse(state.left.unwrap_or(Duration::MAX)));
     let last = states[(quorum.majority() - 1).min(states.len() - 1)];
-    // An operator's mark may not have reached all servers yet, and a token is that of the last
-    // round.
+    // A revocation may not have reached all servers yet, and the token is the last round's.
     let record = states.iter().max_by_key(|state| {
         voted_for(state).map(|vote| (vote.state != VoteState::Live, vote.ballot))
     })?;

@@ -13,11 +13,11 @@ use leasehold_wire::quorum::Membership;
 use leasehold_wire::{Call, Reply};
 use std::sync::{Arc, Mutex};
 
-/// One server of a quorum: its connections, its registry of clients, and whether it votes.
+/// One server of a quorum: its connections, its client registry, and whether it votes.
 pub(super) struct Member {
     pub(super) node: Arc<Node>,
     pub(super) locks: Arc<Locks>,
-    /// Host and port, for errors and the server's record.
+    /// Host and port, for errors and the quorum's list of names.
     pub(super) place: String,
     standing: Mutex<Result<Arc<Membership>, Error>>,
 }
@@ -34,25 +34,23 @@ impl Member {
         *self.standing.locked() = standing;
     }
 
-    /// The connection for a request that counts, and the record by which the server votes.
-    ///
-    /// # Errors
-    /// Why it does not vote.
+    /// Returns the connection for a request that counts towards a majority, and the membership
+    /// record under which the server votes. The error explains why it does not vote.
     pub(super) fn voting(
         &self,
         awaited: bool,
     ) -> Result<(Arc<Connection>, Arc<Membership>), Error> {
         let by = self.node.connection(awaited).map_err(|error| self.named(error))?;
         let membership = self.standing.locked().clone()?;
-        // No connection survives a restart. The record may, so it counts only for the run for which
-        // it was written.
+        // No connection survives a restart, but the record may. So the record is valid only for the
+        // run id for which it was written.
         if by.run() != Some(&membership.run) {
             return Err(Error::unavailable(format!("{} has restarted", self.place)));
         }
         Ok((by, membership))
     }
 
-    /// The error with the server's name, unless it has it already.
+    /// Prefixes the error with the server's address, unless it already contains it.
     pub(super) fn named(&self, error: Error) -> Error {
         let text = error.to_string();
         if text.contains(&self.place) {
@@ -63,12 +61,11 @@ impl Member {
     }
 }
 
-/// The host and the port of a server.
 pub(super) fn place_of(target: &Target) -> String {
     format!("{:?}", target.address).replace(" (tls)", "")
 }
 
-/// Calls a script: the request leaves at once, whether the future is polled or not.
+/// Calls a script. The request is sent immediately, whether or not the future is polled.
 pub(super) fn ask(
     member: &Arc<Member>,
     by: &Arc<Connection>,
@@ -79,8 +76,8 @@ pub(super) fn ask(
     let (member, by) = (Arc::clone(member), Arc::clone(by));
     async move {
         match only_reply(first.await, call.script.name) {
-            // The server has forgotten the script, so it has done nothing. A vote that is late by
-            // now is refused by its ballot.
+            // The script was not cached, so the server did nothing. If the resent vote request is
+            // too late, the server rejects it by its ballot.
             Err(error) if error.says("NOSCRIPT") => member.locks.ask(&by, &call, deadline).await,
             reply => reply,
         }

@@ -1,9 +1,9 @@
-//! Which servers may vote: all that cannot have forgotten a vote.
+//! Decides which servers may vote: those that cannot have forgotten a vote.
 //!
-//! A server that comes back without its data, or with old data, has forgotten for which claims it
-//! voted. So it does not vote until every lease of that time has ended. Each server keeps a record
-//! of its quorum and of the run for which it was written; a vote request carries that record, and a
-//! server whose record is another refuses.
+//! A server that returns without its data, or with old data, has forgotten which claims it voted
+//! for. It is therefore quarantined: it does not vote until every lease from that time has expired.
+//! Each server stores a membership record with its quorum and the run id for which it was written.
+//! A vote request carries that record, and a server whose record differs rejects the request.
 
 use super::Quorum;
 use super::member::{Member, ask};
@@ -25,55 +25,51 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// How long a server may take to answer here.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 
-/// How long a new client waits at most for the other servers once a majority has answered. Later, a
-/// far one gets its full time.
+/// The longest that a new client waits for the remaining servers once a majority has replied. Later
+/// refreshes give a distant server the full `REPLY_TIMEOUT`.
 const GRACE: Duration = Duration::from_millis(100);
 
-/// How often the records are read without a reason.
 const PERIOD: Duration = Duration::from_secs(30);
 
-/// How soon they are read again while a server that is connected may not vote.
+/// The refresh interval while a server is misconfigured, or its state is unknown.
 const SOON: Duration = Duration::from_secs(1);
 
-/// What a server says.
 #[derive(Clone, Debug)]
 struct Reading {
+    /// The server's run id.
     run: String,
     /// Its clock, in µs since 1970.
     time_us: u64,
     /// The largest token that it has accepted.
     largest: u64,
     record: Option<Membership>,
-    /// The id of the quorum and the names of its servers.
+    /// The quorum's id, followed by the names of its servers.
     names: String,
 }
 
 impl Reading {
-    /// The names of the servers of this quorum, as far as this server has them.
     fn names_of(&self, quorum: &str) -> impl Iterator<Item = &str> {
         self.names.strip_prefix(quorum).unwrap_or_default().split_ascii_whitespace()
     }
 }
 
-/// What to do about a server.
 #[derive(Clone, Debug, PartialEq)]
 enum Step {
-    /// It votes, by this record.
+    /// The server votes under this record.
     Votes(Membership),
-    /// This record is to be written in place of the one that was read.
+    /// Replace the record that was read with this one.
     Write(Membership),
-    /// It does not vote for so long.
+    /// The server is quarantined for this long.
     Wait(Duration),
-    /// It cannot vote: this must be fixed.
+    /// The server cannot vote until this misconfiguration is fixed.
     Refuse(String),
-    /// It is not known yet whether it votes.
+    /// It is not yet known whether the server votes.
     Unknown,
 }
 
-/// Keeps the servers' records in order until the engine is closed.
+/// Refreshes the membership records until the engine is closed.
 pub(super) async fn keep(quorum: Weak<Quorum>) {
     while let Some(strong) = quorum.upgrade().filter(|quorum| !quorum.is_closed()) {
         let next = refresh(&strong, PATIENCE).await;
@@ -83,17 +79,15 @@ pub(super) async fn keep(quorum: Weak<Quorum>) {
     }
 }
 
-/// Connects, and waits until it is known whether enough servers vote.
-///
-/// # Errors
-/// What must be fixed at any server; unavailable if no majority votes.
+/// Connects, and waits until it is known whether enough servers vote. Fails if any server is
+/// misconfigured, or as unavailable if no majority votes.
 pub(super) fn until_ready(
     quorum: &Arc<Quorum>,
 ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
     let connecting = quorum.members.iter().map(Arc::clone).map(|member| async move {
         let connected = member.node.keep_connected().await;
         connected.map_err(|error| {
-            // The error of a connection names the server.
+            // A connection error already names the server.
             if error.to_string().contains(REPLICA.trim_start_matches("the server")) {
                 replica(&member.place)
             } else {
@@ -105,7 +99,7 @@ pub(super) fn until_ready(
     let (world, quorum) = (quorum.world.clone(), Arc::clone(quorum));
     let is_ready = world.run(async move { ready(&quorum, connecting).await });
     async {
-        is_ready.await.unwrap_or_else(|| Err(Error::unavailable("the driver's thread is gone")))
+        is_ready.await.unwrap_or_else(|| Err(Error::unavailable("the driver thread has exited")))
     }
 }
 
@@ -122,7 +116,7 @@ where
             return Err(wrong.clone());
         }
         let members = quorum.members.iter();
-        // A read-only client needs answers, not votes.
+        // A read-only client needs replies, not votes.
         let refusals: Vec<Error> = if quorum.events.is_read_only() {
             members.filter_map(|member| Some(member.named(member.node.driver().err()?))).collect()
         } else {
@@ -130,7 +124,7 @@ where
             members.filter_map(|member| member.voting(false).err()).collect()
         };
         let is_last = connected.is_none() || connecting.is_empty();
-        // Which server does not fit shows once all have been compared.
+        // Which server is misconfigured only shows once all have been compared.
         if is_last
             && let Some(wrong) =
                 refusals.iter().find(|error| error.kind() != ErrorKind::Unavailable)
@@ -145,7 +139,7 @@ where
             return Err(quorum.too_few(&refusals));
         }
         if enough {
-            // A server that fits is given as long again as the majority took: it may be frozen.
+            // A known member may be frozen, so it only gets as long again as the majority took.
             let taken = quorum.world.now().since(begun);
             let all_fit = quorum.all_fit.load(Ordering::Relaxed);
             let grace = if all_fit { taken.min(GRACE) } else { GRACE };
@@ -154,27 +148,26 @@ where
     }
 }
 
-/// Reads all records and writes those that are due. Once a majority has answered, the others have
-/// `grace` left. Returns when to look again.
+/// Reads all membership records, and writes those that must change. Once a majority has replied,
+/// the other servers have `grace` left. Returns the delay until the next refresh.
 pub(super) async fn refresh(quorum: &Arc<Quorum>, grace: Duration) -> Duration {
-    // Each pass writes at most one record per server, and the creation of a quorum takes two.
+    // Each pass writes at most one record per server, and creating a quorum takes two.
     for _ in 0..8 {
         let readings = read_all(quorum, grace).await;
         let steps = plan(quorum, &readings);
         let mut written = false;
         for ((member, step), reading) in quorum.members.iter().zip(&steps).zip(&readings) {
             if let (Step::Write(new), Some(Ok(reading))) = (step, reading) {
-                // A server that loses its data can only rejoin by its name, so the names must not
-                // wait until all vote. Only a new quorum may take them from the URL.
+                // A server that loses its data can only rejoin by its name, so the names must be
+                // stored before all servers vote. Only a new quorum may take them from the URL.
                 let known = readings.iter().flatten().flatten();
                 let names = match new.state {
                     MemberState::New => places(quorum),
                     _ => known.flat_map(|reading| reading.names_of(&new.quorum)).collect(),
                 };
                 write_names(member, reading, &new.quorum, names).await;
-                written |=
-                    write(member, reading.record.as_ref(), new, quorum.world.now() + PATIENCE)
-                        .await;
+                let deadline = quorum.world.now() + PATIENCE;
+                written |= write(member, reading.record.as_ref(), new, deadline).await;
             }
         }
         if !written {
@@ -210,7 +203,7 @@ fn publish(
                 let left = Duration::from_secs(left.as_secs() + 1);
                 Err(Error::unavailable(format!(
                     "{place} has restarted or lost its data, and does not vote for another {left:?}, until all leases that it may \
-                     have forgotten have ended"
+                     have forgotten have expired"
                 )))
             }
             Step::Write(_) | Step::Unknown => {
@@ -218,7 +211,7 @@ fn publish(
                 Err(match reading {
                     Some(Err(error)) => member.named(error),
                     Some(Ok(_)) => Error::unavailable(format!(
-                        "{place} is new, and all must answer once before they are first used"
+                        "{place} is new, and all servers must be reachable once before they are first used"
                     )),
                     None => Error::unavailable(format!("{place} did not answer in time")),
                 })
@@ -229,7 +222,7 @@ fn publish(
     next
 }
 
-/// True if the servers that vote know all servers of the URL.
+/// True if the voting servers have stored the names of all servers in the URL.
 fn all_fit(quorum: &Quorum, steps: &[Step], readings: &[Option<Result<Reading, Error>>]) -> bool {
     let names = steps.iter().zip(readings).filter_map(|(step, reading)| match (step, reading) {
         (Step::Votes(record), Some(Ok(reading))) => Some(reading.names_of(&record.quorum)),
@@ -239,8 +232,7 @@ fn all_fit(quorum: &Quorum, steps: &[Step], readings: &[Option<Result<Reading, E
     quorum.members.iter().all(|member| names.contains(&*member.place))
 }
 
-/// Once all servers of the URL vote, they are known to be those of the quorum, and their names are
-/// written down.
+/// Stores the URL's server names once all of them vote, which proves that they are the quorum.
 async fn learn_names(quorum: &Quorum, steps: &[Step], readings: &[Option<Result<Reading, Error>>]) {
     if !steps.iter().all(|step| matches!(step, Step::Votes(_))) {
         return;
@@ -258,7 +250,7 @@ fn places(quorum: &Quorum) -> Vec<&str> {
     quorum.members.iter().map(|member| &*member.place).collect()
 }
 
-/// Adds to the names that a server has for the quorum `id`.
+/// Adds to the names that a server stores for the quorum `id`.
 async fn write_names(member: &Member, reading: &Reading, id: &str, names: Vec<&str>) {
     let Ok(by) = member.node.driver() else { return };
     let all: BTreeSet<&str> = reading.names_of(id).chain(names).collect();
@@ -266,7 +258,7 @@ async fn write_names(member: &Member, reading: &Reading, id: &str, names: Vec<&s
         let mut set = cmd("SET");
         let names = all.into_iter().fold(id.to_owned(), |names, name| names + " " + name);
         set.arg(names_key(&member.locks.space)).arg(names);
-        // Where it fails, the next reading finds the names missing.
+        // If this fails, the next refresh finds the names missing.
         drop(by.request(&[set], member.locks.world.now() + PATIENCE).await);
     }
 }
@@ -278,11 +270,11 @@ async fn write(
     deadline: Instant,
 ) -> bool {
     let Ok(by) = member.node.driver() else { return false };
-    // Another client may have been faster: then the next reading says so.
+    // If another client wrote first, the next read shows its record.
     ask(member, &by, join(&member.locks.space, read, new), deadline).await.is_ok()
 }
 
-/// What each server says; `None` for those that did not answer in time.
+/// Reads each server's status; `None` for those that did not reply in time.
 async fn read_all(quorum: &Arc<Quorum>, grace: Duration) -> Vec<Option<Result<Reading, Error>>> {
     let (world, count) = (&quorum.world, quorum.members.len());
     let mut deadline = world.now() + PATIENCE;
@@ -298,8 +290,7 @@ async fn read_all(quorum: &Arc<Quorum>, grace: Duration) -> Vec<Option<Result<Re
         }
         readings[at] = Some(reading);
         let read = || readings.iter().flatten().flatten();
-        // A quorum is created once all servers have answered; one that votes goes on without the
-        // last.
+        // Creating a quorum needs all servers. One that already votes need not wait for the rest.
         let has_started = read().any(|reading| {
             reading.record.as_ref().is_some_and(|record| record.state != MemberState::New)
         });
@@ -334,7 +325,7 @@ async fn read(member: &Member, deadline: Instant) -> Result<Reading, Error> {
     }
     let Some(run) = by.run() else {
         return Err(Error::permission(format!(
-            "{place} does not tell its run_id: the user needs permission for INFO"
+            "{place} does not report its run_id: the user needs permission for INFO"
         )));
     };
     let record = match record {
@@ -352,12 +343,12 @@ async fn read(member: &Member, deadline: Instant) -> Result<Reading, Error> {
 }
 
 fn replica(place: &str) -> Error {
-    Error::config(format!("{place} is a replica: name independent servers, each a primary"))
+    Error::config(format!("{place} is a replica: redlock needs independent primaries"))
 }
 
 fn unknown_record(place: &str) -> Error {
     Error::config(format!(
-        "{place} has a membership record of an unknown form: is there a newer version of leasehold?"
+        "{place} has a membership record in an unknown format, possibly from a newer version of leasehold"
     ))
 }
 
@@ -379,19 +370,17 @@ fn plan(quorum: &Quorum, readings: &[Option<Result<Reading, Error>>]) -> Vec<Ste
     steps(&places(quorum), quorum.max_ttl, &read)
 }
 
-/// What to do about each server. A quorum is created in two steps, so that a server without a
-/// record is known to be new as long as no server votes: first all get a record that does not vote
-/// yet, then all vote.
+/// Decides the action for each server. A quorum is created in two phases: all servers get a
+/// non-voting record, then all vote. So while none votes, a server without a record is new.
 fn steps(places: &[&str], max_ttl: Duration, readings: &[Option<Reading>]) -> Vec<Step> {
     let started = || {
         let records = readings.iter().flatten().filter_map(|reading| reading.record.as_ref());
         records.filter(|record| record.state != MemberState::New)
     };
-    // One server of another quorum does not make the others wrong.
+    // Follow the most common quorum: one server of another quorum does not make the rest wrong.
     let started = started()
         .max_by_key(|record| started().filter(|other| other.quorum == record.quorum).count());
-    // Clocks count too: a ballot that a server has forgotten was drawn a whole lease ago, by one of
-    // them.
+    // Clocks count too: a forgotten ballot was drawn from one of them, a whole lease ago.
     let largest = readings
         .iter()
         .flatten()
@@ -417,7 +406,7 @@ fn steps(places: &[&str], max_ttl: Duration, readings: &[Option<Reading>]) -> Ve
                 places[twin], places[at]
             ));
         }
-        // A server that took the place of another could be part of a second majority.
+        // A server that replaced another could be part of a second majority.
         if let Some(started) = started
             && reading
                 .record
@@ -427,8 +416,8 @@ fn steps(places: &[&str], max_ttl: Duration, readings: &[Option<Reading>]) -> Ve
             && !names.contains(places[at])
         {
             return Step::Refuse(format!(
-                "{} is not one of the servers of this quorum ({}): all clients must name the same, and to change them, all must stop \
-                 first",
+                "{} is not one of the servers of this quorum ({}): all clients must name the same servers; to change them, stop all \
+                clients first",
                 places[at],
                 names.into_iter().collect::<Vec<_>>().join(" ")
             ));
@@ -455,8 +444,7 @@ fn step_of_new(readings: &[Option<Reading>], max_ttl: Duration, reading: &Readin
     if runs.len() < readings.len() {
         return Step::Unknown;
     }
-    // All clients that name these servers find the same id, so that several can create the quorum
-    // together.
+    // All clients of these servers derive the same id, so they can create the quorum concurrently.
     let quorum = runs.iter().map(|run| run.get(..8).unwrap_or(run)).collect::<Vec<_>>().join("-");
     let record = |run: &str, state| Membership {
         quorum: quorum.clone(),
@@ -478,15 +466,15 @@ fn step_of_new(readings: &[Option<Reading>], max_ttl: Duration, reading: &Readin
     }
 }
 
-/// A quorum that has voted, and what this client knows of it.
+/// A quorum that has started to vote, and what this client knows about it.
 struct Started<'a> {
     quorum: &'a Membership,
-    /// As the URL says.
+    /// The number of servers in the URL.
     nodes: usize,
     max_ttl: Duration,
     /// The largest token that any server may have accepted.
     largest: u64,
-    /// The clocks of the servers that answer, in order.
+    /// The clocks of the servers that replied, in ascending order.
     clocks: &'a [u64],
 }
 
@@ -495,31 +483,31 @@ impl Started<'_> {
         let Started { quorum: started, nodes, max_ttl, largest, clocks } = *self;
         if started.nodes != nodes {
             return Step::Refuse(format!(
-                "the quorum of {place} has {} servers, and the URL names {nodes}: all clients must name the same",
+                "the quorum of {place} has {} servers, and the URL names {nodes}: all clients must name the same servers",
                 started.nodes
             ));
         }
         if started.max_ttl != max_ttl {
             return Step::Refuse(format!(
-                "the quorum was created with ?max_ttl={}ms, and the URL says {}ms: all clients must say the same",
+                "the quorum was created with ?max_ttl={}ms, but the URL has {}ms: all clients must use the same value",
                 started.max_ttl.as_millis(),
                 max_ttl.as_millis()
             ));
         }
         let with = |state| Membership { run: reading.run.clone(), state, ..started.clone() };
-        // One lease, the drift of two clocks, and what a server's clock is rounded by.
+        // One lease, the drift between two clocks, and the rounding of a server's clock.
         let forgotten = max_ttl + max_ttl / 100 + Duration::from_secs(1);
-        // The clock of a server is often set just after its start. A minority of wrong clocks neither
-        // begins a quarantine too early nor ends it too early.
+        // A server's clock is often set just after it starts. With these ranks, a minority of wrong
+        // clocks can neither start a quarantine too early nor end it too early.
         let begins_us = || clocks[majority(nodes) - 1];
         let now_us = || clocks[clocks.len() - majority(nodes)];
         match &reading.record {
-            // It has never voted. In another run it may have, and have come back with older data.
+            // It has never voted. Under another run id it may have, and returned with older data.
             Some(Membership { state: MemberState::New, run, .. }) if *run == reading.run => {
                 Step::Write(with(MemberState::Votes(0)))
             }
             Some(record) if record.quorum != started.quorum => Step::Refuse(format!(
-                "{place} belongs to another quorum than the other servers of the URL"
+                "{place} belongs to another quorum than the other servers in the URL"
             )),
             Some(record)
                 if record.run == reading.run && matches!(record.state, MemberState::Votes(_)) =>
@@ -552,7 +540,6 @@ mod tests {
     const MAX_TTL: Duration = Duration::from_secs(60);
     const PLACES: [&str; 3] = ["a", "b", "c"];
 
-    /// Servers as far as these steps see them.
     struct Servers([Option<Reading>; 3]);
 
     impl Servers {
@@ -568,7 +555,7 @@ mod tests {
             }))
         }
 
-        /// Does what the steps say, at the servers whose record is still the one that was read.
+        /// Applies the writes, on the servers whose record is still the one that was read.
         fn apply(&mut self, read: &[Option<Reading>; 3], steps: &[Step]) {
             for ((server, read), step) in self.0.iter_mut().zip(read).zip(steps) {
                 if let (Some(server), Some(read), Step::Write(new)) = (server, read, step)
@@ -617,7 +604,7 @@ mod tests {
 
     #[test]
     fn clients_that_create_a_quorum_together_leave_no_server_in_quarantine() {
-        // The second client reads when the first has written one record, or two, or three of six.
+        // The second client reads after the first has made some of the six writes.
         for first_writes in 1..6 {
             let mut servers = Servers::new();
             let mut writes = 0;
@@ -659,7 +646,7 @@ mod tests {
             let Step::Wait(left) = servers.settle()[1] else { panic!("it must not vote") };
             assert!(left > MAX_TTL);
             servers.pass(left);
-            let Step::Votes(record) = &servers.settle()[1] else { panic!("its time is over") };
+            let Step::Votes(record) = &servers.settle()[1] else { panic!("still quarantined") };
             assert_eq!(
                 record.state,
                 MemberState::Votes(servers.0[1].as_ref().unwrap().time_us),
@@ -704,7 +691,7 @@ mod tests {
         servers.0[1].as_mut().unwrap().record = None;
         let Step::Wait(left) = servers.settle()[1] else { panic!("it must not vote") };
         servers.pass(left);
-        let Step::Votes(record) = &servers.settle()[1] else { panic!("its time is over") };
+        let Step::Votes(record) = &servers.settle()[1] else { panic!("still quarantined") };
         assert_eq!(record.state, MemberState::Votes(u64::MAX / 2));
     }
 

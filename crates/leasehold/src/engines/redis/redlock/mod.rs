@@ -1,6 +1,6 @@
 //! The engine for several independent Redis servers, of which a majority decides (Redlock).
 //!
-//! It works while a majority of the servers answers.
+//! It works as long as a majority of the servers is reachable.
 //!
 #![doc = include_str!("docs.md")]
 
@@ -45,10 +45,8 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The engine's name, for errors.
 const NAME: &str = "redlock";
 
-/// How long a client that closes waits for the servers' answers.
 const GOODBYE: Duration = Duration::from_millis(300);
 
 /// A client of several independent Redis servers.
@@ -56,7 +54,7 @@ pub struct RedlockEngine {
     quorum: Arc<Quorum>,
 }
 
-/// The servers, and what this client has requested of them.
+/// The servers, and this client's open claims on them.
 struct Quorum {
     members: Vec<Arc<Member>>,
     space: Space,
@@ -65,24 +63,23 @@ struct Quorum {
     max_ttl: Duration,
     ballots: Mutex<Ballots>,
     claims: Mutex<FxHashMap<ClaimId, QuorumClaim>>,
-    /// Names that a client of `redis://` uses on one of the servers, which may have been found out
-    /// behind a grant.
+    /// Lock names that a `redis://` client uses on a server, with that server's index. These
+    /// conflicts were discovered only after a grant.
     misused: Mutex<FxHashMap<ResourceName, usize>>,
-    /// Notified when a server may have got or lost its vote.
+    /// Notified when a server may have gained or lost its vote.
     changed: Arc<Notify>,
-    /// True once the servers' records name all servers of the URL: then each of them fits.
+    /// True once the stored names include every server in the URL, so each belongs to the quorum.
     all_fit: AtomicBool,
     closed: AtomicBool,
 }
 
-/// A claim of this client that has not ended.
 #[derive(Debug)]
 struct QuorumClaim {
-    /// The last request that was handed over.
+    /// The latest request that was passed to the engine.
     last: ReqNo,
-    /// The largest ballot that was used for it.
+    /// The largest ballot that the claim has used.
     ballot: Option<u64>,
-    /// Until when servers may keep votes for it that were not taken back.
+    /// Until when servers may still have votes for the claim that were not withdrawn.
     may_hold_until: Instant,
     gate: Gate,
 }
@@ -93,19 +90,16 @@ impl RedlockEngine {
     /// `redlocks://…` for TLS.
     ///
     /// # Errors
-    /// Config and permission for what is wrong with the URL or one of the servers; unavailable if
+    /// `Config` or `Permission` for a problem with the URL or one of the servers; `Unavailable` if
     /// no majority can vote.
     ///
     /// # Cancel safety
-    /// If the future is dropped, nothing stays behind.
+    /// Dropping the future leaves nothing running.
     pub async fn connect(url: &str, context: Context) -> Result<Arc<RedlockEngine>, Error> {
         RedlockEngine::connect_as(url, CredentialSource::default(), context).await
     }
 
     /// Like [`RedlockEngine::connect`], with credentials that replace those of the URL.
-    ///
-    /// # Errors
-    /// Those of [`RedlockEngine::connect`].
     pub(crate) async fn connect_as(
         url: &str,
         credentials: CredentialSource,
@@ -113,7 +107,7 @@ impl RedlockEngine {
     ) -> Result<Arc<RedlockEngine>, Error> {
         let options = RedisOptions::with_credentials(credentials);
         let config = Config::read_with(url, &options).map_err(|error| error.on(NAME))?;
-        // Its drop ends the background work, also if this future is dropped.
+        // Dropping the engine stops the background tasks, even if this future is dropped.
         let engine = Arc::new(RedlockEngine { quorum: Quorum::new(config, &context) });
         let quorum = &engine.quorum;
         membership::until_ready(quorum).await.map_err(|error| error.on(NAME))?;
@@ -185,12 +179,11 @@ impl Engine for RedlockEngine {
         let closed = self.quorum.world.run(async move {
             let goodbyes =
                 join_all(quorum.members.iter().map(|member| registry::say_goodbye(&member.locks)));
-            // Where a server does not answer, its registry of this client ends by itself.
+            // On a server that does not reply, this client's registry expires by itself.
             let _ = quorum.world.until(quorum.world.now() + GOODBYE, goodbyes).await;
             quorum.close();
         });
         Box::pin(async move {
-            // It ends when the work above does.
             closed.await;
             Ok(())
         })
@@ -198,7 +191,6 @@ impl Engine for RedlockEngine {
 }
 
 impl Quorum {
-    /// Hands a request over; see [`Engine::send`].
     fn send(self: &Arc<Quorum>, request: Request) -> Option<Reply> {
         if let Err(error) = self.check(&request) {
             return Some(request.refuse(error.on(NAME).about(&request.resource)));
@@ -219,35 +211,35 @@ impl Quorum {
             Operation::Release(_) => return Ok(()),
             Operation::Renew { .. } => {}
             Operation::Claim(_) => {
-                // Told once, then tried again: it may have been mended.
+                // Report a conflict once, then try again: it may have been fixed.
                 let misused = self.misused.locked().remove(&request.resource);
                 misused.map_or(Ok(()), |at| Err(votes::in_use(&self.members[at].place)))?;
             }
         }
         if request.want != Want::ALL_OF_ONE && matches!(request.operation, Operation::Claim(_)) {
             return Err(Error::unsupported(
-                "a majority of servers decides about one holder at a time, so there are no permits",
+                "redlock does not support semaphores or read-write locks",
             ));
         }
         let lease = request.terms.ttl + request.terms.lock_delay;
         if lease > self.max_ttl {
             let max_ttl = self.max_ttl;
             return Err(Error::config(format!(
-                "a lease of {lease:?} is longer than {max_ttl:?}, for which a server that lost its data does not vote: set ?max_ttl= \
-                 in the URL of all clients, or a shorter TTL"
+                "a lease of {lease:?} exceeds max_ttl ({max_ttl:?}), the quarantine of a server that lost its data: set ?max_ttl= \
+                in the URL of all clients, or use a shorter TTL"
             )));
         }
         Ok(())
     }
 
-    /// The deadline of what follows a request, which may be overdue already: a connection ends by
-    /// an overdue request.
+    /// Returns the deadline for follow-up work. The request itself may already be overdue, and an
+    /// overdue request closes its connection.
     fn patience(&self, request: &Request) -> Instant {
         request.deadline.max(self.world.now() + CONNECT)
     }
 
-    /// Runs what follows a request: beside the connections that carry it, if a task there awaits
-    /// the reply.
+    /// Spawns the work that handles a request's replies. If a task awaits the result, the work runs
+    /// on the caller's runtime, with the connections that carry the request.
     fn run(&self, awaited: bool, work: impl Future<Output = ()> + Send + 'static) {
         if awaited && CallerRuntime::current().is_some() {
             World::spawn_beside(work)
@@ -261,14 +253,13 @@ impl Quorum {
         self.events.send(request.answered(reply));
     }
 
-    /// Reports that a server did not serve a request.
     fn server_failed(&self, request: &Request, at: usize) {
         self.events.send(Event::ServerFailed(request.claim, Arc::from(&*self.members[at].place)));
     }
 
     /// Shows the claim in the registry of each server.
     fn list_as(&self, request: &Request, state: HoldState, token: Option<Token>) {
-        // Locked, so that a claim that has ended is not listed again.
+        // Hold the mutex, so that a finished claim is not registered again.
         let claims = self.claims();
         if !claims.contains_key(&request.claim) {
             return;
@@ -318,7 +309,7 @@ impl Quorum {
         majority(self.members.len())
     }
 
-    /// The error of a request that no majority answered, which names each server that did not.
+    /// Returns the error for a request that no majority served, naming each server that failed.
     fn too_few(&self, errors: &[Error]) -> Error {
         let texts: Vec<String> = errors.iter().map(Error::to_string).collect();
         let message = format!(
@@ -337,7 +328,7 @@ impl Quorum {
         if errors.iter().any(Error::outcome_unknown) { error.maybe_done() } else { error }
     }
 
-    /// Other claims want this resource: for a while, claims of this client stand in line with them.
+    /// Records contention, so that this client's claims queue at the gate for a while.
     fn met_others(&self, resource: &ResourceName) {
         self.members[0].locks.claims().met(resource, true, self.world.now());
     }

@@ -1,4 +1,4 @@
-//! Releases: one request to each server, also to those that never answered.
+//! Releases: one request to every server, including those that never replied.
 
 use super::Quorum;
 use super::renew::Answers;
@@ -8,27 +8,25 @@ use futures_util::StreamExt;
 use leasehold_core::quorum::Vote;
 use leasehold_core::{Blocker, ReleaseMode, ReleaseReply, ResourceName};
 use leasehold_wire::quorum::{QuorumKeys, VoteReply, quorum_release};
-use leasehold_wire::{Reply as Answer, forget};
+use leasehold_wire::{Reply as WireReply, forget};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the last servers are waited for if the others do not agree.
+/// How long to wait for the remaining servers if the others disagree.
 const GRACE: Duration = Duration::from_millis(100);
 
 impl Quorum {
     pub(super) fn release(self: &Arc<Quorum>, request: Request, mode: ReleaseMode) {
         let keys = QuorumKeys::new(&self.space, &request.resource);
         let (answers, is_own) = {
-            // No vote request of this claim leaves behind this.
+            // This mutex ensures that no vote request of the claim is sent after the release.
             let mut claims = self.claims();
             let ballot = claims.get_mut(&request.claim).map(|open| {
                 open.last = request.number;
                 open.ballot.unwrap_or(0)
             });
-            (
-                self.ask_all(&request, &quorum_release(&keys, request.claim, ballot, mode), false),
-                ballot.is_some(),
-            )
+            let call = quorum_release(&keys, request.claim, ballot, mode);
+            (self.ask_all(&request, &call, false), ballot.is_some())
         };
         let left_gate = self.leave_gate(&request, mode);
         let (quorum, mut releases) =
@@ -40,7 +38,7 @@ impl Quorum {
                 quorum.answer(&request, Reply::Release(Ok(ReleaseReply::Released)));
                 return releases.late(&quorum).await;
             }
-            // What follows may need a timer, which the caller's runtime may not have.
+            // The rest may need a timer, which the caller's runtime may lack.
             let world = quorum.world.clone();
             world.spawn(async move {
                 let mut reply = match reply {
@@ -64,11 +62,10 @@ impl Quorum {
 
     async fn correct_registries(&self, (request, mode): (&Request, ReleaseMode), is_own: bool) {
         match mode {
-            // `list` finds a lock that min_hold keeps closed by this entry. The release has
-            // succeeded, also if this fails.
+            // Lets `list` find the `min_hold` cooldown. A failure here does not fail the release.
             ReleaseMode::Own { keep } if !keep.is_zero() => drop(self.outlive(request, keep).await),
             ReleaseMode::Own { .. } | ReleaseMode::RevokeNow if !is_own => {
-                // The client that made the claim may be gone.
+                // The client that made the claim may have exited.
                 drop(self.ask_all(
                     request,
                     &forget(&self.space, request.claim.client(), Some(request.claim)),
@@ -80,7 +77,6 @@ impl Quorum {
     }
 }
 
-/// The replies to one release.
 struct Releases {
     resource: ResourceName,
     answers: Answers,
@@ -95,8 +91,8 @@ impl Releases {
         Releases { resource, answers, released: 0, free: 0, rivals: Vec::new(), errors: Vec::new() }
     }
 
-    /// Waits until a majority says what became of the release. `None` if a majority has answered,
-    /// does not agree, and the others are not to be waited for.
+    /// Waits until a majority determines the outcome of the release. Returns `None` if a majority
+    /// has replied without agreeing, unless it must wait for `all` servers.
     async fn outcome(&mut self, quorum: &Quorum, all: bool) -> Option<Result<ReleaseReply, Error>> {
         loop {
             let answered = self.released + self.free + self.rivals.len();
@@ -107,7 +103,7 @@ impl Releases {
                 }
             }
             let Some((_, reply)) = self.answers.next().await else {
-                // If no claim has a majority, none holds.
+                // If no claim has a majority, none holds the lock.
                 let reply = if answered >= quorum.majority() {
                     Ok(ReleaseReply::Absent)
                 } else {
@@ -117,7 +113,7 @@ impl Releases {
             };
             self.notice_waiters(quorum, &reply);
             match reply {
-                Ok(Answer::Int(1 | 4)) => self.released += 1,
+                Ok(WireReply::Int(1 | 4)) => self.released += 1,
                 Ok(reply) => match VoteReply::read(&reply) {
                     Ok(VoteReply::Vote(Vote::Held(by))) => self.rivals.push(by),
                     _ => self.free += 1,
@@ -127,7 +123,7 @@ impl Releases {
         }
     }
 
-    /// Released if one server of a majority had the vote: it is one of those that granted.
+    /// One released vote suffices, since any majority includes a server that granted the lock.
     fn agreed(&self, majority: usize) -> Option<ReleaseReply> {
         let same = |by: &&Blocker| {
             self.rivals.iter().filter(|other| other.by == by.by).count() >= majority
@@ -139,9 +135,9 @@ impl Releases {
         taken.or((self.free >= majority).then_some(ReleaseReply::Absent))
     }
 
-    /// Only the server of the gate says that another claim waits.
-    fn notice_waiters(&self, quorum: &Quorum, reply: &Result<Answer, Error>) {
-        if matches!(reply, Ok(Answer::Int(4 | 5))) {
+    /// Only the gate's server reports that another claim waits.
+    fn notice_waiters(&self, quorum: &Quorum, reply: &Result<WireReply, Error>) {
+    if matches!(reply, Ok(WireReply::Int(4 | 5))) {
             quorum.met_others(&self.resource);
         }
     }
@@ -153,7 +149,6 @@ impl Releases {
         }
     }
 
-    /// Waits for the last servers, but not for long.
     async fn rest(&mut self, quorum: &Quorum) -> Result<ReleaseReply, Error> {
         let outcome = quorum
             .world
@@ -161,7 +156,7 @@ impl Releases {
             .await
             .flatten();
         outcome.unwrap_or_else(|| {
-            Ok(self.rivals.first().map_or(ReleaseReply::Absent, |by| ReleaseReply::Taken(*by)))
+            Ok(self.rivals.first().copied().map_or(ReleaseReply::Absent, ReleaseReply::Taken))
         })
     }
 }

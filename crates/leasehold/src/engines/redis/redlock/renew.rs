@@ -1,4 +1,4 @@
-//! Renewals: a lease lasts on if a majority of the servers has extended it.
+//! Renewals: a lease is extended if a majority of the servers extends it.
 
 use super::Quorum;
 use super::member::ask;
@@ -8,21 +8,19 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::{LeaseSpan, RenewReply, Renewed};
 use leasehold_wire::quorum::{QuorumKeys, quorum_renew};
-use leasehold_wire::{Call, Detach, Reply as Answer, detach};
+use leasehold_wire::{Call, Detach, Reply as WireReply, detach};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a renewal that a majority has granted waits for the server that knows whether other
-/// claims wait.
+/// How long a successful renewal waits for the gate's server, which knows whether others wait.
 const GRACE: Duration = Duration::from_millis(20);
 
-/// The replies of all servers, as they come in.
+/// The replies of all servers in order of arrival, each with its server's index.
 pub(super) type Answers =
-    FuturesUnordered<Pin<Box<dyn Future<Output = (usize, Result<Answer, Error>)> + Send>>>;
+    FuturesUnordered<Pin<Box<dyn Future<Output = (usize, Result<WireReply, Error>)> + Send>>>;
 
 impl Quorum {
-    /// Sends a call to each server, or only to those that vote.
     pub(super) fn ask_all(&self, request: &Request, call: &Call, voting: bool) -> Answers {
         let answers = self.members.iter().enumerate().map(|(at, member)| {
             let by = match member.voting(request.awaited) {
@@ -31,7 +29,7 @@ impl Quorum {
                 }
                 by => by.map(|(by, _)| by),
             };
-            // A release or an entry in a registry may arrive late.
+            // A release or a registry entry may safely arrive late.
             let deadline = if voting { request.deadline } else { self.patience(request) };
             let (asked, member) =
                 (by.map(|by| ask(member, &by, call.clone(), deadline)), Arc::clone(member));
@@ -70,21 +68,21 @@ impl Quorum {
         });
     }
 
-    /// Requests the votes that are missing behind a renewal by the others. A server that was away,
-    /// or has restarted, so counts again before the next one fails.
+    /// Requests the missing votes after the other servers have renewed the lease. A server that was
+    /// down or has restarted then counts again before the next one fails.
     async fn regain_votes(&self, request: &Request, mut answers: Answers, missing: Vec<usize>) {
         for at in missing {
             self.vote_again(request, at).await;
         }
         while let Some(Some((at, reply))) = self.world.until(request.deadline, answers.next()).await
         {
-            if matches!(reply, Ok(Answer::Int(0))) {
+            if matches!(reply, Ok(WireReply::Int(0))) {
                 self.vote_again(request, at).await;
             }
         }
     }
 
-    /// Counts the answers to a renewal. Notes the servers that do not vote for the claim.
+    /// Counts the replies to a renewal. Adds servers that have no vote for the claim to `missing`.
     async fn renewed(
         &self,
         request: &Request,
@@ -97,7 +95,7 @@ impl Quorum {
         let mut deadline = request.deadline;
         while let Some(Some((at, reply))) = self.world.until(deadline, answers.next()).await {
             match reply {
-                Ok(Answer::Int(kind @ (1 | 2))) => {
+                Ok(WireReply::Int(kind @ (1 | 2))) => {
                     renewed += 1;
                     others_wait |= kind == 2;
                     gate_is_free |= kind == 1 && gate == Some(at);
@@ -132,10 +130,9 @@ impl Quorum {
         }))
     }
 
-    /// Lists the claim for `life` at a majority, also if its client ends: for holds that outlive
-    /// it, and for locks that stay closed.
+    /// Registers a detached hold or a cooldown on a majority for `life`, even if its client exits.
     pub(super) async fn outlive(&self, request: &Request, life: Duration) -> Result<(), Error> {
-        // First, so that the registries' writers do not write it as an ordinary entry meanwhile.
+        // Mark it first, so that the registry writers do not overwrite it with an ordinary entry.
         let tokens =
             self.members.iter().map(|member| member.locks.claims().outlives(request.claim));
         let token = tokens.collect::<Vec<_>>().into_iter().flatten().next();

@@ -1,4 +1,4 @@
-//! One round: a vote request to each server, and the outcome.
+//! One round of voting: a vote request to each server, and the outcome.
 
 use super::Quorum;
 use super::member::ask;
@@ -16,37 +16,34 @@ use std::time::Duration;
 
 type PendingVote = Pin<Box<dyn Future<Output = (usize, Result<VoteReply, Error>)> + Send>>;
 
-/// A round that is under way.
 pub(super) struct Votes {
     pub(super) ballot: u64,
-    /// How many tokens the ballot stands for besides itself.
+    /// How many spare tokens follow the ballot.
     pub(super) spare: u32,
     round: Round,
     answers: FuturesUnordered<PendingVote>,
     errors: Vec<Error>,
-    /// The servers that vote for another claim. All others may have a vote of this round or an
+    /// The servers that vote for another claim. Any other may have a vote from this round or an
     /// earlier one.
     others: Vec<usize>,
 }
 
-/// Why a round has no outcome.
 pub(super) enum Unusable {
-    /// The claim was released or revoked before.
+    /// The claim was already released or revoked.
     Stale,
-    /// The name is in use in another way.
     Error(Error),
 }
 
 impl Quorum {
-    /// Sends a vote request to each server, under the lock that a later request of the claim takes
-    /// before it leaves. `None` if there was one: a claim that follows its own release would hold
-    /// without an owner.
+    /// Sends a vote request to each server, while holding the mutex that any later request of the
+    /// claim takes before it is sent. Returns `None` if there already was a later request: a claim
+    /// sent after its own release would hold the lock without an owner.
     pub(super) fn vote(&self, request: &Request, spare: u32) -> Option<Votes> {
         let keys = QuorumKeys::new(&self.space, &request.resource);
         let mut claims = self.claims();
         let open = claims.get_mut(&request.claim).filter(|open| open.last == request.number)?;
         let now = self.world.now();
-        // First, since the ballot must be larger than what their records say.
+        // Read the memberships first, since the ballot must be larger than those in their records.
         let voting: Vec<_> =
             self.members.iter().map(|member| member.voting(request.awaited)).collect();
         let ballot = self.ballots.locked().draw(now, 1 + spare);
@@ -55,8 +52,9 @@ impl Quorum {
             let member = Arc::clone(member);
             let asked = voting.map(|(by, membership)| {
                 let request_vote =
-                    VoteRequest { claim: request.claim, terms: request.terms, ballot, spare };
-                ask(&member, &by, vote(&keys, request_vote, &membership), request.deadline)
+                VoteRequest { claim: request.claim, terms: request.terms, ballot, spare };
+                let call = vote(&keys, request_vote, &membership);
+                ask(&member, &by, call, request.deadline)
             });
             let answer = async move {
                 let reply = asked?.await.and_then(|reply| Ok(VoteReply::read(&reply)?));
@@ -68,9 +66,9 @@ impl Quorum {
         Some(Votes { ballot, spare, round, answers, errors: Vec::new(), others: Vec::new() })
     }
 
-    /// Requests the vote of one server for a claim that a majority of the others has just renewed.
-    // Safe: the vote counts from the next renewal on. It has a new ballot, so that the release,
-    // which names the largest one, takes it back, also if it is still on its way.
+    /// Requests one server's vote for a claim that a majority of the others has just renewed. This
+    /// is safe: the vote counts only from the next renewal on. It has a new ballot, so the release,
+    /// which names the largest ballot, withdraws it even while it is still in flight.
     pub(super) async fn vote_again(&self, request: &Request, at: usize) {
         let member = &self.members[at];
         let Ok((by, membership)) = member.voting(false) else { return };
@@ -79,14 +77,15 @@ impl Quorum {
             let ballot = self.ballots.locked().draw(self.world.now(), 1);
             match claims.get_mut(&request.claim) {
                 Some(open) if open.last == request.number => open.ballot = Some(ballot),
-                // A hold that outlives its client is renewed by others.
+                // A detached hold is renewed by other clients.
                 None if request.claim.client() != member.locks.client => {}
                 _ => return,
             }
             let keys = QuorumKeys::new(&self.space, &request.resource);
             let vote_request =
                 VoteRequest { claim: request.claim, terms: request.terms, ballot, spare: 0 };
-            ask(member, &by, vote(&keys, vote_request, &membership), self.patience(request))
+            let call = vote(&keys, vote_request, &membership);
+            ask(member, &by, call, self.patience(request))
         };
         let reply = asked.await.and_then(|reply| Ok(VoteReply::read(&reply)?));
         if let Ok(VoteReply::TooLow(largest)) = reply {
@@ -96,7 +95,7 @@ impl Quorum {
 }
 
 impl Votes {
-    /// Waits for the outcome. Where it is `Missing`, [`Votes::error`] says why.
+    /// Waits for the outcome. If it is `Missing`, [`VoteRound::error`] gives the reason.
     pub(super) async fn outcome(
         &mut self,
         quorum: &Quorum,
@@ -147,8 +146,8 @@ impl Votes {
         })
     }
 
-    /// Reads the replies that came after the grant. If one of them says that the name is in use in
-    /// another way, the lock is lost, and the next claim fails.
+    /// Reads the replies that arrive after the grant. If one reports that a `redis://` client uses
+    /// the name, the lock is lost, and the next claim fails.
     pub(super) async fn rest(mut self, quorum: &Quorum, request: &Request) {
         while let Some((at, reply)) = self.answers.next().await {
             if let Err(Unusable::Error(_)) = self.count((quorum, request), at, reply) {
@@ -158,12 +157,12 @@ impl Votes {
         }
     }
 
-    /// Why too few servers voted. Some may have.
+    /// Explains why too few servers voted. The outcome is unknown, since some may have.
     pub(super) fn error(&self, quorum: &Quorum) -> Error {
         quorum.too_few(&self.errors).maybe_done()
     }
 
-    /// Takes the votes of this round back, also those that are on their way.
+    /// Withdraws this round's votes, including those still in flight.
     pub(super) fn take_back(&self, quorum: &Quorum, request: &Request) {
         if let Some(open) =
             quorum.claims().get_mut(&request.claim).filter(|open| open.ballot == Some(self.ballot))
@@ -182,15 +181,14 @@ impl Votes {
         for (_, member) in may_vote {
             let Ok(by) = member.node.connection(request.awaited) else { continue };
             let asked = ask(member, &by, call.clone(), quorum.patience(request));
-            // The server may have to be sent the script first.
+            // Poll the reply, since the script may have to be resent with its source.
             quorum.world.spawn(async move { drop(asked.await) });
         }
     }
 }
 
-/// The error of a claim whose name belongs to one server.
 pub(super) fn in_use(place: &str) -> Error {
     Error::config(format!(
-        "this name is in use by a client of redis:// on {place}: each name belongs to redis:// or to redlock://"
+        "this name is in use by a client of redis:// on {place}: use each name with either redis:// or redlock://"
     ))
 }

@@ -1,6 +1,6 @@
-//! A Cluster: which node has which slot, and where to go when a node refuses a request for that.
+//! Redis Cluster: which node owns which slot, and how to follow a redirect.
 //!
-//! Each node has its own connections. So a sick node delays no lock of another.
+//! Each node has its own connections, so an unhealthy node does not delay locks on the others.
 
 use super::config::{Address, Hosts, RedisOptions, Target};
 use super::connection::{Connection, DeadlineWatch};
@@ -24,16 +24,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-/// How often the slots are read again: while a node cannot be reached, and otherwise.
-const READ_AGAIN: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
+/// How often the slots are reread while the Cluster is degraded.
+const DEGRADED_REFRESH_INTERVAL: Duration = Duration::from_millis(250);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The least time between two readings.
 const LEAST_PAUSE: Duration = Duration::from_millis(100);
 
-/// How often a request follows a slot to another node without a pause.
+/// How many `MOVED` redirects a request follows without a delay.
 const MOST_MOVES: u32 = 5;
 
-/// The first pause while a slot moves; each later one is twice as long.
+/// The first delay while a slot migrates. It doubles with each retry.
 const PAUSE: Duration = Duration::from_millis(5);
 
 pub(crate) struct Cluster {
@@ -52,39 +52,35 @@ struct Map {
     owners: SlotOwners<Arc<Node>>,
 }
 
-/// Why a node refused a request that another could execute. It has done nothing.
+/// A node's rejection of a request that another node could execute. It has executed nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Redirect {
-    /// The slot is at this node now. Its place is empty if the old node does not tell it.
+    /// The slot has moved to this address, which is empty if the old node does not report it.
     Moved(u16, String),
-    /// The slot is moving there. Some of its keys may be on either node.
+    /// The slot is migrating to this address. Its keys may be on either node.
     Moving(String),
 }
 
-/// A request that a node has refused.
 pub(crate) struct Refused<'a> {
     pub(crate) by: &'a Arc<Connection>,
-    /// How often it was refused before.
+    /// How many times it was redirected before.
     pub(crate) before: u32,
-    /// True for a renewal, the only request that follows a slot that is moving. Any other could
-    /// make keys there that still exist at the old node: a second queue, and a second token
-    /// counter.
+    /// True for a renewal, the only request that follows a migrating slot. Any other could create
+    /// keys there that still exist on the old node: a second queue, and a second token counter.
     pub(crate) may_ask: bool,
     pub(crate) deadline: Instant,
 }
 
-/// Where and how a request goes next.
 pub(crate) struct Next {
     pub(crate) by: Arc<Connection>,
-    /// True if the node does not own the slot yet, and must be told that we know.
+    /// True if the request needs `ASKING`, because the node does not own the slot yet.
     pub(crate) asking: bool,
 }
 
 impl Redirect {
-    /// Reads the refusal of a node.
     pub(crate) fn of(error: &CommandError) -> Option<Redirect> {
         let CommandError::Refused { code, detail, .. } = error else { return None };
-        // A node without a host name is `?`, in a Cluster that prefers them.
+        // A Cluster that prefers host names reports a node without one as `?`.
         let place = || {
             let (_, place) = detail.split_once(' ')?;
             Some(if place.starts_with("?:") { String::new() } else { place.trim().to_owned() })
@@ -99,16 +95,13 @@ impl Redirect {
 }
 
 impl Cluster {
-    /// Reads `redis+cluster://[user:password@]host[:port],host[:port],…[?prefix=…]`, or
-    /// `rediss+cluster://` for TLS.
-    ///
-    /// # Errors
-    /// Config errors, which never repeat a password.
+    /// Parses `redis+cluster://[user:password@]host[:port],host[:port],…[?prefix=…]`, or
+    /// `rediss+cluster://` for TLS. Errors never contain a password.
     pub(crate) fn read(url: &str, options: &RedisOptions) -> Result<Vec<Target>, Error> {
         let hosts = Hosts::read(url, "rediss+cluster")?;
         if !matches!(hosts.path, "" | "/" | "/0") {
             return Err(Error::config(
-                "a cluster has no databases: leave out what follows the hosts",
+                "a cluster has no databases: remove the path after the hosts",
             ));
         }
         if hosts.names.contains(&"") {
@@ -118,7 +111,7 @@ impl Cluster {
             let target = Target::read(&hosts.url_of(host, ""), options)?;
             if matches!(target.address, Address::Given(_)) {
                 return Err(Error::config(
-                    "existing connections lead to one server, not to a cluster",
+                    "existing connections only work with a single server, not with a cluster",
                 ));
             }
             Ok(Target { space: target.space.on_cluster(), in_cluster: true, ..target })
@@ -132,10 +125,8 @@ impl Cluster {
         Arc::new(Cluster { seeds, client, shared, map, closed: AtomicBool::new(false) })
     }
 
-    /// Finds the nodes and connects to them. Later changes are followed in the background.
-    ///
-    /// # Errors
-    /// Those of the nodes in the URL, or of all others.
+    /// Discovers the nodes, connects to them, and follows later changes in the background. Fails if
+    /// no seed reports the slots, or if none of their owners can be connected.
     pub(crate) async fn connect(self: &Arc<Cluster>) -> Result<(), Error> {
         let (cluster, world) = (Arc::clone(self), self.client.world.clone());
         let (told, connected) = tokio::sync::oneshot::channel();
@@ -146,13 +137,13 @@ impl Cluster {
             drop(cluster);
             keep(weak).await;
         });
-        connected.await.unwrap_or_else(|_| Err(Error::unavailable("the driver's thread is gone")))
+        connected.await.unwrap_or_else(|_| Err(Error::unavailable("the driver thread has exited")))
     }
 
     async fn find_nodes(&self) -> Result<(), Error> {
         let connecting = self.apply(self.read_slots().await?);
         let connected = join_all(connecting.iter().map(Node::keep_connected)).await;
-        // A dead node has its own locks only.
+        // A dead node affects only its own locks.
         let failed = connected.iter().filter(|connected| connected.is_err()).count();
         match connected.into_iter().find(Result::is_err) {
             Some(Err(error)) if failed == connecting.len() => {
@@ -162,7 +153,7 @@ impl Cluster {
         }
     }
 
-    /// The error if no node can be reached that has slots, though one in the URL has named them.
+    /// Returns the error for when a seed has named the slot owners, but none of them is reachable.
     fn unreached(&self, error: Error, nodes: &[Arc<Node>]) -> Error {
         let place = |target: &Target| format!("{:?}", target.address);
         let is_in_url =
@@ -171,14 +162,11 @@ impl Cluster {
             return error;
         }
         Error::unavailable(format!(
-            "{error}; the cluster gives out this address, and the URL has another: set cluster-announce-ip on each node to one that clients reach"
+            "{error}; the cluster announces this address, which is not in the URL: set cluster-announce-ip on each node to an address that clients can reach"
         ))
     }
 
-    /// The node that has a slot. `None` stands for the keys that all locks share.
-    ///
-    /// # Errors
-    /// No node has it.
+    /// Returns the node that owns a slot. `None` selects the slot of the keys that all locks share.
     pub(crate) fn owner(&self, slot: Option<u16>) -> Result<Arc<Node>, Error> {
         let slot = slot.unwrap_or(self.shared);
         self.map.locked().owners.get(slot).cloned().ok_or_else(|| {
@@ -188,7 +176,6 @@ impl Cluster {
         })
     }
 
-    /// The nodes that have slots, in the order of these.
     pub(crate) fn primaries(&self) -> Vec<Arc<Node>> {
         let mut primaries: Vec<Arc<Node>> = Vec::new();
         for owner in self.map.locked().owners.iter() {
@@ -199,21 +186,20 @@ impl Cluster {
         primaries
     }
 
-    /// How many slots have no node.
     pub(crate) fn missing_slots(&self) -> usize {
         self.map.locked().owners.missing()
     }
 
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
-        // Closing runs callbacks, which may want the map.
+        // Closing runs callbacks, which may lock the map.
         let nodes: Vec<Arc<Node>> = self.map.locked().nodes.values().cloned().collect();
         nodes.iter().for_each(|node| node.close());
         self.client.outdated.notify_one();
     }
 
-    /// Finds the node for a request that was refused, once it can be sent there. `None` if that is
-    /// not before its deadline.
+    /// Waits until a redirected request can be resent, and returns where. Returns `None` if that is
+    /// not possible before its deadline.
     pub(crate) async fn follow(&self, redirect: &Redirect, refused: Refused<'_>) -> Option<Next> {
         let Refused { by, before: tries, may_ask, deadline } = refused;
         let world = &self.client.world;
@@ -232,7 +218,7 @@ impl Cluster {
                     .filter(|_| world.now() < deadline);
             }
         };
-        // A node that was just found is not connected yet.
+        // A newly discovered node is not connected yet.
         while world.now() < deadline {
             let node = match redirect {
                 // The slots are being read again.
@@ -247,7 +233,7 @@ impl Cluster {
         None
     }
 
-    /// Notes that a slot is at another node. The other slots are read again in the background.
+    /// Records a slot's new owner, and has the other slots reread in the background.
     fn moved(&self, slot: u16, place: &str) {
         if let Some(node) = self.node(place) {
             self.map.locked().owners.assign((slot, slot), node);
@@ -255,7 +241,7 @@ impl Cluster {
         self.client.outdated.notify_one();
     }
 
-    /// The node at `host:port`, which may be new.
+    /// Returns the node at `host:port`, and starts to connect if it is new.
     fn node(&self, place: &str) -> Option<Arc<Node>> {
         let (host, port) = place.rsplit_once(':')?;
         let host = if host.is_empty() { self.seeds[0].address.host()? } else { host };
@@ -264,14 +250,14 @@ impl Cluster {
         if is_new {
             let connecting = Arc::clone(&node);
             self.client.world.spawn(async move {
-                // It goes on trying.
+                // It keeps retrying after an error.
                 let _ = connecting.keep_connected().await;
             });
         }
         Some(node)
     }
 
-    /// Returns true if the node is new.
+    /// Adds the node unless it is known. Also returns whether it is new.
     fn node_at(&self, map: &mut Map, host: String, port: u16) -> (Arc<Node>, bool) {
         let place = format!("{host}:{port}");
         if let Some(node) = map.nodes.get(&place) {
@@ -284,7 +270,7 @@ impl Cluster {
         (node, true)
     }
 
-    /// Takes over what a node has told. Returns the nodes that are new.
+    /// Replaces the slot map with one that a node reported. Returns the new nodes.
     fn apply(&self, ranges: Vec<SlotRange>) -> Vec<Arc<Node>> {
         let (mut new, mut map) = (Vec::new(), self.map.locked());
         let mut owners = SlotOwners::new();
@@ -298,12 +284,12 @@ impl Cluster {
             map.nodes.extract_if(|_, node| !still(node)).map(|(_, node)| node).collect();
         map.owners = owners;
         drop(map);
-        // This fails the requests that they have not answered, which takes the lock.
+        // Closing fails their pending requests, whose callbacks lock the map.
         gone.iter().for_each(|node| node.close());
         new
     }
 
-    /// Asks all nodes at once. The first counts that is not cut off from the others.
+    /// Queries all nodes concurrently. The first that is not cut off from the others wins.
     async fn read_slots(&self) -> Result<Vec<SlotRange>, Error> {
         let nodes: Vec<Arc<Node>> = self.map.locked().nodes.values().cloned().collect();
         let known = nodes.iter().filter_map(|node| Some((node.driver().ok()?, &node.target)));
@@ -328,12 +314,11 @@ impl Cluster {
         dial::unless_stalled(world, CONNECT, asked).await.unwrap_or_else(late)
     }
 
-    /// The slots are read again soon.
     pub(crate) fn may_have_changed(&self) {
         self.client.outdated.notify_one();
     }
 
-    /// True if a node cannot be reached, so that a replica may take over.
+    /// True if a node is unreachable, so that a replica may take over, or a slot has no owner.
     fn is_incomplete(&self) -> bool {
         let map = self.map.locked();
         map.nodes.values().any(|node| node.driver().is_err()) || map.owners.missing() > 0
@@ -353,14 +338,13 @@ impl fmt::Debug for Cluster {
     }
 }
 
-/// What a node says about the slots.
 struct Slots {
     ranges: Vec<SlotRange>,
     /// False if the node believes that the Cluster is down. It may be cut off from the others.
     is_up: bool,
 }
 
-/// The first answer of a node that is up, or else any answer.
+/// Returns the first report from a node that is up, or else any report.
 async fn first_good(
     mut asks: FuturesUnordered<impl Future<Output = Result<Slots, Error>>>,
 ) -> Result<Vec<SlotRange>, Error> {
@@ -393,7 +377,7 @@ async fn read_slots_of(world: &World, by: &Connection, target: &Target) -> Resul
     };
     if ranges.is_empty() {
         let address = &target.address;
-        return Err(Error::unavailable(format!("{address:?} knows no node that has slots")));
+        return Err(Error::unavailable(format!("{address:?} reports no node that has slots")));
     }
     for range in &mut ranges {
         range.host = range.host.take().or_else(|| target.address.host().map(str::to_owned));
@@ -402,9 +386,9 @@ async fn read_slots_of(world: &World, by: &Connection, target: &Target) -> Resul
     Ok(Slots { ranges, is_up: !answers.iter().any(is_down) })
 }
 
-/// Keeps the map up to date until the client closes.
+/// Keeps the slot map up to date until the client closes.
 async fn keep(weak: Weak<Cluster>) {
-    let mut pause = READ_AGAIN.0;
+    let mut pause = DEGRADED_REFRESH_INTERVAL;
     loop {
         let Some(cluster) =
             weak.upgrade().filter(|cluster| !cluster.closed.load(Ordering::Acquire))
@@ -412,19 +396,19 @@ async fn keep(weak: Weak<Cluster>) {
             return;
         };
         let world = cluster.client.world.clone();
-        // The engine's drop closes the cluster, which ends this wait.
+        // Dropping the engine closes the cluster, which ends this wait.
         world.until(world.now() + pause, cluster.client.outdated.notified()).await;
         if let Ok(ranges) = cluster.read_slots().await
             && !cluster.closed.load(Ordering::Acquire)
         {
             for node in cluster.apply(ranges) {
                 world.spawn(async move {
-                    // It goes on trying.
+                    // It keeps retrying after an error.
                     let _ = node.keep_connected().await;
                 });
             }
         }
         world.sleep(LEAST_PAUSE).await;
-        pause = if cluster.is_incomplete() { READ_AGAIN.0 } else { READ_AGAIN.1 };
+        pause = if cluster.is_incomplete() { DEGRADED_REFRESH_INTERVAL } else { REFRESH_INTERVAL };
     }
 }

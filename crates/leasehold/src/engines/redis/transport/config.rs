@@ -1,4 +1,4 @@
-//! The address of a Redis server, the user and password, and the URL with both.
+//! Parses a Redis URL into a server's address, credentials and options.
 
 use super::sentinel::Sentinels;
 use super::socket::{Connector, Stream};
@@ -28,7 +28,6 @@ pub struct RedisOptions {
     #[cfg(feature = "tls")]
     tls: Option<Arc<rustls::ClientConfig>>,
     connector: Option<Connector>,
-    /// Replaces the user and the password of the URL.
     credentials: CredentialSource,
 }
 
@@ -49,7 +48,7 @@ impl RedisOptions {
         self
     }
 
-    /// Takes an existing TLS configuration for `rediss://`, in place of the system's roots and
+    /// Uses an existing TLS configuration for `rediss://`, instead of the system's roots and
     /// `?ca=`.
     ///
     /// This configuration alone decides which certificates are trusted. Leasehold adds no check.
@@ -59,10 +58,9 @@ impl RedisOptions {
         self
     }
 
-    /// Uses your function to connect. Leasehold keeps two connections, and one more each for durable
-    /// locks and for lists. It calls `connect` for each of them, and again after a loss, on the
-    /// runtime of that connection. The URL's host
-    /// and scheme are then only a name.
+    /// Uses your function to connect. Leasehold keeps two connections, plus one for durable locks
+    /// and one for listing. It calls `connect` for each, and again after a disconnect, on that
+    /// connection's runtime. The URL's host and scheme are then only a name.
     pub fn existing_connections<F, S>(
         mut self,
         connect: impl Fn() -> F + Send + Sync + 'static,
@@ -95,24 +93,20 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Where the server is.
 #[derive(Clone)]
 pub(crate) enum Address {
-    /// Host and port.
     Tcp(String, u16),
-    /// The same, under TLS.
     #[cfg(feature = "tls")]
     Tls(String, u16, Arc<rustls::ClientConfig>),
-    /// A unix socket.
     Unix(PathBuf),
     /// A stream from the user's function.
     Given(Connector),
-    /// Wherever the sentinels say that the primary is.
+    /// The primary that the sentinels currently name.
     Primary(Arc<Sentinels>),
 }
 
 impl Address {
-    /// Another server that is reached in the same way.
+    /// Returns another server's address, with the same TLS settings.
     pub(crate) fn beside(&self, host: String, port: u16) -> Address {
         match self {
             #[cfg(feature = "tls")]
@@ -138,31 +132,27 @@ impl fmt::Debug for Address {
             #[cfg(feature = "tls")]
             Address::Tls(host, port, _) => write!(f, "{host}:{port} (tls)"),
             Address::Unix(path) => write!(f, "{}", path.display()),
-            Address::Given(_) => f.write_str("given connections"),
+            Address::Given(_) => f.write_str("existing connections"),
             Address::Primary(sentinels) => write!(f, "{sentinels:?}"),
         }
     }
 }
 
-/// Everything that is needed to connect.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) address: Address,
     pub(crate) user: Option<String>,
     pub(crate) password: Option<Secret>,
-    /// Replaces both for each new connection.
+    /// Overrides `user` and `password` for each new connection.
     pub(crate) credentials: CredentialSource,
     pub(crate) db: u32,
     pub(crate) space: Space,
-    /// True for a node of a Cluster.
     pub(crate) in_cluster: bool,
-    /// True if the client writes nothing.
     pub(crate) read_only: bool,
     /// The user's URL without its login, for messages. `None` if it names other servers too.
     pub(crate) shown_url: Option<String>,
 }
 
-/// The options that a scheme knows, for errors.
 const SCHEMES: &str = "redis://, rediss://, redis+unix://, redis+sentinel:// and redis+cluster://";
 const ESCAPES: &str = "write @, /, ?, # and : of a password as %40, %2F, %3F, %23, %3A";
 const TCP_OPTIONS: &[&str] = &["prefix", "db"];
@@ -170,10 +160,7 @@ const TLS_OPTIONS: &[&str] = &["prefix", "db", "ca", "cert", "key"];
 const UNIX_OPTIONS: &[&str] = &["db", "user", "password", "prefix"];
 
 impl Target {
-    /// Reads `url`. Errors never contain it, since it may have a password.
-    ///
-    /// # Errors
-    /// Config errors, which list the known schemes or options.
+    /// Parses `url`. Errors never contain it, since it may have a password.
     pub(crate) fn read(url: &str, options: &RedisOptions) -> Result<Target, Error> {
         let parts = crate::url::Url::parse(url);
         if parts.scheme() == Some(Scheme::RedisSentinel) {
@@ -184,14 +171,14 @@ impl Target {
                 "the URL names several servers: write redis+cluster:// for a cluster, redis+sentinel://HOSTS/NAME for sentinels, or redlock:// for independent servers",
             ));
         }
-        // Without them, all that follows would be a path, and shown.
+        // Without the slashes, the rest would be parsed as a path, and shown in errors.
         let names_host = !parts.hosts().is_empty() || parts.login.is_some();
         if parts.scheme().is_some()
             && parts.scheme_name() != "redis+unix"
             && !parts.has_slashes()
             && names_host
         {
-            return Err(Error::config("the URL lacks its //: write redis://HOST:PORT"));
+            return Err(Error::config("the URL is missing //: write redis://HOST:PORT"));
         }
         let unreadable =
             |error| Error::config(format!("the URL cannot be read: {error}; {ESCAPES}"));
@@ -208,7 +195,7 @@ impl Target {
         };
         let over_socket = url.scheme() == "redis+unix";
         if !over_socket && has_stray_user(&url) {
-            return Err(Error::config(format!("the URL has an @ behind its host: {ESCAPES}")));
+            return Err(Error::config(format!("the URL has an @ after its host: {ESCAPES}")));
         }
         let query = Query::read(&url, known)?;
         let db = match query.get("db") {
@@ -260,10 +247,7 @@ pub(crate) struct Hosts<'a> {
 }
 
 impl<'a> Hosts<'a> {
-    /// Splits a URL. `secure` is its scheme with TLS.
-    ///
-    /// # Errors
-    /// If a password seems to be split in two.
+    /// Splits a URL. Fails if an unescaped character seems to split a password in two.
     pub(crate) fn read(url: &'a str, secure: &str) -> Result<Hosts<'a>, Error> {
         let url = Some(crate::url::Url::parse(url)).filter(|url| url.has_slashes());
         let url = url.unwrap_or_default();
@@ -273,11 +257,11 @@ impl<'a> Hosts<'a> {
             || path.contains('@')
             || url.query.is_some_and(|query| query.contains('@'))
         {
-            return Err(Error::config(format!("the URL has an @ behind its hosts: {ESCAPES}")));
+            return Err(Error::config(format!("the URL has an @ after its hosts: {ESCAPES}")));
         }
         let options = url.options().map(|option| option.split_once('=').unwrap_or((option, "")));
         let mut options: Vec<_> = options.collect();
-        // The mark is no part of a primary's name. In Redlock's path it has always ended the URL.
+        // `#insecure` is not part of a primary's name. In a Redlock path, it ends the URL.
         let is_marked = has_insecure_mark(path) && secure != "redlocks";
         let path = path.split('#').next().filter(|_| is_marked).unwrap_or(path);
         if url.opt_out().is_some_and(|(verify, _)| verify == Verify::Nothing) {
@@ -292,10 +276,7 @@ impl<'a> Hosts<'a> {
         })
     }
 
-    /// Takes an option out. Returns its encoded value.
-    ///
-    /// # Errors
-    /// If it is there twice.
+    /// Removes an option and returns its encoded value. Fails if it is given twice.
     pub(crate) fn take(&mut self, name: &str) -> Result<Option<&'a str>, Error> {
         let mut taken = self.options.extract_if(.., |(known, _)| *known == name);
         match (taken.next(), taken.next()) {
@@ -304,7 +285,7 @@ impl<'a> Hosts<'a> {
         }
     }
 
-    /// The URL of one server, with the shared user and the options that are left.
+    /// Returns one server's URL, with the shared login and the remaining options.
     pub(crate) fn url_of(&self, host: &str, path: &str) -> String {
         let options: Vec<String> =
             self.options.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -314,8 +295,7 @@ impl<'a> Hosts<'a> {
     }
 }
 
-/// True if the URL seems to split a password in two. Its second part would be read, and shown, as a
-/// path or an option.
+/// True if a password seems split in two, so that its rest would be shown as a path or an option.
 fn has_stray_user(url: &Url) -> bool {
     let rest = [Some(url.path()), url.query(), url.fragment()];
     url.username().is_empty()
@@ -393,7 +373,7 @@ pub(crate) fn decoded(text: &str) -> Result<String, Error> {
         .into_owned())
 }
 
-/// The name that an option has here. That of redis-py for a file is another.
+/// Maps an option's name, including redis-py's names for TLS files, to the one used here.
 fn usual_name(written: &str) -> &str {
     match written {
         "ssl_ca_certs" => "ca",
@@ -422,7 +402,7 @@ impl Query {
             let name = usual_name(&written);
             if name == "ssl" || name == "tls" {
                 return Err(Error::config(format!(
-                    "the scheme decides about TLS: write rediss:// or redis://, without the option {name}"
+                    "the scheme selects TLS: write rediss:// or redis://, without the option {name}"
                 )));
             }
             if TLS_OPTIONS.contains(&name) && !known.contains(&name) && url.scheme() == "redis" {

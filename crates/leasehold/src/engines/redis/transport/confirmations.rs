@@ -1,10 +1,11 @@
-//! Confirms that replicas, or the server's disk, have a write: `WAIT` and `WAITAOF`.
+//! Confirms with `WAIT` or `WAITAOF` that a write is on the replicas or on the server's disk.
 //!
-//! `WAIT` blocks its connection, and waits only for what that connection wrote last. So there is one
-//! more connection for it, and a write goes before each wait.
+//! `WAIT` blocks its connection, and only waits for that connection's last write. So it has a
+//! dedicated connection, and a write precedes each wait.
 //!
-//! That connection may lead to another server than the one that granted the lock, as after a failover.
-//! So the caller also sends a script whose reply proves that this server has the grant.
+//! That connection may lead to a different server than the one that granted the lock, for example
+//! after a failover. So the caller also sends a script whose reply proves that this server has the
+//! grant.
 
 use super::cluster::Redirect;
 use super::connection::{Connection, Values};
@@ -23,32 +24,31 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// How long the server's answer may come after the end of its wait.
+/// How late the server's reply may arrive after its wait has timed out.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// How long an answer may be on its way.
+/// The most time that is reserved for a reply to travel back.
 const LONGEST_WAY: Duration = Duration::from_millis(200);
 
-/// The shortest TTL if the server writes to its disk once a second. Each renewal waits for that, which
-/// takes up to 2 s if the client has several such locks.
+/// The minimum TTL with `appendfsync everysec`. Each renewal waits for the fsync, which takes up to
+/// 2 s if the client has several such locks.
 const SHORTEST_EVERYSEC: Duration = Duration::from_secs(9);
 
-/// How far replicas may lag behind. After that, the lock is given back.
+/// How long to wait for the replicas. After that, the lock is released.
 const LAG: Duration = Duration::from_millis(500);
 
-/// Claims of one server that wait for a confirmation. One `WAIT` at a time confirms all that have
-/// come since the last.
+/// The claims that await confirmation on one server. One `WAIT` runs at a time, and confirms all
+/// claims that arrived since the previous one.
 #[derive(Default)]
 pub(crate) struct Confirmations {
     waiting: Mutex<Vec<(Unconfirmed, OnConfirmed)>>,
     changed: Notify,
     started: AtomicBool,
-    /// True if the last wait was in vain.
+    /// True if the last wait failed.
     pub(crate) lags: AtomicBool,
 }
 
-/// A claim that holds on the server that granted it, or one that is to leave once the replicas
-/// follow.
+/// A claim that a server has granted, or one that is deferred until the replicas catch up.
 struct Unconfirmed {
     request: Request,
     /// The scripts to run before the wait. The last one writes.
@@ -58,23 +58,22 @@ struct Unconfirmed {
 /// For each claim of a batch: the reply to its first script, or why it is not durable.
 type Results = Vec<Result<Reply, Error>>;
 
-/// Gets the reply to the first script, once the state that it saw is durable.
+/// Receives the reply to the first script, once the state that the script saw is durable.
 pub(crate) type OnConfirmed = Box<dyn FnOnce(Result<Reply, Error>) + Send>;
 
 impl Confirmations {
-    /// The node is gone.
     fn refuse_all(&self) {
         let gone = || Error::unavailable("the lock's server is gone").maybe_done();
         let waiting = mem::take(&mut *self.waiting.locked());
         waiting.into_iter().for_each(|(_, told)| told(Err(gone())));
     }
 
-    /// Ends the task that confirms.
+    /// Wakes the confirmation task, so that it exits.
     pub(crate) fn close(&self) {
         self.changed.notify_one();
     }
 
-    /// Takes all that want the same as the first.
+    /// Takes all waiting claims that need the same durability as the first.
     fn take(&self) -> (Vec<Unconfirmed>, Vec<OnConfirmed>) {
         let mut waiting = self.waiting.locked();
         let Some(wanted) = waiting.first().map(|(first, _)| first.request.durability) else {
@@ -89,7 +88,7 @@ impl Confirmations {
 }
 
 impl Node {
-    /// Runs `calls` for a request, and confirms that their effect is durable. The last one must write.
+    /// Runs `calls`, the last of which must write, and confirms that their effect is durable.
     pub(crate) fn confirm(self: &Arc<Node>, request: Request, calls: Vec<Call>, then: OnConfirmed) {
         let confirmations = &self.confirmations;
         confirmations.waiting.locked().push((Unconfirmed { request, calls }, then));
@@ -109,13 +108,15 @@ impl Node {
     ) {
         let now = self.world.now();
         let deadlines = batch.iter().map(|waiting| waiting.request.deadline);
-        // Each must be answered before its caller gives up.
+        // Each claim needs its reply before its caller times out.
         let deadline = deadlines.filter(|deadline| *deadline > now).min().unwrap_or(now);
-        let confirmed =
-            async { self.wait(&*self.on_demand(Side::Waits).await?, &batch, deadline).await };
+        let confirmed = async {
+        let by = self.on_demand(Side::Waits).await?;
+        self.wait(&by, &batch, deadline).await
+        };
         let confirmed = self.world.until(deadline + GRACE, confirmed).await;
         let confirmed = confirmed.unwrap_or_else(|| {
-            Err(Error::unavailable("the server did not say in time whether the lock is durable"))
+            Err(Error::unavailable("the server did not confirm in time that the lock is durable"))
         });
         let each = confirmed.unwrap_or_else(|error| vec![Err(error); batch.len()]);
         self.confirmations.lags.store(each.iter().any(Result::is_err), Ordering::Relaxed);
@@ -124,7 +125,6 @@ impl Node {
         }
     }
 
-    /// Executes the writes, and waits until the replicas or the disk have them.
     async fn wait(
         &self,
         by: &Connection,
@@ -132,7 +132,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<Results, Error> {
         let left = deadline.since(self.world.now());
-        // The answer must come before the caller gives up.
+        // The reply must arrive before the caller times out.
         let left = left - (left / 4).min(LONGEST_WAY);
         match batch[0].request.durability {
             Durability::Server => Ok(batch.iter().map(|_| Ok(Reply::Nil)).collect()),
@@ -152,13 +152,13 @@ impl Node {
         let deadline = self.world.now() + left + GRACE;
         let (mut commands, wait) = (writes(batch), words("WAIT", &[need.into()], left));
         commands.push(cmd("INFO").arg("replication").clone());
-        // Both leave now, in this order.
+        // Both are sent immediately, in this order.
         let (written, waited) = (by.request(&commands, deadline), by.request(&[wait], deadline));
         let (written, [info]) = self.written(by, batch, written.await)?;
         if let Some(exist) = connected_replicas(&info)
             && exist < need.into()
         {
-            // The wait would block the next one.
+            // The pending `WAIT` would block the next one.
             by.close();
             return Err(Error::unavailable(format!(
                 "the lock must be on {need} replica{}, and {:?} has {exist}: connect more replicas, or ask for fewer",
@@ -184,7 +184,7 @@ impl Node {
         let (space, deadline) = (&self.target.space, self.world.now() + left + GRACE);
         let wait = |left| words("WAITAOF", &[1, 0], left);
         let mut commands = writes(batch);
-        // A server that cannot wait says so at once.
+        // A server that cannot wait rejects this immediately.
         commands.push(wait(Duration::ZERO));
         commands.push(cmd("CONFIG").arg("GET").arg("appendfsync").clone());
         let (written, [waited, setting]) =
@@ -208,7 +208,7 @@ impl Node {
         }
     }
 
-    /// Returns the results of the writes, and the replies to the `N` commands behind them.
+    /// Returns the results of the writes, and the replies to the `N` commands after them.
     fn written<const N: usize>(
         &self,
         by: &Connection,
@@ -233,7 +233,7 @@ impl Node {
     }
 }
 
-/// The writes as whole scripts, since the server may have forgotten them.
+/// Sends the scripts' source, since the server may not have them cached.
 fn writes(batch: &[Unconfirmed]) -> Vec<Cmd> {
     batch.iter().flat_map(|waiting| &waiting.calls).map(|call| eval(call, true)).collect()
 }
@@ -245,22 +245,22 @@ fn first_reply(replies: Vec<Reply>, space: &Space) -> Result<Reply, Error> {
     };
     let error = CommandError::refused(rejection.clone(), "EVAL");
     Err(match Redirect::of(&error) {
-        Some(_) => Error::unavailable("the lock moves to another node"),
+        Some(_) => Error::unavailable("the lock is moving to another node"),
         None => error.into_error(space),
     })
 }
 
-/// Checks by the server's setting whether its disk can have a lock in time. Without the permission to
-/// read it, a wait that was in vain shows.
+/// Checks whether `appendfsync` lets a lock reach the disk in time. Without permission to read the
+/// setting, a failed wait reveals the problem instead.
 fn disk_in_time(setting: &Reply, ttl: Duration) -> Result<(), Error> {
     let Reply::List(pair) = setting else { return Ok(()) };
     match pair.last() {
         Some(Reply::Bytes(policy)) if policy == b"no" => Err(Error::config(
-            "the server never waits for its disk: set appendfsync to always or everysec",
+            "the server never syncs to disk: set appendfsync to always or everysec",
         )),
         Some(Reply::Bytes(policy)) if policy == b"everysec" && ttl < SHORTEST_EVERYSEC => {
             Err(Error::config(format!(
-                "the server writes to its disk once a second, so a lock on the disk needs a TTL of at least {SHORTEST_EVERYSEC:?}: take a \
+                "the server writes to its disk once a second, so a lock on the disk needs a TTL of at least {SHORTEST_EVERYSEC:?}: use a \
                  longer one, or set appendfsync always"
             )))
         }
@@ -268,7 +268,7 @@ fn disk_in_time(setting: &Reply, ttl: Duration) -> Result<(), Error> {
     }
 }
 
-/// A command that waits. A limit of zero would have no end.
+/// Builds `WAIT` or `WAITAOF`. The timeout is at least 1 ms, since zero means forever.
 fn words(command: &str, counts: &[u64], limit: Duration) -> Cmd {
     let mut wait = cmd(command);
     wait.arg(counts).arg(u64::try_from(limit.as_millis()).unwrap_or(0).max(1));

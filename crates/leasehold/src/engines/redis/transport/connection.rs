@@ -22,36 +22,32 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 
-/// How many bytes may wait to be written. Beyond that the server takes no more, and a request is
-/// refused.
+/// Beyond this, the server has evidently stopped reading, and new requests are rejected.
 const MOST_UNSENT: usize = 16 << 20;
 
-/// How long nothing may arrive while a reply is overdue, if something has arrived since its request.
+/// How long reads may pause while a reply is overdue, if data has arrived since its request.
 const LONGEST_GAP: Duration = Duration::from_secs(1);
 
-/// Why there is no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoReply {
-    /// The request was not sent.
     NotSent,
-    /// The connection ended first. The server may have executed the request or not.
+    /// The connection closed first. The server may or may not have executed the request.
     Unknown,
 }
 
 /// One value for each command of the request. An error from Redis is a `Value::ServerError`.
 pub(crate) type Values = Result<Vec<Value>, NoReply>;
 
-/// Gets the reply to a request, exactly once.
+/// Receives the reply to a request, exactly once.
 pub(crate) type OnReply = Box<dyn FnOnce(Values) + Send>;
 
-/// Gets published messages.
 pub(crate) type OnPush = Arc<dyn Fn(PushInfo) + Send + Sync>;
 
-/// Wakes the thread that watches the deadlines of requests.
+/// Wakes the task that checks request deadlines.
 #[derive(Debug)]
 pub(crate) struct DeadlineWatch {
     pub(crate) world: World,
-    /// True while that thread looks at deadlines.
+    /// True while that task is checking deadlines.
     pub(crate) looks: AtomicBool,
     pub(crate) wake: Notify,
 }
@@ -61,7 +57,6 @@ impl DeadlineWatch {
         Arc::new(DeadlineWatch { world, looks: AtomicBool::new(false), wake: Notify::new() })
     }
 
-    /// There is a request with a deadline.
     fn start(&self) {
         if !self.looks.load(Ordering::Relaxed) && !self.looks.swap(true, Ordering::AcqRel) {
             self.wake.notify_one();
@@ -78,8 +73,7 @@ pub(crate) enum DeleteIfEqual {
     DelEx,
 }
 
-/// A connection. It ends when the server closes it, by [`Connection::close`], or when it is
-/// dropped.
+/// A connection. It lasts until either side closes it, or it is dropped.
 pub(crate) struct Connection(Arc<Shared>);
 
 /// Lock order: `io` before `queue`. Callbacks run without locks.
@@ -87,28 +81,24 @@ struct Shared {
     /// `None` once the connection is closed.
     io: Mutex<Option<Io>>,
     queue: Mutex<Queue>,
-    /// How often something has arrived.
+    /// The number of reads that returned data.
     reads: AtomicU64,
-    /// That number at the last look for silence, and since when it has been the same.
+    /// The value of `reads` at the last stall check, and since when it has been unchanged.
     last_reads: Mutex<(u64, Instant)>,
     ended: CancellationToken,
     watch: Arc<DeadlineWatch>,
     /// False if only the connection's own task may use the socket.
     shared_socket: bool,
-    /// True if messages for this client arrive here.
     subscribed: AtomicBool,
-    /// How many microseconds a reply may be late before the connection counts as silent.
+    /// How late a reply may be before the connection counts as stalled.
     tolerance_us: AtomicU64,
-    /// True if something has arrived that is not the protocol of Redis.
     garbled: AtomicBool,
-    /// The run of the server, which changes with each start.
     run: OnceLock<String>,
     delete: OnceLock<DeleteIfEqual>,
-    /// Why the client closed it, if the user should know.
     why_closed: OnceLock<&'static str>,
-    /// The slots of a Cluster in which there was a request.
+    /// The Cluster slots for which a request was sent on this connection.
     slots: Mutex<FxHashSet<Option<u16>>>,
-    /// By the key whose invalidation they wait for.
+    /// Watchers, by the key whose invalidation they await.
     trackers: Subscribers,
 }
 
@@ -123,7 +113,7 @@ struct Queue {
     closed: bool,
     /// Encoded requests that no write has taken yet.
     unsent: Vec<u8>,
-    /// The earliest deadline of these.
+    /// The earliest deadline of the unsent requests.
     unsent_deadline: Option<Instant>,
     /// Requests without a complete reply, oldest first.
     pending: VecDeque<Pending>,
@@ -182,11 +172,9 @@ impl Connection {
         Arc::new(Connection(shared))
     }
 
-    /// Sends a request of one or more commands, and returns at once. Requests reach the server in
-    /// the order of these calls.
-    ///
-    /// # Errors
-    /// Gives `on_reply` back, uncalled, if the connection is closed or its buffer is full.
+    /// Sends a request of one or more commands, and returns immediately. Requests reach the server
+    /// in the order of these calls. If the connection is closed or its buffer is full, returns
+    /// `on_reply` without calling it.
     pub(crate) fn send(
         &self,
         commands: &[Cmd],
@@ -220,7 +208,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Writes a lone request on the calling thread, which saves a task switch. False if the
+    /// Writes a lone request on the calling thread, which saves a task switch. Returns false if the
     /// connection's task must do it.
     fn write_here(&self, task: &Waker) -> bool {
         let Ok(mut io) = self.0.io.try_lock() else { return false };
@@ -228,15 +216,15 @@ impl Connection {
         matches!(io.poll_write(&self.0, &mut Context::from_waker(task)), Poll::Ready(Ok(())))
     }
 
-    /// Writes what is buffered, from any thread: the connection's task may never run again.
+    /// Writes buffered requests from any thread: the connection's task may never run again.
     pub(crate) fn flush(&self) {
         if self.0.shared_socket {
-            // If the socket is full, the connection's task was woken and goes on.
+            // If the socket is full, the connection's task has been woken and continues.
             self.write_here(Waker::noop());
         }
     }
 
-    /// Sends a request and waits for its reply. Dropping the future does not take the request back.
+    /// Sends a request and waits for its reply. Dropping the future does not cancel the request.
     pub(crate) fn request(
         &self,
         commands: &[Cmd],
@@ -249,14 +237,14 @@ impl Connection {
         async move { receiver.await.unwrap_or(Err(failed)) }
     }
 
-    /// When the connection counts as silent at the earliest; `None` while no reply is missing.
+    /// The earliest time at which the connection counts as stalled; `None` if nothing is pending.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let earliest =
             self.0.queue.locked().pending.iter().map(|pending| pending.deadline).min()?;
         Some(earliest + self.tolerance())
     }
 
-    /// True if a request is overdue and nothing has arrived since it was sent, or for a while.
+    /// True if a request is overdue, and no data has arrived since it was sent, or for a while.
     pub(crate) fn is_silent(&self, now: Instant) -> bool {
         let (reads, tolerance) = (self.0.reads.load(Ordering::Relaxed), self.tolerance());
         let mut last = self.0.last_reads.locked();
@@ -270,18 +258,17 @@ impl Connection {
         })
     }
 
-    /// True if nothing has arrived for so long, as far as [`Connection::is_silent`] has seen.
+    /// True if no data has arrived for `duration`, as of the last [`Connection::is_stalled`] call.
     pub(crate) fn is_quiet(&self, now: Instant, span: Duration) -> bool {
         now.since(self.0.last_reads.locked().1) >= span
     }
 
-    /// The deadline of a lock with a short TTL can be shorter than a round trip, and all locks
-    /// share this connection.
+    /// Extra time for each reply. A lock with a short TTL can have a deadline shorter than a round
+    /// trip, and all locks share this connection.
     fn tolerance(&self) -> Duration {
         Duration::from_micros(self.0.tolerance_us.load(Ordering::Relaxed))
     }
 
-    /// Notes how long the server took to answer at first.
     pub(crate) fn set_round_trip(&self, round_trip: Duration) {
         self.0
             .tolerance_us
@@ -297,42 +284,40 @@ impl Connection {
         self.0.subscribed.load(Ordering::Relaxed)
     }
 
-    /// Is ready when the server reports a change of a tracked key, or the connection closes.
+    /// Completes when the server reports a change to a tracked key, or the connection closes.
     pub(crate) fn next_invalidation(&self, key: &str) -> NextChange {
         self.0.trackers.subscribe(key)
     }
 
     pub(crate) fn set_delete(&self, command: DeleteIfEqual) {
-        // Shaking hands sets it once.
+        // The handshake sets it once.
         let _ = self.0.delete.set(command);
     }
 
-    /// The server's command to delete a key if it has a certain value, if there is one.
     pub(crate) fn delete(&self) -> Option<DeleteIfEqual> {
         self.0.delete.get().copied()
     }
 
-    /// True at the first call for a slot.
+    /// Returns true on the first call for a slot.
     pub(crate) fn is_first_in(&self, slot: Option<u16>) -> bool {
         self.0.slots.locked().insert(slot)
     }
 
-    /// The next call for the slot is the first again.
     pub(crate) fn forget_slot(&self, slot: Option<u16>) {
         self.0.slots.locked().remove(&slot);
     }
 
     pub(crate) fn set_run(&self, run: String) {
-        // Shaking hands sets it once.
+        // The handshake sets it once.
         let _ = self.0.run.set(run);
     }
 
-    /// The run of the server, which changes with each start; `None` if the server does not tell.
+    /// The server's run id, which changes with each restart; `None` if it does not report one.
     pub(crate) fn run(&self) -> Option<&str> {
         self.0.run.get().map(String::as_str)
     }
 
-    /// True if something has arrived that is not the protocol of Redis.
+    /// True if the server sent data that is not valid RESP.
     pub(crate) fn is_garbled(&self) -> bool {
         self.0.garbled.load(Ordering::Relaxed)
     }
@@ -341,13 +326,12 @@ impl Connection {
         self.0.ended.is_cancelled()
     }
 
-    /// Waits until the connection is closed.
     pub(crate) async fn ended(&self) {
         self.0.ended.cancelled().await;
     }
 
-    /// Closes a silent connection. A claim that was not delivered yet must not arrive later, when
-    /// its caller is gone.
+    /// Closes a stalled connection, and discards undelivered data. An undelivered claim must not
+    /// arrive later, when its caller is gone.
     pub(crate) fn abandon(&self) {
         if let Some(io) = &*self.0.io.locked() {
             io.socket.forget_undelivered();
@@ -355,20 +339,18 @@ impl Connection {
         self.close();
     }
 
-    /// Closes the connection. Errors give the reason until there is another one.
+    /// Closes the connection. Errors report `reason` until there is a new connection.
     pub(crate) fn close_because(&self, why: &'static str) {
-        // The first reason counts.
+        // The first reason wins.
         let _ = self.0.why_closed.set(why);
         self.close();
     }
 
-    /// Why the client closed it, if the user should know.
     pub(crate) fn why_closed(&self) -> Option<&'static str> {
         self.0.why_closed.get().copied()
     }
 
-    /// Closes the socket, from any thread. Nothing is sent after this. Requests without a reply
-    /// fail.
+    /// Closes the socket, from any thread. Nothing is sent afterwards, and pending requests fail.
     pub(crate) fn close(&self) {
         self.0.close();
     }
@@ -416,8 +398,8 @@ impl Io {
         loop {
             if self.outgoing.is_empty() {
                 let mut queue = shared.queue.locked();
-                // The runtime was blocked. A claim that is sent now could arrive after its own
-                // release on another connection.
+                // The runtime was blocked past a deadline. A claim sent now could arrive after its
+                // own release on another connection.
                 if queue
                     .unsent_deadline
                     .is_some_and(|deadline| deadline <= shared.watch.world.now())
@@ -477,7 +459,7 @@ impl Read for Reader<'_, '_> {
     }
 }
 
-/// The connection's task: writes requests and delivers replies until the connection ends.
+/// Writes requests and delivers replies until the connection closes.
 struct Task {
     shared: Arc<Shared>,
     on_push: OnPush,
@@ -526,7 +508,7 @@ impl Task {
         let shared = &*self.shared;
         let mut queue = shared.queue.locked();
         if !queue.unsent.is_empty() && queue.pending.len() > 1 {
-            // Other tasks may add their requests: all leave in one write.
+            // Let other tasks add their requests, so that all are sent in one write.
             ready!(poll_yield(&mut self.yielded, cx));
         }
         queue.task = Some(cx.waker().clone());
@@ -563,7 +545,7 @@ impl Task {
     }
 }
 
-/// Pending once, so that the other tasks run that are ready now.
+/// Returns `Pending` once, so that other ready tasks can run.
 fn poll_yield(yielded: &mut bool, cx: &mut Context<'_>) -> Poll<()> {
     *yielded = !*yielded;
     if !*yielded {
@@ -573,7 +555,6 @@ fn poll_yield(yielded: &mut bool, cx: &mut Context<'_>) -> Poll<()> {
     Poll::Pending
 }
 
-/// True if a push is the reply to a request.
 fn is_reply(kind: &PushKind) -> bool {
     use PushKind::{PSubscribe, PUnsubscribe, SSubscribe, SUnsubscribe, Subscribe, Unsubscribe};
     matches!(kind, Subscribe | Unsubscribe | PSubscribe | PUnsubscribe | SSubscribe | SUnsubscribe)
@@ -611,7 +592,6 @@ mod tests {
         (open(Box::new(client), true).0, server)
     }
 
-    /// Reads as many bytes as the commands have.
     async fn receive(server: &mut DuplexStream, keys: &[&str]) {
         for key in keys {
             let expected = get(key)[0].get_packed_command();
@@ -682,7 +662,7 @@ mod tests {
         server.write_all(b":1\r\n").await.unwrap();
         let [first, _second] = replies;
         first.await.unwrap();
-        assert!(!connection.is_silent(later), "the server has said something since");
+        assert!(!connection.is_silent(later), "data has arrived since");
         assert!(connection.is_silent(later + LONGEST_GAP), "and then nothing more");
         connection.close();
         assert_eq!(overdue.await, Err(NoReply::Unknown));
@@ -730,8 +710,7 @@ mod tests {
         assert_eq!(messages.try_iter().count(), 1);
     }
 
-    /// Returns the last result of reading on the server's side, which shows how the client closed
-    /// its socket.
+    /// Returns the server's read result after `close`, which shows how the socket was closed.
     #[cfg(unix)]
     async fn end_of(close: fn(&Connection)) -> io::Result<usize> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

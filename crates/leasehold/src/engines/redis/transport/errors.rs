@@ -1,4 +1,4 @@
-//! Errors between a request and its reply, and their translation for the caller.
+//! Errors of Redis commands, and their translation into the library's [`Error`].
 
 use super::config::{Address, Target};
 use super::connection::NoReply;
@@ -13,34 +13,27 @@ use std::sync::Arc;
 /// Why a command has no valid reply.
 #[derive(Clone, Debug)]
 pub(crate) enum CommandError {
-    /// The server refused; it has done nothing.
+    /// The server rejected the command, and executed nothing.
     Refused {
-        /// The first word of its error.
+        /// The first word of the server's error.
         code: String,
-        /// The rest of it.
         detail: String,
-        /// The command or the script that it refused.
+        /// The rejected command or script.
         what: &'static str,
     },
-    /// No connection could be opened.
     Unopened(Arc<io::Error>),
-    /// The other side does not speak the protocol of Redis.
+    /// The peer does not speak RESP.
     NotRedis,
-    /// The other side is a sentinel.
     IsSentinel,
-    /// The server is no node of a Cluster.
     NoCluster,
-    /// The request never left.
     NotSent,
-    /// The connection ended before the reply came.
+    /// The connection closed before the reply arrived. The command may have been executed.
     Unknown,
-    /// The reply has an unknown form.
     Malformed(Malformed),
-    /// The server has no database with this number.
     NoDatabase(u32),
     /// The server lacks commands that the scripts use.
     TooOld(String),
-    /// There are several shards behind the endpoint. Has its error, if it has rejected a script.
+    /// The endpoint has several shards behind it. Contains its error text, if it rejected a script.
     Sharded(Option<String>),
     /// A proxy closes the connection when it gets a command that it does not know.
     ClosesOnHello,
@@ -62,7 +55,6 @@ impl From<NoReply> for CommandError {
 }
 
 impl CommandError {
-    /// Returns the error for a reply to the command `what`.
     pub(crate) fn refused(reply: Reply, what: &'static str) -> CommandError {
         match reply {
             Reply::Error(code, detail) => CommandError::Refused { code, detail, what },
@@ -72,12 +64,11 @@ impl CommandError {
         }
     }
 
-    /// True if the server said `code`.
     pub(crate) fn says(&self, wanted: &str) -> bool {
         matches!(self, CommandError::Refused { code, .. } if code == wanted)
     }
 
-    /// Returns the error for the caller, after a successful start.
+    /// Converts an error that occurs after the engine has connected.
     pub(crate) fn into_error(self, space: &Space) -> Error {
         self.translated(space).once_started()
     }
@@ -94,14 +85,14 @@ impl CommandError {
                 "the server is a sentinel: write redis+sentinel://HOST/NAME, with the name of the primary that it watches",
             ),
             CommandError::NoCluster => {
-                Error::config("the server is no node of a cluster: write redis://")
+                Error::config("the server is not a cluster node: write redis://")
             }
             CommandError::NotSent => Error::unavailable("the request could not be sent"),
             CommandError::Unknown => {
-                Error::unavailable("the connection ended before the answer came").maybe_done()
+                Error::unavailable("the connection ended before the reply arrived").maybe_done()
             }
             CommandError::Malformed(malformed) => {
-                Error::unknown_answer("the server's answer has an unknown form")
+                Error::unknown_answer("the server's reply has an unknown format")
                     .caused_by(malformed)
             }
             CommandError::NoDatabase(number) => {
@@ -112,16 +103,16 @@ impl CommandError {
             )),
             CommandError::Sharded(rejection) => shards::error(rejection.as_deref(), space, None),
             CommandError::ClosesOnHello => Error::unsupported(
-                "the server answers PING but closes the connection on HELLO, as twemproxy does on commands that it does not know: connect to one Redis server directly",
+                "the server replies to PING but closes the connection on HELLO, as twemproxy does on unknown commands: connect to one Redis server directly",
             ),
         }
     }
 
-    /// Does the same for an error while connecting, and names the server.
+    /// Converts an error that occurs while connecting, and adds the server's address.
     pub(crate) fn at_connect(self, target: &Target) -> Error {
         let place = format!("{:?}", target.address);
         match self {
-            // Only the TLS handshake finds data invalid here. Waiting does not fix a certificate.
+            // Only the TLS handshake reports invalid data here. Retrying cannot fix a certificate.
             #[cfg(feature = "tls")]
             CommandError::Unopened(cause) if cause.kind() == io::ErrorKind::InvalidData => {
                 crate::net::tls::refused(
@@ -134,7 +125,7 @@ impl CommandError {
                 dial::no_connection(&place, cause.kind()).caused_by(dial::root_cause(&*cause))
             }
             CommandError::NotSent | CommandError::Unknown => Error::unavailable(format!(
-                "no connection to {place}: it was closed before the server answered{}",
+                "no connection to {place}: it was closed before the server replied{}",
                 why_closed(&target.address)
             )),
             CommandError::Sharded(rejection) => {
@@ -146,7 +137,7 @@ impl CommandError {
     }
 }
 
-/// What may be wrong if a server closes a connection without an answer.
+/// Suggests why a server may close a connection without replying.
 fn why_closed(address: &Address) -> &'static str {
     match address {
         Address::Tcp(..) => "; if it expects TLS, write rediss://",
@@ -158,7 +149,6 @@ fn why_closed(address: &Address) -> &'static str {
     }
 }
 
-/// The message for a replica, which refuses writes.
 pub(crate) const REPLICA: &str = "the server is a replica and takes no writes: name the primary";
 
 fn refusal(code: &str, detail: &str, (what, space): (&'static str, &Space)) -> Error {
@@ -189,7 +179,7 @@ fn refusal(code: &str, detail: &str, (what, space): (&'static str, &Space)) -> E
             "this name is in use by a key of another kind, such as a Redisson lock: use another \
              ?prefix=, and take both locks while you migrate (in Java: leasehold-migration)",
         ),
-        "NOSCRIPT" => Error::unsupported("the server forgets scripts and refuses EVAL"),
+        "NOSCRIPT" => Error::unsupported("the server does not cache scripts and rejects EVAL"),
         "ERR"
             if detail.starts_with("The user executing the script")
                 || detail.starts_with("ACL failure in script") =>
@@ -202,7 +192,7 @@ fn refusal(code: &str, detail: &str, (what, space): (&'static str, &Space)) -> E
         "ERR" if detail.starts_with("max number of clients") => {
             unavailable("the server has too many clients")
         }
-        // The script may have written before.
+        // The script may already have written something.
         "ERR" if detail.contains("non local key") => {
             unavailable("a key of the lock was on another node").maybe_done()
         }
@@ -210,14 +200,14 @@ fn refusal(code: &str, detail: &str, (what, space): (&'static str, &Space)) -> E
             Error::config("the token counter's key is in use by something else")
         }
         _ => Error::unknown_answer(format!(
-            "the server, or a proxy before it, answers {} with {:?}",
+            "the server, or a proxy before it, replied to {} with {:?}",
             command(what),
             shown_for(what, code, detail)
         )),
     }
 }
 
-/// The error of a release that must notify the holder at once, and cannot.
+/// Returns the error for an immediate revocation that cannot notify the holder.
 fn unpublished(detail: &str) -> Error {
     let lower = detail.to_ascii_lowercase();
     let is_forbidden = ["permission", "the user executing"].iter().any(|it| lower.contains(it));
@@ -231,16 +221,14 @@ fn unpublished(detail: &str) -> Error {
     )
 }
 
-/// How many characters of a server's error are shown.
 const MAX_SHOWN_CHARS: usize = 300;
 
-/// Returns the text of a server's error.
 pub(super) fn shown(code: &str, detail: &str) -> String {
     format!("{code} {detail}").trim().chars().take(MAX_SHOWN_CHARS).collect()
 }
 
-/// Returns the text of an error for the command `what`. A server may repeat the arguments of a
-/// login, so its text is shown only if it is a fixed phrase about the login.
+/// Returns the text of an error for the command `name`. A server may echo the arguments of a login,
+/// so for a login only fixed phrases are shown.
 fn shown_for(what: &str, code: &str, detail: &str) -> String {
     const HARMLESS: [&str; 4] = [
         "invalid password",
@@ -251,7 +239,8 @@ fn shown_for(what: &str, code: &str, detail: &str) -> String {
     if !matches!(what, "HELLO" | "AUTH") {
         return shown(code, detail);
     }
-    shown(code, HARMLESS.into_iter().find(|phrase| detail.starts_with(phrase)).unwrap_or_default())
+    let phrase = HARMLESS.into_iter().find(|phrase| detail.starts_with(phrase));
+    shown(code, phrase.unwrap_or_default())
 }
 
 /// Names the missing permission, and quotes the server.
@@ -272,12 +261,11 @@ fn forbidden(code: &str, detail: &str, (what, space): (&'static str, &Space)) ->
     Error::permission(format!("the user has no permission for {missing} ({text:?})"))
 }
 
-/// The command that a client sends for it.
+/// Returns the command that is actually sent: `EVALSHA` for a script's name.
 fn command(what: &'static str) -> &'static str {
     if ALL.iter().any(|script| script.name == what) { "EVALSHA" } else { what }
 }
 
-/// The answer without the driver crate's types.
 pub(crate) fn reply(value: Value) -> Reply {
     match value {
         Value::Int(number) => Reply::Int(number),
@@ -326,7 +314,7 @@ mod tests {
         ] {
             let later = refused(code, detail).into_error(&target.space);
             assert_eq!((later.kind(), later.outcome_unknown()), (ErrorKind::Unavailable, true));
-            assert!(later.to_string().ends_with(&format!("answers EVALSHA with {shown:?}")));
+            assert!(later.to_string().ends_with(&format!("replied to EVALSHA with {shown:?}")));
             assert_eq!(refused(code, detail).at_connect(&target).kind(), ErrorKind::Unsupported);
         }
     }

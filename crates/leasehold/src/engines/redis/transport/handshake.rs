@@ -1,4 +1,4 @@
-//! The first words on a connection: user, protocol, scripts, token counter, subscription.
+//! The handshake of a connection: login, protocol, scripts, token counter and subscription.
 
 use super::config::{Address, Target};
 use super::connection::{Connection, DeadlineWatch, DeleteIfEqual, OnPush};
@@ -16,27 +16,23 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// The results of a handshake.
 pub(crate) struct Handshake {
     /// The token counter, raised to the server's clock. A Cluster has one in each slot instead.
     pub(crate) counter: Option<u64>,
     /// True if grants can be pushed.
     pub(crate) subscribed: bool,
-    /// Warnings for the user about this server.
     pub(crate) warnings: Vec<String>,
 }
 
-/// The oldest server that has every command of the scripts.
+/// The oldest Redis version that has every command that the scripts use.
 const OLDEST: (u32, u32) = (6, 0);
 
-/// Errors that another protocol would not fix.
+/// Errors that falling back to RESP2 would not fix.
 const MENDED_BY_NO_PROTOCOL: [&str; 4] = ["DENIED", "LOADING", "MASTERDOWN", "WRONGPASS"];
 
-/// Connects to the first address of the target that takes locks, and shakes hands. The connection
-/// lives on the current runtime. Messages of this client arrive on it if there is a subscriber.
-///
-/// # Errors
-/// Config, permission and unsupported, where waiting cannot fix it; else unavailable.
+/// Connects to the first address of the target that completes the handshake. The connection lives
+/// on the current runtime. With a subscriber, it also receives this client's messages. The error is
+/// config, permission or unsupported if retrying cannot fix it, and otherwise unavailable.
 pub(crate) async fn open(
     target: &Target,
     watch: &Arc<DeadlineWatch>,
@@ -64,11 +60,8 @@ pub(crate) async fn open(
     target.credentials.judge(opened)
 }
 
-/// Connects and authenticates, but chooses no database, and prepares nothing for locks. Returns the
-/// server's reply to `HELLO`, or `None` if it does not support RESP3.
-///
-/// # Errors
-/// Errors of [`open`].
+/// Connects and authenticates, but selects no database and prepares nothing for locks. Also returns
+/// the server's reply to `HELLO`, or `None` if it does not support RESP3.
 pub(crate) async fn introduce(
     target: &Target,
     watch: &Arc<DeadlineWatch>,
@@ -86,9 +79,6 @@ pub(crate) async fn introduce(
 }
 
 /// Connects to a sentinel, whose announcements go to `on_push`.
-///
-/// # Errors
-/// The same, and config if it is no sentinel.
 pub(crate) async fn open_sentinel(
     target: &Target,
     watch: &Arc<DeadlineWatch>,
@@ -100,7 +90,7 @@ pub(crate) async fn open_sentinel(
     let mode = hello.as_ref().and_then(|hello| hello_field(hello, "mode"));
     if mode.is_some_and(|mode| mode != "sentinel") {
         return Err(Error::config(format!(
-            "{:?} is no sentinel: sentinels listen on port 26379 as a rule; for a single server write redis://",
+            "{:?} is not a Sentinel: sentinels usually listen on port 26379; for a single server write redis://",
             target.address
         )));
     }
@@ -119,7 +109,7 @@ async fn attach(
 ) -> Result<Arc<Connection>, Error> {
     let opened = socket::open(target, address).await;
     let socket = opened.map_err(|error| unopened(error).at_connect(target))?;
-    // A stream that the user hands in may not be used outside of its own task.
+    // A user-provided stream must not be used outside its own task.
     let shared_socket = !matches!(target.address, Address::Given(_));
     Ok(Connection::new(socket, Arc::clone(watch), shared_socket, Arc::clone(on_push)))
 }
@@ -128,14 +118,14 @@ async fn addresses(target: &Target) -> Result<Vec<Option<SocketAddr>>, Error> {
     socket::addresses(target).await.map_err(|error| unopened(error).at_connect(target))
 }
 
-/// The connection to the first address that takes it. One that is silent does not hold up the next.
+/// Returns the first successful attempt. An unresponsive address does not hold up the next.
 async fn first<T, F>(world: &World, attempts: Vec<F>) -> Result<T, Error>
 where
     F: Future<Output = Result<T, Error>>,
 {
     let attempt = |attempt: F| async move {
         match attempt.await {
-            // No other address has a better answer.
+            // No other address would give a better result.
             Err(error) if error.kind() != ErrorKind::Unavailable => Ok(Err(error)),
             connected => connected.map(Ok),
         }
@@ -149,7 +139,6 @@ fn unopened(error: io::Error) -> CommandError {
     CommandError::Unopened(Arc::new(error))
 }
 
-/// The text of a published message.
 fn message(push: PushInfo) -> Option<Vec<u8>> {
     let PushInfo { kind: PushKind::Message, data } = push else { return None };
     match data.into_iter().nth(1)? {
@@ -178,12 +167,12 @@ impl Hands<'_> {
         requests.push(command(&["COMMAND", "INFO", "DELIFEQ", "DELEX"]));
         requests.push(command(&["SELECT", &self.target.db.to_string()]));
         let mut answers = self.ask(&requests).await?;
-        // Without the permission to INFO or to load scripts, each script is sent whole once.
+        // INFO and SCRIPT LOAD may be forbidden. Each script's source is then sent on first use.
         let selected = answers.pop().unwrap_or(Reply::Nil);
         if matches!(selected, Reply::Error(..)) && self.target.db != 0 {
             return Err(self.no_database(selected));
         }
-        // Servers without them release by a script alone.
+        // Servers without these commands always release by script.
         if let Some(Reply::List(known)) = answers.pop() {
             let commands = known.iter().zip([DeleteIfEqual::DelIfEq, DeleteIfEqual::DelEx]);
             let found = commands.into_iter().find(|(known, _)| matches!(known, Reply::List(_)));
@@ -222,7 +211,7 @@ impl Hands<'_> {
         };
         let mut rest = vec![command(&["CLIENT", "SETNAME", "leasehold"])];
         match answer {
-            // A proxy such as Envoy answers NOAUTH to all but AUTH, even to a HELLO with a password.
+            // A proxy such as Envoy replies NOAUTH to all but AUTH, even to HELLO with a password.
             Reply::Error(code, detail)
                 if MENDED_BY_NO_PROTOCOL.contains(&code.as_str())
                     || code == "NOAUTH" && password.is_none()
@@ -248,8 +237,8 @@ impl Hands<'_> {
         }
     }
 
-    /// True if a second connection survives `PING`, and is closed after `HELLO` like the first. That
-    /// tells a proxy such as twemproxy from a server that expects TLS or was restarting.
+    /// True if a second connection survives `PING`, and is closed after `HELLO` like the first.
+    /// That distinguishes a proxy such as twemproxy from a server that expects TLS or restarted.
     async fn closes_on_hello(
         &self,
         watch: &Arc<DeadlineWatch>,
@@ -264,8 +253,8 @@ impl Hands<'_> {
         ask(&["PING"]).await.is_ok() && ask(&["HELLO", "3"]).await.is_err()
     }
 
-    /// A sentinel has no locks. A node of a Cluster takes `SET`, but refuses scripts whose keys are in several slots: the
-    /// lock could not be released.
+    /// Rejects a server of the wrong kind. A sentinel has no locks. A Cluster node accepts `SET`,
+    /// but rejects scripts whose keys are in several slots, so the lock could not be released.
     fn check_mode(&self, hello: Option<&Reply>) -> Result<(), CommandError> {
         let mode = hello.and_then(|hello| hello_field(hello, "mode"));
         if mode.as_deref() == Some("sentinel") {
@@ -275,7 +264,7 @@ impl Hands<'_> {
             let is_node = mode.is_none_or(|mode| mode == "cluster");
             return if is_node { Ok(()) } else { Err(CommandError::NoCluster) };
         }
-        // Other clients find a replica by their first write. It may lack the last locks.
+        // Other clients detect a replica on their first write. It may lack the latest locks.
         let role = hello.and_then(|hello| hello_field(hello, "role"));
         if self.target.read_only && role.as_deref() == Some("replica") {
             let (code, detail) = ("READONLY".to_owned(), String::new());
@@ -309,8 +298,8 @@ impl Hands<'_> {
         if shards::check(probes, raised).is_ok() {
             return Ok(raised);
         }
-        // A proxy may reorder a pipeline, and a flush may have come in between. So the probes get
-        // another chance, after a counter that is known to be written.
+        // A proxy may reorder a pipeline, or a flush may have happened in between. So retry the
+        // probes once the counter is known to be written.
         let again = counter(self.call(&calls[..1]).await?.remove(0))?;
         shards::check(self.call(&calls[1..]).await?, again).map(|()| again.max(raised))
     }
@@ -324,7 +313,7 @@ impl Hands<'_> {
         if answers.iter().any(is_unknown) { self.ask(&commands(true)).await } else { Ok(answers) }
     }
 
-    /// False if the server refuses: then waiters find their grants by repeating their requests.
+    /// Returns false if the server rejects it. Waiters then find their grants by polling.
     async fn subscribe(&self, channel: &str) -> Result<bool, CommandError> {
         Ok(!matches!(self.ask(&[command(&["SUBSCRIBE", channel])]).await?[..], [Reply::Error(..)]))
     }
@@ -342,7 +331,6 @@ impl Hands<'_> {
         }
     }
 
-    /// Closes the connection after an error, and translates the error.
     fn finish<T>(&self, result: Result<T, CommandError>) -> Result<T, Error> {
         result.map_err(|error| {
             let is_garbled = self.connection.is_garbled();
@@ -359,8 +347,7 @@ fn command(words: &[&str]) -> Cmd {
     command
 }
 
-/// Refuses servers older than 6.0. A server that hides its version passes this check. If it is too
-/// old, a later command fails.
+/// Rejects servers older than 6.0. One that hides its version passes, and fails later if too old.
 pub(crate) fn check_version(version: Option<&str>) -> Result<(), CommandError> {
     let version = version.unwrap_or_default();
     let mut numbers = version.split('.').map_while(|number| number.parse::<u32>().ok());

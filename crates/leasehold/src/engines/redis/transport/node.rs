@@ -1,8 +1,8 @@
-//! One Redis server: its two connections, and how they come back.
+//! One Redis server: its two main connections, and how they reconnect.
 //!
-//! The caller's connection lives on the runtime that connected, so that a task there awaits a reply
-//! without a hop to another thread. The driver's connection lives on the driver's thread, which
-//! goes on while that runtime is blocked or has ended. Others are opened when they are needed.
+//! The caller's connection lives on the runtime that connected, so a task there awaits a reply
+//! without a hop to another thread. The driver's connection lives on the driver thread, which keeps
+//! running while that runtime is blocked or has shut down. Others are opened on demand.
 
 use super::config::{Address, Target};
 use super::confirmations::Confirmations;
@@ -23,53 +23,47 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 
-/// How long each step of a handshake may take, and each request that has no deadline of its own.
+/// The timeout of each handshake step, and of each request without a deadline of its own.
 pub(crate) const CONNECT: Duration = Duration::from_secs(2);
 
-/// The shortest and the longest pause before another attempt to connect.
-const BACK_OFF: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
+const MIN_BACKOFF: Duration = Duration::from_millis(25);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// How often deadlines are looked at while requests are under way, at least and at most.
-const LOOK: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(100));
+/// The bounds of the interval between deadline checks while requests are in flight.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// News from a node to its engine.
 pub(crate) enum News {
-    /// The driver's connection is up, for the first time or again.
+    /// The driver's connection is up, for the first time or after a reconnect.
     Connected(Arc<Node>, Handshake),
-    /// A message came in for this client.
     Message(Vec<u8>),
 }
 
-/// Gets the news of a node.
 pub(crate) type Listener = Arc<dyn Fn(News) + Send + Sync>;
 
-/// Who gets the messages to a client.
 #[derive(Clone)]
 pub(crate) struct Subscriber {
-    /// The channel that the server publishes them on.
     pub(crate) channel: String,
     pub(crate) listener: Listener,
 }
 
-/// The client's side of all its connections.
+/// The client state that all its nodes share.
 #[derive(Clone)]
 pub(crate) struct ClientEnd {
     pub(crate) world: World,
     pub(crate) subscriber: Subscriber,
     /// The runtime that connected, if there was one.
     pub(crate) home: Option<CallerRuntime>,
-    /// True once a server took this client.
+    /// True once any server has accepted this client.
     pub(crate) has_worked: Arc<AtomicBool>,
-    /// Notified when a server may have been replaced, as after the loss of a connection.
+    /// Notified when a server may have been replaced, for example after a disconnect.
     pub(crate) outdated: Arc<Notify>,
 }
 
-/// One Redis server.
 pub(crate) struct Node {
     pub(crate) target: Target,
     pub(crate) world: World,
     subscriber: Subscriber,
-    /// The runtime that connected, if there was one.
     home: Option<CallerRuntime>,
     has_worked: Arc<AtomicBool>,
     outdated: Arc<Notify>,
@@ -78,18 +72,17 @@ pub(crate) struct Node {
     opening: tokio::sync::Mutex<()>,
     closed: CancellationToken,
     pub(crate) confirmations: Arc<Confirmations>,
-    /// Notified when the primary is another server.
     moved: Arc<Notify>,
     watch: Arc<DeadlineWatch>,
 }
 
 #[derive(Default)]
 struct Links {
-    /// By [`Side`].
+    /// Indexed by [`ConnKind`].
     open: [Option<Link>; 4],
-    /// Why there is no connection of the driver's.
+    /// Why the driver's connection is down.
     error: Option<Error>,
-    /// How long the last handshake on the driver's thread took.
+    /// How long the last handshake on the driver thread took.
     handshake_duration: Duration,
 }
 
@@ -105,30 +98,27 @@ impl Links {
 
 struct Link {
     connection: Arc<Connection>,
-    /// The server at the other end, or the primary for which this link was given up.
+    /// The peer's address, or the new primary for which this link was closed.
     server: String,
 }
 
-/// Which of the connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
     Caller,
     Driver,
-    /// Blocked by `WAIT` at times; opened only for durable locks.
+    /// For `WAIT`, which blocks the connection. Opened only for durable locks.
     Waits,
-    /// For `list` and client tracking: servers limit the replies to a client that gets messages.
+    /// For `list` and client tracking, since servers limit a subscriber's output buffer.
     Looks,
 }
 
-/// Why an attempt to connect failed.
 enum ConnectFailure {
     Error(Error),
-    /// The runtime that the connection belongs to has ended.
+    /// The connection's runtime has shut down.
     RuntimeEnded,
 }
 
 impl Node {
-    /// A node that is not connected yet.
     pub(crate) fn new(target: Target, client: ClientEnd) -> Arc<Node> {
         let ClientEnd { world, subscriber, home, has_worked, outdated } = client;
         Arc::new(Node {
@@ -147,10 +137,8 @@ impl Node {
         })
     }
 
-    /// Makes both connections. Later losses are fixed in the background.
-    ///
-    /// # Errors
-    /// The errors of the driver's connection, after one attempt.
+    /// Opens both connections, and reconnects in the background after later disconnects. Fails if
+    /// the first attempt to open the driver's connection fails.
     pub(crate) async fn connect(self: &Arc<Node>) -> Result<(), Error> {
         self.watch();
         self.start(Side::Driver, false).await?;
@@ -161,10 +149,7 @@ impl Node {
         Ok(())
     }
 
-    /// Does the same, but goes on trying after a failure.
-    ///
-    /// # Errors
-    /// Those of the first attempt on the driver's side.
+    /// Like [`Node::connect`], but keeps retrying after it has returned an error.
     pub(crate) async fn keep_connected(self: &Arc<Node>) -> Result<(), Error> {
         self.watch();
         if self.home.is_some() {
@@ -173,7 +158,6 @@ impl Node {
         self.start(Side::Driver, true).await
     }
 
-    /// Starts to watch deadlines, and the sentinels if there are any.
     fn watch(self: &Arc<Node>) {
         self.world.spawn(watch_deadlines(Arc::downgrade(self), Arc::clone(&self.watch)));
         if let Address::Primary(sentinels) = &self.target.address {
@@ -182,8 +166,8 @@ impl Node {
         }
     }
 
-    /// Starts to keep a connection up. Returns the future of the first attempt; where that fails,
-    /// `stubborn` goes on.
+    /// Spawns the task that keeps a connection up, and returns the result of its first attempt. If
+    /// that fails, the task continues only with `retry_forever`.
     fn start(
         self: &Arc<Node>,
         side: Side,
@@ -192,15 +176,11 @@ impl Node {
         let (told, first) = oneshot::channel();
         self.world.spawn(keep(Arc::downgrade(self), side, stubborn, told));
         async {
-            first.await.unwrap_or_else(|_| Err(Error::unavailable("the driver's thread is gone")))
+            first.await.unwrap_or_else(|_| Err(Error::unavailable("the driver thread has exited")))
         }
     }
 
-    /// The connection for a request: the caller's if a task of its runtime awaits the reply,
-    /// otherwise the driver's.
-    ///
-    /// # Errors
-    /// Why there is none.
+    /// Returns the caller's connection if a task there awaits the reply, otherwise the driver's.
     pub(crate) fn connection(&self, awaited: bool) -> Result<Arc<Connection>, Error> {
         if awaited && self.is_home() {
             let links = self.links.locked();
@@ -212,10 +192,6 @@ impl Node {
         self.driver()
     }
 
-    /// The driver's connection.
-    ///
-    /// # Errors
-    /// Why there is none.
     pub(crate) fn driver(&self) -> Result<Arc<Connection>, Error> {
         if self.is_closed() {
             return Err(Error::unavailable("the engine is closed"));
@@ -225,33 +201,27 @@ impl Node {
             Some(link) if !link.connection.is_closed() => Ok(Arc::clone(&link.connection)),
             link => Err(links.error.clone().unwrap_or_else(|| {
                 let why = link.and_then(|link| link.connection.why_closed());
-                Error::unavailable(why.unwrap_or("there is no connection at present"))
+                Error::unavailable(why.unwrap_or("there is currently no connection"))
             })),
         }
     }
 
-    /// The connection for `list`.
-    ///
-    /// # Errors
-    /// Why there is none, at once if the server is known to be away.
+    /// Returns the connection for bulk reads. Fails immediately if the server is known to be down.
     pub(crate) async fn for_looks(self: &Arc<Node>) -> Result<Arc<Connection>, Error> {
         self.driver()?;
         self.on_demand(Side::Looks).await
     }
 
-    /// A connection that is opened when it is first needed. The handshake goes on if the caller times
-    /// out, so that the next request to a distant server finds it done.
-    ///
-    /// # Errors
-    /// Why there is none.
+    /// Returns a connection that is opened on first use. The handshake continues if the caller
+    /// times out, so that the next request to a distant server finds it complete.
     pub(crate) async fn on_demand(self: &Arc<Node>, side: Side) -> Result<Arc<Connection>, Error> {
         let node = Arc::clone(self);
         let opened = self.world.run(async move { node.open_if_closed(side).await }).await;
-        opened.unwrap_or_else(|| Err(Error::unavailable("the driver's thread is gone")))
+        opened.unwrap_or_else(|| Err(Error::unavailable("the driver thread has exited")))
     }
 
     async fn open_if_closed(&self, side: Side) -> Result<Arc<Connection>, Error> {
-        // Many may need it at once.
+        // Many tasks may need it at the same time.
         let _turn = self.opening.lock().await;
         let existing = self.links.locked().of(side).map(|link| Arc::clone(&link.connection));
         if let Some(existing) = existing.filter(|connection| !connection.is_closed()) {
@@ -265,7 +235,7 @@ impl Node {
             }
             Err(ConnectFailure::Error(error)) => Err(error),
             Err(ConnectFailure::RuntimeEnded) => {
-                Err(Error::unavailable("the driver's thread is gone"))
+                Err(Error::unavailable("the driver thread has exited"))
             }
         }
     }
@@ -278,7 +248,6 @@ impl Node {
         self.closed.is_cancelled()
     }
 
-    /// Ends both connections and all background work.
     pub(crate) fn close(&self) {
         self.closed.cancel();
         let links = std::mem::take(&mut *self.links.locked());
@@ -287,12 +256,12 @@ impl Node {
         self.confirmations.close();
     }
 
-    /// Closes each connection to another server than the primary, and connects to that at once.
+    /// Aborts each connection to a server other than `primary`, and reconnects immediately.
     pub(crate) fn leave_all_but(&self, primary: &Address) {
         let primary = format!("{primary:?}");
         let (mut links, mut old) = (self.links.locked(), Vec::new());
         for link in links.open.iter_mut().flatten().filter(|link| link.server != primary) {
-            // The link stays until its successor is open. The next poll must not restart that attempt.
+            // The link stays until it is replaced. The next poll must not restart that attempt.
             link.server.clone_from(&primary);
             old.push(Arc::clone(&link.connection));
         }
@@ -303,12 +272,11 @@ impl Node {
         }
     }
 
-    /// Closes all connections once a request is overdue on one of them and nothing has arrived
-    /// since, except for those that are alive for certain: what silenced one has most likely silenced
-    /// the others, and the next request would find out after its own deadline. Returns when to look
-    /// again.
+    /// Aborts all connections once one has stalled, except those that are certainly alive. Whatever
+    /// stalled one has most likely stalled the others, and the next request would only find out
+    /// after its own deadline. Returns when to check again.
     fn close_silent(&self, now: Instant) -> Option<Instant> {
-        // Before the look: a request that is sent after it starts the next one.
+        // Clear the flag before checking, so that a request sent afterwards starts the next check.
         self.watch.looks.store(false, Ordering::Release);
         let connections = self.links.locked().connections();
         let silent: Vec<bool> =
@@ -316,15 +284,15 @@ impl Node {
         if silent.contains(&true) {
             let suspects = connections.iter().zip(silent);
             suspects
-                .filter(|(connection, silent)| *silent || connection.is_quiet(now, LOOK.1))
+                .filter(|(connection, silent)| *silent || connection.is_quiet(now, MAX_CHECK_INTERVAL))
                 .for_each(|(connection, _)| connection.abandon());
         }
         let next = connections.iter().filter_map(|connection| connection.next_deadline()).min()?;
         self.watch.looks.store(true, Ordering::Release);
-        Some(next.clamp(now + LOOK.0, now + LOOK.1))
+        Some(next.clamp(now + MIN_CHECK_INTERVAL, now + MAX_CHECK_INTERVAL))
     }
 
-    /// Where the server is now.
+    /// Resolves the server's current address, through the sentinels if there are any.
     async fn locate(&self) -> Result<Target, ConnectFailure> {
         let Address::Primary(sentinels) = &self.target.address else {
             return Ok(self.target.clone());
@@ -342,7 +310,7 @@ impl Node {
             Ok((Link { connection, server }, handshake))
         };
         opened.await.map_err(|failure| match failure {
-            // The URL was right before, so that only a refusal of the user is final.
+            // The URL has worked before, so only a permission error is permanent.
             ConnectFailure::Error(error)
                 if self.has_worked.load(Ordering::Relaxed)
                     && matches!(error.kind(), ErrorKind::Config | ErrorKind::Unsupported) =>
@@ -371,7 +339,7 @@ impl Node {
             self.links.locked().handshake_duration = self.world.now().since(started);
             return Ok(opened);
         };
-        // The caller's runtime may have no timers, or be blocked: the timeout is kept here.
+        // The caller's runtime may be blocked or have no timers, so the timeout runs here.
         let deadline = started + CONNECT + self.links.locked().handshake_duration;
         let (opening, handle) = abortable(opening);
         let mut task = home.run(opening);
@@ -402,17 +370,16 @@ impl Node {
         }
     }
 
-    /// Publishes an empty message to this client. If the server still has connections that this client
-    /// closed during a partition, it writes to them, gets a reset, and drops them.
+    /// Publishes an empty message to this client. If the server still has connections that this
+    /// client closed during a partition, it writes to them, gets a reset, and drops them.
     fn evict_abandoned(&self, connection: &Connection) {
         let publish = cmd("PUBLISH").arg(&self.subscriber.channel).arg("").clone();
         drop(connection.request(&[publish], self.world.now() + CONNECT));
     }
 
-    /// How long to wait after so many failures in a row: doubled each time, and spread, so that
-    /// clients do not come in step.
+    /// Exponential backoff with jitter, so that clients do not reconnect in lockstep.
     fn back_off(&self, failures: u32) -> Duration {
-        let whole = (BACK_OFF.0 * 2u32.saturating_pow(failures.min(10))).min(BACK_OFF.1);
+        let whole = (MIN_BACKOFF * 2u32.saturating_pow(failures.min(10))).min(MAX_BACKOFF);
         let spread = u64::try_from(whole.as_micros() / 2).unwrap_or(1).max(1);
         whole / 2 + Duration::from_micros(self.world.random() % spread)
     }
@@ -430,7 +397,7 @@ impl fmt::Debug for Node {
     }
 }
 
-/// Keeps one connection up until the node is closed; tells how the first attempt ended.
+/// Keeps one connection up until the node is closed, and reports the first attempt's result.
 async fn keep(
     weak: Weak<Node>,
     side: Side,
@@ -480,8 +447,7 @@ async fn keep(
     }
 }
 
-/// Closes connections that fell silent. On the driver's thread, since the caller's runtime may be
-/// blocked.
+/// Closes stalled connections. Runs on the driver thread, as the caller's runtime may be blocked.
 async fn watch_deadlines(weak: Weak<Node>, watch: Arc<DeadlineWatch>) {
     loop {
         watch.wake.notified().await;
@@ -495,7 +461,6 @@ async fn watch_deadlines(weak: Weak<Node>, watch: Arc<DeadlineWatch>) {
     }
 }
 
-/// The error for a server that did not answer while a client connected.
 pub(crate) fn late_error(target: &Target) -> Error {
     // A server without TLS reads the TLS handshake as the beginning of a long command, and waits
     // for the rest.

@@ -7,14 +7,14 @@ use redis::Cmd;
 use rustc_hash::FxHashMap;
 use std::sync::LazyLock;
 
-/// The name by which a server knows a script.
+/// The SHA-1 of each script, by name.
 static HASHES: LazyLock<FxHashMap<&'static str, String>> = LazyLock::new(|| {
     ALL.iter()
         .map(|script| (script.name, redis::Script::new(script.source).get_hash().to_owned()))
         .collect()
 });
 
-/// The command that calls a script: by its hash, or `whole` where the server does not know it.
+/// Builds `EVALSHA`, or `EVAL` with `by_source` for a server that has not cached the script.
 pub(crate) fn eval(call: &Call, whole: bool) -> Cmd {
     let (command, script) =
         if whole { ("EVAL", call.script.source) } else { ("EVALSHA", &*HASHES[call.script.name]) };
@@ -25,12 +25,11 @@ pub(crate) fn eval(call: &Call, whole: bool) -> Cmd {
     eval
 }
 
-/// One reply for each command of a request.
 pub(crate) fn replies(values: Values) -> Result<Vec<Reply>, CommandError> {
     Ok(values?.into_iter().map(reply).collect())
 }
 
-/// Returns the reply to a request of one command. `what` is the name of the command.
+/// Returns the last reply of a request, which usually has one command. Fails on an error reply.
 pub(crate) fn only_reply(values: Values, what: &'static str) -> Result<Reply, CommandError> {
     match replies(values)?.pop().unwrap_or(Reply::Nil) {
         refusal @ Reply::Error(..) => Err(CommandError::refused(refusal, what)),

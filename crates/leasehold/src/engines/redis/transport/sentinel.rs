@@ -1,4 +1,4 @@
-//! Sentinels: they watch a primary and its replicas, and tell which server is the primary.
+//! Redis Sentinel: finds the current primary, and follows failovers.
 
 use super::config::{Address, Hosts, RedisOptions, Secret, Target, decoded};
 use super::connection::{Connection, DeadlineWatch};
@@ -18,12 +18,12 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// How often the sentinels are asked without an announcement, which may be lost.
+/// The sentinels are also polled, since an announcement may be lost.
 const POLL: Duration = Duration::from_secs(1);
 
 /// The sentinels of one primary.
 pub(crate) struct Sentinels {
-    /// What they call it.
+    /// The primary's name in the sentinels' configuration.
     name: String,
     sentinels: Vec<Sentinel>,
     announced: Arc<Notify>,
@@ -34,15 +34,13 @@ struct Sentinel {
     connection: Mutex<Option<Arc<Connection>>>,
 }
 
-/// What a sentinel answers: host and port of the primary, if it knows the name.
+/// A sentinel's reply: the primary's host and port, if it knows the name.
 pub(crate) type Named = Option<(String, u16)>;
 
 impl Sentinels {
-    /// Reads `redis+sentinel://[user:password@]host[:port],…/NAME[/DB]`, with the options of
+    /// Parses `redis+sentinel://[user:password@]host[:port],…/NAME[/DB]`, with the options of
     /// `redis://`, `sentinel_user` and `sentinel_password`. With TLS it is `rediss+sentinel://`.
-    ///
-    /// # Errors
-    /// Config errors, which never repeat a password.
+    /// Errors never contain a password.
     pub(crate) fn read(url: &str, options: &RedisOptions) -> Result<Target, Error> {
         let mut hosts = Hosts::read(url, "rediss+sentinel")?;
         let user = hosts.take("sentinel_user")?.map(decoded).transpose()?;
@@ -69,7 +67,7 @@ impl Sentinels {
             let mut target = Target::read(&hosts.url_of(&format!("{host}{port}"), ""), options)?;
             if matches!(target.address, Address::Given(_)) {
                 return Err(Error::config(
-                    "existing connections lead to one server, not to sentinels",
+                    "existing connections only work with a single server, not with sentinels",
                 ));
             }
             (target.user, target.password) = (user.clone(), password.clone());
@@ -84,10 +82,7 @@ impl Sentinels {
         Ok(Target { address, ..server })
     }
 
-    /// Returns where the primary is, once more than half of the sentinels name the same server.
-    ///
-    /// # Errors
-    /// Config if they do not know the name, else unavailable; it says what each of them answers.
+    /// Returns the primary's address, once more than half of the sentinels name the same server.
     pub(crate) async fn locate(
         self: &Arc<Sentinels>,
         watch: &Arc<DeadlineWatch>,
@@ -109,7 +104,6 @@ impl Sentinels {
         Err(self.no_majority(&answers))
     }
 
-    /// Asks each of them. Returns its address and its answer.
     pub(crate) async fn ask_each(
         self: &Arc<Sentinels>,
         watch: &Arc<DeadlineWatch>,
@@ -120,8 +114,7 @@ impl Sentinels {
         answers.map(|(at, answer)| (place(at), answer)).collect()
     }
 
-    /// Asks one sentinel, in a task of its own: a slow one is connected to, also if the others have
-    /// decided by then.
+    /// Queries one sentinel in its own task, so a slow one still connects after the others decided.
     fn ask(
         self: &Arc<Sentinels>,
         at: usize,
@@ -142,7 +135,7 @@ impl Sentinels {
             answer.unwrap_or_else(|| Err(late()))
         });
         async move {
-            let gone = || Err(Error::unavailable("the driver's thread is gone"));
+            let gone = || Err(Error::unavailable("the driver thread has exited"));
             (at, answer.await.unwrap_or_else(gone))
         }
     }
@@ -177,9 +170,9 @@ impl Sentinels {
 }
 
 impl Sentinel {
-    /// The password of the URL is that of the primary, so an error names the option for this one.
+    /// Points to `sentinel_password`, since the URL's own password is the primary's.
     fn with_its_option(&self, error: Error) -> Error {
-        // Protected mode asks for no password, but for one to be set.
+        // Protected mode needs a password to be set on the server, not in the URL.
         if error.kind() != ErrorKind::Permission || error.to_string().contains("protected mode") {
             return error;
         }
@@ -188,7 +181,7 @@ impl Sentinel {
             None => {
                 format!("{place:?} asks for a password of its own: add ?sentinel_password=PASSWORD")
             }
-            Some(_) => format!("{place:?} refuses the user or password of ?sentinel_password="),
+            Some(_) => format!("{place:?} rejects the user or password of ?sentinel_password="),
         };
         Error::permission(told).caused_by(error)
     }
@@ -234,12 +227,12 @@ impl fmt::Debug for Sentinels {
 }
 
 fn has_port(host: &str) -> bool {
-    // The digits behind the last colon of `[::1]` are followed by a bracket.
+    // The digits after the last colon of `[::1]` are followed by a bracket.
     host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok())
 }
 
-/// Leaves an old primary as soon as most sentinels name another server. It may still run, and
-/// would renew leases that the new primary does not know.
+/// Disconnects from an old primary as soon as most sentinels name another server. It may still be
+/// running, and would renew leases that the new primary does not know.
 pub(crate) async fn follow(node: Weak<Node>, sentinels: Arc<Sentinels>, watch: Arc<DeadlineWatch>) {
     let world = watch.world.clone();
     loop {

@@ -14,10 +14,7 @@ pub(crate) enum Servers {
 }
 
 impl Servers {
-    /// Connects, and keeps the connections up from then on.
-    ///
-    /// # Errors
-    /// Those of the first attempt.
+    /// Connects, and keeps the connections up from then on. Fails if the first attempt fails.
     pub(crate) async fn connect(&self) -> Result<(), Error> {
         match self {
             Servers::One(node) => node.connect().await,
@@ -25,10 +22,7 @@ impl Servers {
         }
     }
 
-    /// The server that has a slot. `None` stands for the keys that all locks share.
-    ///
-    /// # Errors
-    /// No server has this slot.
+    /// Returns the server that owns a slot, or with `None` the keys that all locks share.
     pub(crate) fn of(&self, slot: Option<u16>) -> Result<Arc<Node>, Error> {
         match self {
             Servers::One(node) => Ok(Arc::clone(node)),
@@ -36,28 +30,24 @@ impl Servers {
         }
     }
 
-    /// The driver's connection to the server that has the keys of all locks.
-    ///
-    /// # Errors
-    /// Why there is none.
+    /// Returns the driver's connection to the server with the shared keys, such as the registries.
     pub(crate) fn shared(&self) -> Result<Arc<Connection>, Error> {
         self.of(None)?.driver()
     }
 
-    /// True if `node` has the slot.
     pub(crate) fn are_at(&self, node: &Arc<Node>, slot: Option<u16>) -> bool {
         self.of(slot).is_ok_and(|owner| Arc::ptr_eq(&owner, node))
     }
 
-    /// Learns from a refusal where the servers are. Returns where the request can go instead, if
-    /// that is another node of the Cluster.
+    /// Reacts to a rejection that reveals a topology change. Returns the redirect if another
+    /// Cluster node can serve the request.
     pub(crate) fn refused(
         &self,
         by: &Connection,
         error: &CommandError,
     ) -> Option<(Arc<Cluster>, Redirect)> {
         if error.says("READONLY") {
-            // The next connection looks the address up again, which leads to the new primary.
+            // The next connection resolves the address again, which leads to the new primary.
             by.close_because(REPLICA);
         }
         let Servers::Cluster(cluster) = self else { return None };

@@ -12,11 +12,9 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 const ESCAPED_IN_PREFIX: &AsciiSet =
     &CONTROLS.add(b' ').add(b'#').add(b'%').add(b'&').add(b'\'').add(b'+').add(b'@');
 
-/// Checks the replies to the probes. `raised` is the counter before them, which never decreases on
-/// one server. Older clients may have left a smaller counter on another shard.
-///
-/// # Errors
-/// The endpoint is sharded, or rejects a probe for another reason than permissions.
+/// Fails if the probes' replies show a sharded endpoint, or a rejection other than for permissions.
+/// `min_counter` is the counter before the probes, which never decreases on one server. Older
+/// clients may have left a smaller counter on another shard.
 pub(super) fn check(probes: Vec<Reply>, raised: u64) -> Result<(), CommandError> {
     probes.into_iter().try_for_each(|reply| match reply {
         Reply::Int(counter) if counter.unsigned_abs() >= raised => Ok(()),
@@ -30,7 +28,7 @@ pub(super) fn check(probes: Vec<Reply>, raised: u64) -> Result<(), CommandError>
     })
 }
 
-/// True for the errors of services about keys on several shards.
+/// True for the errors with which services reject keys on several shards.
 pub(super) fn is_cross_slot(code: &str, detail: &str) -> bool {
     let detail = detail.to_ascii_lowercase();
     let phrases = ["crossslot", "cross slot", "cross-slot", "same slot", "same shard", "same node"];

@@ -5,12 +5,11 @@ use std::collections::BTreeMap;
 
 /// Maps each slot to its owner, if it has one.
 pub(super) struct SlotOwners<T> {
-    /// By the first slot of each range. The last range begins behind all slots.
+    /// Keyed by the first slot of each range. The last range begins after all slots.
     ranges: BTreeMap<usize, Option<T>>,
 }
 
 impl<T: Clone> SlotOwners<T> {
-    /// No slot has an owner.
     pub(super) fn new() -> SlotOwners<T> {
         SlotOwners { ranges: BTreeMap::from([(0, None), (SLOTS, None)]) }
     }
@@ -37,7 +36,6 @@ impl<T: Clone> SlotOwners<T> {
         self.ranges.values().flatten()
     }
 
-    /// How many slots have no owner.
     pub(super) fn missing(&self) -> usize {
         let ranges = self.ranges.iter().zip(self.ranges.keys().skip(1));
         ranges.filter(|((_, owner), _)| owner.is_none()).map(|((first, _), end)| end - first).sum()

@@ -10,21 +10,20 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-/// A byte stream in both directions.
+/// A bidirectional byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// The socket of a [`Connection`](super::connection::Connection).
 pub(crate) trait Socket: Stream {
-    /// Makes the system discard undelivered data when the socket is closed. Otherwise it continues
-    /// to send them.
+    /// Makes the OS discard undelivered data on close, instead of continuing to send it.
     fn forget_undelivered(&self) {}
 }
 
 impl Socket for TcpStream {
     fn forget_undelivered(&self) {
-        // It fails only if the connection has ended, and then there is nothing to forget.
+        // This fails only if the connection is closed, and then there is nothing to discard.
         let _ = self.set_zero_linger();
     }
 }
@@ -35,13 +34,9 @@ impl Socket for Box<dyn Stream> {}
 
 type Opening = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send>>;
 
-/// Opens one more stream.
 pub(crate) type Connector = Arc<dyn Fn() -> Opening + Send + Sync>;
 
-/// The addresses of the target's host, or `None` once if it has no host.
-///
-/// # Errors
-/// Not found for an unknown host.
+/// Resolves the target's host. Returns a single `None` if the target has no host.
 pub(crate) async fn addresses(target: &Target) -> io::Result<Vec<Option<SocketAddr>>> {
     let (host, port) = match &target.address {
         #[cfg(feature = "_simulation")]
@@ -54,10 +49,7 @@ pub(crate) async fn addresses(target: &Target) -> io::Result<Vec<Option<SocketAd
     Ok(dial::addresses(host, port).await?.into_iter().map(Some).collect())
 }
 
-/// Opens a stream to the target, at one of its [`addresses`].
-///
-/// # Errors
-/// Those of the operating system and of the TLS handshake.
+/// Opens a stream to the target, at an address from [`resolve`].
 pub(crate) async fn open(target: &Target, at: Option<SocketAddr>) -> io::Result<Box<dyn Socket>> {
     #[cfg(feature = "_simulation")]
     if let Some((simulator, host)) = crate::world::simulation::current().zip(target.address.host())
@@ -74,7 +66,7 @@ pub(crate) async fn open(target: &Target, at: Option<SocketAddr>) -> io::Result<
         }
         Address::Unix(path) => Ok(Box::new(connect_local(path).await?)),
         Address::Given(connect) => Ok(Box::new(connect().await?)),
-        // The node asks the sentinels first.
+        // The node resolves this through the sentinels first.
         Address::Primary(_) => Err(io::ErrorKind::AddrNotAvailable.into()),
     }
 }

@@ -9,10 +9,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Shakes hands as a client of `host`.
-///
-/// # Errors
-/// Those of the handshake; a name that no certificate can have.
+/// Performs the TLS handshake as a client of `host`.
 pub(crate) async fn handshake(
     host: &str,
     config: Arc<ClientConfig>,
