@@ -139,7 +139,7 @@ mod tests {
         ("u:pw@tcp(h)/app?compress=true", Ok("h:3306/app")),
         ("jdbc:postgresql://h/app?password=pw&readOnly=false", Ok("h:5432/app")),
         ("jdbc:postgresql://h/app?password=pw&readOnly=true", Err("the option \"readOnly\"")),
-        ("mysql://u:pw@writer,reader/app", Err("the one that takes the writes")),
+        ("mysql://u:pw@writer,reader/app", Err("name only the primary")),
         ("mysql://u:pw@h", Err("the URL names no database")),
         #[cfg(windows)]
         ("sqlite:///C:/app/locks.db", Ok(r"C:\app\locks.db")),

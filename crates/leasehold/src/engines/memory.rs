@@ -17,8 +17,7 @@ use tokio::sync::watch;
 
 const NAME: &str = "memory";
 
-/// Opens the engine of `memory:NAME`. Clients of one process share a store by its name; without a
-/// name, the store is new.
+/// Opens `memory:NAME`. Clients with the same name share a store; an empty name gets a new one.
 pub(crate) fn open(name: &str, context: Context) -> Arc<dyn Engine> {
     let store = if name.is_empty() { MemoryStore::new() } else { MemoryStore::named(name) };
     store.engine(context)
@@ -26,9 +25,9 @@ pub(crate) fn open(name: &str, context: Context) -> Arc<dyn Engine> {
 
 /// A store in the memory of this process. Clones share the same store.
 ///
-/// Tests can make it fail: [`expire`](MemoryStore::expire) ends a lease,
-/// [`freeze`](MemoryStore::freeze) and [`thaw`](MemoryStore::thaw) stop and start the store,
-/// [`fail`](MemoryStore::fail) makes it answer with an error.
+/// Tests can inject faults: [`expire`](MemoryStore::expire) expires leases,
+/// [`freeze`](MemoryStore::freeze) and [`thaw`](MemoryStore::thaw) pause and resume the store, and
+/// [`fail`](MemoryStore::fail) makes it return an error.
 #[derive(Clone)]
 pub struct MemoryStore {
     shared: Arc<Shared>,
@@ -45,11 +44,9 @@ struct State {
     access: AccessRecord,
     clients: BTreeMap<u64, StoreClient>,
     failure: Option<Error>,
-    /// Requests that came while the store was frozen; `None` while it is not.
+    /// Requests that arrived while the store was frozen. `None` unless it is frozen.
     held_back: Option<Vec<(EventSender, Request)>>,
-    /// How many records were left by the last sweep.
     swept: usize,
-    /// By resource.
     subscribers: Subscribers,
     /// Events that are delivered once the state is unlocked.
     outbox: Vec<(EventSender, Event)>,
@@ -57,8 +54,7 @@ struct State {
 
 struct StoreClient {
     about: ClientInfo,
-    /// `None` once the engine is dropped. The client's information still describes its remaining
-    /// holds.
+    /// `None` once the engine is dropped. `info` then still describes its remaining holds.
     events: Option<EventSender>,
 }
 
@@ -70,8 +66,7 @@ impl MemoryStore {
         }
     }
 
-    /// Returns the store of this name, which the whole process shares. It lives as long as the
-    /// process.
+    /// Returns the process-wide store with this name. It lives as long as the process.
     pub fn named(name: &str) -> MemoryStore {
         static NAMED: Mutex<BTreeMap<String, MemoryStore>> = Mutex::new(BTreeMap::new());
         let mut named = NAMED.locked();
@@ -89,9 +84,9 @@ impl MemoryStore {
         Arc::new(Memory { store: self.clone(), world, client, events })
     }
 
-    /// Ends the leases of all holders of `resource`. Their next renewals fail as lost, and the next
-    /// waiter gets the lock after the `lock_delay`. The holders are not notified, as with a store
-    /// that lost its data.
+    /// Expires the leases of all holders of `resource`. Their next renewals report a loss, and the
+    /// next waiter gets the lock after the `lock_delay`. As with a store that has lost its data,
+    /// the holders are not notified.
     pub fn expire(&self, resource: &ResourceName) {
         let now = crate::world::boottime();
         let mut state = self.state();
@@ -101,14 +96,13 @@ impl MemoryStore {
         deliver_outbox(state);
     }
 
-    /// Stops the store: it neither executes nor answers any request until
-    /// [`thaw`](MemoryStore::thaw).
+    /// Pauses the store: no request is executed until [`thaw`](MemoryStore::thaw).
     pub fn freeze(&self) {
         self.state().held_back.get_or_insert_default();
         self.shared.frozen.send_replace(true);
     }
 
-    /// Starts the store again: the requests that waited are executed now.
+    /// Resumes the store, and executes the requests that arrived while it was frozen.
     pub fn thaw(&self) {
         let mut state = self.state();
         for (events, request) in state.held_back.take().unwrap_or_default() {
@@ -120,7 +114,7 @@ impl MemoryStore {
         self.shared.frozen.send_replace(false);
     }
 
-    /// Makes every request answer with this error and do nothing else; `None` ends it.
+    /// Makes every request fail with this error and have no effect. `None` restores the store.
     pub fn fail(&self, error: Option<Error>) {
         self.state().failure = error;
     }
@@ -128,7 +122,7 @@ impl MemoryStore {
     /// Waits while the store is frozen. Returns the error that [`MemoryStore::fail`] has set.
     async fn readable(&self) -> Result<(), Error> {
         let mut frozen = self.shared.frozen.subscribe();
-        // The sender lives in `self`, so waiting ends by a thaw only.
+        // `self` owns the sender, so only a thaw ends this wait.
         let _ = frozen.wait_for(|frozen| !frozen).await;
         self.state().failure.clone().map_or(Ok(()), Err)
     }
@@ -171,7 +165,7 @@ impl Engine for Memory {
             held_back.push((self.events.clone(), request));
             return None;
         }
-        // Read under the lock: the table's time never runs backwards.
+        // Read the clock with the state locked, so that the table's time never runs backwards.
         let now = self.world.now();
         let reply = state.execute(now, request);
         deliver_outbox(state);
@@ -287,14 +281,14 @@ impl State {
         self.settle(now, outcome).into()
     }
 
-    /// Notifies the other claims that a request changed, and returns its reply.
+    /// Notifies the other claims that a request has affected, and returns its reply.
     fn settle<R>(&mut self, now: Instant, outcome: Outcome<R>) -> R {
         for claim in outcome.revoked {
             self.notify(claim, Event::Revoked(claim));
         }
         self.push(outcome.grants);
-        // A request removes the ended records of its own resource only. So sweep all records when
-        // their number has doubled since the last sweep. Per request, this costs constant time.
+        // A request only removes the expired records of its own resource. So sweep all records
+        // whenever their number has doubled, which takes amortized constant time per request.
         if self.table.len() > 2 * self.swept + 64 {
             let grants = self.table.sweep(now);
             self.push(grants);
@@ -383,7 +377,7 @@ mod tests {
                 (&world, client, about(pid)),
                 async |context| Ok(store.engine(context)),
             );
-        opened.now_or_never().expect("it is opened at once").unwrap()
+        opened.now_or_never().expect("opening does not wait").unwrap()
     }
 
     fn engine(store: &MemoryStore) -> Requester {
@@ -423,9 +417,8 @@ mod tests {
         )))
     }
 
-    /// Polls a call once, without a runtime, and returns its result.
     fn now<T>(answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        answer.now_or_never().expect("a store that is not frozen answers at once")
+        answer.now_or_never().expect("a store that is not frozen replies at once")
     }
 
     fn is_granted(reply: Result<ClaimReply, Error>) -> bool {
@@ -462,7 +455,8 @@ mod tests {
             let same = store.clone();
             let events = EventSender::new(move |_| same.fail(None));
             let world = World::with_thread("memory").unwrap();
-            let engine = store.engine(Context { world, client: CLIENT, about: about(1), events });
+            let context = Context { world, client: CLIENT, about: about(1), events };
+            let engine = store.engine(context);
             let ask = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };
             for serial in [1, 2] {
                 engine.send(request(serial, Operation::Claim(ask)));
@@ -472,7 +466,7 @@ mod tests {
             told.send(()).unwrap();
         });
         done.recv_timeout(Duration::from_secs(20))
-            .expect("the store must not be locked while it delivers");
+            .expect("the store must not be locked while it delivers events");
     }
 
     #[test]
@@ -495,7 +489,7 @@ mod tests {
         store.fail(Some(Error::unavailable("on demand")));
         assert_eq!(now(claim(&engine, 1)).unwrap_err().kind(), ErrorKind::Unavailable);
         store.fail(None);
-        assert!(is_granted(now(claim(&engine, 2))), "the first claim was not made");
+        assert!(is_granted(now(claim(&engine, 2))), "the failed claim must have no effect");
     }
 
     #[test]

@@ -33,8 +33,8 @@ use fallback::{Config, Fallback, FallbackEngine, Parts};
 use leasehold_core::Timing;
 use std::sync::Arc;
 
-/// The names of the engines in this build, as in their capabilities. The conformance tests fail if
-/// an engine in this list does not run every suite.
+/// The names of the engines in this build, as their capabilities report them. The conformance tests
+/// fail unless each of them runs every suite.
 pub const COMPILED: &[&str] = &[
     "memory",
     #[cfg(feature = "sqlite")]
@@ -69,9 +69,6 @@ pub(crate) async fn open(url: &str, context: Context) -> Result<Arc<dyn Engine>,
 }
 
 /// Like [`open`], with credentials that replace those of the URL.
-///
-/// # Errors
-/// Those of [`open`].
 pub(crate) async fn open_as(
     url: &str,
     credentials: CredentialSource,
@@ -129,7 +126,7 @@ async fn open_scheme(
 /// cannot be combined.
 ///
 /// # Cancel safety
-/// If the future is dropped, nothing stays behind.
+/// Dropping the future leaves nothing behind.
 pub async fn open_with_fallback(
     url: &str,
     (fallback, timing): (Fallback, Timing),
@@ -139,18 +136,14 @@ pub async fn open_with_fallback(
     open_both(url, FallbackOptions { fallback, timing, credentials }, context).await
 }
 
-/// What a client with a fallback needs beside its URL.
 pub(crate) struct FallbackOptions {
     pub(crate) fallback: Fallback,
     pub(crate) timing: Timing,
-    /// Those of the first store.
+    /// The credentials of the first store.
     pub(crate) credentials: CredentialSource,
 }
 
 /// Like [`open_with_fallback`], with credentials for the first store.
-///
-/// # Errors
-/// Those of [`open_with_fallback`].
 pub(crate) async fn open_both(
     url: &str,
     FallbackOptions { fallback, timing, credentials }: FallbackOptions,
@@ -175,29 +168,28 @@ pub(crate) async fn open_both(
 
 fn lacks(feature: &str) -> Error {
     Error::unsupported(format!(
-        "this build has no engine for that URL: turn on the feature {feature:?} of the crate leasehold, or install the program with --all-features"
+        "this build has no engine for this URL: enable the feature {feature:?} of the leasehold crate, or install the CLI with --all-features"
     ))
 }
 
-/// The error for a scheme of no store.
 pub(crate) fn unknown(scheme: &str) -> Error {
-    let known = "known are memory:, sqlite:PATH, redis://, rediss://, redis+unix:, redis+sentinel://, redis+cluster://, redlock://, postgres://, mysql://, etcd://, zookeeper://, s3://, gs://, az:// and kubernetes://";
+    let known = "expected memory:, sqlite:PATH, redis://, rediss://, redis+unix:, redis+sentinel://, redis+cluster://, redlock://, postgres://, mysql://, etcd://, zookeeper://, s3://, gs://, az:// or kubernetes://";
     let hint = match scheme {
-        "http" => "for etcd write etcd://HOST:2379, for a bucket s3://BUCKET; ",
+        "http" => "for etcd write etcd://HOST:2379, for object storage s3://BUCKET; ",
         "https" => {
-            "for etcd write etcd+tls://HOST:2379, for a bucket s3://BUCKET, for Upstash its URL with rediss://; "
+            "for etcd write etcd+tls://HOST:2379, for object storage s3://BUCKET, for Upstash its URL with rediss://; "
         }
         "ecto" => "write postgres:// or mysql://; ",
         "file" | "sqlite3" => "for a lock file write sqlite:PATH; ",
         "tcp" | "tls" => "for Redis write redis://HOST:PORT, or rediss:// with TLS; ",
         "sentinel" => "for sentinels write redis+sentinel://HOST,HOST/NAME; ",
-        "unix" => "for a socket of Redis write redis+unix:///PATH; ",
+        "unix" => "for a Redis socket write redis+unix:///PATH; ",
         _ => "",
     };
-    // Other text before the colon may be part of a password.
+    // Do not echo an invalid scheme: it may be part of a password.
     let is_legal = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
     if scheme.is_empty() || !scheme.chars().all(is_legal) {
-        return Error::config(format!("a store's URL starts with a scheme and a colon; {known}"));
+        return Error::config(format!("the URL must start with a scheme and a colon; {known}"));
     }
     Error::config(format!("unknown URL scheme {scheme:?}; {hint}{known}"))
 }

@@ -1,4 +1,4 @@
-//! The client of a simulated database, which has a clock and notifications as PostgreSQL has.
+//! The client of a simulated database, which has a clock and notifications like PostgreSQL.
 
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
@@ -58,14 +58,14 @@ pub enum RowOutcome {
     Skipped,
 }
 
-/// A row of the table of locks.
+/// A row of the lock table.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the fields are those of `Stored`")]
 pub struct Row {
     pub name: String,
     pub version: u64,
     pub token_base: u64,
-    /// In a swap, `None` stands for the time of the write. In a result, for a missing row.
+    /// In a swap, `None` means the time of the write. In a result, it means a missing row.
     pub time_base: Option<u64>,
     pub now: u64,
     pub text: String,
@@ -73,9 +73,6 @@ pub struct Row {
 }
 
 /// Connects to `simulated://NAME`.
-///
-/// # Errors
-/// Unavailable if the store cannot be reached.
 pub(crate) async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     let claims = Claims::new(context.events.clone());
     let opener =

@@ -330,7 +330,7 @@ async fn all_guards_report_a_loss_before_the_access_lease_ends_if_the_database_d
     let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(
-        error.to_string().contains("must say which store is in use, and does not answer"),
+        error.to_string().contains("the active store is unknown"),
         "{error}"
     );
     pair.second.fail(None);
@@ -352,7 +352,7 @@ async fn after_a_fail_over_of_the_database_no_store_is_used_before_all_old_acces
     let begun = Instant::now();
     let refused = loop {
         let refused = other.mutex("b").unwrap().ttl(TTL).try_acquire().await.unwrap_err();
-        if !refused.to_string().contains("does not answer") {
+        if !refused.to_string().contains("does not respond") {
             break refused;
         }
     };

@@ -32,7 +32,7 @@ async fn a_refused_client_is_told_what_to_change() {
         told(&as_user("app:wrong@")).await,
         (
             ErrorKind::Permission,
-            "refuses this user or password, or takes them over TLS only (mysql+tls://)".to_owned()
+            "refuses this user or password, or accepts them over TLS only (mysql+tls://)".to_owned()
         )
     );
     assert_eq!(
@@ -52,8 +52,7 @@ async fn a_refused_client_is_told_what_to_change() {
         told(&server.url("app")).await,
         (
             ErrorKind::Unavailable,
-            "takes no writes, since its read_only is on: name the server that takes them"
-                .to_owned()
+            "accepts no writes (read_only is on): use the primary".to_owned()
         )
     );
     server.query("SET GLOBAL read_only = 0");
@@ -193,7 +192,7 @@ async fn a_client_leaves_a_server_that_became_a_replica() {
     // This name uses the connection that is open.
     let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
     assert!(
-        error.kind() == ErrorKind::Unavailable && error.to_string().contains("takes no writes"),
+        error.kind() == ErrorKind::Unavailable && error.to_string().contains("no writes"),
         "{error}"
     );
     scenes::until("the client stays", async || connections() == 0).await;
@@ -210,7 +209,7 @@ async fn an_administrator_loses_its_lock_on_a_server_that_became_a_replica() {
     server.query("SET GLOBAL read_only = 1");
     let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
     assert!(
-        error.kind() == ErrorKind::Unavailable && error.to_string().contains("takes no writes"),
+        error.kind() == ErrorKind::Unavailable && error.to_string().contains("no writes"),
         "{error}"
     );
     scenes::until("the lock stays", async || guard.state() == GuardState::Lost).await;

@@ -32,7 +32,7 @@ async fn a_refused_client_is_told_what_to_change() {
         (
             as_user("app@"),
             ErrorKind::Permission,
-            "asks for a password: put it into the URL, or into PGPASSWORD, or into a ~/.pgpass with mode 600",
+            "requires a password: set it in the URL, in PGPASSWORD, or in a ~/.pgpass with mode 600",
         ),
         (
             as_user("safe@"),
@@ -47,7 +47,7 @@ async fn a_refused_client_is_told_what_to_change() {
         (
             in_database("closed"),
             ErrorKind::Unavailable,
-            "takes no writes, since default_transaction_read_only is on for this server, database or user: ALTER ROLE can set it off for the user of the locks",
+            "accepts no writes, since default_transaction_read_only is on for this server, database or user: turn it off for this user with ALTER ROLE",
         ),
     ] {
         let expected = (expected, format!("postgres: 127.0.0.1:{} {told}", server.port()));

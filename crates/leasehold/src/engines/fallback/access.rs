@@ -1,4 +1,4 @@
-//! The access lease of this process, from its first lock to its last.
+//! Acquires and renews this process's access lease while the process uses locks.
 
 use super::{Route, Shared, State};
 use crate::engine::{DeliverAfter, Engine, Reply};
@@ -9,19 +9,17 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the database may take for an answer.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The client of an access lease that no process has: see [`Shared::stay`].
+/// A client id that belongs to no process: see [`Shared::linger_request`].
 const NOBODY: u64 = 0;
 
-/// The next step of the access lease's task.
 enum Next {
     Send(AccessRequest),
     RestUntil(Instant),
 }
 
-/// Keeps the access lease until the engine is closed.
+/// Runs the access lease's task until the engine is closed.
 pub(super) async fn keep(shared: Arc<Shared>) {
     let mut due = shared.world().now();
     loop {
@@ -45,8 +43,7 @@ pub(super) async fn keep(shared: Arc<Shared>) {
 }
 
 impl Shared {
-    /// Returns the next step. `due` is the time of the next renewal, or of the next attempt after
-    /// an error.
+    /// `due` is the time of the next renewal, or of the next attempt after an error.
     fn next(&self, state: &mut State, due: Instant) -> Next {
         let now = self.world().now();
         if self.moves_back(state, now) {
@@ -55,13 +52,13 @@ impl Shared {
         let free = self.is_free(state, now);
         let wanted = !state.waiting.is_empty();
         let Some(access) = state.lease.access(now) else {
-            // The database may not have heard that this process left.
+            // The database may have missed this process's request to leave.
             let is_listed = now < state.listed_until;
             if free && now >= due && (wanted || is_listed) {
                 let wish = if wanted { self.join(state) } else { AccessWish::Leave };
                 return self.request(state, now, wish);
             }
-            // It is too early for another request, so the waiting claims get the last reason.
+            // It is too early for another request, so the waiting claims fail with the last error.
             self.serve_waiting(state);
             let next = if is_listed { due.max(self.free_at(state)) } else { Instant::FAR };
             return Next::RestUntil(next);
@@ -72,7 +69,7 @@ impl Shared {
             return self.request(state, now, wish);
         }
         if free && !wanted && !self.is_needed(state, now) {
-            // Do not wait until the first store counts as down: this process may end before.
+            // Do not wait until the first store counts as down: this process may exit before that.
             let fails = access.store == WhichStore::First && state.health.fails();
             let idle = now.since(state.last_use) >= self.parts.spans.renewal();
             if fails || (idle && now >= due) {
@@ -87,8 +84,8 @@ impl Shared {
         Next::RestUntil(if now < state.moves_at { next.min(state.moves_at) } else { next })
     }
 
-    /// Returns the next step while locks move back. Each process gives up its access lease as soon
-    /// as it holds no lock. After the last one, the store can change.
+    /// During a failback, each process gives up its access lease as soon as it holds no lock. The
+    /// store can change once the last process has done so.
     fn next_while_moving(&self, state: &mut State, (now, due): (Instant, Instant)) -> Next {
         let (free, wanted) = (self.is_free(state, now), !state.waiting.is_empty());
         let has_left = state.lease.access(now).is_none();
@@ -113,7 +110,7 @@ impl Shared {
         if let Ok(Some(heard)) = &state.heard
             && heard.is_final()
         {
-            // No process uses the first store any more, so its name does not matter.
+            // No process will use the first store again, so its name does not matter.
             request.first = heard.first.as_str().into();
         }
         Next::Send(request)
@@ -121,10 +118,11 @@ impl Shared {
 
     fn access_request(&self, number: u64, wish: AccessWish) -> AccessRequest {
         let (first, span) = (Arc::clone(&self.parts.first_name), self.parts.spans.access_lease);
-        AccessRequest { client: self.context.client, number, first, wish, span, history: "".into() }
+        let (client, history) = (self.context.client, "".into());
+        AccessRequest { client, number, first, wish, span, history }
     }
 
-    /// True while the process makes no new claims, so that locks can move back to the first store.
+    /// True while the process pauses new claims, so that locks can move back to the first store.
     pub(super) fn moves_back(&self, state: &State, now: Instant) -> bool {
         let may_change = matches!(
             &state.heard,
@@ -134,13 +132,12 @@ impl Shared {
         may_change && state.health.is_up() && pause.contains(&now)
     }
 
-    /// Returns when the attempt to move back ends.
     fn moved_at(&self, state: &State) -> Instant {
         state.moves_at + self.parts.spans.pause()
     }
 
-    /// Returns the store that this process prefers. It accepts the other one if other processes use
-    /// it and it answers.
+    /// Requests the store that this process prefers. Accepts the other one if other processes use
+    /// it and it is reachable.
     fn join(&self, state: &State) -> AccessWish {
         use super::Health::{Back, Down, Failing, Up};
         match state.health {
@@ -150,7 +147,7 @@ impl Shared {
         }
     }
 
-    /// True if a claim holds, or its last request may still be granted.
+    /// True if a claim holds a lock, or its last request may still be granted.
     pub(super) fn is_needed(&self, state: &State, now: Instant) -> bool {
         state
             .claims
@@ -193,15 +190,15 @@ impl Shared {
         if self.moves_back(&state, now) {
             due = due.min(self.moved_at(&state));
         }
-        // Claims that came while the access lease was given up need a new one first.
+        // Claims that arrived while the access lease was being given up need a new one first.
         if due > now {
             self.serve_waiting(&mut state);
         }
         due
     }
 
-    /// Plans the next attempt to move back, by the clock that all processes see. A process that
-    /// begins during an attempt does not take part, so that short commands need not wait.
+    /// Schedules the next failback by the database's clock, which all processes share. A process
+    /// that starts during a failback does not take part, so that short commands need not wait.
     fn plan_move(&self, state: &mut State, reply: &AccessReply) {
         let (now, spans) = (self.world().now(), self.parts.spans);
         if now >= self.moved_at(state) {
@@ -221,7 +218,7 @@ impl Shared {
         let reply = database.access(request.clone(), deadline);
         let reply = async move {
             if let Some(stay) = stay {
-                // If it fails, the store only changes more often.
+                // If this fails, the only harm is that the store changes more often.
                 let _ = stay.await;
             }
             reply.await
@@ -229,23 +226,22 @@ impl Shared {
         self.world().until(deadline, reply).await.unwrap_or_else(|| Err(Error::unanswered()))
     }
 
-    /// Returns the request that keeps the database in use for a while after this process, if the
-    /// process cannot reach the first store. Otherwise the store would change with each command, if
-    /// short ones run in turns on this host and on one that reaches the first store.
-    // Safe: it can neither change the store nor end an access lease of a process.
+    /// Returns a request that keeps the database in use for a while after this process leaves, if
+    /// it cannot reach the first store. Otherwise the store would change with each command if short
+    /// commands alternate between this host and one that reaches the first store.
+    // Safe: the request can neither change the store nor end the access lease of any process.
     fn stay(&self) -> Option<AccessRequest> {
         let state = self.state();
         let heard = state.heard.as_ref().ok()?.as_ref()?;
         if heard.store == WhichStore::First || state.health.is_up() {
             return None;
         }
-        // The number rises with the database's clock.
+        // The database's clock provides an increasing request number.
         let (number, wish) = (heard.now.as_nanos(), AccessWish::Renew { epoch: heard.epoch });
         Some(AccessRequest { client: NOBODY, ..self.access_request(number, wish) })
     }
 
-    /// Sends the claims that waited for an access lease, or fails them with the reason why there is
-    /// none.
+    /// Sends the claims that waited for an access lease, or fails them if there is none.
     fn serve_waiting(&self, state: &mut State) {
         if self.moves_back(state, self.world().now()) {
             return;
@@ -254,7 +250,7 @@ impl Shared {
             let reply = match self.admit(state, &request) {
                 Route::Stale => Some(Reply::Claim(Ok(ClaimReply::Stale))),
                 Route::None => Some(request.refuse(self.why_not(state, self.world().now()))),
-                // Send under the lock, so that the release of this claim is sent later.
+                // Send with the state locked, so that this claim's release is sent after it.
                 Route::Forward(which) => self.store(which).and_then(|store| {
                     let reply =
                         store.send(crate::engine::Request { awaited: false, ..request.clone() })?;
@@ -267,18 +263,18 @@ impl Shared {
         }
     }
 
-    /// Returns the reason why the process may not use a store now.
+    /// Returns the error that explains why the process may not use a store now.
     pub(super) fn why_not(&self, state: &State, now: Instant) -> Error {
         let (first, second) = (self.name(WhichStore::First), self.name(WhichStore::Second));
         let heard = match &state.heard {
             Err(error) => {
-                let why = format!("{second} must say which store is in use, and does not answer");
+                let why = format!("the active store is unknown: {second} does not respond");
                 return Error::unavailable(why).caused_by(error.clone());
             }
             Ok(heard) => heard.as_ref(),
         };
         if let Some(heard) = heard.filter(|heard| self.names_another(heard)) {
-            // An option may be a secret, such as the password of sentinels.
+            // URL options may contain secrets, such as a Sentinel password.
             let their = heard.first.split('?').next().unwrap_or_default();
             let others = heard.others;
             let why = format!(
@@ -289,16 +285,14 @@ impl Shared {
         if let Some(closed) = heard.map(|heard| heard.closed_for).filter(|closed| !closed.is_zero())
         {
             let why = format!(
-                "{second} has failed over, and says in {}s which store is in use",
+                "{second} has failed over: new locks are unavailable for {}s",
                 closed.as_secs() + 1
             );
             return Error::unavailable(why);
         }
         let others = heard.map_or(0, |heard| heard.others);
         let why = if state.lease.access(now).is_some() {
-            format!(
-                "{first} cannot be reached, and locks that this process holds there have not ended"
-            )
+            format!("{first} cannot be reached, and this process still holds locks there")
         } else {
             format!("{first} cannot be reached from here, and {others} other clients use it")
         };
@@ -310,19 +304,19 @@ impl Shared {
         self.store(which).map_or(scheme, |store| store.capabilities().name)
     }
 
-    /// True if other clients use another first store.
+    /// True if other clients use a different first store.
     fn names_another(&self, heard: &AccessReply) -> bool {
         heard.others > 0 && !heard.is_final() && heard.first != *self.parts.first_name
     }
 
-    /// Learns which store is in use. Fails if other clients use another first store.
+    /// Reads which store is in use. Fails if other clients use a different first store.
     pub(super) async fn check_others(&self) -> Result<(), Error> {
         let deadline = self.world().now() + PATIENCE;
         let look = self.access_request(0, AccessWish::Look);
-        let database = self.second.get().expect("it was opened before");
+        let database = self.second.get().expect("the database is opened first");
         let mut heard = database.access(look, deadline).await?;
         if self.names_another(&heard) && !self.context.events.is_read_only() {
-            // Those that named it may have ended, and only what they left is in the way.
+            // Those clients may have exited, and left only the lease of a linger request behind.
             let leave = self.access_request(u64::MAX, AccessWish::Leave);
             heard = database.access(AccessRequest { client: NOBODY, ..leave }, deadline).await?;
         }
@@ -346,8 +340,7 @@ impl Shared {
         Ok((store, epoch))
     }
 
-    /// Gives up the access lease when the engine closes, so that other processes need not wait for
-    /// its end.
+    /// Gives up the access lease, so that other processes need not wait until it expires.
     pub(super) async fn leave(&self) {
         let request = {
             let mut state = self.state();
@@ -358,13 +351,10 @@ impl Shared {
         };
         self.end();
         if let Some(number) = request {
-            // After an error, the access lease ends by its time.
-            let _ = self
-                .ask_database(
-                    &self.access_request(number, AccessWish::Leave),
-                    self.world().now() + PATIENCE,
-                )
-                .await;
+            // If this fails, the access lease expires by itself.
+            let deadline = self.world().now() + PATIENCE;
+            let request = self.access_request(number, AccessWish::Leave);
+            let _ = self.ask_database(&request, deadline).await;
         }
     }
 }

@@ -7,15 +7,14 @@ use crate::url::{Scheme, Url, is_same_option, with_options};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The replacement that serves locks while the store is down.
+/// What serves locks while the store is down.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Fallback {
-    /// A database, by its URL. It decides which of the two stores is in use, so it must always be
-    /// up.
+    /// The URL of a database. It decides which store is in use, so it must always be up.
     Store(String),
-    /// **Unsafe**: the process continues alone, with locks that exclude no other process. Observers
-    /// get each use as [`What::Unprotected`](crate::What::Unprotected).
+    /// **Unsafe**: the process falls back to in-memory locks, which exclude no other process.
+    /// Observers receive each use as [`What::Unprotected`](crate::What::Unprotected).
     LocalUnsafe,
 }
 
@@ -38,7 +37,7 @@ impl std::fmt::Debug for Fallback {
     }
 }
 
-/// The two stores by their URLs.
+/// The URLs of the two stores, and the settings derived from them.
 pub(crate) struct Config {
     pub(crate) first: String,
     /// The first URL without secrets.
@@ -49,21 +48,18 @@ pub(crate) struct Config {
     pub(crate) alone: bool,
 }
 
-/// Locks with a fallback have their own keys. So they never exclude a client without a fallback,
-/// and this mistake shows early.
+/// Locks with a fallback have their own keys. They therefore never exclude a client without a
+/// fallback, so that this misconfiguration is noticed early.
 const PREFIX: &str = "fallback:";
 
-/// Not for users: tests have a short access lease.
+/// For tests only: shortens the access lease.
 const ACCESS_LEASE: &str = "access_lease_ms";
 
-/// Not for users: tests reach one server at several addresses.
+/// For tests only: names the first store, which tests reach at several addresses.
 const NAME: &str = "first_store";
 
 impl Config {
-    /// Reads both URLs.
-    ///
-    /// # Errors
-    /// Config, if the first store needs no fallback.
+    /// Parses both URLs. Fails if the first store does not support a fallback.
     pub(crate) fn read(url: &str, fallback: Fallback) -> Result<Config, Error> {
         let alone = fallback == Fallback::LocalUnsafe;
         let second = if let Fallback::Store(url) = fallback { url } else { "memory:".to_owned() };
@@ -86,7 +82,7 @@ impl Config {
             }
             _ => {
                 return Err(Error::config(
-                    "a fallback is for redis: name the database alone, it needs none",
+                    "a fallback is for redis only: use the database as the store, without a fallback",
                 ));
             }
         };

@@ -1,4 +1,4 @@
-//! Whether the first store answers.
+//! Tracks whether the first store is available.
 
 use super::{Shared, State};
 use crate::engine::{Operation, Reply, Request};
@@ -10,19 +10,16 @@ use leasehold_core::{
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the first store may take for an answer.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The health of the first store.
 #[derive(Clone, Debug)]
 pub(super) enum Health {
-    /// It serves requests.
     Up,
-    /// It did not serve a request, for the first time at this instant.
+    /// It has been failing since this instant, but does not count as down yet.
     Failing(Error, Instant),
-    /// It has failed for a while.
     Down(Error),
-    /// It answers again, since this instant.
+    /// It was down, and has been responding again since this instant.
     Back(Instant),
 }
 
@@ -35,12 +32,11 @@ impl Health {
         matches!(self, Health::Up)
     }
 
-    /// True if it did not serve the last request.
+    /// True if the last request failed.
     pub(super) fn fails(&self) -> bool {
         matches!(self, Health::Failing(..) | Health::Down(_))
     }
 
-    /// Why it is down.
     pub(super) fn error(&self) -> Error {
         match self {
             Health::Failing(error, _) | Health::Down(error) => error.clone(),
@@ -48,7 +44,6 @@ impl Health {
         }
     }
 
-    /// It did not serve a request.
     pub(super) fn failed(&mut self, error: &Error, now: Instant) {
         match self {
             Health::Up => *self = Health::Failing(error.clone(), now),
@@ -57,7 +52,6 @@ impl Health {
         }
     }
 
-    /// Applies the result of a health check.
     fn looked(
         &mut self,
         looked: Result<(), Error>,
@@ -78,7 +72,7 @@ impl Health {
     }
 }
 
-/// Checks the first store again and again while it is not up, or in use without requests.
+/// Probes the first store periodically while it is not up, or is in use but gets no requests.
 pub(super) async fn keep(shared: Arc<Shared>) {
     let spans = shared.parts.spans;
     while !shared.state().closed {
@@ -101,8 +95,8 @@ pub(super) async fn keep(shared: Arc<Shared>) {
 }
 
 impl Shared {
-    /// Reads from the first store if this process has an access lease for it and sends no requests.
-    /// Otherwise the process would not notice that the store died, and would keep the others there.
+    /// Reads from the first store if this process has an access lease for it but sends no requests.
+    /// Otherwise it would not notice a failure, and its lease would keep other processes there.
     async fn look_if_idle(&self) {
         let now = self.world().now();
         let is_idle = {
@@ -123,8 +117,7 @@ impl Shared {
         }
     }
 
-    /// Takes a lock in the first store and releases it, since a server may answer but refuse to
-    /// write.
+    /// Acquires and releases a lock in the first store, which may respond but reject writes.
     async fn look(self: &Arc<Shared>) -> Result<(), Error> {
         let Some(store) = self.first.get() else { return self.open_first().await };
         let begun = self.world().now();
@@ -151,7 +144,7 @@ impl Shared {
             }
         }
         let served = loop {
-            // A reply to any other claim is as good.
+            // A reply to any other claim proves just as much.
             if let Some((_, served)) = self.state().served.clone().filter(|(at, _)| *at >= begun) {
                 break served;
             }
@@ -163,12 +156,11 @@ impl Shared {
         served
     }
 
-    /// Updates the health from a reply of the first store.
     pub(super) fn note_health(&self, state: &mut State, reply: &Reply) {
         let served = match reply {
             Reply::Claim(reply) => reply.as_ref().map(drop),
             Reply::Renew(reply) => reply.as_ref().map(drop),
-            // A full server still executes deletions, so a release that it served proves nothing.
+            // A server that is out of memory still deletes keys, so a release proves nothing.
             Reply::Release(Ok(_)) => return,
             Reply::Release(Err(error)) => Err(error),
         };

@@ -1,7 +1,8 @@
-//! An engine with two stores: a fast one, and another that serves while the first is down.
+//! An engine with two stores: a fast one, and a fallback that serves locks while it is down.
 //!
-//! `leasehold_core::access` has the protocol. This engine keeps the access lease of the process,
-//! sends each claim to the store in use, and ends each hold with the access lease.
+//! `leasehold_core::access` defines the protocol. This engine maintains the process's access lease,
+//! sends each claim to the store in use, and makes each hold expire no later than the access lease.
+//! A *failback* is an attempt to move the locks back to the first store.
 
 mod access;
 mod config;
@@ -28,7 +29,6 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// A client of two stores.
 pub(crate) struct FallbackEngine {
     shared: Arc<Shared>,
 }
@@ -39,62 +39,58 @@ struct Shared {
     first: OnceLock<Arc<dyn Engine>>,
     second: OnceLock<Arc<dyn Engine>>,
     state: Mutex<State>,
-    /// Claims wait for an access lease, or the first store's health has changed.
+    /// Notified when a claim waits for an access lease, or the first store's health changes.
     changed: Notify,
-    /// The first store did not serve a request.
+    /// Notified when a request to the first store fails, or completes while that store is not up.
     suspected: Notify,
 }
 
 struct State {
     lease: AccessLease,
     health: Health,
-    /// Whether the first store served the last request, and when; only noted while it is not up.
+    /// The time and result of the first store's last reply. Recorded only while it is not up.
     served: Option<(Instant, Result<(), Error>)>,
     claims: FxHashMap<ClaimId, Sent>,
     /// Claims that wait for an access lease.
     waiting: Vec<Request>,
-    /// When the process last needed a lock.
     last_use: Instant,
-    /// When the next attempt to move back begins: at the same time in all processes.
+    /// When the next failback starts. This is the same moment in all processes.
     moves_at: Instant,
-    /// Until then, the database may have an access lease of this process.
+    /// Until when the database may still have an access lease of this process.
     listed_until: Instant,
-    /// The last reply of the database about the other clients, or the error.
+    /// The result of the last access request.
     heard: Result<Option<AccessReply>, Error>,
     closed: bool,
 }
 
-/// A claim that was sent to a store. It never moves to the other one: the driver makes another
-/// claim there.
+/// A claim never moves to the other store once it was sent: the driver makes a new claim there.
 #[derive(Clone, Copy, Debug)]
 struct Sent {
     store: WhichStore,
     epoch: u16,
     place_life: Duration,
-    /// From then on, no guard of this claim reports itself held.
+    /// From this instant on, no guard of this claim reports itself held.
     may_hold_until: Instant,
-    /// Until then, its last request may be granted. `None` once it was released: then no grant
-    /// counts any more.
+    /// Until when its last request may be granted. `None` after a release, when no grant counts.
     asked_until: Option<Instant>,
 }
 
-/// The destination of a claim.
 enum Route {
     Forward(WhichStore),
-    /// It was sent in an earlier epoch.
+    /// The claim was first sent in an earlier epoch.
     Stale,
-    /// The process may not use a store now that can serve it.
+    /// The process currently has no access to a store that can serve the claim.
     None,
 }
 
 impl FallbackEngine {
-    /// Opens the second store by `open_second`, and the first one, which may be down.
+    /// Opens the second store with `open_second`, and then the first store, which may be down.
     ///
     /// # Errors
     /// The errors of the second store, and those of the first store except `Unavailable`.
     ///
     /// # Cancel safety
-    /// If the future is dropped, nothing stays behind.
+    /// Dropping the future leaves nothing behind.
     pub(crate) async fn connect(
         parts: Parts,
         context: Context,
@@ -113,11 +109,10 @@ impl FallbackEngine {
             heard: Ok(None),
             closed: false,
         };
-        let (first, second, changed, suspected) =
-            (OnceLock::new(), OnceLock::new(), Notify::new(), Notify::new());
-        let shared =
-            Shared { parts, context, first, second, state: Mutex::new(state), changed, suspected };
-        // Its drop ends the background work, also if this future is dropped.
+        let (first, second, state) = (OnceLock::new(), OnceLock::new(), Mutex::new(state));
+        let (changed, suspected) = (Notify::new(), Notify::new());
+        let shared = Shared { parts, context, first, second, state, changed, suspected };
+        // Dropping the engine stops the background tasks, even if this future is cancelled.
         let engine = Arc::new(FallbackEngine { shared: Arc::new(shared) });
         let shared = &engine.shared;
         let second = open_second(shared.context_of(WhichStore::Second)).await?;
@@ -158,7 +153,7 @@ impl Drop for FallbackEngine {
 impl Engine for FallbackEngine {
     fn capabilities(&self) -> Capabilities {
         let second = self.shared.store(WhichStore::Second).map(|store| store.capabilities());
-        let second = second.expect("it is opened before the engine is handed out");
+        let second = second.expect("`connect` opens the second store");
         let first = self.shared.first.get().map_or(second, |store| store.capabilities());
         Capabilities {
             durability: false,
@@ -177,7 +172,7 @@ impl Engine for FallbackEngine {
     }
 
     fn send(&self, request: Request) -> Option<Reply> {
-        // Events of the stores must not come while the state is locked.
+        // The stores' events must not be delivered while the state is locked.
         let _deferred = DeliverAfter::new();
         let mut state = self.shared.state();
         if state.closed {
@@ -232,7 +227,7 @@ impl Engine for FallbackEngine {
     fn watch(&self, resource: ResourceName, seen: Inspection) -> Answer<Inspection> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
-            // After a change of store, the caller's timeout leads it to the other one.
+            // After a change of store, the caller times out, and then watches the other store.
             let (store, epoch) =
                 shared.in_use(shared.world().now() + Duration::from_secs(2)).await?;
             store.watch(resource, seen).await.map(|lock| replies::with_epoch(lock, epoch))
@@ -272,9 +267,9 @@ impl Engine for FallbackEngine {
     }
 
     fn discard(&self, resource: ResourceName, deadline: Instant) -> Answer<()> {
-        // Redis keeps nothing of a free lock.
+        // Redis keeps no data for a free lock.
         let database = self.shared.store(WhichStore::Second);
-        database.expect("it is opened before the engine is handed out").discard(resource, deadline)
+        database.expect("`connect` opens the second store").discard(resource, deadline)
     }
 
     fn warnings(&self) -> Vec<String> {
@@ -285,7 +280,7 @@ impl Engine for FallbackEngine {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
             shared.leave().await;
-            // The first store may be down.
+            // Ignore the first store's error: it may be down.
             let (_, closed) = futures_util::future::join(
                 async {
                     if let Some(store) = shared.first.get() { store.close().await } else { Ok(()) }
@@ -316,7 +311,7 @@ impl Shared {
         }
     }
 
-    /// Returns the context to open a store with. The events of the store come to this engine first.
+    /// Returns the context for opening a store, whose events then pass through this engine.
     fn context_of(self: &Arc<Shared>, which: WhichStore) -> Context {
         let shared: Weak<Shared> = Arc::downgrade(self);
         let events = EventSender::new(move |event| {
@@ -334,7 +329,6 @@ impl Shared {
         Ok(())
     }
 
-    /// The store that the process may use now.
     fn access(&self, state: &State, now: Instant) -> Option<Access> {
         if !self.parts.alone {
             return state.lease.access(now);
@@ -343,7 +337,7 @@ impl Shared {
         Some(Access { store, epoch: 0, end: Instant::FAR })
     }
 
-    /// Returns how much longer holds of a claim may last.
+    /// Returns how much longer the access lease lets a claim hold its lock.
     fn left(&self, state: &State, now: Instant, sent: &Sent) -> Duration {
         if self.parts.alone { Duration::MAX } else { state.lease.left(now, sent.epoch) }
     }
@@ -367,7 +361,8 @@ impl Shared {
         {
             return Route::Stale;
         }
-        // A waiter may get the lock until its place ends, and that lease counts from this request.
+        // A waiter may be granted the lock until its queue entry expires. That lease counts from
+        // this request.
         let too_short = access.end.since(now) < request.terms.place_life;
         if too_short
             || self.moves_back(state, now)
@@ -379,7 +374,7 @@ impl Shared {
         Route::Forward(access.store)
     }
 
-    /// Returns the store for a release, or its reply. `None` if this engine did not send the claim.
+    /// Returns the store for a release, or an immediate reply. `None` for another client's claim.
     fn end_claim(
         &self,
         state: &mut State,
@@ -408,7 +403,7 @@ impl Shared {
         Some(Ok(store))
     }
 
-    /// Sends an operator's request about a claim of another client to the store in use.
+    /// Sends a request about another client's claim to the store in use.
     fn send_for_another(self: &Arc<Shared>, request: Request) -> Option<Reply> {
         let shared = Arc::clone(self);
         self.world().spawn(async move {

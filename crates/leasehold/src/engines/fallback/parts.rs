@@ -1,4 +1,4 @@
-//! The parts and the timeouts of a fallback.
+//! The parameters and timeouts of a fallback.
 
 use crate::engine::{Answer, Capabilities, Context, Engine, Reach};
 use crate::error::Error;
@@ -6,24 +6,23 @@ use leasehold_core::Timing;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Opens the first store, also again.
+/// Opens the first store. Called again after a failure.
 pub(crate) type OpenFirst = Box<dyn Fn(Context) -> Answer<Arc<dyn Engine>> + Send + Sync>;
 
-/// The parts of a fallback.
 pub(crate) struct Parts {
-    /// The first store's address without secrets: all clients must use the same.
+    /// The first store's address without secrets. It must be the same for all clients.
     pub(crate) first_name: Arc<str>,
     pub(crate) open_first: OpenFirst,
     pub(crate) timing: Timing,
     pub(crate) spans: Spans,
     /// Which processes can share the locks of the first store.
     pub(crate) reach: Reach,
-    /// Goes on alone with locks in this process, without the protocol.
+    /// True if the fallback is in-memory locks, without the access protocol.
     pub(crate) alone: bool,
 }
 
 impl Parts {
-    /// Refuses a second store that excludes fewer processes than the first.
+    /// Rejects a second store that is not shared by the same processes as the first.
     pub(super) fn check_reach(&self, second: Capabilities) -> Result<(), Error> {
         if self.alone || second.reach == self.reach {
             return Ok(());
@@ -35,7 +34,7 @@ impl Parts {
     }
 }
 
-/// How long things last. All follow from the access lease, so that tests can have a short one.
+/// All durations derive from that of the access lease, so that tests can shorten them together.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Spans {
     pub(super) access_lease: Duration,
@@ -44,33 +43,30 @@ pub(crate) struct Spans {
 impl Spans {
     pub(crate) const DEFAULT: Spans = Spans { access_lease: Duration::from_secs(60) };
 
-    /// For tests.
     pub(crate) fn new(access_lease: Duration) -> Spans {
         Spans { access_lease }
     }
 
-    /// Between two renewals of the access lease; it is given up as long after the last lock.
+    /// Also how long the process keeps its access lease after its last lock.
     pub(super) fn renewal(self) -> Duration {
         self.access_lease / 4
     }
 
-    /// How long the first store must fail until it counts as down.
+    /// How long the first store must keep failing before it counts as down.
     pub(super) fn patience(self) -> Duration {
         self.access_lease / 30
     }
 
-    /// Between two looks at a first store that failed.
     pub(super) fn look(self) -> Duration {
         self.access_lease / 60
     }
 
-    /// How long the first store must answer until locks may move back, and the time between two
-    /// attempts.
+    /// How long the first store must respond before a failback, and the interval between failbacks.
     pub(super) fn settled(self) -> Duration {
         self.access_lease
     }
 
-    /// How long new claims wait at most while locks move back.
+    /// How long a failback may delay new claims.
     pub(super) fn pause(self) -> Duration {
         (self.access_lease / 30).max(Duration::from_secs(1))
     }

@@ -1,4 +1,4 @@
-//! Adds the epoch to the tokens of the stores, and ends each hold with the access lease.
+//! Adds the epoch to the stores' tokens, and limits each hold to the access lease.
 
 use super::{Sent, Shared, State};
 use crate::engine::{DeliverAfter, Event, Inspection, Reply};
@@ -9,11 +9,10 @@ use leasehold_core::{
 };
 use std::time::Duration;
 
-/// A hold with less left is not renewed: it would be renewed again at once.
+/// A renewal fails if less of the access lease remains: the next one would be due at once.
 const TOO_SHORT: Duration = Duration::from_millis(50);
 
 impl Shared {
-    /// Handles an event of one of the stores.
     pub(super) fn hear(&self, which: WhichStore, event: Event) {
         // Deliver events only after the state is unlocked.
         let _deferred = DeliverAfter::new();
@@ -29,8 +28,8 @@ impl Shared {
                     Some(sent) if !self.left(&state, now, &sent).is_zero() => {
                         Event::Granted(self.bound(&mut state, now, (sent, grant)))
                     }
-                    // The grant came too late. The next request of the claim finds that out, and
-                    // the claim is released.
+                    // The grant arrived too late. The claim's next request detects that, and the
+                    // claim is released.
                     Some(_) => Event::AskAgain(grant.claim),
                     None => return,
                 }
@@ -48,7 +47,6 @@ impl Shared {
         self.context.events.send(event);
     }
 
-    /// Translates a reply of one of the stores for the driver.
     pub(super) fn translate(
         &self,
         state: &mut State,
@@ -59,7 +57,7 @@ impl Shared {
             self.note_health(state, &reply);
         }
         let now = self.world().now();
-        // The claim belongs to another client: this is an operator's request.
+        // An unknown claim belongs to another client: this was an operator's request.
         let Some(sent) = state.claims.get(&claim).copied() else { return reply };
         match reply {
             Reply::Claim(Ok(ClaimReply::Granted(grant))) => {
@@ -76,14 +74,14 @@ impl Shared {
         }
     }
 
-    /// Adds the epoch to the token of a grant, and ends the grant with the access lease. A grant of
-    /// an earlier epoch has already ended, so the claim's machine releases it.
+    /// Adds the epoch to a grant's token, and limits its lease to the access lease. A grant from an
+    /// earlier epoch gets an expired lease, so the holder's state machine releases it.
     fn bound(&self, state: &mut State, now: Instant, (sent, grant): (Sent, Grant)) -> Grant {
         let left = self.left(state, now, &sent);
         let bound = match grant.bound {
             LeaseSpan::FromSend(span) => LeaseSpan::FromSend(span.min(left)),
             _ if left.is_zero() => LeaseSpan::FromSend(Duration::ZERO),
-            // The access lease outlasts the place of each request that was sent.
+            // A request is only sent if the access lease outlasts its queue entry.
             bound => bound,
         };
         self.may_hold(state, grant.claim, now + longest(bound, &sent));
@@ -124,12 +122,11 @@ impl Shared {
     }
 }
 
-/// Returns how long a hold lasts at most.
 fn longest(bound: LeaseSpan, sent: &Sent) -> Duration {
     if let LeaseSpan::FromSend(span) = bound { span } else { sent.place_life }
 }
 
-/// Adds the epoch to the tokens in an inspection, so that they equal those of the holders.
+/// Adds the epoch to the tokens in an inspection, so that they match those that holders see.
 pub(super) fn with_epoch(mut lock: Inspection, epoch: u16) -> Inspection {
     for holder in lock.holders.iter_mut().chain(&mut lock.waiters) {
         holder.token = holder.token.map(|token| in_epoch(epoch, token));
@@ -137,7 +134,7 @@ pub(super) fn with_epoch(mut lock: Inspection, epoch: u16) -> Inspection {
     lock
 }
 
-/// Returns the store's token with the epoch, which is above all tokens of earlier epochs.
+/// Returns a store's token with the epoch, which makes it larger than all tokens of earlier epochs.
 fn in_epoch(epoch: u16, token: Token) -> Token {
     Token::new(epoch, token.counter()).unwrap_or(token)
 }

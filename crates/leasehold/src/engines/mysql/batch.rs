@@ -1,9 +1,9 @@
 //! Writes many records in one commit, without waiting for locked rows.
 //!
 //! The write is a single statement, so no row lock outlives it, even after an error. An `INSERT`
-//! cannot skip rows, so a guard runs first in the same round trip. If that finds a locked row, the
-//! batch is sent again without such rows. New rows are written apart from existing ones: an insert
-//! can wait for a gap lock, and must not keep other holders' rows locked meanwhile.
+//! cannot skip rows, so a guard query runs first in the same round trip. If it finds a locked row,
+//! the batch is sent again without the locked rows. New rows are written separately from existing
+//! ones: an insert can wait for a gap lock, and must not keep other holders' rows locked meanwhile.
 
 use super::session::{Executed, ScriptError, Session};
 use super::{NOW, SAME_FORMAT, TOKENS, WRITABLE, column, errors, not_replaced, select, stored};
@@ -32,8 +32,8 @@ pub(super) async fn execute(
     };
     let (new, mut existing): (Vec<&Statement>, Vec<_>) = writes.iter().partition(|it| is_new(it));
     existing.retain(|it| unlocked.contains(it.name.as_str()));
-    // Rows that were unlocked a moment ago are worth a wait, since a busy table always has some that
-    // another client is committing.
+    // Rows that were unlocked a moment ago are worth waiting for: in a busy table, another client
+    // is always committing some of them.
     let unguarded = async |writes: &[&Statement]| {
         let outcome = write(session, None, writes, &read).await?;
         Ok::<_, BatchError>(outcome.expect("only a guard stops a script"))
@@ -56,7 +56,7 @@ pub(super) async fn execute(
 
 /// What a script has written and read.
 struct Outcome {
-    /// By the index of each write whose row existed: its version, or 0 if it replaced nothing.
+    /// For each write (by index) whose row existed: the new version, or 0 if it replaced nothing.
     log: FxHashMap<usize, u64>,
     /// The records after the commit.
     records: FxHashMap<String, Stored>,
@@ -75,18 +75,18 @@ impl Outcome {
         Some(match (self.log.get(&index), record) {
             (Some(0), _) => not_replaced(statement, stored()),
             (Some(version), _) => Write::Done(version * TOKENS),
-            // The row is new, and others have at most appended places since.
+            // The row is new, and other clients have at most appended queue entries since.
             (None, Some(record)) if record.text.starts_with(&statement.text) => {
                 Write::Done(record.token_base)
             }
-            // Another client has rewritten the new row already, so its number is unknown. Claims are
-            // idempotent, and the engine applies this one to the record again.
+            // Another client has already rewritten the new row, so this write's version is unknown.
+            // Claims are idempotent, so the engine applies this one to the record again.
             (None, _) => Write::Conflict(stored()),
         })
     }
 }
 
-/// Runs the guard, the writes and `read` in one round trip. `None` if the guard has stopped them.
+/// Runs the guard, the writes and `read` in one round trip. `None` if the guard failed.
 async fn write(
     session: &Session,
     guard: Option<String>,
@@ -157,7 +157,7 @@ fn put(writes: &[&Statement]) -> String {
     fill(include_str!("sql/put_batch.sql"), &values)
 }
 
-/// A condition that is true for the rows of `these`, and false for those of `others`.
+/// A condition that is true for the rows of `included`, and false for those of `excluded`.
 fn is_one_of(these: &[&Statement], others: &[&Statement]) -> String {
     match (these, others) {
         ([], _) => "FALSE".to_owned(),
@@ -166,7 +166,7 @@ fn is_one_of(these: &[&Statement], others: &[&Statement]) -> String {
     }
 }
 
-/// An expression that has a value for the row of each statement, and `default` for other rows.
+/// An expression that yields `value` for the row of each statement, and `default` for other rows.
 fn case(statements: &[&Statement], default: &str, value: impl Fn(&Statement) -> String) -> String {
     if statements.is_empty() {
         return default.to_owned();
@@ -209,7 +209,7 @@ fn records_in(result: &Executed) -> Result<FxHashMap<String, Stored>, Error> {
     result.rows.iter().map(|row| Ok((column(row, 5)?, stored(row)?))).collect()
 }
 
-/// Returns a statement without its comments, and with these values for its placeholders.
+/// Strips the comments from a statement, and substitutes its placeholders.
 fn fill(template: &str, values: &[(&str, &str)]) -> String {
     let sql: String = template.split_inclusive('\n').filter(|it| !it.starts_with("--")).collect();
     values.iter().fold(sql, |sql, (placeholder, value)| sql.replace(placeholder, value))
@@ -223,7 +223,7 @@ fn literals<'a>(texts: impl Iterator<Item = &'a str>) -> String {
     texts.map(literal).collect::<Vec<_>>().join(",")
 }
 
-/// A script cannot have parameters. In hexadecimal, a user's text needs no escaping.
+/// A script cannot have parameters, so user input is hex-encoded, which needs no escaping.
 fn literal(text: &str) -> String {
     let digit = |nibble: u8| char::from(b"0123456789abcdef"[usize::from(nibble)]);
     let mut literal = String::with_capacity(2 * text.len() + 3);

@@ -1,4 +1,4 @@
-//! What a `mysql:` URL says.
+//! Parses a `mysql:` URL.
 
 use super::SCHEMA;
 use crate::engines::record::statements::pasteable;
@@ -10,12 +10,12 @@ use mysql_async::{Conn, Opts, OptsBuilder, UrlError};
 use percent_encoding::percent_decode_str;
 use std::time::Duration;
 
-/// Where the server is, and who we are to it.
+/// The server to connect to, and the credentials for it.
 pub(super) struct Target {
     pub(super) options: Opts,
-    /// True if plain text is used where the server has no usable TLS.
+    /// True if the client falls back to plain text when the server has no usable TLS.
     pub(super) prefers_tls: bool,
-    /// For messages.
+    /// The server's address, for messages.
     pub(super) place: String,
     /// Replaces the user and the password for each new connection.
     pub(super) credentials: CredentialSource,
@@ -23,7 +23,7 @@ pub(super) struct Target {
     pub(super) url: StoreUrl,
 }
 
-/// The options that the driver does not know.
+/// The URL options that the driver does not know.
 const OPTIONS: &[&str] = &[
     "tls",
     "ssl",
@@ -39,16 +39,13 @@ const OPTIONS: &[&str] = &[
 ];
 
 impl Target {
-    /// Reads a URL. Its errors never repeat it, since it may hold a password.
-    ///
-    /// # Errors
-    /// Config, for what the URL says.
+    /// Parses a URL. Errors never include it, since it may contain a password.
     pub(super) fn read(url: &str) -> Result<Target, Error> {
         let mut own = StoreUrl::split(url, OPTIONS)?;
         let encrypted = own.wants_tls(wants_tls(&own)?)?;
         if own.hosts.contains(',') {
             return Err(Error::config(
-                "the URL names several servers: name only the one that takes the writes",
+                "the URL names several servers: name only the primary",
             ));
         }
         let (name, port) = host_and_port(&own.hosts).ok_or_else(unreadable)?;
@@ -71,15 +68,15 @@ impl Target {
             .prefer_socket(false)
             .client_found_rows(false)
             .tcp_nodelay(true)
-            // A firewall may forget an idle connection without telling.
+            // A firewall may silently drop an idle connection.
             .tcp_keepalive(Some(Duration::from_secs(10)));
-        // The driver's own name for it is `socket`.
+        // The driver calls this option `socket`.
         let builder = match own.get("unix_socket") {
             Some(file) => builder.socket(Some(file)),
             None => builder,
         };
         let plain = Opts::from(builder.clone());
-        // The driver's own `require_ssl=true` is a demand, and a socket has no TLS.
+        // The driver's `require_ssl=true` makes TLS mandatory, and a Unix socket has no TLS.
         let prefers_tls = own.prefers_tls
             && !encrypted
             && cfg!(feature = "tls")
@@ -112,10 +109,7 @@ impl Target {
         OptsBuilder::from_opts(self.options.clone()).user(user).pass(password).into()
     }
 
-    /// Connects. If TLS is only preferred and cannot be had, connects again without it.
-    ///
-    /// # Errors
-    /// Those of the driver.
+    /// Connects. If TLS is only preferred and is unavailable, retries without it.
     pub(super) async fn connect(&self, options: OptsBuilder) -> Result<Conn, mysql_async::Error> {
         match Conn::new(options.clone()).await {
             Err(error) if self.prefers_tls && super::errors::lacks_tls(&error) => {
@@ -125,7 +119,7 @@ impl Target {
         }
     }
 
-    /// What an administrator runs so that `user` can have locks. The server writes it as `NAME@HOST`.
+    /// The SQL that an administrator runs so that `user` (`NAME@HOST`) can use locks.
     pub(super) fn set_up(&self, user: &str, read_only: bool) -> String {
         let database = self.database();
         let privileges = if read_only { "SELECT" } else { "SELECT, INSERT, UPDATE, DELETE" };
@@ -135,7 +129,7 @@ impl Target {
         format!(
             "USE {quote}{database}{quote}; {} GRANT {privileges} ON leasehold_lock TO '{}'@'{host}';",
             pasteable(SCHEMA),
-            // The server reads a backslash as an escape.
+            // The server treats a backslash as an escape character.
             name.replace('\\', "\\\\").replace('\'', "''"),
         )
     }
@@ -147,7 +141,7 @@ fn unreadable() -> Error {
     )
 }
 
-/// The error for an option that is left to the driver. Its value is not shown.
+/// The error for an option that is passed to the driver. It does not show the option's value.
 fn of_option(error: UrlError) -> Error {
     match error {
         UrlError::UnknownParameter { param } => {
@@ -183,7 +177,7 @@ fn with_tls(builder: OptsBuilder, own: &StoreUrl) -> Result<OptsBuilder, Error> 
     use std::path::PathBuf;
 
     let roots = match own.roots() {
-        // A file that cannot be used is named once a server is there.
+        // An unusable file is reported later, once a server has been reached.
         Some(file) => crate::net::tls::signers(file).unwrap_or_default(),
         None if own.verify == Verify::Nothing => Vec::new(),
         None => crate::net::tls::system_roots(),
@@ -200,10 +194,10 @@ fn with_tls(builder: OptsBuilder, own: &StoreUrl) -> Result<OptsBuilder, Error> 
     let any_host =
         mode.replace('-', "_").eq_ignore_ascii_case("VERIFY_CA") && own.roots().is_some();
     if own.verify == Verify::Nothing {
-        // The driver needs a root even if it verifies nothing.
+        // The driver needs a root certificate even if it verifies nothing.
         tls = tls.with_danger_accept_invalid_certs(true).with_disable_built_in_roots(false);
     } else if any_host || own.verify == Verify::Chain {
-        // The driver looks for this word in the error for another name, and the error quotes the name.
+        // The driver detects a host name mismatch by this word in the error, which quotes the name.
         tls = tls
             .with_danger_skip_domain_validation(true)
             .with_danger_tls_hostname_override(Some("NotValidForName"));
@@ -245,7 +239,7 @@ mod tests {
     fn an_option_that_does_not_work_is_named_and_a_password_is_not() {
         for (url, words) in [
             ("mysql://u:hunter2@h", "names no database"),
-            ("mysql://u:hunter2@a,b/db", "only the one that takes the writes"),
+            ("mysql://u:hunter2@a,b/db", "only the primary"),
             ("mysql://u:hunter2@h/db?nope=hunter2", "\"nope\""),
             ("mysql://u:hunter2@h/db?stmt_cache_size=hunter2", "stmt_cache_size"),
             ("mysql://u:hunter2@h/db?ssl-mode=MAYBE", "ssl-mode is DISABLED"),

@@ -1,4 +1,4 @@
-//! The checks of a MySQL or MariaDB server.
+//! The checks of `leasehold doctor` for MySQL and MariaDB.
 
 use super::config::Target;
 use super::{Door, Mysql, database, errors};
@@ -12,13 +12,9 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-/// How long the server may take to send its settings.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Checks the server at `url`. Creates nothing.
-///
-/// # Errors
-/// It cannot be reached, or refuses this user.
+/// Checks the server at `url`, and creates nothing. Fails if it is unreachable or rejects the user.
 pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
     let target = Target::read(url).map_err(|error| error.on(Mysql::NAME))?;
     let late = dial::no_connection(&target.place, ErrorKind::TimedOut);
@@ -28,7 +24,7 @@ pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, E
         settings.unwrap_or(Err(late)).map_err(|error| error.on(Mysql::NAME))?;
     let value = |name: &str| settings.get(name).map_or("", String::as_str);
     let mut findings =
-        vec![Finding::ok("mysql.version", "the server can keep locks", value("version"))];
+        vec![Finding::ok("mysql.version", "the server supports locks", value("version"))];
     let flush = value("innodb_flush_log_at_trx_commit");
     findings.push(if flush == "1" {
         Finding::ok("mysql.flush", "locks survive a crash of the server", "innodb_flush_log_at_trx_commit = 1")
@@ -73,7 +69,7 @@ fn sharing(name: &str, tables: &[String]) -> Finding {
     Finding::ok("mysql.database", "locks have a database of their own", name)
 }
 
-/// Reads the settings that matter to locks, each with its value, and the names of the tables.
+/// Reads the settings that affect locks, and the names of the tables.
 async fn settings(
     target: Target,
     world: &World,

@@ -1,4 +1,4 @@
-//! What an error of the driver means for the caller.
+//! Maps the errors of the MySQL driver to Leasehold's errors.
 
 use super::config::Target;
 use crate::error::Error;
@@ -8,31 +8,28 @@ use crate::net::tls::Remedies;
 use mysql_async::{Error as MyError, ServerError};
 use std::error::Error as _;
 
-/// What a server answers to a write after it became a replica. 1048 comes from `put`, which checks
-/// it too: the server itself lets administrators write.
+/// The codes for a write to a server that has become a replica. 1048 comes from `put.sql`, which
+/// checks this too, because the server itself lets administrators write.
 const READ_ONLY: [u16; 4] = [1048, 1290, 1792, 1836];
 
-/// What a server answers if the table does not exist.
 pub(super) const NO_TABLE: u16 = 1146;
 
-/// The cause and the remedy of a wait for another session's lock. Table and row locks have one code.
+/// For a lock wait timeout. Table locks and row locks have the same error code.
 const BLOCKED: &str = "the server has the table leasehold_lock locked for another session, such as mysqldump, LOCK TABLES or a long transaction: dump with --single-transaction, or keep locks in a database of their own";
 
-/// What a Galera node answers that has lost its cluster.
+/// A Galera node has lost its cluster.
 const ALONE: u16 = 1047;
 
-/// What a server answers when it ends a connection.
 const LOST: [u16; 4] = [1053, 1927, 2006, 2013];
 
-/// True if another connection must be opened: this one was lost, or another server takes the writes
-/// now.
+/// True if the connection was lost, or another server has become the primary.
 pub(super) fn ends_connection(error: &MyError) -> bool {
     let MyError::Server(server) = error else { return true };
     server.code == ALONE || READ_ONLY.contains(&server.code) || LOST.contains(&server.code)
 }
 
-/// True if the server took several statements in one request for a syntax error, or has that feature
-/// turned off, as TiDB may. It has executed none of them.
+/// True if the server treated several statements in one request as a syntax error, or has that
+/// feature disabled, as TiDB may. It has executed none of them.
 pub(super) fn refuses_batch(error: &MyError) -> bool {
     matches!(error, MyError::Server(server) if [1064, 8130].contains(&server.code))
 }
@@ -44,7 +41,7 @@ pub(super) fn is_rolled_back(error: &Error) -> bool {
     server_code(error).is_some_and(|code| !is_uncertain(code))
 }
 
-/// The error of a statement. `set_up` is what gives the user its permissions.
+/// Maps the error of a statement. `setup_sql` creates the table and grants the user its privileges.
 pub(super) fn of_statement(error: MyError, set_up: &str) -> Error {
     let MyError::Server(server) = &error else {
         let cause = dial::root_cause(&error);
@@ -52,31 +49,30 @@ pub(super) fn of_statement(error: MyError, set_up: &str) -> Error {
     };
     let told = match server.code {
         1205 => Error::unavailable(BLOCKED),
-        1213 | 1317 | 3024 => Error::unavailable("the server asks for another try"),
+        1213 | 1317 | 3024 => Error::unavailable("the server aborted the statement: retry"),
         code if READ_ONLY.contains(&code) => of_read_only("the server"),
         ALONE => Error::unavailable("this node has lost its Galera cluster"),
         1040 | 1203 | 1021 | 1114 => {
-            Error::unavailable("the server has no room: too many connections, or a full disk")
+            Error::unavailable("the server has too many connections, or a full disk")
         }
         1044 | 1045 | 1142 | 1143 => {
-            // Without a right to the table, the server does not tell whether it exists.
+            // Without a privilege on the table, the server does not reveal whether it exists.
             Error::permission("the user lacks a privilege").mended_by(set_up)
         }
         NO_TABLE => {
             let why = "the table is missing; if its database was reset, keep locks in a database of their own";
             Error::config(why).mended_by(set_up)
         }
-        1665 => Error::config("binlog_format = STATEMENT refuses locks")
+        1665 => Error::config("locks do not work with binlog_format = STATEMENT")
             .mended_by("SET GLOBAL binlog_format = 'MIXED';"),
         code if LOST.contains(&code) => {
-            Error::unavailable("the server ended the connection").maybe_done()
+            Error::unavailable("the server closed the connection").maybe_done()
         }
-        code => Error::unknown_answer(format!("the server answered with error {code}")),
+        code => Error::unknown_answer(format!("the server returned error {code}")),
     };
     told.caused_by(server.clone())
 }
 
-/// True if a statement failed because the table does not exist.
 pub(super) fn lacks_table(error: &Error) -> bool {
     server_code(error) == Some(NO_TABLE)
 }
@@ -90,11 +86,8 @@ fn server_code(error: &Error) -> Option<u16> {
     Some(error.source()?.downcast_ref::<ServerError>()?.code)
 }
 
-/// The error for a server that takes no writes.
 pub(super) fn of_read_only(server: &str) -> Error {
-    Error::unavailable(format!(
-        "{server} takes no writes, since its read_only is on: name the server that takes them"
-    ))
+    Error::unavailable(format!("{server} accepts no writes (read_only is on): use the primary"))
 }
 
 /// True if the server offers no TLS, or the handshake has failed.
@@ -106,20 +99,20 @@ pub(super) fn lacks_tls(error: &MyError) -> bool {
             && matches!(dial::root_cause(error).kind(), InvalidData | UnexpectedEof)
 }
 
-/// The error of an attempt to connect: nothing was executed.
+/// Maps the error of a connection attempt. Nothing was executed.
 pub(super) fn of_connect(error: MyError, target: &Target) -> Error {
     let place = &target.place;
     let database = target.options.db_name().unwrap_or_default();
     let is_plain = target.options.ssl_opts().is_none();
     let told = match &error {
         MyError::Server(server) => match server.code {
-            // Each server has its own number for that.
+            // The error code for this differs between servers.
             _ if is_plain && demands_tls(&server.message) => Error::permission(format!(
-                "{place} takes clients over TLS only: write mysql+tls://"
+                "{place} accepts clients over TLS only: use mysql+tls://"
             )),
-            // MariaDB answers the same to a user who must come over TLS.
+            // MariaDB returns the same codes for a user that requires TLS.
             1045 | 1698 if is_plain => Error::permission(format!(
-                "{place} refuses this user or password, or takes them over TLS only (mysql+tls://)"
+                "{place} refuses this user or password, or accepts them over TLS only (mysql+tls://)"
             )),
             1045 | 1698 => Error::permission(format!("{place} refuses this user or password")),
             1044 => Error::permission(format!(
@@ -150,7 +143,7 @@ fn demands_tls(message: &str) -> bool {
     ["insecure", "secure transport", "SSL connection"].iter().any(|words| message.contains(words))
 }
 
-/// True if TLS has failed, or one of its files, and not the network.
+/// True if the failure is due to TLS or one of its files, and not to the network.
 #[cfg(feature = "tls")]
 fn is_of_tls(error: &MyError, cause: std::io::ErrorKind) -> bool {
     use mysql_async::{DriverError, IoError};
@@ -167,21 +160,21 @@ fn is_of_tls(error: &MyError, cause: std::io::ErrorKind) -> bool {
 #[cfg(feature = "tls")]
 fn of_tls(error: &MyError, target: &Target) -> Error {
     let (roots, own) = (target.url.roots(), target.url.certificate());
-    // The driver does not tell which file it cannot use.
+    // The driver does not report which file is unusable.
     if let Err(unusable) = crate::net::tls::client_config(roots.into(), target.url.verify, own) {
         return unusable;
     }
     let place = &target.place;
-    // The driver fails like this before the handshake.
+    // The driver returns this error before the handshake.
     let has_files = roots.is_some() || own.is_some();
     if has_files && matches!(error, MyError::Io(mysql_async::IoError::Tls(_))) {
         return Error::config(format!(
-            "no TLS with {place}: a client's certificate must be of version 3, and the file of roots must have the one that has signed the server's"
+            "no TLS with {place}: a client certificate must be X.509 version 3, and the CA file must contain the server certificate's issuer"
         ));
     }
     if roots.is_some() && crate::net::tls::has_other_form(error) {
         return Error::config(format!(
-            "no TLS with {place}: its certificate must be of version 3, and signed by another one"
+            "no TLS with {place}: its certificate must be X.509 version 3, and not self-signed"
         ));
     }
     let host = "accept any name with ca=FILE&ssl-mode=VERIFY_CA";

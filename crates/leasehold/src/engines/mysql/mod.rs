@@ -1,4 +1,4 @@
-//! The store in MySQL 8 or newer, and MariaDB 10.6 or newer.
+//! The store for MySQL 8 or newer, and MariaDB 10.6 or newer.
 
 mod batch;
 mod config;
@@ -33,19 +33,16 @@ use std::sync::{Arc, LazyLock, OnceLock};
 /// `mysql+tls://…` (also `?ca=FILE`, `?cert=FILE&key=FILE`).
 ///
 /// # Errors
-/// Config for what the URL says, permission for user, password and privileges, else unavailable. There
-/// is one attempt; later losses are fixed in the background.
+/// `Config` for an invalid URL, `Permission` for a rejected login or missing privileges, otherwise
+/// `Unavailable`. This makes one attempt; a connection lost later is reopened in the background.
 ///
 /// # Cancel safety
-/// If the future is dropped, nothing stays behind.
+/// Dropping the future leaves nothing behind.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     connect_as(url, CredentialSource::default(), context).await
 }
 
 /// Like [`connect`], with credentials that replace those of the URL.
-///
-/// # Errors
-/// Those of [`connect`].
 pub(crate) async fn connect_as(
     url: &str,
     credentials: CredentialSource,
@@ -60,7 +57,7 @@ pub(crate) async fn connect_as(
     Ok(RecordEngine::start(store, &context, claims))
 }
 
-/// Where a URL leads, without a connection.
+/// Returns the server and database that a URL resolves to, without connecting.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str) -> Result<String, Error> {
     let Target { options, place, .. } = Target::read(url)?;
@@ -70,16 +67,14 @@ pub(crate) fn destination(url: &str) -> Result<String, Error> {
 /// The server's time. `UNIX_TIMESTAMP` would be ambiguous for an hour each autumn.
 const NOW: &str = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))";
 
-/// True on a server that takes writes. MariaDB 12 has words for this setting, older servers a number.
+/// True on a server that accepts writes. MariaDB 12 reports a word, older servers a number.
 const WRITABLE: &str = "CONCAT(@@global.read_only) IN ('0', 'OFF')";
 
-/// The table, for users who may not create it.
+/// Creates the table. Also shown to users who may not create it.
 const SCHEMA: &str = include_str!("sql/schema.sql");
 
-/// One write has this many tokens.
 const TOKENS: u64 = leasehold_core::table::Tokens::PER_WRITE as u64;
 
-/// One database.
 struct Mysql {
     batcher: Arc<Batcher<Door>>,
 }
@@ -123,8 +118,8 @@ impl BatchDatabase for Door {
     }
 }
 
-/// The result of a statement that has not replaced its record. The engine checks in `stored` whether
-/// a place was really appended.
+/// The result of a statement that did not replace its record. The engine checks in `stored` whether
+/// a queue entry was really appended.
 fn not_replaced(statement: &Statement, stored: Stored) -> Write {
     if statement.place.is_empty() { Write::Conflict(stored) } else { Write::Appended(stored) }
 }
@@ -133,10 +128,9 @@ fn select(condition: &str) -> String {
     format!("{} {condition}", include_str!("sql/select.sql").replace("{now}", NOW))
 }
 
-/// True if a record has the format of the one that a statement would write.
+/// True if a record has the same format version as the one that the statement would write.
 const SAME_FORMAT: &str = "SUBSTRING_INDEX(body, ' ', 1) = SUBSTRING_INDEX(VALUES(body), ' ', 1)";
 
-/// Writes one record.
 static PUT: LazyLock<String> = LazyLock::new(|| {
     let may = "VALUES(version) > version AND (version = ? AND {now} - time_base < ? OR (? = 0 AND (body = '' OR (? <> '' AND {same_format}))))";
     let text = include_str!("sql/put.sql")
@@ -151,7 +145,8 @@ fn put_values(statement: &Statement) -> Vec<Value> {
     let may = [version.clone(), valid_for, version.clone(), place.clone()];
     let (name, time_base) = (statement.name.as_str(), statement.time_base_micros());
     let row = [Value::from(name), Value::from(time_base), Value::from(&statement.text)];
-    [&row[..], &may, from_ref(&version), &may, &[version.clone(), version.clone(), place]].concat()
+    let body = [version.clone(), version.clone(), place];
+    [&row[..], &may, from_ref(&version), &may, &body].concat()
 }
 
 impl RecordStore for Mysql {
@@ -235,11 +230,10 @@ fn stored(row: &Row) -> Result<Stored, Error> {
 }
 
 fn column<T: mysql_async::prelude::FromValue>(row: &Row, at: usize) -> Result<T, Error> {
-    let foreign = || Error::config("the table leasehold_lock has columns of other types");
+    let foreign = || Error::config("the table leasehold_lock has unexpected column types");
     row.get_opt(at).and_then(Result::ok).ok_or_else(foreign)
 }
 
-/// Opens connections.
 struct Door {
     target: Target,
     world: World,
@@ -266,7 +260,7 @@ impl Door {
         Door { target, world: world.clone(), read_only, warning: OnceLock::new() }
     }
 
-    /// Runs a read. For a read-only client, a missing table is an empty one.
+    /// Runs a read. A read-only client treats a missing table as empty.
     async fn query(
         &self,
         link: &Link<Session>,
@@ -279,8 +273,8 @@ impl Door {
         }
     }
 
-    /// Connects to the first address of the host that answers and takes writes. Also returns what
-    /// gives the user its permissions.
+    /// Connects to the host's first address that responds and accepts writes. Also returns the SQL
+    /// that grants the user its privileges.
     async fn connect(&self) -> Result<(Conn, String), Error> {
         let (options, place) = (&self.target.with_current_login().await, &self.target.place);
         let addresses = dial::addresses(options.ip_or_hostname(), options.tcp_port()).await;
@@ -307,7 +301,7 @@ impl Door {
 
     async fn prepare(&self, conn: &mut Conn, set_up: &str) -> Result<(), Error> {
         let failed = |error| errors::of_statement(error, set_up);
-        // A role or a server may have others.
+        // A role or the server may have different defaults.
         conn.query_drop("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
             .await
             .map_err(failed)?;
@@ -327,7 +321,7 @@ impl Door {
             }
             raised => raised,
         };
-        let why = "this server numbers its rows in a way that locks cannot use; MariaDB and PostgreSQL work";
+        let why = "this server's auto-increment numbers are unsuitable for tokens; MariaDB and PostgreSQL work";
         if fits.map_err(failed)? { Ok(()) } else { Err(Error::unsupported(why)) }
     }
 
@@ -342,8 +336,8 @@ impl Door {
         conn.query_drop("SET SESSION lock_wait_timeout = 1").await
     }
 
-    /// Makes tokens rise even if the table was lost. A row moves the counter, and no lock has its
-    /// name. Returns whether the server numbers writes as [`PUT`] needs it.
+    /// Makes tokens increase even if the table was lost, by writing a row under a name that no lock
+    /// has. Returns whether the server numbers writes in the way that [`PUT`] requires.
     async fn raise_counter(&self, conn: &mut Conn) -> Result<bool, MyError> {
         // Connections of one client may do this at the same time.
         let reserved = ResourceName::reserved(&format!("{:016x}", World::unique()));

@@ -11,13 +11,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// The server closes a session that is idle for this long, such as one that a partition left behind.
+/// The server closes a session that is idle this long, such as one left behind by a partition.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// How long a healthy connection is idle before it pings the server, and how long the ping may take.
+/// How long a healthy connection is idle before a ping, and how long the ping may take.
 const PING_INTERVAL: Duration = Duration::from_secs(15);
 
-/// The handle of a connection.
+/// A handle to a connection.
 pub(super) struct Session {
     requests: mpsc::UnboundedSender<(Query, oneshot::Sender<Results>)>,
     /// When the server last responded, by a clock that counts suspend.
@@ -25,16 +25,15 @@ pub(super) struct Session {
     world: World,
 }
 
-/// The result of a statement. Those of a script have only rows.
+/// The result of a statement. For the statements of a script, only `rows` is set.
 #[derive(Default)]
 pub(super) struct Executed {
     pub(super) rows: Vec<Row>,
     pub(super) affected: u64,
-    /// The number that it drew.
     pub(super) number: Option<u64>,
 }
 
-/// The statement of a script that failed. The server has executed none after it.
+/// The statement at which a script failed. The server has executed none after it.
 pub(super) struct ScriptError {
     pub(super) index: usize,
     pub(super) error: Error,
@@ -48,8 +47,7 @@ enum Query {
 }
 
 impl Session {
-    /// Returns the handle, and the work that serves it until the connection is of no use any more.
-    /// `set_up` grants the user its privileges.
+    /// Returns the handle, and the task that serves it until the connection becomes unusable.
     pub(super) fn new(conn: Conn, set_up: String, world: &World) -> (Session, Work) {
         let last_used = Arc::new(Mutex::new(world.now()));
         let (requests, inbox) = mpsc::unbounded_channel();
@@ -58,12 +56,11 @@ impl Session {
         (Session { requests, last_used, world: world.clone() }, Box::pin(work))
     }
 
-    /// True if so many pings were missed that the server closes the connection at any moment.
+    /// True if so many pings were missed that the server may close the connection at any moment.
     pub(super) fn has_expired(&self) -> bool {
         self.world.now().since(*self.last_used.locked()) > IDLE_TIMEOUT - PING_INTERVAL / 3
     }
 
-    /// Runs a prepared statement.
     pub(super) async fn run(&self, sql: &str, values: Vec<Value>) -> Result<Executed, Error> {
         let results = self.send(Query::Prepared(sql.to_owned(), values)).await;
         Ok(results.map_err(|failed| failed.error)?.pop().unwrap_or_default())
@@ -74,8 +71,8 @@ impl Session {
         self.send(Query::Script(statements)).await
     }
 
-    /// Once a query was sent, it runs to its end though the caller may give up: other locks use the
-    /// connection too.
+    /// A query that was sent runs to completion even if the caller gives up, since other locks
+    /// share the connection.
     async fn send(&self, query: Query) -> Results {
         let lost = || Error::unavailable("the connection was lost");
         let failed = |error| ScriptError { index: 0, error };
@@ -139,7 +136,7 @@ impl Connection {
         Ok(Executed { rows, affected, number })
     }
 
-    /// After an error, `results` has those of the statements before it.
+    /// After an error, `results` contains the results of the preceding statements.
     async fn execute_script(
         &mut self,
         statements: &[String],
@@ -178,6 +175,6 @@ impl Connection {
         if sets.next().await.is_ok_and(|row| row.is_some()) && sets.drop_result().await.is_ok() {
             return Ok(());
         }
-        Err(std::io::Error::other("a script got only some of its results").into())
+        Err(std::io::Error::other("the server returned too few results for a script").into())
     }
 }

@@ -5,10 +5,10 @@ use mysql_async::Conn;
 use std::net::SocketAddr;
 use std::os::fd::{BorrowedFd, RawFd};
 
-/// Applies [`dial::RETRANSMISSION_TIMEOUT`] to the connection's socket, if that leads to `peer`.
+/// Applies [`dial::RETRANSMISSION_TIMEOUT`] to the connection's socket, if its peer is `peer`.
 ///
-/// The crate neither takes a socket nor exposes its own. Only its `Debug` output names the descriptor,
-/// so a test checks that this still works.
+/// The driver neither accepts a socket nor exposes its own. Only its `Debug` output shows the
+/// descriptor, so a test checks that this still works.
 pub(super) fn limit_retransmissions(conn: &Conn, peer: SocketAddr) {
     let Some(descriptor) = descriptor(&format!("{conn:?}"), peer) else { return };
     // SAFETY: `conn` owns this descriptor, and cannot close it while it is borrowed.

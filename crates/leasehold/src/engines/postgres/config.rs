@@ -1,4 +1,4 @@
-//! What a `postgres:` URL says.
+//! Parses a `postgres:` URL.
 
 use super::pgpass;
 use super::sql::Sql;
@@ -17,15 +17,15 @@ use std::time::Duration;
 use tokio_postgres::Config;
 use tokio_postgres::config::{ChannelBinding, Host as PgHost, SslMode, SslNegotiation};
 
-/// Where the server is, who we are to it, and where the tables are.
+/// The servers to connect to, the credentials for them, and the schema of the tables.
 pub(super) struct Target {
     pub(super) hosts: Vec<Host>,
     pub(super) sql: Sql,
-    /// True if the option `lock_schema` names the schema, which no other program knows.
+    /// True if the URL sets `lock_schema`, an option that no other program uses.
     pub(super) chooses_schema: bool,
     /// Replaces the user and the password for each new connection.
     pub(super) credentials: CredentialSource,
-    /// Has the password if nothing else does.
+    /// Used only if no other source has a password.
     password_file: Option<PathBuf>,
     #[cfg(feature = "tls")]
     pub(super) tls: Option<Tls>,
@@ -34,19 +34,18 @@ pub(super) struct Target {
 /// One of the hosts that the URL names.
 #[derive(Clone)]
 pub(super) struct Host {
-    /// Its name, or the folder of its socket.
+    /// The host name, or the directory of a Unix socket.
     name: String,
-    /// For messages.
+    /// The host's address, for messages.
     pub(super) place: String,
     pub(super) config: Config,
-    /// The same without settings.
+    /// Like `config`, but without [`SETTINGS`] and [`KEEPALIVE`].
     pub(super) plain: Config,
-    /// The environment variables that demand TLS or channel binding, as `NAME=VALUE`.
+    /// The environment variables that require TLS or channel binding, as `NAME=VALUE`.
     pub(super) tls_variables: Vec<String>,
 }
 
-/// The options that a URL may have. Those from `application_name` on do nothing: locks need their own
-/// values.
+/// The valid URL options. Those from `application_name` on are ignored: locks need fixed values.
 const OPTIONS: &[&str] = &[
     "lock_schema",
     "schema",
@@ -81,29 +80,26 @@ const OPTIONS: &[&str] = &[
     "tcp_user_timeout",
 ];
 
-/// Settings that the promises depend on; a role or a database may have others. The first one shows
-/// whether they arrive: a pooler drops or refuses them. The last three keep a plan that was made for a
-/// small table fast while the table grows.
+/// Settings that the guarantees depend on; a role or a database may have other defaults. The first
+/// one shows whether they reach the server, since a pooler drops or rejects them. The last three
+/// keep a query plan that was made for a small table fast as the table grows.
 const SETTINGS: &str = " -c leasehold.direct=on -c default_transaction_isolation=read\\ committed -c synchronous_commit=on -c statement_timeout=10s -c lock_timeout=1s -c plan_cache_mode=force_generic_plan -c enable_seqscan=off -c jit=off";
 
-/// Makes the server drop a session 25 s after it last heard from the client's host. Otherwise each
-/// partition would leave a backend behind for two hours. The URL's `options` override these.
+/// Makes the server drop a session 25 s after the last packet from the client's host. Otherwise
+/// each partition would leave a backend behind for two hours. The URL's `options` override these.
 const KEEPALIVE: &str = "-c tcp_keepalives_idle=10 -c tcp_keepalives_interval=5 -c tcp_keepalives_count=3 -c tcp_user_timeout=25000";
 
-/// Who connects if the URL has no user, and to which database then.
+/// The user if none is configured. Also the database if the URL has neither user nor database.
 const DEFAULT: &str = "postgres";
 
 impl Target {
-    /// Reads a URL. Its errors never repeat it, since it may hold a password.
-    ///
-    /// # Errors
-    /// Config, for what the URL says.
+    /// Parses a URL. Errors never include it, since it may contain a password.
     pub(super) fn read(url: &str) -> Result<Target, Error> {
         Target::read_with(url, |name| std::env::var(name).ok())
     }
 
-    /// The same with other variables of the environment. Only those for the login and for
-    /// encryption count: all others of `psql` could lead to other locks than the URL.
+    /// Only the environment variables for login and encryption apply. The others that `psql` reads
+    /// could select different locks than the URL does.
     fn read_with(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Target, Error> {
         let mut own = StoreUrl::split(url, OPTIONS)?;
         own.refuse_others("lock_schema, sslmode, ca, cert, key and most of those of psql")?;
@@ -122,7 +118,7 @@ impl Target {
         secure(&mut common, &own, encrypted).map_err(blame)?;
         let mut hosts = hosts(&own, &common).ok_or_else(unreadable)?;
         hosts.iter_mut().for_each(|host| host.tls_variables.clone_from(&tls_variables));
-        // Other programs know the option `schema` too, and mean their own tables.
+        // Other programs also use the option `schema`, for their own tables.
         let named = ["lock_schema", "schema"].iter().find_map(|name| Some((*name, own.get(name)?)));
         let schema = schema(named.unwrap_or(("schema", "leasehold")))?;
         let sql = Sql::new(schema, common.get_user().unwrap_or(DEFAULT));
@@ -146,7 +142,6 @@ impl Target {
         })
     }
 
-    /// All hosts, for messages.
     pub(super) fn places(&self) -> String {
         self.hosts.iter().map(|host| &*host.place).collect::<Vec<_>>().join(", ")
     }
@@ -155,7 +150,7 @@ impl Target {
     pub(super) async fn with_current_login(&self, host: &Host) -> Host {
         let (fresh, mut host) = (self.credentials.current().await, host.clone());
         let own_user = host.plain.get_user().unwrap_or(DEFAULT).to_owned();
-        // Another user must not lead to another database.
+        // A different user must not select a different database.
         let database = host.plain.get_dbname().unwrap_or(&own_user).to_owned();
         let (user, password) =
             fresh.map(|Credentials { user, password, .. }| (user, password)).unzip();
@@ -176,8 +171,8 @@ impl Target {
     }
 }
 
-/// Applies the variables by which libpq demands encryption. The URL's own options override them.
-/// Returns those that demand something, as `NAME=VALUE`.
+/// Applies libpq's environment variables for encryption. The URL's options override them. Returns
+/// those that impose a requirement, as `NAME=VALUE`.
 fn add_tls_variables(
     own: &mut StoreUrl,
     variable: impl Fn(&str) -> Option<String>,
@@ -186,7 +181,7 @@ fn add_tls_variables(
         && !own.decides_tls()
     {
         return Err(Error::config(
-            "PGGSSENCMODE demands GSSAPI encryption, which is not supported: add sslmode=verify-full or sslmode=disable to the URL",
+            "PGGSSENCMODE requires GSSAPI encryption, which is not supported: add sslmode=verify-full or sslmode=disable to the URL",
         ));
     }
     let mut demands = Vec::new();
@@ -225,7 +220,7 @@ fn add_tls_variables(
     Ok(demands)
 }
 
-/// Adds to an error about TLS which environment variables have demanded it.
+/// Adds a hint to a TLS error that names the environment variables that required TLS.
 pub(super) fn naming_variables(error: Error, variables: &[String]) -> Error {
     match variables {
         [] => error,
@@ -233,7 +228,6 @@ pub(super) fn naming_variables(error: Error, variables: &[String]) -> Error {
     }
 }
 
-/// Names an option whose value has another form.
 fn check_values(own: &StoreUrl) -> Result<(), Error> {
     let has = |name: &str, fits: fn(&str) -> bool| own.get(name).is_none_or(fits);
     let ports =
@@ -262,7 +256,7 @@ fn unreadable() -> Error {
     )
 }
 
-/// What all hosts share: the user, the database, and how a connection behaves.
+/// The settings that all hosts share: the user, the database and the connection options.
 fn common(own: &StoreUrl, variable: impl Fn(&str) -> Option<String>) -> Option<Config> {
     let (name, password) = own.login().unwrap_or_default();
     let name = own.get("user").map_or_else(|| decoded(name), |name| Some(name.to_owned()))?;
@@ -275,13 +269,13 @@ fn common(own: &StoreUrl, variable: impl Fn(&str) -> Option<String>) -> Option<C
     let database = own.get("dbname").unwrap_or(&path);
     let mut config = Config::new();
     config.application_name("leasehold");
-    // A connection that only listens sends nothing by which its end would be noticed.
+    // A connection that only listens sends nothing, so it would not notice that it is broken.
     config.keepalives_idle(Duration::from_secs(10)).tcp_user_timeout(dial::RETRANSMISSION_TIMEOUT);
     if let Some(password) = password {
         config.password(password);
     }
-    // Neither may the environment choose the database: it would lead to other locks. With a user in
-    // the URL, the server has a default.
+    // A user from the environment must not select the database, which would have different locks.
+    // If the URL has a user, the server's default applies.
     if !database.is_empty() {
         config.dbname(database);
     } else if name.is_empty() {
@@ -299,7 +293,6 @@ fn common(own: &StoreUrl, variable: impl Fn(&str) -> Option<String>) -> Option<C
     Some(config)
 }
 
-/// Sets what the connections do about TLS.
 fn secure(config: &mut Config, own: &StoreUrl, encrypted: bool) -> Result<(), Error> {
     let otherwise = if own.prefers_tls { SslMode::Prefer } else { SslMode::Disable };
     config.ssl_mode(if encrypted { SslMode::Require } else { otherwise });
@@ -323,7 +316,7 @@ fn secure(config: &mut Config, own: &StoreUrl, encrypted: bool) -> Result<(), Er
     Ok(())
 }
 
-/// The hosts of the URL, or of the options `host`, `hostaddr` and `port`, which win as for `psql`.
+/// The URL's hosts. As in `psql`, the options `host`, `hostaddr` and `port` take precedence.
 fn hosts(own: &StoreUrl, common: &Config) -> Option<Vec<Host>> {
     let addresses = own.get("hostaddr");
     let names = own.get("host").or(addresses.filter(|_| own.hosts.is_empty()));
@@ -337,7 +330,7 @@ fn hosts(own: &StoreUrl, common: &Config) -> Option<Vec<Host>> {
         let (name, port) = if text.starts_with('/') { (text, None) } else { host_and_port(text)? };
         let port = match ports.get(at).or(ports.first()).filter(|port| !port.is_empty()) {
             Some(port) => port.parse().ok()?,
-            // The option `host` leaves the port of the URL as it is.
+            // The option `host` does not override the URL's port.
             None => port
                 .or(of_url.get(if of_url.len() == 1 { 0 } else { at }).copied().flatten())
                 .unwrap_or(5432),
@@ -356,7 +349,7 @@ impl Host {
     fn new(mut plain: Config, name: &str, port: u16) -> Host {
         plain.host(name).port(port);
         let place = if name.starts_with('/') {
-            // A socket has no TLS.
+            // A Unix socket has no TLS.
             plain.ssl_mode(SslMode::Disable);
             format!("{name}/.s.PGSQL.{port}")
         } else {
@@ -368,10 +361,7 @@ impl Host {
         Host { name: name.into(), place, config, plain, tls_variables: Vec::new() }
     }
 
-    /// Its addresses. None for a socket, and if the URL has the address.
-    ///
-    /// # Errors
-    /// Unavailable, if the name has none.
+    /// Resolves the host name. Empty for a Unix socket, or if the URL sets `hostaddr`.
     pub(super) async fn addresses(&self) -> Result<Vec<SocketAddr>, Error> {
         let ([PgHost::Tcp(name)], []) = (self.plain.get_hosts(), self.plain.get_hostaddrs()) else {
             return Ok(Vec::new());
@@ -390,7 +380,7 @@ fn wants_tls(mode: Option<&str>) -> Result<bool, Error> {
     }
 }
 
-/// A name that needs no quotes.
+/// Accepts only a name that needs no quotes.
 fn schema<'a>((option, name): (&str, &'a str)) -> Result<&'a str, Error> {
     let legal = |byte: u8| byte.is_ascii_lowercase() || byte == b'_' || byte.is_ascii_digit();
     if name.is_empty()
@@ -409,7 +399,7 @@ fn schema<'a>((option, name): (&str, &'a str)) -> Result<&'a str, Error> {
 mod tests {
     use super::*;
 
-    /// Where a URL leads: user, place and database of each host.
+    /// Returns the login, endpoint and database of each host.
     fn read(url: &str) -> Vec<String> {
         let variables = |name: &str| match name {
             "PGUSER" => Some("me".to_owned()),

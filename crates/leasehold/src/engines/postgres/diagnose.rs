@@ -1,4 +1,4 @@
-//! The checks of a PostgreSQL server.
+//! The checks of `leasehold doctor` for PostgreSQL.
 
 use super::config::Target;
 use super::statements::foreign;
@@ -17,13 +17,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// How long the server may take to send its settings.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Checks the server at `url`.
-///
-/// # Errors
-/// It cannot be reached, or refuses this user.
+/// Checks the server at `url`. Fails if it is unreachable or rejects the user.
 pub(crate) async fn diagnose(
     url: &str,
     world: &World,
@@ -35,7 +31,7 @@ pub(crate) async fn diagnose(
     let settings = settings.unwrap_or(Err(late)).map_err(|error| error.on(Postgres::NAME))?;
     let value = |name: &str| settings.get(name).map_or("", String::as_str);
     let mut findings =
-        vec![Finding::ok("postgres.version", "the server can keep locks", value("server_version"))];
+        vec![Finding::ok("postgres.version", "the server supports locks", value("server_version"))];
     findings.push(if value("fsync") == "off" {
         Finding::danger("postgres.fsync", "a crash of the server may lose locks", "fsync = off")
             .means("After a power failure two processes can hold the same lock, until the first one renews its lease.")
@@ -43,7 +39,7 @@ pub(crate) async fn diagnose(
     } else {
         Finding::ok("postgres.fsync", "locks survive a crash of the server", "fsync = on")
     });
-    // A client without a pooler sets it itself.
+    // Without a pooler, the client enables this setting itself.
     findings.push(if value("synchronous_commit") == "off" {
         let sql = format!("ALTER ROLE {} SET synchronous_commit = on", value("user"));
         let remedy = format!("psql -c {}", quoted(&sql));
@@ -67,20 +63,20 @@ pub(crate) async fn diagnose(
         Finding::ok("postgres.push", "waiters are notified", "no pooler in between")
     } else {
         Finding::note("postgres.push", "waiters are not notified", "a pooler drops the settings of this client")
-            .means("It may lose notifications too. Waiters look for their turn instead, up to 100 times per second.")
+            .means("It may lose notifications too. Waiters poll instead, up to 100 times per second.")
             .remedy("connect to the server itself")
     });
     findings.push(schemas(value("schemas"), value("schema")));
     if value("timeline").is_empty() {
         findings.push(
-            Finding::note("postgres.timeline", "a failover cannot be noticed", "the server does not tell its timeline")
-                .means("If it is the fallback of a Redis, stop all clients for a minute after each failover of this database."),
+            Finding::note("postgres.timeline", "a failover cannot be detected", "the server does not report its timeline")
+            .means("If this database is the fallback for Redis, stop all clients for a minute after each of its failovers."),
         );
     }
     Ok(findings)
 }
 
-/// Other programs know the option `schema` too. So one URL may give two clients different locks.
+/// Other programs also use the option `schema`, so one URL may give two clients different locks.
 fn schemas(all: &str, own: &str) -> Finding {
     let (id, seen) = ("postgres.schema", format!("this URL uses the schema {own}"));
     if !all.contains(',') {
@@ -91,7 +87,7 @@ fn schemas(all: &str, own: &str) -> Finding {
         .remedy(format!("add ?lock_schema={own} to the URL of every client"))
 }
 
-/// Reads the settings that matter to locks, each with its value.
+/// Reads the settings that affect locks.
 async fn settings(
     target: Target,
     world: &World,
@@ -104,7 +100,7 @@ async fn settings(
         Door { target, claims, client: 0, listens: true, notifies, schemas, has_created, world };
     let door = Arc::new(door);
     let (session, mut work) = door.open().await?;
-    // A named statement would stay on a pooler's connection, where it harms others.
+    // A named statement would stay on a pooler's connection, and interfere with other clients.
     let rows = driven(session.client.query_typed(sql::SETTINGS, &[]), &mut work).await;
     let rows =
         rows.ok_or_else(closed)?.map_err(|error| errors::of_statement(error, &door.target.sql))?;

@@ -1,4 +1,4 @@
-//! What an error of the driver means for the caller.
+//! Maps the errors of the PostgreSQL driver to Leasehold's errors.
 
 use super::config::{Host, naming_variables};
 use super::sql::Sql;
@@ -12,12 +12,10 @@ use std::io;
 use tokio_postgres::Error as PgError;
 use tokio_postgres::error::{DbError, Severity, SqlState};
 
-/// The error of a statement on an open connection.
 pub(super) fn of_statement(error: PgError, sql: &Sql) -> Error {
     of_answer("the server", error, sql)
 }
 
-/// What it means that `server` has answered with an error.
 fn of_answer(server: &str, error: PgError, sql: &Sql) -> Error {
     let Some(answer) = error.as_db_error().cloned() else {
         return Error::unavailable("the connection was lost").caused_by(error).maybe_done();
@@ -27,25 +25,25 @@ fn of_answer(server: &str, error: PgError, sql: &Sql) -> Error {
         "42P01" | "3F000" => Error::config("the tables are missing").mended_by(sql.set_up()),
         "42501" => Error::permission("the user lacks a privilege").mended_by(&*sql.grants),
         "25006" => unavailable(
-            "takes no writes: it is a standby, or its default_transaction_read_only is on",
+            "accepts no writes: it is a standby, or its default_transaction_read_only is on",
         ),
         "57014" => unavailable("cancelled the statement"),
-        "40001" | "40P01" | "55P03" | "26000" => unavailable("asks for another try"),
+        "40001" | "40P01" | "55P03" | "26000" => unavailable("aborted the statement: retry"),
         "57P03" => unavailable("is starting or shutting down"),
         code if code.starts_with("53") => {
-            unavailable("has no room: too many connections, or a full disk or memory")
+            unavailable("has too many connections, a full disk, or no free memory")
         }
         code if code.starts_with("57") || code.starts_with("08") => {
-            unavailable("ended the connection").maybe_done()
+            unavailable("closed the connection").maybe_done()
         }
-        code => Error::unknown_answer(format!("{server} answered with error {code}")),
+        code => Error::unknown_answer(format!("{server} returned error {code}")),
     };
     told.caused_by(answer)
 }
 
 /// True if the server has certainly rolled back the statement that failed with this error.
 pub(super) fn is_rolled_back(error: &Error) -> bool {
-    // The connection, shutdowns, system and internal errors, and "statement completion unknown".
+    // Connection errors, shutdowns, system and internal errors, and "statement completion unknown".
     let uncertain = ["08", "57P", "58", "XX", "40003"];
     let response = error.source().and_then(|cause| cause.downcast_ref::<DbError>());
     response.is_some_and(|response| {
@@ -54,29 +52,27 @@ pub(super) fn is_rolled_back(error: &Error) -> bool {
     })
 }
 
-/// True if a statement failed because the tables or their schema do not exist.
 pub(super) fn lacks_tables(error: &PgError) -> bool {
     error.code().is_some_and(|state| ["42P01", "3F000"].contains(&state.code()))
 }
 
-/// The error of a statement of a read-only client.
+/// Maps the error of a read-only client's statement.
 pub(super) fn of_read(error: PgError, sql: &Sql) -> Error {
     let lacks_privilege = error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE);
     let error = of_statement(error, sql);
     if lacks_privilege { error.mended_by(&*sql.read_grants) } else { error }
 }
 
-/// True if a statement failed because its schema does not exist.
 pub(super) fn lacks_schema(error: &PgError) -> bool {
     error.code().is_some_and(|state| state.code() == "3F000")
 }
 
-/// True if a statement failed because another client has just created the same.
+/// True if a statement failed because another client has just created the same object.
 pub(super) fn is_duplicate(error: &PgError) -> bool {
     error.code() == Some(&SqlState::UNIQUE_VIOLATION)
 }
 
-/// The error of an attempt to create the tables.
+/// Maps the error of an attempt to create the tables.
 pub(super) fn of_schema(error: PgError, sql: &Sql) -> Error {
     if error.code() != Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
         return of_statement(error, sql);
@@ -86,15 +82,15 @@ pub(super) fn of_schema(error: PgError, sql: &Sql) -> Error {
         .caused_by(dial::root_cause(&error))
 }
 
-/// True if the server, or a pooler before it, may have refused the settings of a client. All else
-/// would fail without them too.
+/// True if the server, or a pooler in front of it, may have rejected the client's settings. Other
+/// errors would also occur without the settings.
 pub(super) fn refuses_settings(error: &PgError) -> bool {
-    // No such user, database, or room; the server is starting.
+    // A rejected login, an unknown database, insufficient resources, or a server that is starting.
     let others = ["28", "3D", "53", "57"];
     error.code().is_some_and(|state| !others.iter().any(|class| state.code().starts_with(class)))
 }
 
-/// The error of an attempt to connect: nothing was executed.
+/// Maps the error of a connection attempt. Nothing was executed.
 pub(super) fn of_connect(error: PgError, sql: &Sql, host: &Host) -> Error {
     let place = &host.place;
     let cause = dial::root_cause(&error);
@@ -103,12 +99,12 @@ pub(super) fn of_connect(error: PgError, sql: &Sql, host: &Host) -> Error {
         Some(state) if *state == SqlState::INVALID_PASSWORD => {
             Error::permission(format!("{place} refuses this user or password"))
         }
-        // What `pg_hba.conf` says of clients without TLS.
+        // `pg_hba.conf` has no entry for clients without TLS.
         Some(_) if cause.to_string().contains("no encryption") => Error::permission(format!(
             "{place} refuses this user without TLS: add ?sslmode=require to the URL, or an entry to its pg_hba.conf"
         )),
         Some(_) if cause.to_string().contains("client certificate") => Error::permission(format!(
-            "{place} asks for a client certificate: add sslcert=FILE&sslkey=FILE to the URL"
+            "{place} requires a client certificate: add sslcert=FILE&sslkey=FILE to the URL"
         )),
         Some(state) if *state == SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
             Error::permission(format!("{place} does not know this user, or refuses this host"))
@@ -121,17 +117,17 @@ pub(super) fn of_connect(error: PgError, sql: &Sql, host: &Host) -> Error {
         #[cfg(feature = "tls")]
         None if is_of_tls(&error, &cause) => {
             let host = "accept any name with ca=FILE&sslmode=verify-ca";
-            let roots = "name the file of its roots with ?ca=, or turn verification off with sslmode=no-verify";
+            let roots = "name its CA file with ?ca=, or disable verification with sslmode=no-verify";
             return blame(tls::refused(
                 &Remedies { roots, host, ..Remedies::IN_URL },
                 place,
                 &error,
             ));
         }
-        // The driver names its kinds only in their texts.
+        // The driver exposes the kind of an error only in its message.
         None => match error.to_string().as_str() {
             "invalid configuration" => Error::permission(format!(
-                "{place} asks for a password: put it into the URL, or into PGPASSWORD, or into a ~/.pgpass with mode 600"
+                "{place} requires a password: set it in the URL, in PGPASSWORD, or in a ~/.pgpass with mode 600"
             )),
             "authentication error" if cause.to_string().contains("channel binding") => {
                 blame(of_login(place, &cause.to_string()))
@@ -143,8 +139,8 @@ pub(super) fn of_connect(error: PgError, sql: &Sql, host: &Host) -> Error {
     told.caused_by(cause)
 }
 
-/// True if the handshake has failed, or `pg_hba.conf` has no entry for an encrypted connection. With
-/// `sslmode=prefer`, libpq then tries plain text.
+/// True if the handshake has failed, or `pg_hba.conf` has no entry for an encrypted connection.
+/// With `sslmode=prefer`, libpq then tries plain text.
 #[cfg(feature = "tls")]
 pub(super) fn rejects_tls(error: &PgError) -> bool {
     let is_unlisted = |answer: &DbError| {
@@ -155,7 +151,7 @@ pub(super) fn rejects_tls(error: &PgError) -> bool {
         || error.as_db_error().is_some_and(is_unlisted)
 }
 
-/// True if TLS has failed, and not the network.
+/// True if the failure is due to TLS, and not to the network.
 #[cfg(feature = "tls")]
 fn is_of_tls(error: &PgError, cause: &io::Error) -> bool {
     let by_driver = error.to_string() == "error performing TLS handshake";
@@ -166,26 +162,25 @@ fn is_of_tls(error: &PgError, cause: &io::Error) -> bool {
 fn of_login(place: &str, cause: &str) -> Error {
     Error::permission(match cause {
         "server did not use channel binding" => {
-            format!("{place} binds no login to its certificate: leave out channel_binding=require")
+            format!("{place} did not use channel binding: remove channel_binding=require")
         }
         cause if cause.starts_with("unsupported") => {
-            format!("{place} asks for another login than a password or a certificate")
+            format!("{place} requires a login method other than password or certificate")
         }
         _ => format!("{place} cannot prove that it knows the password"),
     })
 }
 
-/// The error for a server that takes no writes. `why` is the answer to
-/// [`READ_ONLY`](super::sql::READ_ONLY).
+/// `state` is the result of the query [`READ_ONLY`](super::sql::READ_ONLY).
 pub(super) fn of_read_only(place: &str, why: &str) -> Error {
     Error::unavailable(match why {
         "standby" => {
             format!(
-                "{place} is a standby and takes no writes: name the primary in the URL, or all hosts"
+                "{place} is a standby and accepts no writes: name the primary in the URL, or all hosts"
             )
         }
         _ => format!(
-            "{place} takes no writes, since default_transaction_read_only is on for this server, database or user: ALTER ROLE can set it off for the user of the locks"
+            "{place} accepts no writes, since default_transaction_read_only is on for this server, database or user: turn it off for this user with ALTER ROLE"
         ),
     })
 }

@@ -1,4 +1,4 @@
-//! The store in PostgreSQL 12 or newer.
+//! The store for PostgreSQL 12 or newer.
 
 mod config;
 #[cfg(feature = "diagnose")]
@@ -38,24 +38,21 @@ use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls};
 
 /// Connects to the database at `url`:
 /// `postgres://[user[:password]@]host[:port][,host…]/database[?schema=…]`, or `postgres+tls://…`
-/// (also `?ca=FILE`, `?cert=FILE&key=FILE`). A URL for `psql` works too, with the user and the
-/// password of `PGUSER`, `PGPASSWORD` and `~/.pgpass` if it has none.
+/// (also `?ca=FILE`, `?cert=FILE&key=FILE`). A URL for `psql` works too. If it has no user or
+/// password, they come from `PGUSER`, `PGPASSWORD` and `~/.pgpass`.
 ///
 /// # Errors
-/// Config for what the URL says and for missing tables that this user may not create, permission
-/// for user, password and permissions, else unavailable. There is one attempt; later losses are fixed
-/// in the background.
+/// `Config` for an invalid URL, `Permission` for a rejected login or missing privileges (including
+/// the one to create missing tables), otherwise `Unavailable`. This makes one attempt; a connection
+/// lost later is reopened in the background.
 ///
 /// # Cancel safety
-/// If the future is dropped, nothing stays behind.
+/// Dropping the future leaves nothing behind.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     connect_as(url, CredentialSource::default(), context).await
 }
 
 /// Like [`connect`], with credentials that replace those of the URL.
-///
-/// # Errors
-/// Those of [`connect`].
 pub(crate) async fn connect_as(
     url: &str,
     credentials: CredentialSource,
@@ -79,7 +76,7 @@ pub(crate) async fn connect_as(
     Ok(RecordEngine::start(store, &context, claims))
 }
 
-/// Where a URL leads, without a connection.
+/// Returns the servers and databases that a URL resolves to, without connecting.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str) -> Result<String, Error> {
     let target = Target::read(url)?;
@@ -159,23 +156,21 @@ impl RecordStore for Postgres {
     }
 }
 
-/// One connection to the database.
 struct Session {
     client: Client,
-    /// Those of [`Sql::statements`]. Empty behind a pooler that loses them, and for a read-only client.
+    /// The prepared `Sql::statements`. Empty behind a pooler, which loses them, and if read-only.
     statements: Vec<tokio_postgres::Statement>,
 }
 
-/// Opens connections.
 struct Door {
     target: Arc<Target>,
     claims: Claims,
     client: u64,
     listens: bool,
-    /// True if no pooler is in between: it may give each transaction another connection, and lose
-    /// notifications and statements.
+    /// True if there is no pooler. A pooler may run each transaction on a different connection, and
+    /// lose notifications and prepared statements.
     notifies: Arc<AtomicBool>,
-    /// The schemas that have tables of locks, as the first connection found them.
+    /// The schemas that contain lock tables, as the first connection found them.
     schemas: OnceLock<String>,
     /// True if this client has created the tables.
     has_created: AtomicBool,
@@ -200,13 +195,13 @@ fn closed() -> Error {
     Error::unavailable("the server closed the connection")
 }
 
-/// Once one host takes writes, the others get as long again as it took, and at least this long.
+/// Once a writable host is found, the others get as long again as that took, but at least this.
 const MIN_HOST_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl Door {
-    /// Connects to all hosts at once, so that one that is frozen delays little. After a failover
-    /// the old primary may take writes too: of several hosts that do, the one with the newest
-    /// timeline counts, then the one that the URL names first.
+    /// Connects to all hosts at once, so that a frozen host causes little delay. After a failover,
+    /// the old primary may also accept writes. Among writable hosts, the one with the newest
+    /// timeline wins, then the one that the URL names first.
     async fn find_primary(self: &Arc<Self>) -> Result<(Client, Work), Error> {
         if let [host] = &self.target.hosts[..] {
             return self.connect(host).await;
@@ -214,7 +209,7 @@ impl Door {
         let attempt = async |(at, host)| {
             let (client, mut work) = self.connect(host).await?;
             let row = driven(client.query_typed_one(sql::READ_TIMELINE, &[]), &mut work).await;
-            // Some hosted servers refuse to tell it.
+            // Some hosted servers do not disclose their timeline.
             let timeline: String =
                 row.and_then(|row| row.ok()?.try_get(0).ok()).unwrap_or_default();
             Ok(((timeline, Reverse(at)), (client, work)))
@@ -241,7 +236,7 @@ impl Door {
         }
     }
 
-    /// Connects to one host, which must take writes.
+    /// Connects to one host, which must accept writes.
     async fn connect(self: &Arc<Self>, host: &Host) -> Result<(Client, Work), Error> {
         let addresses = host.addresses().await?;
         let host = &self.target.with_current_login(host).await;
@@ -262,7 +257,7 @@ impl Door {
         }
     }
 
-    /// Connects to the first address that answers.
+    /// Connects to the first address that responds.
     async fn connect_with(
         self: &Arc<Self>,
         config: &Config,
@@ -298,7 +293,7 @@ impl Door {
         Ok((client, Arc::clone(self).work(connection)))
     }
 
-    /// Moves the bytes of a connection and delivers its notifications.
+    /// Returns the task that drives a connection and delivers its notifications.
     fn work<S, T>(self: Arc<Self>, mut connection: Connection<S, T>) -> Work
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -314,7 +309,7 @@ impl Door {
         })
     }
 
-    /// Raises the tokens to the server's clock. The first client creates the tables, if it may.
+    /// Advances the token sequence to the server's clock. Creates missing tables, if permitted.
     async fn prepare_tables(&self, client: &Client) -> Result<(), Error> {
         let sql = &self.target.sql;
         let failed = |error| errors::of_statement(error, sql);
@@ -325,7 +320,7 @@ impl Door {
         let mut created = client.batch_execute(&sql.create_tables()).await;
         if created.as_ref().is_err_and(errors::lacks_schema) {
             created = client.batch_execute(&sql.create_schema()).await;
-            // Another client was faster, and this connection remembers that there was no schema.
+            // Another client won the race, and this connection had cached the schema as missing.
             if created.as_ref().is_err_and(errors::is_duplicate) {
                 created = client.batch_execute(&sql.create_tables()).await;
             }

@@ -46,7 +46,7 @@ impl BatchDatabase for Door {
             by_name.insert(name, (outcome.cast_unsigned(), stored));
         }
         if !large.is_empty() {
-            // A later state serves as well: the engine checks whether a record has a claim's place.
+            // A newer record is just as good: the engine checks whether it has the queue entry.
             let loaded = self.query(link, sql::LOAD_MANY, &[&large]).await;
             for row in loaded.map_err(Error::maybe_done)? {
                 if let Some((_, record)) = by_name.get_mut(name(&row)?) {
@@ -152,7 +152,7 @@ impl Door {
         }
         rows.map_err(|error| {
             if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
-                // Another server takes the writes now.
+                // Another server has become the primary.
                 link.suspect();
             }
             errors::of_statement(error, &self.target.sql)
@@ -193,7 +193,7 @@ pub(super) fn channel(client: u64) -> String {
     format!("leasehold_{client:016x}")
 }
 
-/// Interprets the outcome and the record that `batch.sql` has returned. `None` if it has skipped the row.
+/// Interprets a row that `batch.sql` returned. `None` if the statement was skipped.
 fn batch_result(statement: &Statement, row: Option<&(u8, Stored)>) -> Option<Write> {
     let (outcome, stored) = row.cloned().unwrap_or_else(|| (b's', Stored::absent()));
     match (outcome, statement.kind) {
@@ -233,5 +233,5 @@ pub(super) fn stored(row: &Row) -> Result<Stored, Error> {
 }
 
 pub(super) fn foreign(error: tokio_postgres::Error) -> Error {
-    Error::config("the table of the locks has columns of other types").caused_by(error)
+    Error::config("the lock table has unexpected column types").caused_by(error)
 }

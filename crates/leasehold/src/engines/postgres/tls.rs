@@ -1,4 +1,4 @@
-//! TLS for the driver, by our own rustls.
+//! Connects the PostgreSQL driver to this crate's rustls configuration.
 
 use crate::error::Error;
 use crate::net::Verify;
@@ -16,11 +16,10 @@ use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream}
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream as Encrypted;
 
-/// Makes a connector for each host.
 #[derive(Clone)]
 pub(super) struct Tls {
     config: Arc<ClientConfig>,
-    /// True if the login is to be bound to the server's certificate.
+    /// True if the login must be bound to the server's certificate.
     binds: bool,
 }
 
@@ -35,14 +34,11 @@ pub(super) struct Stream<S> {
 }
 
 impl Tls {
-    /// Reads what a URL says of TLS.
-    ///
-    /// # Errors
-    /// Config, if a file cannot be used.
+    /// Fails if a certificate or key file cannot be used.
     pub(super) fn read(own: &StoreUrl) -> Result<Tls, Error> {
         let mode = own.get("sslmode").unwrap_or_default();
         let roots = match own.roots() {
-            // As `psql` has it.
+            // As in `psql`.
             Some("system") if own.get("ca").is_none() => Roots::System,
             file => file.into(),
         };
@@ -90,7 +86,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Stream<S> {
     }
 }
 
-/// Hashes a certificate as its signature did, see RFC 5929. `None` for a hash that is seldom used.
+/// Hashes a certificate with the hash of its signature (RFC 5929). `None` for an uncommon hash.
 fn fingerprint(certificate: &[u8]) -> Option<Vec<u8>> {
     let parsed = X509::read(certificate)?;
     let is =
@@ -102,7 +98,7 @@ fn fingerprint(certificate: &[u8]) -> Option<Vec<u8>> {
     } else {
         return None;
     };
-    // The hashes of rustls can only be reached by the cipher suites that use them.
+    // rustls exposes its hash functions only through the cipher suites that use them.
     let SupportedCipherSuite::Tls13(suite) = suite else { return None };
     Some(suite.common.hash_provider.hash(certificate).as_ref().to_vec())
 }

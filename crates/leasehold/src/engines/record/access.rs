@@ -1,4 +1,4 @@
-//! The access record of a fallback: one more record, under a name that no lock can have.
+//! Stores a fallback's access record as one more record, under a name that no lock can have.
 
 use super::locks::{Locks, MOST_APPENDED};
 use super::store::{Change, RecordStore, Write, ZERO};
@@ -9,7 +9,7 @@ use leasehold_core::access::{AccessRecord, AccessReply, AccessRequest, AccessWis
 
 impl<S: RecordStore> Locks<S> {
     /// Appends the request to the record, which takes one round trip and never conflicts. Each
-    /// reader executes all that were appended.
+    /// reader replays all appended requests.
     pub(super) async fn access(&self, mut request: AccessRequest) -> Result<AccessReply, Error> {
         if matches!(request.wish, AccessWish::Join { .. }) {
             request.history = S::HISTORY.into();
@@ -38,7 +38,7 @@ impl<S: RecordStore> Locks<S> {
             let text = record.write(stored.now);
             let change =
                 Change { time_base: Some(stored.now), ..Change::new(stored.version, &text) };
-            // After a conflict, a later request does it.
+            // After a conflict, a later request compacts the record.
             self.store.swap(&name, change).await?;
         }
         Ok(reply)

@@ -1,8 +1,8 @@
 //! Keeps the queue of a lock short enough for its holder to renew.
 //!
-//! A write succeeds only if no other write arrives during its round trip, and each waiter in the
-//! queue writes once per heartbeat. So the queue takes only as many waiters as the measured round
-//! trip allows. The others stay outside: they read once per heartbeat, and have no order.
+//! A write succeeds only if no other write arrives during its round trip, and each queued waiter
+//! writes once per heartbeat. So the queue admits only as many waiters as the measured round-trip
+//! time allows. The others wait outside the queue: they read once per heartbeat, and are unordered.
 
 use super::locks::Locks;
 use super::store::{OpenClaim, RecordStore};
@@ -14,12 +14,11 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// How many waiters the queue of a store takes.
+/// How many waiters a store admits to the queue of one lock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct QueueLimit {
-    /// One waiter for this many round trips in a heartbeat interval.
+    /// One waiter is admitted per this many round trips in a heartbeat interval.
     pub(crate) round_trips: u32,
-    /// At most this many.
     pub(crate) most: usize,
 }
 
@@ -27,13 +26,12 @@ impl QueueLimit {
     /// For databases. A record has about 170 bytes for each waiter.
     pub(crate) const DATABASE: QueueLimit = QueueLimit { round_trips: 4, most: 1000 };
 
-    /// For stores where a conflict costs a new connection, or each write goes to all waiters.
+    /// For stores where a conflict costs a new connection, or each write is sent to all waiters.
     pub(crate) const HTTP: QueueLimit = QueueLimit { round_trips: 8, most: 32 };
 
-    /// The length of a full queue.
     fn length(self, round_trip: Duration, heartbeat: Duration) -> usize {
         let fits = |span: Duration| span.as_micros() / round_trip.as_micros().max(1);
-        // With so many attempts in one heartbeat, a holder gets through even a busy queue.
+        // With this many attempts per heartbeat, a holder succeeds even if the queue is busy.
         if fits(heartbeat) >= 400 {
             return self.most;
         }
@@ -43,12 +41,12 @@ impl QueueLimit {
     }
 }
 
-/// The round trip to the store, as one client measures it.
+/// Estimates the round-trip time to the store. Holds the estimate and the number of samples.
 #[derive(Debug, Default)]
 pub(crate) struct RoundTrip(Mutex<(Duration, u32)>);
 
 impl RoundTrip {
-    /// Adds a sample. The estimate falls at once and rises slowly, since one slow request says little.
+    /// The estimate falls at once but rises slowly, since one slow request means little.
     pub(crate) fn note(&self, sample: Duration) {
         let (estimate, samples) = &mut *self.0.locked();
         *estimate = if *samples == 0 { sample } else { sample.min(*estimate + *estimate / 16) };
@@ -63,13 +61,13 @@ impl RoundTrip {
 impl<S: RecordStore> Locks<S> {
     fn queue_length(&self, request: &Request) -> usize {
         if self.store.limits_writes() {
-            // The heartbeats of more waiters would leave no write for the holder.
+            // The heartbeats of more waiters would leave no writes for the holder.
             return 1;
         }
         S::QUEUE.length(self.round_trip.estimate(), request.terms.place_margin)
     }
 
-    /// True if the length of the queue matters to this request, and needs another sample.
+    /// True if the queue limit affects this request, and its estimate needs another sample.
     pub(crate) fn needs_sample(&self, record: &Record, request: &Request) -> bool {
         let (round_trip, samples) = *self.round_trip.0.locked();
         let length = if samples == 0 { 2 } else { self.queue_length(request) };
@@ -77,14 +75,14 @@ impl<S: RecordStore> Locks<S> {
         samples < 3 && waits(request) && record.places.len() >= length && has_time
     }
 
-    /// True if a waiting claim may take a place in the queue, or refresh the one that it has.
+    /// True if a waiting claim may join the queue, or refresh its entry.
     pub(crate) fn admits(&self, record: &Record, now: Instant, request: &Request) -> bool {
         let (claim, length) = (request.claim, self.queue_length(request));
         let ahead = record.waiters_before(now, claim);
         let mut claims = self.claims.open();
         let Some(open) = claims.get_mut(&claim) else { return ahead < length };
         if has_place(record, now, request) {
-            // A place is not given up just because the estimate has risen a little.
+            // A waiter does not lose its entry just because the estimate has risen a little.
             open.is_outside = ahead >= (length + length / 2).min(S::QUEUE.most);
             return !open.is_outside;
         }
@@ -95,8 +93,8 @@ impl<S: RecordStore> Locks<S> {
                     record.places.iter().map(|it| it.claim.client()).collect();
                 clients.len() < length && !clients.contains(&claim.client())
             };
-        // Hundreds may wait outside, and all see the same vacancy. The emptier the queue, the more of
-        // them try; so it settles at the length at which as many enter as leave.
+        // Hundreds may wait outside, and all see the same vacancy. The emptier the queue, the more
+        // of them try to join, so it settles at the length at which as many join as leave.
         let heartbeat = request.terms.place_margin.as_micros().max(1);
         let slowness = self.round_trip.estimate().as_micros() * 384 / heartbeat;
         let halvings = slowness.clamp(1, 8).ilog2() as usize + 6 * ahead.min(length) / length;
@@ -106,7 +104,7 @@ impl<S: RecordStore> Locks<S> {
         is_admitted
     }
 
-    /// True if a request that has met a conflict has no time for another attempt.
+    /// True if a request that has had a conflict has no time for another attempt.
     pub(crate) fn is_out_of_time(&self, request: &Request) -> bool {
         self.world.now() + self.round_trip.estimate() * 6 > request.deadline
     }
@@ -131,7 +129,7 @@ impl<S: RecordStore> Locks<S> {
         }
     }
 
-    /// A random pause after a conflict, which leaves the record to its holders.
+    /// Returns a random delay after a conflict, during which the holders can write.
     pub(crate) fn backoff(&self, tries: usize, request: &Request) -> Duration {
         let slow = (self.round_trip.estimate() * 2).saturating_sub(Duration::from_millis(10));
         let longest = slow.max(Duration::from_micros(500)) * (1 << tries.min(5));
@@ -140,12 +138,10 @@ impl<S: RecordStore> Locks<S> {
     }
 }
 
-/// True for the request of a claim that waits.
 pub(crate) fn waits(request: &Request) -> bool {
     matches!(request.operation, Operation::Claim(ask) if ask.wait)
 }
 
-/// True if the claim of this request is in the queue.
 pub(crate) fn has_place(record: &Record, now: Instant, request: &Request) -> bool {
     record.places.iter().any(|place| place.claim == request.claim && now < place.end)
 }

@@ -1,7 +1,6 @@
-//! What a client knows of a record in which its holder is alone.
+//! The cached record of a lock that this client holds without contention.
 //!
-//! While the record still has the version that this client wrote, one round trip renews or releases
-//! it.
+//! While the record has the version that this client wrote, one round trip renews or releases it.
 
 use super::store::ZERO;
 use leasehold_core::Instant;
@@ -13,23 +12,23 @@ use std::time::Duration;
 pub(crate) struct Alone {
     /// The version that this client wrote.
     pub(super) version: u64,
-    /// Its times count from [`ZERO`].
+    /// Its times count from [`TIME_ZERO`].
     record: Record,
-    /// When the write was sent, by this client's clock: the store executed it later.
+    /// When the write was sent, by this client's clock. The store executed it later.
     sent: Instant,
-    /// The lease from then on.
+    /// The duration of the lease, counted from `sent_at`.
     pub(super) ttl: Duration,
 }
 
 impl Alone {
-    /// What a write brought: `text` counts from the write itself.
+    /// Caches a successful write. The times in `text` count from that write.
     pub(super) fn new(text: &str, version: u64, (sent, ttl): (Instant, Duration)) -> Option<Alone> {
         let record = Record::read(text, ZERO, version).ok()?;
         Some(Alone { version, record, sent, ttl })
     }
 
-    /// The renewed record, and the instant that its times count from. `None` if the lease may have
-    /// ended: then the store decides.
+    /// Returns the renewed record, and the instant that its times count from. `None` if the lease
+    /// may have expired, in which case the store's clock decides.
     pub(super) fn renew(
         &self,
         now: Instant,

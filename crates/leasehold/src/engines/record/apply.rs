@@ -1,4 +1,4 @@
-//! Applies requests to a record by core's rules: all that wait for one lock leave in one write.
+//! Applies the pending requests for a lock to its record by the core's rules, in a single write.
 
 use super::admission::{has_place, waits};
 use super::known::Known;
@@ -15,8 +15,8 @@ use leasehold_core::{
 use std::time::Duration;
 
 impl<S: RecordStore> Locks<S> {
-    /// Applies requests for one lock to its record, in their order and by one write: as many as that
-    /// has tokens for. Returns their replies; none if other clients were faster so many times.
+    /// Applies requests for one lock in order and in one write, as many as that write has tokens
+    /// for. Returns their replies, or none if `max_attempts` attempts did not succeed.
     pub(super) async fn apply(
         &self,
         requests: &[Request],
@@ -34,8 +34,8 @@ impl<S: RecordStore> Locks<S> {
                 if blocker.by != Some(requests[0].claim) || tries > 2 {
                     return self.refuse_all(requests, blocker).await;
                 }
-                // The claim has its turn in the queue of the other engine. Its record replaces what
-                // that engine has granted, unless an operator was faster.
+                // It is this claim's turn in the foreign queue. Its record replaces the hold that
+                // the other engine has granted, unless an operator has revoked that hold first.
                 let now = known.stored.now;
                 known.stored = Stored { now, time_base: now, ..Stored::absent() };
             }
@@ -54,7 +54,7 @@ impl<S: RecordStore> Locks<S> {
                     self.note(name, &before, known);
                     return Ok(self.finish(applied, requests, version));
                 }
-                // What this client remembers may be outdated.
+                // The cached record may be outdated.
                 known = self.load(name).await?;
                 continue;
             }
@@ -68,7 +68,7 @@ impl<S: RecordStore> Locks<S> {
                         self.note(name, &applied.record, known.replaced(version, text));
                     }
                     if applied.has_more {
-                        // After an error, the waiters' own requests do it.
+                        // If this fails, the waiters' own requests make the remaining grants.
                         let _ = self.settle(name).await;
                     }
                     return Ok(self.finish(applied, requests, version));
@@ -80,14 +80,13 @@ impl<S: RecordStore> Locks<S> {
             has_conflicted = true;
             if self.gives_way(requests, &before) {
                 self.world.sleep(self.backoff(tries, &requests[0])).await;
-                // It has changed again in the meantime, if the lock is in demand.
+                // A contended record has changed again in the meantime.
                 known = self.load(name).await?;
             }
         }
         Ok(Vec::new())
     }
 
-    /// The record as this client knows it, or as the store has it.
     async fn read(&self, requests: &[Request]) -> Result<Known, Error> {
         let (name, sent) = (&requests[0].resource, self.world.now());
         let follows_unanswered = requests.iter().any(|request| {
@@ -95,8 +94,8 @@ impl<S: RecordStore> Locks<S> {
                 && self.claims.open().get(&request.claim).is_some_and(|open| open.unanswered)
         });
         if follows_unanswered {
-            // The claim may still be under way on a connection that was lost. A write comes after
-            // it, and a read would miss it.
+            // The claim may still be in flight on a lost connection. A write is ordered after it,
+            // whereas a read would miss it.
             let stored = match self.store.create(name, "", "").await? {
                 Write::Done(_) => Stored::absent(),
                 Write::Appended(stored) | Write::Conflict(stored) => stored,
@@ -117,16 +116,16 @@ impl<S: RecordStore> Locks<S> {
         Ok(Known::told(stored, (sent, self.world.now())))
     }
 
-    /// Remembers a record with several permits, since its claims write often. That of a mutex is
-    /// known to its holder: see [`Alone`](super::alone::Alone).
+    /// Caches only records with several permits, whose claims write often. The holder of a mutex
+    /// caches its record as an [`UncontendedHold`](super::uncontended::UncontendedHold).
     fn note(&self, name: &ResourceName, record: &Record, known: Known) {
         if record.capacity > 1 && !record.is_idle() {
             self.claims.locks().note(name, known);
         }
     }
 
-    /// The replies while a client of another engine has the lock. Claims enter the queue there, if
-    /// it has one.
+    /// Returns the replies while a client of another engine holds the lock. Waiting claims join
+    /// that engine's queue, if it has one.
     async fn refuse_all(
         &self,
         requests: &[Request],
@@ -138,7 +137,7 @@ impl<S: RecordStore> Locks<S> {
                 Operation::Claim(ask) if ask.wait && S::HAS_OTHER_QUEUE => {
                     self.enter_other_queue(request, blocker).await?
                 }
-                // It has no place anywhere, and looks for the end of that hold.
+                // The claim is in no queue, and polls until that hold ends.
                 Operation::Claim(ask) if ask.wait => Reply::Claim(Ok(ClaimReply::Queued(blocker))),
                 Operation::Claim(_) => Reply::Claim(Ok(ClaimReply::Busy(blocker))),
                 Operation::Renew { .. } => Reply::Renew(Ok(RenewReply::Lost)),
@@ -150,7 +149,7 @@ impl<S: RecordStore> Locks<S> {
 
     async fn enter_other_queue(&self, request: &Request, blocker: Blocker) -> Result<Reply, Error> {
         if let Some(open) = self.claims.open().get_mut(&request.claim) {
-            // Before it leaves, so that a release always follows it there.
+            // Set before the claim is sent, so that a release always follows it to that queue.
             open.is_queued = true;
         }
         if let Some(reply) = self.in_other_queue(request).await? {
@@ -159,12 +158,12 @@ impl<S: RecordStore> Locks<S> {
         if let Some(open) = self.claims.open().get_mut(&request.claim) {
             open.is_blocked = true;
         }
-        // The lock was given back in the meantime, so the claim repeats its request soon.
+        // The lock was released in the meantime, so the claim retries soon.
         let soon = Blocker { lease_left: Some(Duration::ZERO), ..blocker };
         Ok(Reply::Claim(Ok(ClaimReply::Queued(soon))))
     }
 
-    /// The replies, once the write with this number has brought what they say.
+    /// Returns the replies, once the record that they describe is stored as `version`.
     fn finish(&self, applied: Applied, requests: &[Request], write: u64) -> Vec<Reply> {
         for (claim, in_use) in applied.disagreed {
             self.claims.events.capacity(claim, in_use);
@@ -195,7 +194,7 @@ impl<S: RecordStore> Locks<S> {
             let text = self.text(name, &record, &stored);
             match self.write(name, &stored, &text, &notifications(&grants, &[])).await? {
                 Write::Done(_) => {
-                    // After an error, the waiters' own requests do it.
+                    // If this fails, the waiters' own requests make the remaining grants.
                     let _ = self.settle(name).await;
                     return Ok(reply);
                 }
@@ -204,7 +203,7 @@ impl<S: RecordStore> Locks<S> {
         }
     }
 
-    /// Grants what one write had no tokens for.
+    /// Makes the grants for which a single write had too few tokens.
     pub(super) async fn settle(&self, name: &ResourceName) -> Result<(), Error> {
         loop {
             let stored = self.store.load(name).await?;
@@ -218,7 +217,7 @@ impl<S: RecordStore> Locks<S> {
         }
     }
 
-    /// The text of a record in the place of the one that was read.
+    /// Returns the text of a record that is to replace `stored`.
     fn text(&self, name: &ResourceName, record: &Record, stored: &Stored) -> String {
         text::write(record, stored.now, &Clients::of(&stored.text, &self.about(name)))
     }
@@ -234,33 +233,33 @@ impl<S: RecordStore> Locks<S> {
         if stored.version == 0 {
             return self.store.create(name, text, "").await;
         }
-        // The time of the read, so that no time is lost in between. A request was sent before, so a
-        // lease from then on is long enough.
+        // Times count from the read, so that no time is lost between it and the write. A lease from
+        // then on is long enough: its request was sent earlier, or it includes the slack.
         let (version, time_base) = (stored.version, Some(stored.now));
         let valid_for = Change::ALWAYS;
         self.store.swap(name, Change { version, time_base, valid_for, text, notifications }).await
     }
 }
 
-/// What requests make of a record.
+/// The result of applying requests to a record.
 #[derive(Default)]
 struct Applied {
     record: Record,
-    /// To the first requests.
+    /// The replies to a prefix of the requests.
     replies: Vec<RecordReply>,
-    /// To other claims.
+    /// The grants to other claims.
     grants: Vec<Grant>,
     revoked: Vec<ClaimId>,
-    /// See [`Record::to_ask_again`].
+    /// The waiters that must repeat their request: see [`Record::to_ask_again`].
     to_ask_again: Vec<ClaimId>,
-    /// Claims that expect another number of permits than the one in use.
+    /// Claims that expect a different number of permits, each with the number in use.
     disagreed: Vec<(ClaimId, u32)>,
-    /// True if more could be granted, with the tokens of another write.
+    /// True if the tokens of another write would allow more grants.
     has_more: bool,
 }
 
 impl Applied {
-    /// `admits` says whether a waiting claim may take or refresh a place.
+    /// `admits` returns whether a waiting claim may join the queue or refresh its entry.
     fn new(
         record: Record,
         requests: &[Request],
@@ -300,7 +299,7 @@ impl Applied {
         applied
     }
 
-    /// A claim whose request is answered now needs no notification of its grant.
+    /// A claim that is about to get a reply needs no notification of its grant.
     fn tell_by_reply(&mut self, requests: &[Request]) {
         let replies = &mut self.replies;
         self.grants.retain(|grant| {
@@ -316,8 +315,8 @@ impl Applied {
     }
 }
 
-/// A request for the record. The store's time may be later than it seems: what the request asks for
-/// lasts so much longer there.
+/// The store's clock may be ahead of the cached time by up to `slack`, so the lease, the queue
+/// entry and the cooldown are extended by that much.
 fn record_request(request: &Request, known: &Known) -> RecordRequest {
     let Request { claim, want, mut terms, mut operation, .. } = *request;
     let slack = known.slack;
@@ -331,7 +330,7 @@ fn record_request(request: &Request, known: &Known) -> RecordRequest {
     RecordRequest { claim, want, terms, operation }
 }
 
-/// The reply to a waiting claim that leaves the record as it is. `None` if it need not wait.
+/// Replies to a waiting claim without changing the record. `None` if the claim need not wait.
 fn reply_without_write(
     record: &Record,
     now: Instant,
@@ -340,21 +339,21 @@ fn reply_without_write(
 ) -> Option<ClaimReply> {
     let outcome = record.clone().execute(now, claim, &mut Tokens::of_next_write());
     let RecordReply::Claim(ClaimReply::Queued(blocker)) = outcome.reply else { return None };
-    // A claim that is told "busy" does not withdraw when it is cancelled.
+    // A queued claim must not get `Busy`, or it would not withdraw when it is cancelled.
     let is_queued = has_place(record, now, request);
     Some(if is_queued { ClaimReply::Queued(blocker) } else { ClaimReply::Busy(blocker) })
 }
 
-/// The reply to a request, by the write with this number.
+/// Converts a reply, and resolves its tokens against `base`, the version of the write.
 pub(super) fn told(reply: RecordReply, request: &Request, write: u64) -> Result<Reply, Error> {
-    let too_large = || Error::config("the store's numbers are too large for a token").maybe_done();
+    let too_large = || Error::config("the store's versions are too large for a token").maybe_done();
     let mut reply = reply.resolve(write).ok_or_else(too_large)?;
     let bound = match &mut reply {
         RecordReply::Claim(ClaimReply::Granted(grant)) => Some(&mut grant.bound),
         RecordReply::Renew(RenewReply::Renewed(renewed)) => Some(&mut renewed.bound),
         _ => None,
     };
-    // The store keeps it for longer where its time was not known.
+    // The holder gets only the TTL that it requested, even if the stored lease was padded.
     if let Some(LeaseSpan::FromSend(span)) = bound {
         *span = request.terms.ttl;
     }

@@ -1,8 +1,8 @@
 //! Group commit: the statements that arrive while a connection is busy share its next commit.
 //!
-//! There is no timer, so the statement of a single task is sent at once. A batch skips rows that other
-//! transactions have locked. A skipped statement is retried alone, on a connection that carries no
-//! renewals, and waits for its row there.
+//! There is no timer, so the statement of a single task is sent at once. A batch skips rows that
+//! other transactions have locked. A skipped statement is retried alone, on a connection that
+//! carries no renewals, and waits for its row there.
 
 use super::batch_queue::{Class, MAX_BATCH_SIZE, Pending, Queue, Response, Role};
 use super::batch_statement::Statement;
@@ -20,12 +20,11 @@ use tokio::sync::{Notify, oneshot};
 /// How long a skipped statement is retried. The servers' own lock timeouts are as long.
 const ROW_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The first and the longest pause before a skipped statement joins another batch.
+/// The minimum and maximum delay before a skipped statement joins another batch.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(2);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(128);
 
-/// How long a batch in flight may still take after a request has timed out. Then its connection is
-/// replaced.
+/// After a request has timed out, a busy connection is replaced unless it responds in this time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often a connection yields without a new statement before it sends an incomplete batch.
@@ -88,12 +87,12 @@ pub(crate) struct Scheduler {
 }
 
 impl Scheduler {
-    /// Sets whether the next statements for a lock go before all others.
+    /// Sets whether the next statements for a lock have priority over all others.
     pub(super) fn set_renewing(&self, name: &ResourceName, is_renewing: bool) {
         self.queue.locked().set_renewing(name, is_renewing);
     }
 
-    /// A renewal waits for the statements of its lock, so they go first too.
+    /// Gives a lock's queued statements priority, since a renewal is waiting behind them.
     pub(super) fn promote(&self, name: &ResourceName) {
         self.queue.locked().promote(name);
     }
@@ -123,7 +122,7 @@ impl<D: BatchDatabase> Batcher<D> {
         Arc::new(Batcher { database: first, scheduler, links, claims, world })
     }
 
-    /// The connection for statements that are not batched. They must not wait for a row.
+    /// The connection for statements that are not batched. They must not wait for a row lock.
     pub(crate) fn link(&self) -> &Link<D::Session> {
         self.links.at(self.main_connection())
     }
@@ -182,7 +181,7 @@ impl<D: BatchDatabase> Batcher<D> {
     /// The connection on which the statements of a client with several locks wait for their rows.
     const WAITING_CONNECTION: usize = if D::CREATES_CAN_BLOCK { 2 } else { 1 };
 
-    /// True if a connection is there on which a statement may wait. Opens it if necessary.
+    /// True if there is a connection on which a statement may wait. Opens it if necessary.
     fn can_wait(&self) -> bool {
         if self.claims.locks().has_many() {
             self.links.at(Self::WAITING_CONNECTION);
@@ -190,7 +189,7 @@ impl<D: BatchDatabase> Batcher<D> {
         self.roles().iter().any(|role| role.may_wait)
     }
 
-    /// What each connection executes now. Opens the second one once the client has several locks.
+    /// Returns each connection's current role. Opens the second one once there are several locks.
     fn roles(&self) -> [Role; MAX_CONNECTIONS] {
         use Class::{Blocking, Ordinary, Renewal};
 
@@ -227,7 +226,7 @@ impl<D: BatchDatabase> Batcher<D> {
         }
     }
 
-    /// Runs as a task of its own, so that the tasks that are ready first add their statements.
+    /// Runs as a separate task, so that tasks that are already runnable add their statements first.
     async fn run_batch(self: Arc<Self>, connection: usize, reserved_role: Role) {
         let link = self.links.at(connection);
         self.gather().await;
@@ -242,14 +241,14 @@ impl<D: BatchDatabase> Batcher<D> {
             };
             self.finish(connection, batch, results);
         } else if role == reserved_role {
-            // What is left waits for a write in flight, whose end dispatches it.
+            // The remaining statements wait for a write in flight, and are dispatched when it ends.
             return;
         }
         self.dispatch();
     }
 
-    /// Yields while statements keep arriving, so that the tasks that the last batch has answered can
-    /// join the next one. A client with a single task expects no other statement, and does not yield.
+    /// Yields while statements keep arriving, so that the tasks that the last batch has woken can
+    /// join the next one. A client with a single task expects no more, and does not yield.
     async fn gather(&self) {
         let (mut last_size, mut idle_yields) = (0, 0);
         while idle_yields < MAX_IDLE_YIELDS {

@@ -77,7 +77,7 @@ pub(super) struct Queue {
     finished: u64,
     /// How many statements were recently queued or in flight at once.
     expected_size: usize,
-    /// For each class, the value of `finished` since when an idle connection has left it waiting.
+    /// For each class, the value of `finished` when an idle connection first postponed it.
     postponed_since: [Option<u64>; 3],
 }
 
@@ -86,8 +86,8 @@ impl Queue {
         Queue { creates_can_block, ..Queue::default() }
     }
 
-    /// Behind a backlog, the newest statement goes first. Otherwise, once the backlog is as long as
-    /// the timeout of a request, each one would be sent just before it times out, and none would succeed.
+    /// With a backlog, the newest statement goes first. Otherwise, once the backlog is as long as
+    /// the request timeout, each would be sent just before it times out, and all would fail.
     pub(super) fn push(&mut self, pending: Pending) {
         let queue = self.queue_of(&pending.statement);
         if queue.len() < MAX_RENEWALS_PER_BATCH {
@@ -97,7 +97,7 @@ impl Queue {
         }
     }
 
-    /// Reserves the turn to wait for a row. Returns the statement if another one has that turn.
+    /// Makes a statement the one that waits for its row. Returns it if another one already does.
     pub(super) fn push_separate(&mut self, pending: Pending) -> Option<Pending> {
         if self.separate.is_some() || self.connections.contains(&Activity::Waiting) {
             return Some(pending);
@@ -105,12 +105,12 @@ impl Queue {
         self.separate.replace(pending)
     }
 
-    /// Withdraws the turn to wait for a row, if no connection can serve it.
+    /// Removes the statement that is to wait for its row, for when no connection can run it.
     pub(super) fn take_separate(&mut self) -> Option<Pending> {
         self.separate.take()
     }
 
-    /// Puts a batch that failed as a whole back, to be retried in halves.
+    /// Requeues a batch that failed as a whole, to be retried in halves.
     pub(super) fn split(&mut self, batch: Vec<Pending>) {
         let max_batch_size = batch.len().div_ceil(2);
         for pending in batch.into_iter().rev() {
@@ -129,7 +129,6 @@ impl Queue {
         &mut self.by_class[class as usize]
     }
 
-    /// Sets whether the later statements for a lock go first.
     pub(super) fn set_renewing(&mut self, name: &ResourceName, is_renewing: bool) {
         if is_renewing {
             self.renewing.insert(name.clone());
@@ -138,7 +137,7 @@ impl Queue {
         }
     }
 
-    /// Lets the statements for a lock go first, including those that are queued already.
+    /// Gives the statements for a lock priority, including those that are already queued.
     pub(super) fn promote(&mut self, name: &ResourceName) {
         if !self.renewing.insert(name.clone()) {
             return;
@@ -164,9 +163,9 @@ impl Queue {
 
     /// True if an idle connection should send the statements of this class now.
     ///
-    /// While another connection is busy, they wait until there are as many as expected, or until that
-    /// batch ends. Otherwise the first task that a batch has answered would take a whole commit for its next
-    /// request, and the others would have to wait for the one after.
+    /// While another connection is busy, they wait until there are as many as expected, or until
+    /// that batch ends. Otherwise the first task that a batch wakes would use a whole commit for
+    /// its next request, and the other tasks would have to wait for the commit after that.
     fn is_due(&mut self, class: Class) -> bool {
         let (queued, finished) = (self.by_class[class as usize].len(), self.finished);
         queued > 0

@@ -16,7 +16,7 @@ pub(crate) struct Statement {
     /// See [`Change::valid_for`].
     pub(crate) valid_for: Duration,
     pub(crate) text: String,
-    /// What a create appends if the lock is not free.
+    /// The queue entry that a create appends if the lock is not free.
     pub(crate) place: String,
     pub(crate) notifications: Vec<Notification>,
 }

@@ -1,7 +1,7 @@
-//! Durable locks: a grant or a renewal counts only as far as the durable record shows it.
+//! Durable locks: a grant or a renewal counts only as far as the durable record confirms it.
 //!
-//! The server that confirms may not be the one that granted, as after a failover. So the claim is
-//! looked up in the record that the confirming server has replicated.
+//! After a failover, the server that confirms a grant may not be the one that made it. So the claim
+//! is looked up in the record that the confirming server has replicated.
 
 use super::store::{RecordStore, Stored};
 use super::text;
@@ -11,7 +11,7 @@ use leasehold_core::table::HoldState;
 use leasehold_core::{ClaimId, ClaimReply, LeaseSpan, RenewReply, RequestError, Token};
 use std::time::Duration;
 
-/// Returns the reply to a grant or a renewal, once it is as durable as its request wants.
+/// Returns the reply to a grant or a renewal, once it is as durable as the request requires.
 pub(super) async fn confirm<S: RecordStore>(
     store: &S,
     request: &Request,
@@ -37,12 +37,12 @@ pub(super) async fn confirm<S: RecordStore>(
     reply
 }
 
-/// The error of a grant or a renewal that the confirming server does not have.
+/// The error for a grant or a renewal that the confirming server does not have.
 pub(crate) fn lost_before_durable() -> Error {
     Error::unavailable("the lock was lost before it was durable").maybe_done()
 }
 
-/// Returns the time left of a claim's lease. `None` unless it holds, by `token` if there is one.
+/// Returns the rest of a claim's lease. `None` unless it holds the lock, with `token` if given.
 fn lease_left(stored: &Stored, claim: ClaimId, token: Option<Token>) -> Option<Duration> {
     let record = text::read(stored).ok()?;
     // An earlier hold of the claim may still be in its `lock_delay`.
@@ -52,11 +52,12 @@ fn lease_left(stored: &Stored, claim: ClaimId, token: Option<Token>) -> Option<D
         .then(|| hold.lease_end.since(stored.now))
 }
 
-/// Returns the part of a lease that is durable, if the durable record has `left` of it.
+/// Returns the durable part of a lease, of which the durable record shows `remaining`.
 fn proven_lease(granted: LeaseSpan, left: Duration) -> Option<LeaseSpan> {
     match granted {
-        // The record was read after the request was sent, so `left` from the sending is safe. A
-        // request times out within a third of the TTL, so much less is left of an earlier lease.
+        // The record was read after the request was sent, so it is safe to count `remaining` from
+        // the send. A request times out within a third of the TTL, so if much less than the TTL
+        // remains, the record shows an earlier lease.
         LeaseSpan::FromSend(span) => {
             (left >= span / 2).then(|| LeaseSpan::FromSend(span.min(left)))
         }

@@ -1,48 +1,46 @@
-//! The record that this client knows best.
+//! The client's cached copy of a record.
 //!
-//! While no other client writes, its next write needs no read.
+//! While no other client writes, the next write needs no read.
 
 use super::store::Stored;
 use leasehold_core::Instant;
 use std::time::Duration;
 
-/// How long a client counts the store's time by its own clock.
+/// How long the client extrapolates the store's time with its own clock.
 const LIFE: Duration = Duration::from_secs(1);
 
-/// A record to apply requests to, and what the client knows of the store's time.
+/// A record to apply requests to, with a lower and an upper bound on the store's time.
 #[derive(Clone, Debug)]
 pub(super) struct Known {
     pub(super) stored: Stored,
-    /// How much later than `stored.now` it may be at the store by now. Zero if the store has just
-    /// told it: a lease counts from the sending of its request, which was earlier.
+    /// How far the store's clock may be ahead of `stored.now`. Zero if the store has just reported
+    /// its time: a lease counts from when its request was sent, which was earlier.
     pub(super) slack: Duration,
-    /// The time that the store has told last.
+    /// The last time that the store reported.
     told: Instant,
-    /// By the client's clock, when that request was sent at the earliest, and when the reply had
-    /// come.
+    /// By the client's clock: that request was sent no earlier, and its reply arrived no later.
     span: (Instant, Instant),
 }
 
 impl Known {
-    /// A record that the store has told in this span.
     pub(super) fn told(stored: Stored, span: (Instant, Instant)) -> Known {
         Known { told: stored.now, slack: Duration::ZERO, span, stored }
     }
 
-    /// The record that this client has written in its place.
+    /// Returns the record that this client has written to replace this one.
     pub(super) fn replaced(self, version: u64, text: String) -> Known {
         let (token_base, time_base, now) = (version, self.stored.now, self.stored.now);
         let stored = Stored { version, token_base, time_base, now, text, blocker: None };
         Known { stored, ..self }
     }
 
-    /// True if [`Known::recall`] finds the store's time.
+    /// True if the store's time can still be extrapolated.
     pub(super) fn is_fresh(&self, now: Instant) -> bool {
         now.since(self.span.1) < LIFE
     }
 
-    /// The record at a later time. `stored.now` is not later than the store's time, so that no lease
-    /// of another client ends too early.
+    /// Returns the record at a later time. `stored.now` is never later than the store's time, so
+    /// that no other client's lease expires early.
     pub(super) fn recall(mut self, now: Instant) -> Option<Known> {
         if !self.is_fresh(now) {
             return None;
@@ -71,7 +69,7 @@ mod tests {
 
     #[test]
     fn the_stores_time_lies_between_the_two_bounds_however_long_the_request_took() {
-        // The store's clock shows 70 s more, and runs as fast as the premise allows.
+        // The store's clock is 70 s ahead, and drifts as much as is allowed.
         for (told_at, rate) in [(10, 0.99), (10, 1.01), (40, 0.99), (40, 1.01)] {
             let store = |ms: u64| 70_000.0 + told_at as f64 + (ms as f64 - told_at as f64) * rate;
             let now = Instant::from_nanos((70_000 + told_at) * 1_000_000);

@@ -1,9 +1,9 @@
-//! The ends of leases in a store without a clock: each client measures them by its own.
+//! Lease expiry in stores without a clock: each client measures leases with its own clock.
 //!
-//! A client counts the time that a lease has left from the moment when it first saw this lease, or
-//! from a moment when it was surely written. So no lease ends too early. The client remembers the
-//! end, even if other clients write to the record later. [Stamps](stamps) pass it on to clients that
-//! have not seen the lease before.
+//! A client counts a lease's remaining time from when it first saw that lease, or from a time by
+//! which the lease had certainly been written. So no lease expires early. The client remembers the
+//! expiry, even if other clients write to the record later. [Stamps](stamps) pass it on to clients
+//! that have not seen the lease before.
 
 use super::stamps::{self, Stamp};
 use super::store::{Stored, ZERO};
@@ -22,7 +22,7 @@ pub(crate) struct Leases {
     records: Mutex<HashMap<ResourceName, SeenLeases>>,
 }
 
-/// The leases of a record, by their claim and whether it holds.
+/// The leases of a record, keyed by their claim and whether it is a holder.
 type SeenLeases = FxHashMap<(ClaimId, bool), SeenLease>;
 
 #[derive(Clone, Copy, Debug)]
@@ -33,22 +33,22 @@ struct SeenLease {
     stamp: Option<Stamp>,
 }
 
-/// What is known of the store's clock when a record is read. All are times of that clock.
+/// What is known about the store's clock when a record is read. All times are on that clock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StoreTimes {
     /// The record was written no later than this.
     pub(crate) written: Option<Instant>,
-    /// The clock shows at least this.
+    /// A lower bound on the current time.
     pub(crate) now: Instant,
-    /// It probably shows this. No lease may end for that reason alone.
+    /// An estimate of the current time. No lease may expire because of this estimate alone.
     pub(crate) likely_now: Instant,
 }
 
 impl StoreTimes {
-    /// True if a lease that ends at `stamp` probably ends soon, and much sooner than after `left`.
-    /// That of a live holder does not, so its rivals have no reason to read the store's clock.
+    /// True if a lease that ends at `stamp` probably expires soon, and well before `remaining` has
+    /// passed. A live holder's lease does not, so contenders need not read the store's clock.
     pub(crate) fn is_overdue(&self, stamp: Instant, left: Duration) -> bool {
-        // A waiter looks again within the longest heartbeat interval.
+        // A waiter polls again within the maximum heartbeat interval.
         let (soon, much) = (Duration::from_secs(11), Duration::from_secs(3));
         match stamp.since(self.likely_now) {
             Duration::ZERO => !left.is_zero(),
@@ -57,29 +57,27 @@ impl StoreTimes {
     }
 }
 
-/// How long the store keeps a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keep {
     AtLeast(Duration),
     Exactly(Duration),
 }
 
-/// The client's time, in the whole microseconds of a record. It is larger than the age of any
-/// record.
+/// The client's time in whole microseconds, offset so that it exceeds the age of any record.
 pub(crate) fn now(world: &World) -> Instant {
     ZERO + Duration::from_micros(world.now().as_nanos().div_ceil(1000))
 }
 
-/// Ended leases are forgotten once more records than this are known.
+/// Expired leases are forgotten once this many records are tracked.
 const MANY: usize = 1000;
 
 impl Leases {
-    /// A record that was just read, with the ends that this client has measured. Its times are
-    /// those of this client, and its `time_base` is not before the write. A text that cannot be
-    /// read stays as it is.
+    /// Returns a record that was just read, with the lease ends that this client has measured. The
+    /// times of `stored` are on this client's clock, and its `time_base` must not precede the
+    /// write. A text that cannot be parsed is returned unchanged.
     ///
-    /// `shorten` gets the end and the stamp of each lease. It may change the stamp, and returns the
-    /// end, or an earlier one that the store vouches for.
+    /// `shorten` receives the end and the stamp of each lease. It may change the stamp, and returns
+    /// the end, or an earlier one that the store guarantees.
     pub(crate) fn measured(
         &self,
         name: &ResourceName,
@@ -107,7 +105,7 @@ impl Leases {
         rewritten(&record, &stored)
     }
 
-    /// The same for a store that stamps its writes. `stored.time_base` is `stored.now`.
+    /// Like `measure`, for a store that timestamps writes. `stored.time_base` must be `stored.now`.
     pub(crate) fn measured_at(
         &self,
         name: &ResourceName,
@@ -115,7 +113,7 @@ impl Leases {
         times: StoreTimes,
     ) -> Stored {
         let now = stored.now;
-        // Only for how long claims have held and waited: the ends get it back.
+        // The age only affects how long claims have held and waited: it is added back to the ends.
         let age = times.written.map_or(Duration::ZERO, |written| times.likely_now.since(written));
         let age = Duration::from_millis(age.as_millis().min(1 << 32) as u64);
         self.measured(name, Stored { time_base: now.before(age), ..stored }, |_, end, stamp| {
@@ -128,11 +126,11 @@ impl Leases {
         })
     }
 
-    /// True if a reading of the store's clock would probably shorten a lease of the last record.
+    /// True if reading the store's clock would probably shorten a lease of the last record seen.
     pub(crate) fn is_overdue(&self, name: &ResourceName, now: Instant, times: StoreTimes) -> bool {
         let is_overdue = |lease: &SeenLease| {
             let Some(Stamp::At(at)) = lease.stamp else { return false };
-            // The `lock_delay` of a lease that has ended depends on when it did.
+            // The `lock_delay` of an expired lease counts from when it expired.
             let past = times.likely_now.since(at);
             times.is_overdue(at, lease.end.since(now))
                 || now.since(lease.end) + Duration::from_secs(2) < past
@@ -140,7 +138,7 @@ impl Leases {
         self.records.locked().get(name).is_some_and(|seen| seen.values().any(is_overdue))
     }
 
-    /// A measured record with the ends that its leases probably have. Only for display.
+    /// Returns a measured record with the probable ends of its leases. For display only.
     pub(crate) fn likely(
         &self,
         name: &ResourceName,
@@ -157,7 +155,7 @@ impl Leases {
         Some(rewritten(&record, stored))
     }
 
-    /// The text of a record that is about to be written, with the stamps of its unchanged leases.
+    /// Adds the stamps of its unchanged leases to the text of a record that is about to be written.
     pub(crate) fn stamped(&self, name: &ResourceName, text: &str) -> String {
         let (mut stamped, records) = (text.to_owned(), self.records.locked());
         let seen = records.get(name).filter(|seen| seen.values().any(|it| it.stamp.is_some()));
@@ -170,7 +168,7 @@ impl Leases {
         stamped
     }
 
-    /// The holds of the last record that have no stamp, except for those of the client `own`.
+    /// Returns the other clients' holds that have no stamp in the last record seen.
     pub(crate) fn unstamped_holds(&self, name: &ResourceName, own: u64) -> Vec<LeaseId> {
         let records = self.records.locked();
         let leases = records.get(name).into_iter().flat_map(|seen| seen.values());
@@ -178,17 +176,15 @@ impl Leases {
         unstamped.filter(|id| id.token.is_some() && id.claim.client() != own).collect()
     }
 
-    /// True if this client remembers a record of the lock.
     pub(crate) fn has_seen(&self, name: &ResourceName) -> bool {
         self.records.locked().contains_key(name)
     }
 
-    /// True if this client has measured the lease before.
     pub(crate) fn knows(&self, name: &ResourceName, id: &LeaseId) -> bool {
         self.records.locked().get(name).is_some_and(|seen| find(seen, id).is_some())
     }
 
-    /// Notes an own write, whose times count from `base`.
+    /// Records a write by this client, whose times count from `base`.
     pub(crate) fn wrote(&self, name: &ResourceName, text: &str, (write, base): (u64, Instant)) {
         match Record::read(text, base, write) {
             Ok(mut record) if !record.is_idle() => {
@@ -204,14 +200,14 @@ impl Leases {
     }
 
     /// How long the store must keep a record that is about to be written. `None` if no holder got a
-    /// new lease: then it is kept as long as before.
+    /// new lease, in which case the previous retention still applies.
     pub(crate) fn kept_for(&self, name: &ResourceName, text: &str) -> Option<Keep> {
         let mut record = Record::read(text, ZERO, 1).ok()?;
         let view = record.view(ZERO);
         let span = view.holders.iter().map(|holder| holder.left).max()?;
         if view.holders.iter().all(|holder| holder.standing == HoldState::Cooldown) {
-            // A client that looks once takes the lock when the record is gone. Waiters keep their
-            // order only while it is there.
+            // A non-blocking acquire succeeds only once the record is gone. Waiters keep their
+            // order only while it exists.
             return Some(if view.waiters.is_empty() {
                 Keep::Exactly(span)
             } else {
@@ -231,7 +227,7 @@ fn find<'a>(seen: &'a SeenLeases, id: &LeaseId) -> Option<&'a SeenLease> {
     seen.get(&key(id)).filter(|lease| lease.id == *id)
 }
 
-/// The leases of a record, with the stamps in its text that name them exactly.
+/// Returns the leases of a record, each with the stamp in `text` that matches its id exactly.
 fn leases_of(record: &mut Record, text: &str) -> SeenLeases {
     let lease = |id, since, end| (key(&id), SeenLease { id, since, end, stamp: None });
     let mut seen: SeenLeases =
@@ -244,7 +240,7 @@ fn leases_of(record: &mut Record, text: &str) -> SeenLeases {
     seen
 }
 
-/// An instant on another clock, which shows `to` when the first one shows `from`.
+/// Converts an instant to another clock, which shows `to` when the first clock shows `from`.
 fn translated(instant: Instant, from: Instant, to: Instant) -> Instant {
     (to + instant.since(from)).before(from.since(instant))
 }
@@ -277,20 +273,20 @@ mod tests {
     use proptest::prelude::*;
 
     const CLIENTS: usize = 4;
-    /// This client drops the stamps.
+    /// This client runs an earlier version, which drops the stamps.
     const EARLIER_VERSION: usize = 3;
     const TTL: u64 = 100;
     const PLACE_LIFE: u64 = 75;
     const MS: fn(u64) -> Duration = Duration::from_millis;
 
-    /// A client whose clock shows another time than those of the others.
+    /// Each client's clock has a different offset.
     #[derive(Default)]
     struct Client {
         leases: Leases,
         claim: u64,
         /// When each request of the claim was sent.
         sent: Vec<u64>,
-        /// Until when it believes that it holds.
+        /// Until when it believes that it holds the lock.
         holds_until: u64,
     }
 
@@ -306,9 +302,8 @@ mod tests {
         text: String,
         write: u64,
         written: u64,
-        /// The store stamps its writes.
+        /// True if the store timestamps its writes.
         has_clock: bool,
-        /// The replies to writes are lost.
         silent: bool,
         clients: [Client; CLIENTS],
     }
@@ -331,7 +326,7 @@ mod tests {
             let now = Instant::from_nanos((self.now + client as u64 * 1_000_000) * 1_000_000);
             let leases = &self.clients[client].leases;
             let (name, found) = (Game::name(), stored(&self.text, self.write, now));
-            // The store cuts its stamps to steps of 10 ms.
+            // The store truncates its timestamps to 10 ms.
             let stamp = |ms: u64| Instant::from_nanos((ms + 5_000) / 10 * 10_000_000);
             let (written, store_now) = (Some(stamp(self.written + 10)), stamp(self.now));
             let times = StoreTimes { written, now: store_now, likely_now: store_now + MS(45_000) };
@@ -384,7 +379,7 @@ mod tests {
                 });
                 assert!(
                     matches!(reply, RenewReply::Renewed(_)),
-                    "a holder loses its lock before its lease ends"
+                    "a holder lost its lock before its lease expired"
                 );
                 true
             } else {
@@ -433,7 +428,7 @@ mod tests {
                     _ => game.request(client, delay),
                 }
                 let holders = game.clients.iter().filter(|client| client.holds_until > game.now).count();
-                prop_assert!(holders <= 1, "{holders} hold at once");
+                prop_assert!(holders <= 1, "{holders} holders at once");
                 game.now += pause;
             }
         }

@@ -1,4 +1,4 @@
-//! A connection that is opened again whenever it is lost.
+//! A connection that reconnects automatically.
 
 use super::store::Claims;
 use crate::error::Error;
@@ -14,16 +14,16 @@ use tokio::sync::{Notify, watch};
 /// How long each step of opening a connection may take.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The shortest and the longest pause between two attempts.
+/// The minimum and maximum delay between two connection attempts.
 const PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
 
-/// The longest pause of a client that holds a lock.
+/// The maximum delay between two attempts of a client that holds a lock.
 const PAUSE_OF_HOLDER: Duration = Duration::from_millis(100);
 
-/// Moves the bytes of a connection; it ends with the connection, and closes it when it is dropped.
+/// Drives a connection's I/O. It completes when the connection ends, and closes it when dropped.
 pub(crate) type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Awaits a request while `work` moves its bytes. `None` if the connection ends first.
+/// Awaits a request while `io_task` drives its connection. `None` if the connection ends first.
 pub(crate) async fn driven<T>(
     request: impl Future<Output = T>,
     work: impl Future + Unpin,
@@ -34,19 +34,18 @@ pub(crate) async fn driven<T>(
     }
 }
 
-/// Opens connections to one store.
 pub(crate) trait Opener: Send + Sync + 'static {
-    /// What requests need.
+    /// The handle through which requests are sent.
     type Session: Send + Sync + 'static;
 
-    /// Opens one. On an error nothing stays behind.
+    /// Opens a connection. An error leaves nothing behind.
     fn open(self: &Arc<Self>) -> impl Future<Output = Result<(Self::Session, Work), Error>> + Send;
 
-    /// Where the store is, for messages.
+    /// The store's address, for messages.
     fn place(&self) -> String;
 }
 
-/// The connection. It is closed when this is dropped.
+/// A connection to a store. Dropping it closes the connection.
 #[derive(Debug)]
 pub(crate) struct Link<S> {
     state: watch::Receiver<State<S>>,
@@ -63,12 +62,12 @@ struct Signals {
 enum State<S> {
     Opening,
     Up(Arc<S>),
-    /// The last attempt failed; more follow.
+    /// The last attempt failed, and will be retried.
     Down(Error),
 }
 
 impl<S: Send + Sync + 'static> Link<S> {
-    /// Begins to open it. After each loss, `claims` are told once it is back.
+    /// Starts to connect. `claims` is notified after each reconnect.
     pub(crate) fn new(
         opener: Arc<impl Opener<Session = S>>,
         world: &World,
@@ -87,10 +86,10 @@ impl<S: Send + Sync + 'static> Link<S> {
         Link { state, signals }
     }
 
-    /// The session; waits while it is being opened.
+    /// Returns the session, and waits while it is being opened.
     ///
     /// # Errors
-    /// That of the last attempt, at once, while the store cannot be reached. Nothing was sent then.
+    /// While the store is unreachable, fails at once with the last error. Nothing was sent then.
     pub(crate) async fn session(&self) -> Result<Arc<S>, Error> {
         self.session_unless(|_| false).await
     }
@@ -101,9 +100,6 @@ impl<S: Send + Sync + 'static> Link<S> {
     }
 
     /// Closes the connection of `old`, and returns the next session.
-    ///
-    /// # Errors
-    /// Those of [`Link::session`].
     pub(crate) async fn replace(&self, old: &Arc<S>) -> Result<Arc<S>, Error> {
         self.suspect();
         self.session_unless(|session| Arc::ptr_eq(session, old)).await
@@ -122,12 +118,12 @@ impl<S: Send + Sync + 'static> Link<S> {
         }
     }
 
-    /// A request was not answered in time: closes the connection and opens another.
+    /// Closes the connection and opens a new one, as after a request has timed out.
     pub(crate) fn suspect(&self) {
         self.signals.suspected.notify_waiters();
     }
 
-    /// Closes the connection for good.
+    /// Closes the connection permanently.
     pub(crate) fn close(&self) {
         self.signals.closed.notify_one();
     }
@@ -139,7 +135,7 @@ impl<S> Drop for Link<S> {
     }
 }
 
-/// The most connections that a client has to one database.
+/// The maximum number of connections from one client to a database.
 pub(super) const MAX_CONNECTIONS: usize = 3;
 
 /// Several connections to one database, each opened when it is first needed.
@@ -156,10 +152,10 @@ impl<O: Opener> Links<O> {
         world: &World,
         claims: &Claims,
     ) -> Links<O> {
-        Links { openers, links: Default::default(), world: world.clone(), claims: claims.clone() }
+        let (world, claims) = (world.clone(), claims.clone());
+        Links { openers, links: Default::default(), world, claims }
     }
 
-    /// Returns a connection. The first call begins to open it.
     pub(super) fn at(&self, index: usize) -> &Link<O::Session> {
         let open = || Link::new(Arc::clone(&self.openers[index]), &self.world, self.claims.clone());
         self.links[index].get_or_init(open)
@@ -188,7 +184,7 @@ struct Keeper<O: Opener> {
 
 impl<O: Opener> Keeper<O> {
     async fn run(self) {
-        // Dropping the work closes the connection.
+        // Dropping the I/O task closes the connection.
         select(pin!(self.keep()), pin!(self.signals.closed.notified())).await;
         self.state.send_replace(State::Down(closed()));
     }
@@ -202,8 +198,8 @@ impl<O: Opener> Keeper<O> {
             match opened.unwrap_or_else(|| Err(silent())) {
                 Ok((session, work)) => {
                     self.state.send_replace(State::Up(Arc::new(session)));
-                    // The open requests of the old connection were answered when it ended, long
-                    // before this one was open.
+                    // The requests pending on the old connection failed when it ended, long before
+                    // this one was open.
                     if !first {
                         self.claims.reconnected();
                     }
@@ -212,7 +208,7 @@ impl<O: Opener> Keeper<O> {
                     self.serve(work).await;
                     self.state.send_replace(State::Opening);
                     let lasted = self.world.now().since(opened);
-                    // Servers limit their connections. After a cut, clients that hold locks go first.
+                    // Servers limit connections, so after an outage, lock holders reconnect first.
                     if lasted > PAUSES[1] && !self.claims.hold_any() {
                         self.pause(PAUSE_OF_HOLDER * 2).await;
                     }
@@ -220,7 +216,8 @@ impl<O: Opener> Keeper<O> {
                 Err(error) => {
                     self.state.send_replace(State::Down(error));
                     first = false;
-                    let longest = if self.claims.hold_any() { PAUSE_OF_HOLDER } else { PAUSES[1] };
+                    let is_holder = self.claims.hold_any();
+                    let longest = if is_holder { PAUSE_OF_HOLDER } else { PAUSES[1] };
                     // After a timeout, a pause would only prolong the outage.
                     self.pause(if has_timed_out { PAUSES[0] } else { pause.min(longest) }).await;
                     pause = (pause * 2).min(PAUSES[1]);
@@ -229,13 +226,13 @@ impl<O: Opener> Keeper<O> {
         }
     }
 
-    /// Waits for between half of `span` and all of it, so that clients do not come at once.
+    /// Sleeps for 50 to 100 % of `duration`, so that clients do not all reconnect at once.
     async fn pause(&self, span: Duration) {
         let part = 0.5 + (self.world.random() % 100) as f64 / 200.0;
         self.world.sleep(span.mul_f64(part)).await;
     }
 
-    /// Until the connection ends, or is suspected to be dead.
+    /// Runs until the connection ends, or a reconnect is requested.
     async fn serve(&self, work: Work) {
         select(work, pin!(self.signals.suspected.notified())).await;
     }

@@ -1,7 +1,6 @@
-//! Claims, renewals and releases.
+//! Executes claims, renewals and releases.
 //!
-//! Those of a mutex take one round trip where no other client waits; all others go through
-//! [`Locks::apply`].
+//! An uncontended mutex takes one round trip per request. All else goes through [`Locks::apply`].
 
 use super::admission::RoundTrip;
 use super::alone::Alone;
@@ -20,11 +19,11 @@ use std::borrow::Cow;
 use std::slice::from_ref;
 use std::time::Duration;
 
-/// After so many requests were appended, the record is written anew.
+/// A record with more appended requests than this is compacted by rewriting it.
 pub(super) const MOST_APPENDED: usize = 64;
 
-/// After so many conflicts, requests leave one by one: then each claim takes a place in the queue,
-/// which cannot conflict.
+/// After this many conflicts, requests are sent one by one. Each claim then appends its queue
+/// entry, which cannot conflict.
 const MOST_CONFLICTS: usize = 3;
 
 /// The locks of one client in one store.
@@ -32,14 +31,14 @@ pub(super) struct Locks<S> {
     pub(super) store: S,
     pub(super) world: World,
     pub(super) claims: Claims,
-    /// The line that says who this client is.
+    /// The line that describes this client in a record.
     pub(super) about: String,
     pub(super) round_trip: RoundTrip,
 }
 
 impl<S: RecordStore> Locks<S> {
-    /// Executes requests for one lock, in their order. Returns the replies to the first of them, at
-    /// least to one. Runs once at a time for each name.
+    /// Executes requests for one lock in order. Returns the replies to a non-empty prefix of them.
+    /// At most one call runs at a time for each name.
     pub(super) async fn execute(&self, requests: &[Request]) -> Vec<Reply> {
         let requests = match requests.iter().position(|request| self.is_queued(request)) {
             Some(0) => {
@@ -84,7 +83,7 @@ impl<S: RecordStore> Locks<S> {
             && self.claims.open().get(&request.claim).is_some_and(|open| open.is_queued)
     }
 
-    /// Sends a request to the queue of another engine; see [`RecordStore::in_other_queue`].
+    /// See [`RecordStore::send_to_foreign_queue`].
     pub(super) async fn in_other_queue(&self, request: &Request) -> Result<Option<Reply>, Error> {
         let reply = self.store.in_other_queue(request).await?;
         if let Some(open) = self.claims.open().get_mut(&request.claim) {
@@ -93,7 +92,7 @@ impl<S: RecordStore> Locks<S> {
         Ok(reply)
     }
 
-    /// Applies one request until no other client is faster.
+    /// Applies one request, and retries after each conflict.
     async fn apply_one(
         &self,
         request: &Request,
@@ -112,8 +111,8 @@ impl<S: RecordStore> Locks<S> {
             .open()
             .get_mut(&claim)
             .and_then(|open| open.requested.replace(now).filter(|_| !open.is_outside));
-        // An idle waiter appends its repeated requests too, in one round trip. One that looks for a
-        // grant must not: each request that is appended delays the writes of others.
+        // An idle waiter also appends its heartbeats, in one round trip. A waiter that polls for
+        // its grant must not, since each appended request delays the writes of other clients.
         let is_idle = last.is_some_and(|last| now.since(last) * 2 > terms.place_margin);
         let may_append = terms.ttl <= S::APPENDS_UP_TO && !self.must_store_place(request, now);
         let appends = ask.first || (may_append && self.store.notifies() && ask.wait && is_idle);
@@ -138,7 +137,7 @@ impl<S: RecordStore> Locks<S> {
             Ok(None) => self.apply_one(request, Some((stored, now))).await,
             Err(error) => Err(error),
         }
-        // The record has the waiter's place even if the next step fails.
+        // The record has the waiter's queue entry even if the next step fails.
         .map_err(Error::maybe_done)
     }
 
@@ -150,7 +149,7 @@ impl<S: RecordStore> Locks<S> {
         claims.get_mut(&request.claim).and_then(|open| open.first_append.take_if(is_old)).is_some()
     }
 
-    /// Takes a free lock in one round trip.
+    /// Acquires a free lock in one round trip.
     async fn create(
         &self,
         name: &ResourceName,
@@ -173,7 +172,7 @@ impl<S: RecordStore> Locks<S> {
         Ok((reply, write))
     }
 
-    /// The reply to a claim whose place was just appended; `None` if there is more to write.
+    /// Replies to a claim whose queue entry was just appended. `None` if another write is needed.
     fn appended(
         &self,
         request: &Request,
@@ -183,7 +182,7 @@ impl<S: RecordStore> Locks<S> {
         let mut record = text::read(stored)?;
         let is_long =
             stored.text.lines().filter(|line| line.starts_with('+')).count() > MOST_APPENDED;
-        // A place beyond the end of the queue is not refreshed, and expires.
+        // An entry beyond the queue limit is not refreshed, and expires.
         let is_admitted = self.admits(&record, stored.now, request);
         if is_long && is_admitted || !record.knows_waiter(wish.claim, wish.want) {
             return Ok(None);
@@ -195,7 +194,7 @@ impl<S: RecordStore> Locks<S> {
 
     async fn renew(&self, request: &Request, renewal: RenewRequest) -> Result<Vec<Reply>, Error> {
         let (name, claim, sent) = (&request.resource, request.claim, self.world.now());
-        // Taken out: it is of no use if the outcome of this write is unknown.
+        // Take it out of the cache: it is useless if the outcome of this write is unknown.
         let alone = self.claims.open().get_mut(&claim).and_then(|open| open.alone.take());
         let renewed = alone.as_ref().and_then(|alone| alone.renew(sent, &renewal));
         let (Some(Alone { version, ttl, .. }), Some((record, base, renewed))) = (&alone, renewed)
@@ -238,7 +237,6 @@ impl<S: RecordStore> Locks<S> {
         }
     }
 
-    /// Who holds and who waits.
     pub(super) fn inspect(&self, name: ResourceName, stored: &Stored) -> Result<Inspection, Error> {
         let likely = self.store.likely(&name, stored);
         text::inspect(name, likely.as_ref().unwrap_or(stored))
@@ -251,7 +249,7 @@ impl<S: RecordStore> Locks<S> {
     }
 }
 
-/// The replies, or the error for each request.
+/// Returns the replies, or else the error for each request.
 fn refused_or(
     done: Result<Vec<Reply>, Error>,
     requests: &[Request],

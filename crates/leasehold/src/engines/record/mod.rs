@@ -1,7 +1,7 @@
-//! One engine for all stores that can replace one small value atomically.
+//! One engine for all stores that can compare-and-swap a small value.
 //!
 //! A store keeps each lock's [`Record`](leasehold_core::table::Record) as text. The client applies
-//! core's rules, and the store only swaps. Each store implements [`RecordStore`].
+//! the core's rules, and the store only swaps the text. Each store implements [`RecordStore`].
 //! Redis uses this engine too, for locks with several permits.
 
 mod access;
@@ -50,7 +50,7 @@ use sweep::Sweep;
 use tokio::sync::Notify;
 use watch::Watch;
 
-/// One client's engine on a store of records.
+/// One client's engine for a [`RecordStore`].
 pub(crate) struct RecordEngine<S: RecordStore> {
     shared: Arc<Shared<S>>,
 }
@@ -58,22 +58,21 @@ pub(crate) struct RecordEngine<S: RecordStore> {
 struct Shared<S> {
     locks: Locks<S>,
     queues: Mutex<Queues>,
-    /// Wakes [`Engine::close`] when the last request was answered.
+    /// Wakes [`Engine::close`] when the last request has completed.
     idle: Notify,
     sweep: Sweep,
     watch: Watch,
-    /// True while it is tested whether the connection answers.
+    /// True while a probe checks whether the connection still responds.
     testing: AtomicBool,
 }
 
-/// How long a connection may take to answer after a request was not answered in its time.
+/// How long the store may take to respond to a probe, or to the cleanup on close.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// So many requests leave together at most.
+/// The maximum number of requests for one lock that are sent together.
 const MOST_TOGETHER: usize = 64;
 
-/// Requests by lock name, in the order in which they were handed over. A name is there while a task
-/// works on its queue.
+/// Pending requests by lock name, in submission order. A name is present while a task serves it.
 #[derive(Default)]
 struct Queues {
     open: HashMap<ResourceName, Vec<Request>>,
@@ -81,7 +80,7 @@ struct Queues {
 }
 
 impl<S: RecordStore> RecordEngine<S> {
-    /// The engine of a client of `store`, which reports to `claims`.
+    /// Starts an engine on `store`, which must deliver its notifications to `claims`.
     pub(crate) fn start(store: S, context: &Context, claims: Claims) -> Arc<dyn Engine> {
         let about = text::client_line(context.client, &context.about);
         let locks = Locks {
@@ -97,13 +96,13 @@ impl<S: RecordStore> RecordEngine<S> {
         Arc::new(RecordEngine { shared: Arc::new(shared) })
     }
 
-    /// Runs `read` on the driver's thread, where the connections live.
-    fn read<T, F>(&self, deadline: Instant, read: impl FnOnce(Arc<Shared<S>>) -> F) -> Answer<T>
+    /// Runs `op` on the driver's thread, where the connections live.
+    fn read<T, F>(&self, deadline: Instant, op: impl FnOnce(Arc<Shared<S>>) -> F) -> Answer<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
-        let (world, work) = (self.shared.locks.world.clone(), read(Arc::clone(&self.shared)));
+        let (world, work) = (self.shared.locks.world.clone(), op(Arc::clone(&self.shared)));
         let answer = self.shared.locks.world.run(async move {
             let read =
                 world.until(deadline, work).await.unwrap_or_else(|| Err(Error::unanswered()));
@@ -177,7 +176,7 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
                 let Some((last, _)) = records.last() else { break };
                 after.clone_from(last);
                 for (name, stored) in records.iter().filter(|(_, stored)| !stored.text.is_empty()) {
-                    // A name that is none was written by no client of ours.
+                    // No Leasehold client writes an invalid name.
                     let Ok(name) = ResourceName::stored(name) else { continue };
                     let lock = shared.locks.inspect(name.clone(), stored);
                     seen.push(lock.unwrap_or_else(|error| unreadable(name, &error)));
@@ -221,12 +220,12 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         if !S::DECIDES {
             return cannot_decide(S::NAME);
         }
-        // The deadline is kept inside.
+        // The deadline is enforced inside, where a timeout also checks the connection.
         self.read(Instant::FAR, move |shared| async move {
             let (world, locks) = (&shared.locks.world, &shared.locks);
             let answered = world.until(deadline, locks.access(request)).await;
             answered.unwrap_or_else(|| {
-                // Nothing else may use this connection for a long time.
+                // No other request may come along to detect a dead connection for a long time.
                 locks.store.suspect(&ResourceName::reserved("access"));
                 Err(Error::unanswered())
             })
@@ -258,8 +257,8 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
 }
 
 impl<S: RecordStore> Shared<S> {
-    /// Answers the requests for one name until there are no more. Those that come while the store
-    /// answers others leave together.
+    /// Serves the requests for one name until none is left. Requests that arrive while others are
+    /// in flight are sent together.
     async fn work(self: Arc<Self>, name: ResourceName) {
         let mut requests = Vec::new();
         while self.fetch(&name, &mut requests) {
@@ -272,7 +271,7 @@ impl<S: RecordStore> Shared<S> {
         self.sweep.run(&self.locks, &name).await;
     }
 
-    /// Adds the requests for `name` that were handed over since. False if there is none to execute.
+    /// Adds the newly submitted requests for `name`. Returns false if there is none to execute.
     fn fetch(&self, name: &ResourceName, requests: &mut Vec<Request>) -> bool {
         let mut queues = self.queues.locked();
         if let Some(queue) = queues.open.get_mut(name) {
@@ -287,12 +286,12 @@ impl<S: RecordStore> Shared<S> {
         !requests.is_empty()
     }
 
-    /// Executes requests for one name. Returns the replies to the first of them, at least to one.
+    /// Executes requests for one name. Returns the replies to a non-empty prefix of them.
     async fn execute(self: &Arc<Self>, requests: &[Request]) -> Vec<Reply> {
         let (world, first) = (&self.locks.world, &requests[0]);
         let now = world.now();
         if now >= first.deadline {
-            let late = Error::unavailable("the store did not get to this request in time");
+            let late = Error::unavailable("the request timed out before it was sent");
             return vec![first.refuse(late.on(S::NAME))];
         }
         let in_time = requests.iter().take(MOST_TOGETHER).take_while(|next| now < next.deadline);
@@ -308,7 +307,7 @@ impl<S: RecordStore> Shared<S> {
         }
     }
 
-    /// Answers a request, once a grant is as durable as the request wants.
+    /// Sends a reply, once a grant is as durable as the request requires.
     fn answer(self: &Arc<Self>, request: Request, reply: Reply) {
         self.locks.set_renewing(&request, false);
         if request.durability == Durability::Server || !is_grant(&reply) {
@@ -325,8 +324,8 @@ impl<S: RecordStore> Shared<S> {
         let mut is_notified = self.locks.store.notifies();
         if let Some(open) = self.locks.claims.open().get_mut(&request.claim) {
             if matches!(&reply, Reply::Claim(Err(error)) if error.outcome_unknown()) {
-                // Its next request is not appended: on a store that is too slow to answer, no client
-                // would get to compact the record.
+                // Do not append its next request: on a store that is too slow to reply, no client
+                // would ever compact the record.
                 (open.unanswered, open.requested) = (true, None);
             }
             open.holds |= is_grant(&reply);
@@ -339,7 +338,7 @@ impl<S: RecordStore> Shared<S> {
                 matches!(&reply, Reply::Claim(Ok(ClaimReply::Granted(_) | ClaimReply::Queued(_))));
             open.is_queued &= is_blocked || !is_in_record;
         }
-        // Looks for the grant of a waiter if no notification tells it.
+        // Poll for a waiter's grant if no notification will report it.
         let waits = matches!(reply, Reply::Claim(Ok(ClaimReply::Queued(_))));
         if is_notified || !waits {
             self.watch.end(request.claim);
@@ -352,8 +351,8 @@ impl<S: RecordStore> Shared<S> {
 }
 
 impl<S: RecordStore> Shared<S> {
-    /// Closes the connection unless it answers soon. Other locks use it too, and the request may
-    /// only have had too little time.
+    /// Closes the connection unless it responds soon. One timeout is not enough to close it: other
+    /// locks use it too, and the request may only have had too little time.
     fn test_connection(self: &Arc<Self>, name: ResourceName) {
         if let Some(scheduler) = self.locks.store.scheduler() {
             return scheduler.check_connections();

@@ -1,4 +1,4 @@
-//! The servers of a URL, of which any will do.
+//! The interchangeable servers that a URL lists.
 
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
@@ -9,19 +9,18 @@ use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// How long one of several servers may take for each step of a handshake, before the next one is tried.
+/// How long each handshake step may take on one of several servers before the next one is tried.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What `//USER:PASSWORD@HOST:PORT,HOST:PORT/PATH` says.
+/// The parts of `//USER:PASSWORD@HOST:PORT,HOST:PORT/PATH`.
 #[derive(Debug)]
 pub(crate) struct Servers {
-    /// Each with its port.
+    /// Each as `HOST:PORT`.
     pub(crate) hosts: Vec<String>,
     pub(crate) login: Login,
-    /// With the slash that it begins with, or empty.
+    /// Starts with a slash, or is empty.
     pub(crate) path: String,
-    /// The server to begin with. One that was used, or that did not answer, is not tried again
-    /// before the others.
+    /// The server to try next. One that was used or has failed is not retried before the others.
     next: AtomicUsize,
 }
 
@@ -50,7 +49,7 @@ impl Login {
 }
 
 impl Servers {
-    /// Reads a URL. `None` if it has another form.
+    /// `port` is the default port. Returns `None` if the URL has a different form.
     pub(crate) fn read(own: &StoreUrl, port: u16, source: CredentialSource) -> Option<Servers> {
         let (user, password) = match own.login() {
             Some((name, None)) if source.is_set() => (Some(decoded(name)?), None),
@@ -68,10 +67,10 @@ impl Servers {
         Some(Servers { hosts, login, path, next: AtomicUsize::new(0) })
     }
 
-    /// Opens a connection to the first server that answers. `open` gets its place in the list.
+    /// Connects to the first server that responds. `open` receives the server's index.
     ///
     /// # Errors
-    /// That of the last server, or at once one that the others would return too.
+    /// The last server's error. An error that all servers would return is returned at once.
     pub(crate) async fn first<T, F>(
         &self,
         world: &World,
@@ -102,7 +101,7 @@ fn silent(place: &str) -> Error {
     dial::no_connection(place, io::ErrorKind::TimedOut)
 }
 
-/// The name and the port in one of [`Servers::hosts`].
+/// Splits an element of [`Servers::hosts`].
 pub(crate) fn host_and_port(host: &str) -> (&str, u16) {
     let (name, port) = host.rsplit_once(':').unwrap_or((host, ""));
     (name.trim_matches(['[', ']']), port.parse().unwrap_or(0))

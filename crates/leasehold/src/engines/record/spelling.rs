@@ -1,10 +1,10 @@
-//! Names of locks for stores that cannot spell all of them.
+//! Encodes lock names for stores that restrict their names.
 
-/// The longest name in Kubernetes. Object stores take longer ones.
+/// The limit in Kubernetes. Object storage allows longer names.
 const LONGEST: usize = 253;
 
-/// How a store spells the name of a lock: as it is if that is a host name in small letters, as
-/// Kubernetes asks for. Otherwise what can be read of it, and a hash of the whole.
+/// Returns a lock's name in the store. A lowercase host name, which Kubernetes requires, is
+/// unchanged. Any other name becomes its readable part plus a hash of the whole name.
 pub(crate) fn spelled(name: &str) -> String {
     if is_host_name(name) && !has_hash(name) {
         return name.to_owned();
@@ -25,8 +25,7 @@ pub(crate) fn spelled(name: &str) -> String {
     format!("{readable}-{hash:016x}")
 }
 
-/// True if a store could spell the name, but it gets a hash so that it cannot collide with the
-/// spelling of another name.
+/// True if a name is valid but gets a hash, so that it cannot collide with an encoded name.
 pub(crate) fn is_reserved(name: &str) -> bool {
     is_host_name(name) && has_hash(name)
 }
@@ -44,7 +43,7 @@ fn is_spelled(c: char) -> bool {
     c.is_ascii_lowercase() || c.is_ascii_digit()
 }
 
-/// True if a name ends like those that this module makes.
+/// True if a name ends like an encoded name.
 fn has_hash(name: &str) -> bool {
     name.rsplit_once('-').is_some_and(|(_, end)| {
         end.len() == 16 && end.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f'))

@@ -1,8 +1,8 @@
-//! Stamps: lines in a record that tie the end of a lease to the store's own time.
+//! Stamps: lines in a record that tie a lease's expiry to the store's own clock.
 //!
 //! The times in a record count from its last write. A client that sees a lease for the first time
-//! must round its age down, so each rewrite by a short-lived client would extend the leases of
-//! others. A stamp is computed once, and then passes from write to write unchanged.
+//! must round its age down, so each rewrite by a short-lived client would extend other clients'
+//! leases. A stamp is computed once, and then copied unchanged from write to write.
 //!
 //! ```text
 //! e CLAIM TOKEN NUMBER END            ends by END on the store's clock, in microseconds
@@ -10,23 +10,23 @@
 //! ```
 //!
 //! `CLAIM TOKEN NUMBER` is the [`LeaseId`], which changes with each renewal; a waiter's token is
-//! `-`. Earlier versions skip these lines and drop them when they write, which only delays an expiry.
+//! `-`. Earlier versions ignore these lines and drop them on a write, which only delays an expiry.
 
 use leasehold_core::table::LeaseId;
 use leasehold_core::{Instant, Token};
 use std::fmt::Write;
 use std::time::Duration;
 
-/// The latest end of a lease.
+/// An upper bound on a lease's expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stamp {
-    /// This time of the store's clock.
+    /// This time on the store's clock.
     At(Instant),
     /// This long before an etcd lease expires.
     Timer { id: i64, early: Duration },
 }
 
-/// The stamps in the text of a record. A line that cannot be read is skipped.
+/// Parses the stamps in the text of a record, and skips malformed lines.
 pub(crate) fn read(text: &str) -> impl Iterator<Item = (LeaseId, Stamp)> {
     text.lines().filter(|line| line.starts_with(['e', 't'])).filter_map(read_line)
 }
@@ -52,7 +52,7 @@ fn read_line(line: &str) -> Option<(LeaseId, Stamp)> {
     Some((lease, stamp))
 }
 
-/// Appends the line of a stamp. Rounding never makes the end earlier.
+/// Appends the line of a stamp. Rounding never makes the expiry earlier.
 pub(crate) fn write(text: &mut String, lease: LeaseId, stamp: Stamp) {
     let LeaseId { claim, token, number } = lease;
     let token = token.map_or("-".to_owned(), |token| token.counter().to_string());

@@ -1,6 +1,6 @@
-//! SQL for an administrator, as errors show it.
+//! Formats the SQL that errors show for an administrator to paste.
 
-/// Returns statements without comments and on one line, as an error shows them.
+/// Returns the statements on one line, without their comments.
 pub(crate) fn pasteable(sql: &str) -> String {
     let lines = sql.lines().filter(|line| !line.starts_with("--"));
     let words = lines.flat_map(str::split_ascii_whitespace);

@@ -1,4 +1,4 @@
-//! What the engine needs of a store: to replace one small value if no other client did.
+//! What the engine requires of a store: compare-and-swap on one small value.
 
 use crate::engine::changes::NextChange;
 use crate::engine::{Event, EventSender, Reply, Request};
@@ -17,36 +17,34 @@ use super::alone::Alone;
 use super::batch::Scheduler;
 use super::open_locks::OpenLocks;
 
-/// A store of records. A record is the state of one lock name, as text; an empty text is a free
-/// lock.
+/// A store of records. A record is the state of one lock as text, and is empty if the lock is free.
 pub(crate) trait RecordStore: Send + Sync + 'static {
     /// The engine's name, for errors.
     const NAME: &'static str;
 
-    /// How often a client looks for records that no client uses any more, to remove them. `None` if
-    /// the store does that.
+    /// How often a client scans for unused records to remove. `None` if it need not do so.
     const SWEEPS: Option<Duration> = Some(Duration::from_secs(1));
 
     /// True if the store can keep the [access record](leasehold_core::access) of a fallback: it
     /// returns its own time with each record, and keeps a record until it is removed.
     const DECIDES: bool = false;
 
-    /// [`create`](RecordStore::create) writes in place of this text one that changes when the
-    /// server fails over, and may have lost writes. Empty if the store cannot tell.
+    /// [`create`](RecordStore::create) replaces this marker with a value that changes when the
+    /// server fails over, and so may have lost writes. Empty if the store cannot detect that.
     const HISTORY: &'static str = "";
 
-    /// The longest TTL of a waiter that appends its repeated requests by
-    /// [`create`](RecordStore::create). Zero if that appends nothing.
+    /// The maximum TTL of a waiter that appends its heartbeats with
+    /// [`create`](RecordStore::create). Zero if the store cannot append.
     const APPENDS_UP_TO: Duration = Duration::MAX;
 
     /// True if an appended request may expire after its TTL, even though the record remains.
     const APPENDS_EXPIRE: bool = false;
 
-    /// True if tokens rise across all locks; otherwise from grant to grant of one lock.
+    /// True if tokens increase across all locks, and not only from grant to grant of one lock.
     const ONE_TOKEN_ORDER: bool = true;
 
-    /// True if claims behind a client of another engine wait in the queue of that engine: see
-    /// [`in_other_queue`](RecordStore::in_other_queue).
+    /// True if claims that are blocked by a client of another engine wait in that engine's queue,
+    /// the *foreign queue*: see [`RecordStore::send_to_foreign_queue`].
     const HAS_OTHER_QUEUE: bool = false;
 
     /// See [`Capabilities::keeps_free_locks`](crate::engine::Capabilities::keeps_free_locks).
@@ -55,22 +53,21 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     /// See [`Capabilities::longest_beat`](crate::engine::Capabilities::longest_beat).
     const LONGEST_BEAT: Duration = HoldPolicy::LONGEST_BEAT;
 
-    /// How often waiters look for their grants, if the store does not notify them.
+    /// How often waiters poll for their grants, if the store does not notify them.
     const PACE: Pace = Pace {
         first: Duration::from_millis(10),
         last: Duration::from_millis(500),
         slows_down: false,
     };
 
-    /// How many waiters the queue of one lock takes.
     const QUEUE: QueueLimit = QueueLimit::DATABASE;
 
-    /// A record as `inspect` shows it, if its leases probably end sooner than is certain.
+    /// Returns the record for `inspect`, if its leases probably expire sooner than is certain.
     fn likely(&self, _: &ResourceName, _: &Stored) -> Option<Stored> {
         None
     }
 
-    /// Completes when [`changed`](RecordStore::changed) has news, if the store can tell.
+    /// Completes when [`RecordStore::load_changed`] has a new result, if the store can detect that.
     fn change_pushed(&self) -> impl Future<Output = ()> + Send {
         std::future::pending()
     }
@@ -100,13 +97,12 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         false
     }
 
-    /// True if the store delivers notifications. Otherwise waiters find their grants by their next
-    /// request.
+    /// True if the store delivers notifications. Otherwise waiters poll for their grants.
     fn notifies(&self) -> bool;
 
-    /// Writes `text` if the lock is free; its times count from this write. If not, appends `+OFFSET
-    /// place` to the record, unless `place` is empty. An empty `text` leaves a free lock free, and
-    /// is executed after all writes that the store had got before.
+    /// Writes `text` if the lock is free; its times count from this write. Otherwise appends
+    /// `+OFFSET entry` to the record, unless `entry` is empty. An empty `text` leaves a free lock
+    /// free, and is ordered after all writes that the store has already received.
     fn create(
         &self,
         name: &ResourceName,
@@ -121,8 +117,8 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         change: Change<'_>,
     ) -> impl Future<Output = Result<Write, Error>> + Send;
 
-    /// Sends a claim or a release to the queue of another engine, in which the claim waits for its
-    /// turn. `None` if the request goes on to the record: the claim has its turn, or no place.
+    /// Sends a claim or a release to the foreign queue, where the claim waits for its turn. `None`
+    /// if the request continues to the record: it is the claim's turn, or it is not queued there.
     fn in_other_queue(
         &self,
         _: &Request,
@@ -130,7 +126,7 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         async { Ok(None) }
     }
 
-    /// Reads the record of a request, in a state that is as durable as the request wants.
+    /// Reads the record for a request, in a state that is as durable as the request requires.
     fn load_durable(
         &self,
         request: &Request,
@@ -138,7 +134,6 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         self.load(&request.resource)
     }
 
-    /// Reads a record.
     fn load(&self, name: &ResourceName) -> impl Future<Output = Result<Stored, Error>> + Send;
 
     /// Subscribes to the next change of a record, whichever client makes it.
@@ -149,15 +144,14 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         async { Err(Error::unsupported("this store does not notify its clients of changes")) }
     }
 
-    /// Reads the next records behind `after`, in the order of their names; free ones included. None
-    /// if there are no more.
+    /// Reads the next page of records after `after` in name order, including free ones. The page is
+    /// empty if there are no more.
     fn list(
         &self,
         after: &str,
     ) -> impl Future<Output = Result<Vec<(String, Stored)>, Error>> + Send;
 
-    /// Reads those of the records that no longer have the version beside their name. For waiters of
-    /// a store that does not notify.
+    /// Reads the records that no longer have the given versions. Used by waiters that poll.
     fn changed(
         &self,
         seen: &[(ResourceName, u64)],
@@ -174,77 +168,73 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         }
     }
 
-    /// Removes the free records that still have the version beside their name. Does nothing in a
-    /// store that has no record of a free lock. One without [sweeps](RecordStore::SWEEPS) may ignore
-    /// the versions.
+    /// Removes the free records that still have the given versions. Does nothing in a store that
+    /// keeps no record of a free lock. A store without [sweeps](RecordStore::SWEEP_INTERVAL) may
+    /// ignore the versions.
     fn remove(&self, _records: &[(&str, u64)]) -> impl Future<Output = Result<(), Error>> + Send {
         async { Ok(()) }
     }
 
-    /// A request was not answered in time: the connection may be dead.
+    /// Called when a request has timed out: the connection may be dead.
     fn suspect(&self, name: &ResourceName);
 
-    /// Gives back what the store keeps for this client alone. [`close`](RecordStore::close) follows.
+    /// Frees what the store keeps for this client only. Called before [`RecordStore::close`].
     fn retire(&self) -> impl Future<Output = ()> + Send {
         async {}
     }
 
-    /// Closes the connections.
     fn close(&self);
 }
 
-/// How often waiters look at a record.
+/// How often waiters poll a record.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
-    /// The pause of the first waiter in the queue; the n-th pauses n times as long.
+    /// The interval of the first waiter in the queue. That of the n-th is n times as long.
     pub(crate) first: Duration,
-    /// The longest pause.
+    /// The maximum interval.
     pub(crate) last: Duration,
-    /// True if each look that finds no change doubles the pause.
+    /// True if each poll that finds no change doubles the interval.
     pub(crate) slows_down: bool,
 }
 
-/// A record as the store has it.
+/// A record as read from the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Stored {
-    /// Rises with each write; 0 if the store has no such record.
+    /// Increases with each write. 0 if the store has no such record.
     pub(crate) version: u64,
-    /// The version that the tokens in the text count from: that of the last write that was not an
-    /// appended place.
+    /// The version that the text's tokens count from: that of the last write other than an append.
     pub(crate) token_base: u64,
     /// The store's time that the times in the text count from.
     pub(crate) time_base: Instant,
-    /// The store's time when it was read.
+    /// The store's time when the record was read.
     pub(crate) now: Instant,
-    /// The record, or the name that the store has for a holder of another engine.
+    /// The record, or the store's name for a holder that uses another engine.
     pub(crate) text: String,
-    /// Who holds the lock, if it is no client of this engine. Then there is no record, and none can
-    /// be written.
+    /// The holder, if it uses another engine. Then there is no record, and none can be written.
     pub(crate) blocker: Option<Blocker>,
 }
 
-/// The time that records count from before the store has given them a time of its own.
+/// The time base of a record before the store has assigned one.
 pub(crate) const ZERO: Instant = Instant::from_nanos(1 << 60);
 
 impl Stored {
-    /// The version while a client of another engine has the lock.
+    /// The version while a client of another engine holds the lock.
     pub(crate) const BLOCKED: u64 = u64::MAX;
 
-    /// A record that the store does not have.
     pub(crate) fn absent() -> Stored {
         let (version, token_base, text) = (0, 0, String::new());
         Stored { version, token_base, time_base: ZERO, now: ZERO, text, blocker: None }
     }
 }
 
-/// What came of a write.
+/// The result of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Write {
-    /// It was done, and has this number. Tokens count from it.
+    /// The write succeeded with this version. Its tokens count from that number.
     Done(u64),
-    /// The lock is not free: the place was appended, and this is the record with it.
+    /// The lock is not free. The queue entry was appended, and this record includes it.
     Appended(Stored),
-    /// Another client was faster: nothing was written, and this is the record now.
+    /// Another client wrote first. Nothing was written, and this is the current record.
     Conflict(Stored),
 }
 
@@ -253,38 +243,36 @@ pub(crate) enum Write {
 pub(crate) struct Change<'a> {
     /// The version that was read.
     pub(crate) version: u64,
-    /// The store's time that the times in `text` count from; `None` for that of this write.
+    /// The store's time that the times in `text` count from. `None` means the time of this write.
     pub(crate) time_base: Option<Instant>,
-    /// The write comes too late once this much has passed since the record's old `time_base`.
+    /// The write must fail once this much time has passed since the record's old `time_base`.
     pub(crate) valid_for: Duration,
     pub(crate) text: &'a str,
-    /// Leave with the same commit.
+    /// Sent in the same commit.
     pub(crate) notifications: &'a [Notification],
 }
 
 impl<'a> Change<'a> {
-    /// A span that never passes.
     pub(crate) const ALWAYS: Duration = Duration::from_secs(1 << 40);
 
-    /// A change that is never too late and notifies nobody. Its times count from its write.
+    /// A change without a time limit or notifications, whose times count from its write.
     pub(crate) fn new(version: u64, text: &'a str) -> Change<'a> {
         Change { version, time_base: None, valid_for: Change::ALWAYS, text, notifications: &[] }
     }
 }
 
-/// Tells one client what a write did to a claim of it.
+/// Notifies a client of a write's effect on one of its claims.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Notification {
-    /// Which client.
     pub(crate) client: u64,
-    /// The store puts the token behind it.
+    /// The store appends the token to this.
     pub(crate) message: String,
-    /// The token's place in the write.
+    /// The token's offset from the version of the write.
     pub(crate) token: u64,
 }
 
 impl Notification {
-    /// What [`Claims::delivered`] takes, for each client.
+    /// Returns, for each client, the lines that [`Claims::on_notifications`] takes.
     pub(crate) fn by_client(notifications: &[Notification]) -> BTreeMap<u64, String> {
         let mut clients: BTreeMap<u64, String> = BTreeMap::new();
         for Notification { client, message, token } in notifications {
@@ -310,7 +298,7 @@ impl Notification {
         Notification { client: claim.client(), message: format!("a {claim} "), token: 0 }
     }
 
-    /// Reads a message with its token. `None` if no version up to this one sends it.
+    /// Parses a message with its token. `None` if it is malformed or from a newer version.
     pub(crate) fn read(text: &str) -> Option<Event> {
         let mut words = text.split(' ');
         let (kind, claim) = (words.next()?, words.next()?.parse().ok()?);
@@ -327,7 +315,7 @@ impl Notification {
     }
 }
 
-/// The claims of this client that have not ended, and where their events go. Clones are the same.
+/// This client's open claims, and the sender for their events. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Claims {
     pub(crate) events: EventSender,
@@ -335,26 +323,23 @@ pub(crate) struct Claims {
     locks: Arc<Mutex<OpenLocks>>,
 }
 
-/// What this client knows of a claim that has not ended.
 #[derive(Debug)]
 pub(crate) struct OpenClaim {
     pub(super) name: ResourceName,
-    /// The record, if this claim is alone in it.
+    /// The cached record, if this is its only claim.
     pub(super) alone: Option<Alone>,
-    /// When it was requested last.
     pub(crate) requested: Option<Instant>,
     /// While its place depends on its first appended request: the [`Stored::token_base`] of the
     /// record, which changes with each write, and when that request was sent.
     pub(crate) first_append: Option<(u64, Instant)>,
-    /// A request of it was not answered, and may be executed later.
+    /// True if one of its requests got no reply, and may still be executed.
     pub(crate) unanswered: bool,
-    /// Its last request has met a client of another engine, which may notify nobody here.
+    /// True if its last request met a client of another engine, which may send no notification.
     pub(crate) is_blocked: bool,
-    /// It may have a place in the queue of that engine, or its turn there.
+    /// True if it may have an entry, or its turn, in that engine's queue.
     pub(crate) is_queued: bool,
-    /// It has found the queue full, and has no place that it refreshes.
+    /// True if it found the queue full, and so refreshes no queue entry.
     pub(crate) is_outside: bool,
-    /// It was granted.
     pub(crate) holds: bool,
     /// Its renewal is queued or under way.
     pub(crate) is_renewing: bool,
@@ -365,7 +350,7 @@ impl Claims {
         Claims { events, open: Arc::default(), locks: Arc::default() }
     }
 
-    /// A claim is requested, perhaps not for the first time.
+    /// Registers a claim, unless it is already registered.
     pub(crate) fn begin(&self, claim: ClaimId, name: &ResourceName) {
         self.open().entry(claim).or_insert_with(|| {
             self.locks().begin(name);
@@ -384,19 +369,16 @@ impl Claims {
         });
     }
 
-    /// A claim has ended.
     pub(crate) fn end(&self, claim: ClaimId) {
         if let Some(ended) = self.open().remove(&claim) {
             self.locks().end(&ended.name);
         }
     }
 
-    /// True if a claim has begun here and has not ended.
     pub(crate) fn has(&self, claim: ClaimId) -> bool {
         self.open().contains_key(&claim)
     }
 
-    /// True if this client holds a lock.
     pub(crate) fn hold_any(&self) -> bool {
         self.open().values().any(|open| open.holds)
     }
@@ -409,15 +391,13 @@ impl Claims {
         self.open.locked()
     }
 
-    /// A notification has come.
     pub(crate) fn notified(&self, message: &str) {
         if let Some(event) = Notification::read(message) {
             self.events.send(event);
         }
     }
 
-    /// The notifications of one client in one write have come; each line ends with a token's place
-    /// in the write.
+    /// Handles one write's notifications for this client. Each line ends with a token offset.
     pub(crate) fn delivered(&self, lines: &str, write: u64) {
         for line in lines.lines() {
             if let Some((message, place)) = line.rsplit_once(' ')
@@ -428,9 +408,9 @@ impl Claims {
         }
     }
 
-    /// The connection is back: notifications may have been missed.
+    /// Makes all claims repeat their requests, since notifications may have been missed.
     pub(crate) fn reconnected(&self) {
-        // Collected first: an event may end a claim, which locks them.
+        // Collect first: an event may end a claim, which locks the map.
         let claims: Vec<ClaimId> = self.open().keys().copied().collect();
         claims.into_iter().for_each(|claim| self.events.send(Event::AskAgain(claim)));
     }

@@ -1,8 +1,8 @@
 //! The clock of a store that is reached over HTTP.
 //!
-//! The `Date` header may come from a proxy with another clock, so it never ends a lease. It only
-//! suggests that a lease may have expired. The client then has the store stamp a write, and compares
-//! that with the stamp of the lease: two readings of one clock.
+//! The `Date` header may come from a proxy with a different clock, so it never expires a lease. It
+//! only suggests that a lease may have expired. The client then has the store timestamp a write,
+//! and compares that with the lease's stamp, so that both readings come from the same clock.
 
 use super::leases::StoreTimes;
 use crate::error::{Error, ErrorKind};
@@ -12,19 +12,19 @@ use leasehold_core::Instant;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// A store's stamps are cut to seconds, and the clocks of two of its servers may differ by one more.
+/// A store truncates timestamps to seconds, and its servers' clocks may differ by one more second.
 const INEXACT: Duration = Duration::from_secs(2);
 
-/// How long a reading is used. The clock is read at most once in this time.
+/// How long a reading is used. The clock is read at most once in this period.
 const READING_LIFE: Duration = Duration::from_secs(5);
 
-/// How long a proxy's offset is remembered.
+/// How long a proxy's clock offset is remembered.
 const OFFSET_LIFE: Duration = Duration::from_secs(600);
 
-/// What one client knows of the store's clock.
+/// One client's view of the store's clock.
 #[derive(Debug, Default)]
 pub(crate) struct StoreClock {
-    /// When the last attempt began. Locked during an attempt.
+    /// When the last attempt started. Locked during an attempt.
     asked: tokio::sync::Mutex<Option<Instant>>,
     last: Mutex<Option<Reading>>,
 }
@@ -34,18 +34,18 @@ struct Reading {
     stamp: Instant,
     /// When it arrived, by the client's clock.
     seen: Instant,
-    /// How far `Date` was ahead of it.
+    /// How far `Date` was ahead of `stamp`.
     date_ahead: Duration,
 }
 
 impl StoreClock {
-    /// The times for a record that the store has stamped with `written`.
+    /// Returns the times for a record that the store has timestamped with `written`.
     pub(crate) fn times(&self, http: &Http, written: Option<Instant>) -> StoreTimes {
         let (now, date) = (http.world().now(), http.date());
         let last = *self.last.locked();
         let recent = |life| last.filter(|reading| now.since(reading.seen) < life);
-        // A fast clock of this client must not end a lease early, nor must a store's clock that was
-        // set back after the reading.
+        // No lease may expire early because this client's clock runs fast, or because the store's
+        // clock was set back after the reading.
         let read = recent(READING_LIFE).map(|it| it.stamp + now.since(it.seen).mul_f64(0.99));
         let read = read.map(|read| read.min(date + Duration::from_secs(1)));
         let now = read.max(written).unwrap_or(Instant::from_nanos(0));
@@ -54,8 +54,8 @@ impl StoreClock {
         StoreTimes { written: written.map(|written| written + INEXACT), now, likely_now }
     }
 
-    /// Reads the clock by `probe`, unless that was tried just now; then waits for that attempt. After
-    /// an error, leases are measured by this client's clock alone.
+    /// Reads the clock with `probe`, unless there was a recent attempt; waits for one in progress.
+    /// After an error, leases are measured with this client's clock alone.
     pub(crate) async fn read(
         &self,
         http: &Http,
@@ -67,11 +67,11 @@ impl StoreClock {
             return;
         }
         let outcome = http.world().until(now + READING_LIFE, probe).await;
-        // An attempt that its caller has cancelled must not keep others from reading.
+        // Set only now, so that a cancelled attempt does not keep other callers from reading.
         *asked = Some(now);
         let stamp = match outcome {
             Some(Ok(Some(stamp))) => stamp,
-            // A user that may only read must not fill the store's log with refused writes.
+            // A read-only user must not fill the store's log with rejected writes.
             Some(Err(error)) if error.kind() == ErrorKind::Permission => {
                 *asked = Some(now + Duration::from_secs(60));
                 return;
@@ -84,7 +84,7 @@ impl StoreClock {
     }
 }
 
-/// Compares a fresh stamp of the store with the `Date` header of its response.
+/// Compares a fresh timestamp of the store with the `Date` header of its response.
 #[cfg(feature = "diagnose")]
 pub(crate) fn diagnose(
     id: &'static str,
@@ -93,7 +93,7 @@ pub(crate) fn diagnose(
 ) -> crate::finding::Finding {
     use crate::finding::Finding;
     let Some(stamp) = stamp else {
-        return Finding::warning(id, "the store does not say when it wrote a lock", "no time of writing")
+        return Finding::warning(id, "the store does not report when it wrote a lock", "no write timestamp")
             .means("A dead holder's lock goes only to a client that waits for a full TTL. Earlier versions of Leasehold take a live holder's lock.")
             .remedy("Let the proxy pass the store's response through unchanged.");
     };

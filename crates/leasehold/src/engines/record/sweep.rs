@@ -1,4 +1,4 @@
-//! Removes, now and then, records that no client has used for a while.
+//! Periodically removes records that no client has used for a while.
 
 use super::locks::Locks;
 use super::store::{RecordStore, Stored};
@@ -10,13 +10,11 @@ use leasehold_core::{Instant, ResourceName};
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// How long a sweep may take.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// How long a free record stays: tokens of a lock that is used often rise by it.
+/// How long a free record is kept. It keeps the tokens of a frequently used lock increasing.
 const KEPT: Duration = Duration::from_secs(600);
 
-/// Where the next sweep goes on, and when.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
     next: Mutex<Next>,
@@ -25,7 +23,7 @@ pub(super) struct Sweep {
 #[derive(Clone, Debug)]
 struct Next {
     due: Instant,
-    /// `None` before the first sweep.
+    /// The name after which the sweep continues. `None` before the first sweep.
     after: Option<String>,
 }
 
@@ -36,8 +34,8 @@ impl Default for Next {
 }
 
 impl Sweep {
-    /// Sweeps a part of the store if it is due, after a request for `name`. Errors are left to the
-    /// requests: they meet them too.
+    /// Sweeps one page if a sweep is due, after a request for `name`. Ignores errors, since the
+    /// requests report them too.
     pub(super) async fn run<S: RecordStore>(&self, locks: &Locks<S>, name: &ResourceName) {
         let Some(every) = S::SWEEPS else { return };
         let now = locks.world.now();
@@ -55,7 +53,7 @@ impl Sweep {
         };
         let (after, removed_most) = swept.unwrap_or_default();
         let mut next = self.next.locked();
-        // More names may be used for a short time than one page a second.
+        // Continue at once: short-lived names may appear faster than one page per second.
         let due = if removed_most { now } else { next.due };
         *next = Next { due, after: Some(after) };
     }
@@ -73,17 +71,16 @@ pub(super) async fn discard<S: RecordStore>(
     locks.store.remove(&[(name.as_str(), stored.version)]).await
 }
 
-/// Where the first sweep of a process begins. Many processes end after one sweep. A program that uses
-/// a new name each time makes names that are like this one up to some place. So sweeps that begin
-/// behind prefixes of all lengths reach its old names, wherever they are in the order.
+/// Returns where a process's first sweep starts, since many processes exit after one sweep. A
+/// program that uses a new name each time generates names that share some prefix with this one. So
+/// sweeps that start after prefixes of every length reach its old names, wherever they sort.
 fn some_prefix(name: &ResourceName, random: u64) -> &str {
     let name = name.as_str();
     let ends: Vec<usize> = name.char_indices().map(|(at, _)| at).collect();
     &name[..ends[random as usize % ends.len()]]
 }
 
-/// Sweeps the records behind `after`. Returns the name of the last one, and whether most of them
-/// were removed.
+/// Sweeps the page after `after`. Returns its last name, and whether most records were removed.
 async fn sweep<S: RecordStore>(locks: &Locks<S>, after: &str) -> Result<(String, bool), Error> {
     let records = locks.store.list(after).await?;
     let is_old =
@@ -94,7 +91,7 @@ async fn sweep<S: RecordStore>(locks: &Locks<S>, after: &str) -> Result<(String,
         locks.store.remove(&old).await?;
     }
     for (name, stored) in records.iter().filter(|(_, stored)| !stored.text.is_empty()) {
-        // A record that cannot be read is the trouble of those who use its lock.
+        // An unreadable record is reported to the clients that use its lock.
         let Ok(resource) = ResourceName::stored(name) else { continue };
         let Ok(mut record) = text::read(stored) else { continue };
         record.settle(stored.now, &mut Tokens::of_next_write());

@@ -1,4 +1,4 @@
-//! The text of a record: core's lines, and a line `i CLIENT JSON` for each client.
+//! The text of a record: the core's lines, and a line `i CLIENT JSON` for each client.
 
 use super::store::Stored;
 use crate::engine::labels::StoredClient;
@@ -8,20 +8,19 @@ use leasehold_core::table::{Record, TextError};
 use leasehold_core::{Blocker, ClaimId, Instant, ResourceName};
 use std::collections::BTreeMap;
 
-/// The clients in a text, each with its line.
+/// The line of each client, by client id.
 pub(crate) struct Clients<'a>(BTreeMap<u64, &'a str>);
 
-/// The line of a client.
 pub(crate) fn client_line(client: u64, about: &ClientInfo) -> String {
     let about =
-        serde_json::to_string(about).expect("a struct of texts and a number has a JSON form");
+        serde_json::to_string(about).expect("strings and a number serialize to JSON");
     format!("i {client:016x} {about}\n")
 }
 
-/// Reads the record of a stored text.
+/// Parses a stored record.
 ///
 /// # Errors
-/// Unsupported if a newer version wrote it, config if no version did.
+/// `Unsupported` if a newer version wrote it, `Config` if it is corrupt.
 pub(crate) fn read(stored: &Stored) -> Result<Record, Error> {
     if stored.blocker.is_some() {
         return Ok(Record::default());
@@ -29,11 +28,10 @@ pub(crate) fn read(stored: &Stored) -> Result<Record, Error> {
     Record::read(&stored.text, stored.time_base, stored.token_base).map_err(unreadable)
 }
 
-/// The error of a record that this version cannot read.
 pub(crate) fn unreadable(error: TextError) -> Error {
     match error {
         TextError::Newer { .. } => {
-            Error::unsupported("a newer version of Leasehold uses this lock: update this one")
+            Error::unsupported("a newer version of Leasehold uses this lock: upgrade this client")
                 .caused_by(error)
         }
         _ => Error::config(
@@ -43,7 +41,7 @@ pub(crate) fn unreadable(error: TextError) -> Error {
     }
 }
 
-/// Writes a record, and the clients that it still names.
+/// Formats a record, with the lines of the clients that still hold or wait in it.
 pub(crate) fn write(record: &Record, base: Instant, clients: &Clients<'_>) -> String {
     let mut text = String::with_capacity(256);
     record.write(base, &mut text);
@@ -57,7 +55,7 @@ pub(crate) fn write(record: &Record, base: Instant, clients: &Clients<'_>) -> St
 }
 
 impl<'a> Clients<'a> {
-    /// Those of `text`, and the one with this line.
+    /// Collects the client lines in `text`, and adds `own_line`.
     pub(crate) fn of(text: &'a str, own: &'a str) -> Clients<'a> {
         Clients(
             text.split_inclusive('\n')
@@ -74,9 +72,6 @@ fn read_line(line: &str) -> Option<(u64, &str)> {
 }
 
 /// The holders and waiters of a stored record, with their clients.
-///
-/// # Errors
-/// Those of [`read`].
 pub(crate) fn inspect(resource: ResourceName, stored: &Stored) -> Result<Inspection, Error> {
     if let Some(Blocker { lease_left, .. }) = stored.blocker {
         let foreign = Some(stored.text.clone());

@@ -1,4 +1,4 @@
-//! Looks for changes of the records in which this client waits, in stores that cannot notify it.
+//! Polls the records in which this client waits, in stores that cannot notify it.
 
 use super::locks::Locks;
 use super::store::{Pace, RecordStore, Stored};
@@ -14,33 +14,30 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The shortest pause between two looks.
 const GLANCE: Duration = Duration::from_millis(10);
 
-/// The records that this client looks at.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     records: Mutex<BTreeMap<ResourceName, WatchedRecord>>,
-    /// True while [`Watch::run`] looks. Changes while the records are locked.
+    /// True while [`Poller::run`] is running. Only changed while `records` is locked.
     runs: AtomicBool,
-    /// Wakes [`Watch::run`] for a new waiter.
     added: Notify,
 }
 
-/// A record as it was seen last.
+/// A record as of its last poll.
 #[derive(Debug)]
 struct WatchedRecord {
     version: u64,
     cooldowns: usize,
     waiters: Vec<ClaimId>,
-    /// The place in the queue of the first of them.
+    /// The queue position of the first of these waiters.
     first: Option<usize>,
     pause: Duration,
     due: Instant,
 }
 
 impl Watch {
-    /// Adds a waiter. True if [`Watch::run`] is to be started.
+    /// Returns true if the caller must start [`Poller::run`].
     pub(super) fn begin(&self, claim: ClaimId, name: &ResourceName) -> bool {
         let mut records = self.records.locked();
         let starts = !self.runs.swap(true, Ordering::Relaxed);
@@ -55,14 +52,13 @@ impl Watch {
         let seen = records.entry(name.clone()).or_insert_with(new);
         if !seen.waiters.contains(&claim) {
             seen.waiters.push(claim);
-            // It may have been granted before it was added here.
+            // The claim may have been granted before it was added here.
             (seen.version, seen.due) = (0, Instant::from_nanos(0));
             self.added.notify_one();
         }
         starts
     }
 
-    /// Takes a claim out that waits no longer.
     pub(super) fn end(&self, claim: ClaimId) {
         self.records.locked().retain(|_, seen| {
             seen.waiters.retain(|waiter| *waiter != claim);
@@ -70,14 +66,14 @@ impl Watch {
         });
     }
 
-    /// False once no claim waits. Then the next waiter starts [`Watch::run`] again.
+    /// Returns false once no claim waits. The next waiter then starts [`Poller::run`] again.
     fn goes_on(&self) -> bool {
         let records = self.records.locked();
         self.runs.store(!records.is_empty(), Ordering::Relaxed);
         !records.is_empty()
     }
 
-    /// Looks until no claim waits.
+    /// Polls until no claim waits.
     pub(super) async fn run<S: RecordStore>(&self, locks: &Locks<S>) {
         while self.goes_on() {
             let now = locks.world.now();
@@ -86,7 +82,7 @@ impl Watch {
                 let due = records.iter_mut().filter(|(_, seen)| seen.due <= now);
                 due.map(|(name, seen)| {
                     seen.due = now + seen.pause;
-                    // A client of another engine may hold it for long.
+                    // A client of another engine may hold the lock for a long time.
                     if S::PACE.slows_down || seen.version == Stored::BLOCKED {
                         seen.pause = S::PACE.last.min(seen.pause * 2);
                     }
@@ -95,7 +91,7 @@ impl Watch {
                 .collect()
             };
             if !due.is_empty() {
-                // An error is left to the waiters' own requests.
+                // Ignore errors: the waiters' own requests report them.
                 let changed =
                     locks.world.until(now + S::PACE.last, locks.store.changed(&due)).await;
                 for (name, stored) in changed.and_then(Result::ok).unwrap_or_default() {
@@ -109,7 +105,7 @@ impl Watch {
         }
     }
 
-    /// Waits until a look is due, a waiter is added, or the store reports a change.
+    /// Waits until a poll is due, a waiter is added, or the store reports a change.
     async fn pause<S: RecordStore>(&self, locks: &Locks<S>) {
         let due = self.records.locked().values().map(|seen| seen.due).min();
         let earliest = locks.world.now() + GLANCE;
@@ -122,8 +118,8 @@ impl Watch {
         }
     }
 
-    /// Notes a change. Returns the claims that are not waiting there any more, and the one that
-    /// must know when a new cooldown ends.
+    /// Returns the claims that must repeat their request: those that are no longer queued, and the
+    /// one that needs to know when a new cooldown ends.
     fn look(&self, name: &ResourceName, stored: &Stored, pace: Pace) -> Vec<ClaimId> {
         let mut records = self.records.locked();
         let Some(seen) = records.get_mut(name) else { return Vec::new() };
@@ -136,7 +132,7 @@ impl Watch {
         seen.version = stored.version;
         let place = |claim: &ClaimId| queue.iter().position(|waiter| waiter.claim == *claim);
         let first = seen.waiters.iter().filter_map(place).min();
-        // A renewal brings no waiter nearer to its turn.
+        // A renewal brings no waiter closer to its turn.
         let is_as_before = first.is_some() && first == std::mem::replace(&mut seen.first, first);
         if !(pace.slows_down && is_as_before) {
             let place = u32::try_from(first.unwrap_or(0) + 1).unwrap_or(u32::MAX);
@@ -160,7 +156,7 @@ mod tests {
         let [one, two, three] = [1, 2, 3].map(|number| ClaimId::new(1, number));
         assert!(watch.begin(one, &name));
         watch.end(one);
-        assert!(!watch.begin(two, &name), "the first task has not noticed that");
+        assert!(!watch.begin(two, &name), "the first task is still running");
         assert!(watch.goes_on());
         watch.end(two);
         assert!(!watch.goes_on());

@@ -1,2 +1,2 @@
--- Prepares put_batch.sql. On a server that takes no writes, NULL for the time rejects its rows, also for an administrator.
+-- Prepares put_batch.sql. On a read-only server, the NULL time makes that statement fail, even for an administrator.
 SET @leasehold_now = IF({writable}, {now}, NULL), @leasehold_log = ''

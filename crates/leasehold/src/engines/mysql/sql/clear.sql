@@ -1,3 +1,3 @@
--- Removes the row that moved the counter.
+-- Removes the row that advanced the version counter.
 -- params: name
 DELETE FROM leasehold_lock WHERE name = ?

@@ -1,5 +1,5 @@
--- Fails unless the claim holds, and locks the row until the transaction ends. A subquery with two rows is an error.
--- The text of the claim has the collation of the caller's connection, which may not go with that of the record.
+-- Fails unless the claim holds the lock, and locks the row until the transaction ends. A subquery with two rows raises the error.
+-- The claim has the collation of the caller's connection, which may be incompatible with that of the record.
 -- params: name, claim
 SELECT IF((
     SELECT COUNT(*) FROM leasehold_lock WHERE name = ?

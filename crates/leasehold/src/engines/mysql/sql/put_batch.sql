@@ -1,5 +1,5 @@
 -- Does the work of put.sql for many records, in one statement and so in one commit.
--- For each row that existed, it logs the position of its name, and the new version if the record was replaced.
+-- For each existing row, logs the position of its name, and the new version if the record was replaced.
 -- Each assignment sees the results of those before it, so their order matters.
 INSERT INTO leasehold_lock (name, time_base, body) VALUES {rows} ON DUPLICATE KEY UPDATE
   token_base = IF(VALUES(version) > version AND {may}, IF({appends}, IF(token_base = 0, version, token_base), 0), token_base),

@@ -1,4 +1,4 @@
--- The table of the locks.
+-- The lock table.
 CREATE TABLE IF NOT EXISTS leasehold_lock (
   name varbinary(512) PRIMARY KEY,
   version bigint NOT NULL AUTO_INCREMENT,

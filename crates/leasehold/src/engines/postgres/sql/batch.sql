@@ -1,12 +1,12 @@
 -- Does the work of create.sql, swap.sql and load.sql for many records in one commit, and skips locked rows.
--- $1 names, $2 versions (0 to create, NULL to load), $3 time bases, $4 records, $5 µs of validity, $6 places;
--- for the notifications: $7 names, $8 channels, $9 messages, $10 places of their tokens in the write.
--- Each existing row comes back with its outcome: d(one), a(ppended), c(onflict), or s(een without its lock).
+-- $1 names, $2 versions (0 to create, NULL to load), $3 time bases, $4 records, $5 µs of validity, $6 queue entries;
+-- for the notifications: $7 names, $8 channels, $9 messages, $10 offsets of their tokens from the new version.
+-- Returns each existing row with its outcome: d(one), a(ppended), c(onflict), or s(een), which is a read without the row lock.
 -- Rows are sent before the commit, so a frozen client could block it. Bodies that may not fit into a socket's buffer are NULL.
 --
--- Only the insert can wait, for another client's commit. It runs first and in the order of the names, so batches
--- cannot deadlock. The update draws each version under the row's lock, so that an older token never comes later.
--- It misses a row that has changed since the statement began, which is then only seen.
+-- Only the insert can wait, for another client's commit. It runs first and in name order, so batches cannot deadlock.
+-- The update draws each version while it holds the row lock, so that a smaller token is never granted after a larger one.
+-- It misses a row that has changed since the statement began; that row's outcome is s(een).
 WITH request AS (
   SELECT * FROM unnest({first}, $2, $3, $4, $5, $6) AS r(name, version, time_base, body, valid_for, place)
   WHERE version IS NOT NULL

@@ -1,6 +1,6 @@
--- Takes a free lock, or appends a place to a record of the same format. $1 name, $2 record, $3 place or ''.
--- No row comes back if nothing was written.
--- DO UPDATE draws the version under the row's lock, so that an older token never comes later.
+-- Acquires a free lock, or appends a queue entry to a record of the same format. $1 name, $2 record, $3 queue entry or ''.
+-- Returns no row if nothing was written.
+-- DO UPDATE draws the version while it holds the row lock, so that a smaller token is never granted after a larger one.
 INSERT INTO {schema}.lock AS l (name, version, time_base, body)
 VALUES ({first}, nextval('{schema}.version'), {now}, $2)
 ON CONFLICT (name) DO UPDATE SET

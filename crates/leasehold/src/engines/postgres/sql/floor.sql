@@ -1,2 +1,2 @@
--- Makes tokens rise even if the sequence was lost. The distance of 1 s keeps away from numbers that are being drawn.
+-- Makes tokens increase even if the sequence was lost. The margin of 1 s avoids numbers that are being drawn concurrently.
 SELECT setval('{schema}.version', {now}) FROM {schema}.version WHERE last_value < {now} - 1000000;

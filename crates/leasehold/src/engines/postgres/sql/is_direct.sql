@@ -1,5 +1,4 @@
--- Asks whether the settings of this client have arrived, which a pooler drops, and which schemas have
--- tables of locks.
+-- Returns whether this client's settings reached the server (a pooler drops them), and the schemas with lock tables.
 SELECT current_setting('leasehold.direct', true) = 'on',
   (SELECT string_agg(nspname, ', ' ORDER BY nspname) FROM pg_namespace WHERE oid IN (
     SELECT relnamespace FROM pg_class WHERE relname = 'lock' AND relkind = 'r'

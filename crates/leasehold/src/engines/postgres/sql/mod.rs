@@ -1,22 +1,21 @@
 //! The statements of the PostgreSQL store.
 //!
-//! `version` rises with each write. `token_base` is the version that the tokens in `body` count
-//! from; NULL means `version`. `time_base` is in microseconds since 1970, and `body` is the record:
-//! empty if the lock is free. A release leaves an empty row, so that the next claim draws its
-//! version under the row's lock.
+//! `version` increases with each write. `token_base` is the version that the tokens in `body` count
+//! from; NULL means `version`. `time_base` is in microseconds since 1970. `body` is the record, and
+//! is empty if the lock is free. A release leaves an empty row, so that the next claim draws its
+//! version while it holds the row lock.
 
 use crate::engines::record::statements::pasteable;
 use tokio_postgres::types::Type;
 
-/// The server's time. That of the statement's start would be wrong: it may have waited for the row
-/// since.
+/// The server's time. The statement's start time would be wrong: it may have waited for the row.
 const NOW: &str = "(extract(epoch from clock_timestamp()) * 1000000)::int8";
 
 /// The columns that [`Stored`](super::Stored) is read from.
 const ROW: &str = "version, time_base, {now}, body, coalesce(token_base, version)";
 
-/// The first parameter of a write behind a pooler, which drops the session's `lock_timeout`. Without
-/// one, each retry for a blocked row would leave another backend waiting.
+/// The first parameter of a write behind a pooler, which drops the session's `lock_timeout`.
+/// Without a timeout, each retry for a blocked row would leave another backend waiting.
 const FIRST_WITH_LOCK_TIMEOUT: &str = "(SELECT $1 FROM set_config('lock_timeout', '1s', true))";
 
 pub(super) const CREATE: usize = 0;
@@ -28,17 +27,15 @@ pub(super) const CREATE_WITH_TIMELINE: usize = 5;
 pub(super) const BATCH: usize = 6;
 pub(super) const LOAD_MANY: usize = 7;
 
-/// [`CREATE_WITH_TIMELINE`] writes the server's timeline in its place. No text of ours has this
-/// character otherwise.
+/// [`CREATE_WITH_TIMELINE`] replaces this with the timeline. No record contains it otherwise.
 pub(super) const TIMELINE: &str = "\u{1}";
 
-/// Why a server takes no writes: it is a `standby`, or transactions are read-only (`on`). Else `off`.
+/// Returns `standby` on a standby, `on` if transactions are read-only, and otherwise `off`.
 pub(super) const READ_ONLY: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN 'standby' ELSE current_setting('transaction_read_only') END";
 
-/// The server's timeline: each promotion of a standby begins a new one.
+/// Returns the server's timeline. Each promotion of a standby starts a new one.
 pub(super) const READ_TIMELINE: &str = "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)";
 
-/// The types of the values of [`SWAP`].
 const SWAPPED: [Type; 8] = [
     Type::TEXT,
     Type::INT8,
@@ -50,7 +47,6 @@ const SWAPPED: [Type; 8] = [
     Type::INT8_ARRAY,
 ];
 
-/// The types of the values of [`BATCH`].
 const BATCH_TYPES: [Type; 10] = [
     Type::TEXT_ARRAY,
     Type::INT8_ARRAY,
@@ -70,28 +66,25 @@ pub(super) const SETTINGS: &str = include_str!("settings.sql");
 /// The statements for the tables of one schema.
 #[derive(Clone, Debug)]
 pub(super) struct Sql {
-    /// Each with the types of its values, by [`CREATE`] and so on.
+    /// Each statement with its parameter types, indexed by [`CREATE`] and so on.
     pub(super) statements: [(String, Vec<Type>); 8],
-    /// Their texts for a session behind a pooler.
+    /// The variants of these statements for a session behind a pooler.
     pub(super) unprepared: [String; 8],
-    /// Raises the tokens to the server's clock.
+    /// Advances the token sequence to the server's clock.
     pub(super) floor: String,
-    /// Fails unless a claim holds.
+    /// Fails unless a claim holds its lock.
     pub(super) holds: String,
-    /// The schema of the tables.
     pub(super) schema_name: String,
-    /// Creates the schema.
     schema: String,
-    /// Creates the tables in it.
     tables: String,
-    /// Gives the user the permissions that it needs, on one line.
+    /// Grants the user the privileges that it needs, on one line.
     pub(super) grants: String,
-    /// The same for a read-only client.
+    /// Like `grants`, for a read-only client.
     pub(super) read_grants: String,
 }
 
 impl Sql {
-    /// The statements for the tables in `schema`, a name that needs no quotes, and for a user.
+    /// `schema` must be a name that needs no quotes.
     pub(super) fn new(schema: &str, user: &str) -> Sql {
         let fill = |text: &str| {
             text.replace("{row}", ROW).replace("{now}", NOW).replace("{schema}", schema)
@@ -124,23 +117,23 @@ impl Sql {
         }
     }
 
-    /// What an administrator runs so that the user can have locks.
+    /// The SQL that an administrator runs so that the user can use locks.
     pub(super) fn set_up(&self) -> String {
         format!("{} {} {}", pasteable(&self.schema), pasteable(&self.tables), self.grants)
     }
 
-    /// Creates the tables, one client at a time: two `IF NOT EXISTS` at once can fail.
+    /// Creates the tables, one client at a time: concurrent `IF NOT EXISTS` statements can fail.
     pub(super) fn create_tables(&self) -> String {
         format!("{}{}", include_str!("alone.sql"), self.tables)
     }
 
-    /// The same, and their schema.
+    /// Like [`Sql::create_tables`], but creates the schema first.
     pub(super) fn create_schema(&self) -> String {
         format!("{}{}{}", include_str!("alone.sql"), self.schema, self.tables)
     }
 }
 
-/// The same for texts that have [`TIMELINE`].
+/// Makes the statement `create` substitute the timeline for [`TIMELINE_MARKER`].
 fn with_timeline(create: &str) -> String {
     let filled = |value| format!("replace({value}, E'\\x01', ({READ_TIMELINE}))");
     create.replace("$2", &filled("$2")).replace("$3", &filled("$3"))

@@ -1,6 +1,6 @@
--- Replaces the record that was read, and notifies clients with the same commit.
--- $1 name, $2 version, $3 time base or NULL, $4 record, $5 µs from the old time base on in which the write is valid,
--- $6 channels, $7 messages, $8 places of their tokens in the write.
+-- Replaces the record that was read (compare-and-swap), and notifies clients in the same commit.
+-- $1 name, $2 version, $3 time base or NULL, $4 record, $5 how long after the old time base the write is valid, in µs,
+-- $6 channels, $7 messages, $8 offsets of their tokens from the new version.
 WITH put AS (
   UPDATE {schema}.lock
   SET version = nextval('{schema}.version'), token_base = NULL, time_base = coalesce($3, {now}), body = $4

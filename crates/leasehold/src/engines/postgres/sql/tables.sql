@@ -1,4 +1,4 @@
--- The tables of the locks.
+-- The version sequence and the lock table.
 CREATE SEQUENCE IF NOT EXISTS {schema}.version INCREMENT BY 16;
 CREATE TABLE IF NOT EXISTS {schema}.lock (
   name text COLLATE "C" PRIMARY KEY,
