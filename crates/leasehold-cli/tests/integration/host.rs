@@ -46,7 +46,7 @@ fn a_home_that_takes_no_files_is_an_error_and_no_reason_to_wait() {
         [(in_proc, "/proc", "code 64\n"), (read_only, "state", "code 77\n")]
     {
         let output = script(&place, &script_text);
-        let told = "/.local/state/leasehold cannot be made: set HOME, XDG_STATE_HOME or a url";
+        let told = "/.local/state/leasehold cannot be created: set HOME, XDG_STATE_HOME or a url";
         assert_eq!(out(&output), expected, "{output:?}");
         assert!(err(&output).contains(&format!("{home}{told}")), "{output:?}");
     }

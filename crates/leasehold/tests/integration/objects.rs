@@ -332,7 +332,7 @@ async fn an_object_of_another_program_is_left_alone() {
     client.mutex("a").unwrap().acquire().await.unwrap().release().await.unwrap();
     server.put("leasehold/b", "{\"version\": 4}");
     let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
-    assert!(error.to_string().contains("leasehold/b is no lock"), "{error}");
+    assert!(error.to_string().contains("leasehold/b is not a lock"), "{error}");
     assert_eq!(server.get("leasehold/b"), "{\"version\": 4}");
     assert!(client.list().await.unwrap().is_empty());
 }

@@ -1,4 +1,4 @@
-//! The messages of etcd that locks need, with the numbers of `rpc.proto`, so no build needs `protoc`.
+//! The etcd messages that locks need, with the tags of `rpc.proto`, so no build needs `protoc`.
 
 use prost::{Message, Oneof};
 
@@ -16,7 +16,7 @@ pub(super) struct KeyValue {
     pub mod_revision: i64,
     #[prost(bytes = "vec", tag = "5")]
     pub value: Vec<u8>,
-    /// The etcd lease that it belongs to.
+    /// The etcd lease that the key is attached to.
     #[prost(int64, tag = "6")]
     pub lease: i64,
 }
@@ -45,7 +45,7 @@ pub(super) struct PutRequest {
     pub value: Vec<u8>,
     #[prost(int64, tag = "3")]
     pub lease: i64,
-    /// Keeps the lease that the key has.
+    /// Keeps the key's current lease.
     #[prost(bool, tag = "6")]
     pub ignore_lease: bool,
 }
@@ -85,7 +85,7 @@ pub(super) struct Compare {
     /// 0 equal, 1 greater, 2 less.
     #[prost(int32, tag = "1")]
     pub result: i32,
-    /// 1 the revision of the creation, 2 that of the last change.
+    /// 1 compares `create_revision`, 2 compares `mod_revision`.
     #[prost(int32, tag = "2")]
     pub target: i32,
     #[prost(bytes = "vec", tag = "3")]
@@ -144,14 +144,14 @@ pub(super) struct RevokeResponse {}
 pub(super) struct LeaseRequest {
     #[prost(int64, tag = "1")]
     pub id: i64,
-    /// Asks for the keys too.
+    /// Also requests the attached keys.
     #[prost(bool, tag = "2")]
     pub keys: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct LeaseResponse {
-    /// What is left of it, in whole seconds; negative if it has ended.
+    /// The remaining time in whole seconds; negative if the lease has expired.
     #[prost(int64, tag = "3")]
     pub ttl: i64,
     #[prost(bytes = "vec", repeated, tag = "5")]

@@ -1,4 +1,4 @@
-//! The store in etcd 3.4 or newer.
+//! The etcd store, for etcd 3.4 or newer.
 //!
 //! | key | value |
 //! |---|---|
@@ -7,8 +7,8 @@
 //! | `leasehold/i/CLIENT` | the notifications of one client |
 //! | `leasehold/t/ID` | empty; exists while a timer runs |
 //!
-//! etcd has no clock to read, so clients measure the leases: see `Leases`. For clients that look
-//! only once, an etcd lease removes the record some time after its last holder's lease has ended.
+//! etcd has no readable clock, so clients measure the leases: see `Leases`. For non-blocking
+//! acquires, an etcd lease deletes the record some time after its last holder's lease has expired.
 
 mod messages;
 mod opener;
@@ -47,11 +47,11 @@ use tonic::Status;
 /// `etcd+tls://…` (also `?ca=FILE`, `?cert=FILE&key=FILE`).
 ///
 /// # Errors
-/// Config for what the URL says, permission for user, password and privileges, else unavailable. There
-/// is one attempt; later losses are fixed in the background.
+/// `Config` for an invalid URL, `Permission` for rejected credentials or missing privileges,
+/// otherwise `Unavailable`. Connecting is tried once; lost connections recover in the background.
 ///
 /// # Cancel safety
-/// If the future is dropped, nothing stays behind.
+/// Dropping the future leaves nothing behind.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     connect_as(url, CredentialSource::default(), context).await
 }
@@ -59,7 +59,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
 /// Like [`connect`], with credentials that replace those of the URL.
 ///
 /// # Errors
-/// Those of [`connect`].
+/// See [`connect`].
 pub(crate) async fn connect_as(
     url: &str,
     credentials: CredentialSource,
@@ -78,7 +78,7 @@ pub(crate) async fn connect_as(
     Ok(RecordEngine::start(store, &context, claims))
 }
 
-/// Reads a URL. Also returns the prefix of all keys.
+/// Returns the opener and the prefix of all keys.
 fn read(
     url: &str,
     credentials: CredentialSource,
@@ -92,7 +92,7 @@ fn read(
     Ok((EtcdOpener::new(&own, credentials, inbox, &context.world)?, prefix))
 }
 
-/// Where a URL leads, without a connection.
+/// Returns the servers and the prefix of a URL, without connecting.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error> {
     let (opener, prefix) =
@@ -107,27 +107,25 @@ struct Etcd {
     world: World,
     leases: Leases,
     timers: TimerBudget,
-    /// By the time that a record is to be kept, in seconds, which is a power of two.
+    /// Keyed by a record's retention time in seconds, which is a power of two.
     expiries: Mutex<BTreeMap<u64, Expiry>>,
-    /// How many writes were sent whose outcome is not known. The server may still execute them.
+    /// The number of sent writes whose outcome is unknown. The server may still execute them.
     unanswered: AtomicUsize,
 }
 
-/// An etcd lease for the writes of this client, and until when it lasts at least. It is never kept
-/// alive: an old leader may revoke leases that a new one has renewed.
+/// An etcd lease that this client's writes share. It is never kept alive: an old leader may revoke
+/// leases that a new one has renewed.
 struct Expiry {
     id: i64,
     end: Instant,
 }
 
-/// How much longer than its holders a record is kept at least, so that waiters see first that a
-/// lease has ended.
+/// A record outlives its holders' leases by at least this, so that waiters see the expiry first.
 const SPARE: Duration = Duration::from_secs(2);
 
-/// One write has this many tokens.
 const TOKENS: u64 = Tokens::PER_WRITE as u64;
 
-/// The number of the write that made this revision.
+/// Converts a revision to the write number that tokens count from.
 fn write_number(revision: i64) -> u64 {
     revision.cast_unsigned().saturating_mul(TOKENS)
 }
@@ -136,17 +134,16 @@ fn inbox(prefix: &str, client: u64) -> String {
     format!("{prefix}i/{client:016x}")
 }
 
-/// All keys that begin with `prefix`.
 fn range(prefix: &str) -> RangeRequest {
     let mut range_end = prefix.as_bytes().to_vec();
-    // No prefix of ours ends with 0xff.
+    // Cannot overflow: UTF-8 never contains 0xff.
     *range_end.last_mut().expect("a prefix is not empty") += 1;
     RangeRequest { key: prefix.as_bytes().to_vec(), range_end }
 }
 
 impl Etcd {
-    /// The key of a record. It is a prefix of the keys of its places and of no other: a name has no
-    /// control characters.
+    /// The key is a prefix only of the record's own queue entries: names have no control
+    /// characters.
     fn key(&self, name: &str) -> String {
         format!("{}r/{name}\n", self.prefix)
     }
@@ -158,7 +155,7 @@ impl Etcd {
         Ok((found.kvs, found.header.unwrap_or_default().revision))
     }
 
-    /// An etcd lease for a write.
+    /// Returns the id of an etcd lease that keeps a record for as long as `keep` requires.
     async fn expiry(&self, session: &Session, keep: Keep) -> Result<i64, Error> {
         let span = match keep {
             Keep::AtLeast(span) => span,
@@ -174,15 +171,15 @@ impl Etcd {
         {
             return Ok(expiry.id);
         }
-        // Half as long again, so that most writes need no new one.
+        // 50 % longer than needed, so that most writes can reuse it.
         let ttl = kept + kept / 2;
         let granted = grant(session, ttl.cast_signed()).await?;
         expiries.insert(kept, Expiry { id: granted.id, end: now + Duration::from_secs(ttl) });
         Ok(granted.id)
     }
 
-    /// Writes, with an etcd lease if the keys are to be kept for another time than before. Returns
-    /// the record if the comparison fails.
+    /// Commits a write, with an etcd lease if `keep` sets a new retention time. Returns the current
+    /// record if the comparison fails.
     async fn write(
         &self,
         name: &ResourceName,
@@ -210,32 +207,31 @@ impl Etcd {
     async fn commit(&self, session: &Session, request: TxnRequest) -> Result<TxnResponse, Status> {
         self.unanswered.fetch_add(1, Ordering::Relaxed);
         let reply = session.call("/etcdserverpb.KV/Txn", request).await;
-        // A caller that gives up drops this future before.
+        // Not reached if the caller drops the future, so such a write stays counted.
         if !reply.as_ref().is_err_and(|status| explain(status.clone()).outcome_unknown()) {
             self.unanswered.fetch_sub(1, Ordering::Relaxed);
         }
         reply
     }
 
-    /// How long ago a record was written that keeps a lock closed after its release, or a little
-    /// less. Such a record has an etcd lease of its own, which tells that to clients that see the
-    /// record for the first time. Zero for all others.
+    /// Returns a lower bound on the age of a record in cooldown, and zero for all others. Such a
+    /// record has its own etcd lease, which shows the age to clients that have not seen it before.
     async fn age(&self, name: &ResourceName, kvs: &[KeyValue]) -> Duration {
-        // One with places has waiters.
+        // A record with appended entries has waiters.
         let [record] = kvs else { return Duration::ZERO };
         let kept = text_of(record).ok().and_then(|text| self.leases.kept_for(name, text));
         let Some(Keep::Exactly(span)) = kept else { return Duration::ZERO };
         let Ok(session) = self.link.session().await else { return Duration::ZERO };
         let request = LeaseRequest { id: record.lease, keys: false };
         let Ok(lease) = lease_state(&session, request).await else { return Duration::ZERO };
-        // The server cuts the rest to whole seconds.
+        // The server rounds the remaining time down to whole seconds.
         span.saturating_sub(Duration::from_secs(u64::try_from(lease.ttl).unwrap_or(0) + 1))
     }
 
-    /// Revokes an etcd lease of this client, unless it still has the record of a lock.
+    /// Revokes an etcd lease of this client, unless a record is still attached to it.
     async fn revoke(&self, session: &Session, id: i64) -> Result<(), Status> {
         let lease = lease_state(session, LeaseRequest { id, keys: true }).await?;
-        // A notification was seen, or its client asks again.
+        // Notifications may go: either their client has seen them, or it repeats its request.
         let inboxes = format!("{}i/", self.prefix);
         if lease.keys.iter().all(|key| key.starts_with(inboxes.as_bytes())) {
             let path = "/etcdserverpb.Lease/LeaseRevoke";
@@ -244,7 +240,7 @@ impl Etcd {
         Ok(())
     }
 
-    /// The number of a write, or the record that was there instead.
+    /// Returns the write number, or the current record after a conflict.
     async fn written(
         &self,
         name: &ResourceName,
@@ -264,7 +260,7 @@ impl Etcd {
         self.stored(name, &found.kvs, (revision, Duration::ZERO)).await.map(Err)
     }
 
-    /// Joins a record, which has this age at least, with the places that were appended later.
+    /// Joins a record, which is at least `age` old, with the queue entries appended to it.
     async fn stored(
         &self,
         name: &ResourceName,
@@ -278,8 +274,8 @@ impl Etcd {
         };
         let token_base = write_number(record.mod_revision);
         let mut text = text_of(record)?.to_owned();
-        // A write of the record deletes the places. An older one has outlived a record that expired,
-        // and its waiter could not withdraw it.
+        // Writing the record deletes the appended entries. An older entry has outlived an expired
+        // record, and its waiter could not withdraw it.
         let mut places: Vec<&KeyValue> =
             kvs.iter().filter(|kv| kv.mod_revision > record.mod_revision).collect();
         places.sort_by_key(|place| place.mod_revision);
@@ -324,7 +320,7 @@ fn delete(RangeRequest { key, range_end }: RangeRequest) -> RequestOp {
 impl RecordStore for Etcd {
     const NAME: &'static str = "etcd";
     const SWEEPS: Option<Duration> = None;
-    /// Each request is a key until the next write of the record, which long leases delay.
+    /// Each appended request remains a key until the record's next write, which long leases delay.
     const APPENDS_UP_TO: Duration = Duration::from_secs(60);
     const APPENDS_EXPIRE: bool = true;
 
@@ -342,7 +338,7 @@ impl RecordStore for Etcd {
         };
         let request = |lease| {
             let read = RequestOp { operate: Some(Operate::Range(range(&key))) };
-            // A claim and the number of its request.
+            // The claim id and the request number.
             let mut names = place.split(' ').skip(1).step_by(2);
             let claim = names
                 .next()
@@ -409,7 +405,7 @@ impl RecordStore for Etcd {
             let failure = vec![RequestOp { operate: Some(Operate::Range(all.clone())) }];
             TxnRequest { compare: vec![there.clone(), same.clone()], success, failure }
         };
-        // Notifications need not last.
+        // Notifications need only a short retention.
         let keep = kept_for
             .or((!change.notifications.is_empty()).then_some(Keep::AtLeast(Duration::ZERO)));
         Ok(match self.write(name, keep, request).await? {
@@ -444,7 +440,7 @@ impl RecordStore for Etcd {
             key[prefix.len()..].split('\n').next().unwrap_or_default().to_owned()
         };
         let records = kvs.chunk_by(|one, other| name(one) == name(other));
-        // A name that is none was written by no client of ours.
+        // Skip invalid names: no Leasehold client wrote them.
         let records =
             records.filter_map(|kvs| Some((ResourceName::stored(&name(&kvs[0])).ok()?, kvs)));
         let stored = records.map(|(name, kvs)| async move {
@@ -458,13 +454,13 @@ impl RecordStore for Etcd {
         self.link.suspect();
     }
 
-    /// Otherwise each short process would leave an etcd lease behind, as long as its longest TTL.
+    /// Otherwise each short-lived process would leave an etcd lease behind for its longest TTL.
     async fn retire(&self) {
         let Ok(session) = self.link.session().await else { return };
         let expiries = std::mem::take(&mut *self.expiries.lock().await);
-        // A write that comes later may be another client's grant.
+        // A write that is still in flight may carry another client's grant.
         if self.unanswered.load(Ordering::Relaxed) == 0 {
-            // One that cannot be revoked ends by itself.
+            // A lease that cannot be revoked expires by itself.
             join_all(expiries.values().map(|expiry| self.revoke(&session, expiry.id))).await;
         }
     }

@@ -26,7 +26,7 @@ use tonic::transport::{Endpoint, Uri};
 /// Adds TLS to an endpoint, for a server with this name.
 type Encrypt = Box<dyn Fn(Endpoint, &str) -> Result<Endpoint, Error> + Send + Sync>;
 
-/// Tries the servers in turn.
+/// Connects to the first server that responds.
 pub(super) struct EtcdOpener {
     servers: Servers,
     scheme: &'static str,
@@ -43,10 +43,7 @@ pub(super) struct WatchedInbox {
 }
 
 impl EtcdOpener {
-    /// Reads a URL.
-    ///
-    /// # Errors
-    /// Config, for what the URL says.
+    /// Validates the URL. Fails with `Config` if it is invalid.
     pub(super) fn new(
         own: &StoreUrl,
         credentials: CredentialSource,
@@ -70,7 +67,7 @@ impl EtcdOpener {
         Ok(opener)
     }
 
-    /// The server `host` at one of its addresses.
+    /// Returns the endpoint of the server `host` at one of its addresses.
     fn endpoint(&self, host: &str, address: &str) -> Result<Endpoint, Error> {
         let uri = |place: &str| format!("{}://{place}", self.scheme);
         let endpoint = Endpoint::from_shared(uri(address))
@@ -79,7 +76,7 @@ impl EtcdOpener {
         (self.encrypt)(endpoint, host_and_port(host).0)
     }
 
-    /// Opens a connection to the first address of a server that answers.
+    /// Connects to the first of a server's addresses that responds.
     async fn open_server(&self, host: &str) -> Result<(Session, Work), Error> {
         let (name, port) = host_and_port(host);
         let addresses =
@@ -155,7 +152,7 @@ impl Service<Uri> for Dialer {
     }
 }
 
-/// Passes the notifications in the changes of an inbox on.
+/// Delivers the notifications that were put into an inbox.
 fn deliver(claims: &Claims, events: Vec<WatchEvent>) {
     for kv in events.into_iter().filter(|event| event.kind == 0).filter_map(|event| event.kv) {
         claims.delivered(&String::from_utf8_lossy(&kv.value), write_number(kv.mod_revision));
@@ -179,13 +176,13 @@ impl Opener for EtcdOpener {
     }
 }
 
-/// The error of the first requests on a connection. One that breaks then leads to another server, as
-/// a rule: each service takes a connection before it looks at what comes.
+/// Converts an error of the first requests on a connection. If the connection breaks this early,
+/// the port usually belongs to another service: any server accepts before it reads the request.
 fn unopened(host: &str, status: Status) -> Error {
     if std::error::Error::source(&status).is_none() {
         return explain(status).at(host);
     }
-    let why = "closed the connection before etcd answered: check the port, which is 2379 as a rule, and whether it expects TLS";
+    let why = "closed the connection before etcd responded: check the port (usually 2379), and whether it expects TLS";
     Error::unavailable(format!("{host} {why}")).caused_by(cause(&status))
 }
 

@@ -18,7 +18,6 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-/// What proves to the server who sends a request.
 type AuthToken = Option<MetadataValue<Ascii>>;
 
 /// A connection to one server.
@@ -26,11 +25,10 @@ pub(super) struct Session {
     channel: EtcdChannel,
     login: Login,
     token: Mutex<AuthToken>,
-    /// Cancelled when the connection has ended: open requests are answered then.
+    /// Cancelled when the connection closes, which fails all pending requests.
     ended: CancellationToken,
 }
 
-/// What carries the requests.
 pub(super) enum EtcdChannel {
     Grpc(Channel),
     #[cfg(feature = "_simulation")]
@@ -46,7 +44,7 @@ impl Session {
         Ok(session)
     }
 
-    /// Ends the session when it is cancelled.
+    /// Returns the token whose cancellation closes the session.
     pub(super) fn ended(&self) -> CancellationToken {
         self.ended.clone()
     }
@@ -57,7 +55,7 @@ impl Session {
         match self.send::<_, AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", request).await
         {
             Ok(reply) => Ok(reply.token.parse().ok()),
-            // The server has no users at present, so it needs no token.
+            // Authentication is disabled, so no token is needed.
             Err(status) if status.message().contains("authentication is not enabled") => Ok(None),
             Err(status) => Err(status),
         }
@@ -127,7 +125,7 @@ impl Session {
             .map(tonic::Response::into_inner)
     }
 
-    /// Waits until requests can be sent. After an error, nothing was sent.
+    /// Waits until the channel accepts requests. After an error, nothing was sent.
     async fn ready(&self) -> Result<Grpc<Channel>, Status> {
         #[allow(clippy::infallible_destructuring_match, reason = "simulations have a second arm")]
         let channel = match &self.channel {
@@ -140,23 +138,22 @@ impl Session {
         Ok(grpc)
     }
 
-    /// Watches a key from now on.
     pub(super) async fn watch(&self, key: &str) -> Result<Streaming<WatchResponse>, Status> {
         let create = Some(RangeRequest { key: key.into(), range_end: Vec::new() });
         let mut request = signed(
             stream::iter([WatchRequest { create }]).chain(stream::pending()),
             &*self.token.lock().await,
         );
-        // A server that lost its cluster ends the stream, so that a watch never stays silent.
+        // Makes a server without a leader close the stream, so that a watch never stays silent.
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
         let mut events =
             self.ready().await?.streaming(request, path, ProstCodec::default()).await?.into_inner();
         match events.message().await? {
             Some(WatchResponse { created: true, canceled: false, .. }) => Ok(events),
-            // The server gives no reason that a client can tell apart.
+            // The server gives no machine-readable reason.
             _ if !self.login.is_set() => Err(Status::invalid_argument("user name is empty")),
-            _ => Err(Status::permission_denied("the watch was refused")),
+            _ => Err(Status::permission_denied("the watch was rejected")),
         }
     }
 }
@@ -169,15 +166,13 @@ fn signed<Q>(request: Q, token: &AuthToken) -> Request<Q> {
     request
 }
 
-/// True if the server asks for a new token: the old one has expired, or the permissions have changed
-/// since.
+/// True if a new token is needed: the old one has expired, or permissions have changed.
 fn is_expired(status: &Status) -> bool {
     ["invalid auth token", "revision of auth store is old"]
         .iter()
         .any(|text| status.message().contains(text))
 }
 
-/// What a refusal means for the caller.
 pub(super) fn explain(status: Status) -> Error {
     let has = |text| status.message().contains(text);
     let told = match status.code() {
@@ -196,15 +191,15 @@ pub(super) fn explain(status: Status) -> Error {
         ),
         Code::Aborted => Error::unavailable("the connection was lost"),
         Code::ResourceExhausted | Code::FailedPrecondition | Code::NotFound => {
-            Error::unavailable("the server asks for another try")
+            Error::unavailable("the server rejected the request for now: try again")
         }
-        Code::InvalidArgument => Error::unknown_answer("the server refuses a request"),
+        Code::InvalidArgument => Error::unknown_answer("the server rejected the request"),
         _ => Error::unavailable("the server did not answer").maybe_done(),
     };
     told.caused_by(cause(&status))
 }
 
-/// What a status says. Its own text shows the names of Rust's types.
+/// Returns the cause of a status, whose own `Display` would show Rust type names.
 pub(super) fn cause(status: &Status) -> io::Error {
     match std::error::Error::source(status) {
         Some(source) => dial::root_cause(source),

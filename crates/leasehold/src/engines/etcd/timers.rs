@@ -1,9 +1,9 @@
-//! Timers: etcd leases that tell a short-lived client how much is left of another client's lease.
+//! Timers: etcd leases that show a short-lived client the remaining time of another client's lease.
 //!
-//! Each grant and renewal attaches the record to a new etcd lease. So while readers come and go, the
-//! record of a dead reader never expires. A client that extends the record's life in this way starts
-//! a timer for the other holders, and names it in their [stamps](crate::engines::record::stamps). No client
-//! revokes a timer or keeps it alive.
+//! Each grant and renewal attaches the record to a new etcd lease, so a dead reader's hold would
+//! never expire while other readers come and go. A client that extends the record's life starts a
+//! timer for the other holders, and names it in their [stamps](crate::engines::record::stamps). No
+//! client revokes a timer or keeps it alive.
 
 use super::messages::{LeaseRequest, RangeRequest, RequestOp};
 use super::{Etcd, SPARE, grant, lease_state, put};
@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Limits the requests for timers. A long-lived client needs none, since it remembers the leases.
+/// Rate limit for timer requests. A long-lived client needs none, since it remembers the leases.
 pub(super) struct TimerBudget {
     started: Instant,
     spent: AtomicU64,
@@ -70,7 +70,7 @@ impl Etcd {
         Ok(Some(put(self.timer_key(id), "", Some(id))))
     }
 
-    /// Measures the leases of a record that is attached to the etcd lease `attached`.
+    /// Measures the leases in a record that is attached to the etcd lease `record_lease`.
     pub(super) async fn measured(
         &self,
         name: &ResourceName,
@@ -85,8 +85,8 @@ impl Etcd {
             )
             .collect();
         let timers = ids.into_iter().map(|id| async move { Some((id, self.timer_end(id).await?)) });
-        // The record's own etcd lease outlasts all its holders. That of a mutex is never replaced
-        // while the holder is dead, so it needs no look.
+        // The record's own etcd lease outlasts all its holders. For a mutex it is never replaced
+        // while the holder is dead, so it need not be queried.
         let is_shared = !stored.text.starts_with("1 1\n");
         let asks = is_shared && !self.leases.has_seen(name) && self.timers.spend(self.world.now());
         let record_end = async { if asks { self.lease_end(attached).await? } else { None } };
@@ -103,21 +103,21 @@ impl Etcd {
         })
     }
 
-    /// The latest expiry of a timer. `None` if it is not known.
+    /// Returns the latest time at which a timer expires, or `None` if that is unknown.
     async fn timer_end(&self, id: i64) -> Option<Instant> {
         if let Some(end) = self.lease_end(id).await? {
             return Some(end);
         }
-        // A leader that lags behind may not know a new etcd lease. A read of its key never lags.
+        // A lagging leader may not know a new etcd lease, but a read of its key is never stale.
         let key = RangeRequest { key: self.timer_key(id).into(), range_end: Vec::new() };
         self.read(key).await.ok()?.0.is_empty().then(|| leases::now(&self.world))
     }
 
-    /// The latest expiry of an etcd lease, or `Some(None)` if the server does not have it.
+    /// Returns the latest time at which an etcd lease expires; `Some(None)` if it does not exist.
     async fn lease_end(&self, id: i64) -> Option<Option<Instant>> {
         let session = self.link.session().await.ok()?;
         let state = lease_state(&session, LeaseRequest { id, keys: false }).await.ok()?;
-        // The server cuts the rest to whole seconds.
+        // The server rounds the remaining time down to whole seconds.
         let left = u64::try_from(state.ttl).ok().map(|left| Duration::from_secs(left + 1));
         Some(left.map(|left| leases::now(&self.world) + left))
     }

@@ -1,4 +1,4 @@
-//! Requests to an API server, and what its refusals mean.
+//! Sends requests to an API server and converts its error responses.
 
 use super::cluster::Cluster;
 use super::credentials::{Proof, Secret};
@@ -16,36 +16,31 @@ use std::sync::Mutex;
 pub(super) struct Api {
     pub(super) http: Http,
     pub(super) cluster: Cluster,
-    /// The plugin's certificate that the connections show.
+    /// The client certificate in use, if it came from an exec plugin.
     certificate: Mutex<Option<Secret>>,
 }
 
-/// What a request has brought.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum ApiReply {
     Done(Value),
-    /// There is no such object.
+    /// The object does not exist.
     Missing,
-    /// The object is another one than the request expects. Nothing was done.
+    /// The object is not in the state that the request expects. Nothing was changed.
     Conflict,
 }
 
 impl Api {
-    /// Opens no connection yet.
-    ///
-    /// # Errors
-    /// Config for settings that cannot be used.
+    /// Does not connect yet. Fails with `Config` for invalid settings.
     pub(super) fn new(cluster: Cluster, world: &World) -> Result<Api, Error> {
         let http = Http::new(cluster.route.clone(), world)?;
         Ok(Api { http, cluster, certificate: Mutex::default() })
     }
 
-    /// The path of the leases, and `rest` behind it.
     pub(super) fn leases(&self, rest: &str) -> String {
         format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases{rest}", self.cluster.namespace)
     }
 
-    /// Sends a request and reads the answer.
+    /// Sends a request and parses the response.
     pub(super) async fn call(
         &self,
         method: Method,
@@ -69,7 +64,7 @@ impl Api {
         }
     }
 
-    /// Sends a request. A token that has expired is replaced first.
+    /// Sends a request, and repeats it with new credentials if the old ones are rejected.
     pub(super) async fn open(
         &self,
         method: Method,
@@ -77,7 +72,7 @@ impl Api {
         body: Option<&Value>,
     ) -> Result<Response, Error> {
         let response = self.send(method.clone(), path, body).await?;
-        // Nothing was executed then.
+        // Safe to repeat: an unauthorized request was not executed.
         if response.status() == StatusCode::UNAUTHORIZED && self.cluster.credentials.renew().await {
             return self.send(method, path, body).await;
         }
@@ -95,7 +90,7 @@ impl Api {
         if let Some((certificate, key)) = certificate {
             self.show(certificate, &key)?;
         }
-        // A patch changes what it names, and leaves the rest as it is.
+        // A merge patch changes only the fields that it names.
         let kind = match method {
             Method::PATCH => "application/merge-patch+json",
             _ => "application/json",
@@ -108,7 +103,7 @@ impl Api {
         headers.clone_from(&self.cluster.headers);
         headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
         if let Some(Secret(authorization)) = authorization {
-            let unusable = |_| Error::permission("the token has characters that HTTP cannot carry");
+            let unusable = |_| Error::permission("the token is not a valid HTTP header value");
             let mut bearer = HeaderValue::from_str(&authorization).map_err(unusable)?;
             bearer.set_sensitive(true);
             headers.insert(AUTHORIZATION, bearer);
@@ -123,7 +118,7 @@ impl Api {
         Ok(response)
     }
 
-    /// Connects with the certificate that a plugin has printed, unless it is in use already.
+    /// Switches to the client certificate from an exec plugin, unless it is already in use.
     fn show(&self, certificate: Secret, key: &Secret) -> Result<(), Error> {
         let mut shown = self.certificate.locked();
         if shown.as_ref() != Some(&certificate) {
@@ -136,7 +131,7 @@ impl Api {
         Ok(())
     }
 
-    /// The server without its scheme.
+    /// Returns the server's address without the scheme.
     pub(super) fn place(&self) -> &str {
         self.cluster.server.split_once("://").map_or(&*self.cluster.server, |(_, place)| place)
     }
@@ -153,11 +148,10 @@ impl Api {
             _ if http::is_throttled(status) => http::throttled(status),
             _ => http::unexpected(status),
         };
-        let why = answer["message"].as_str().unwrap_or("it gives no reason");
+        let why = answer["message"].as_str().unwrap_or("no reason given");
         error.at(self.place()).caused_by(io::Error::other(why.to_owned()))
     }
 
-    /// The error for a namespace that does not exist.
     pub(super) fn no_namespace(&self) -> Error {
         Error::config(format!("there is no namespace {:?} in this cluster", self.cluster.namespace))
     }

@@ -1,4 +1,4 @@
-//! Finds the cluster: by the service account of a pod, or by a kubeconfig.
+//! Finds the cluster from a pod's service account or from a kubeconfig.
 
 use super::credentials::UserCredentials;
 use super::kubeconfig::{ContextEntries, Kubeconfig};
@@ -14,10 +14,10 @@ use rustls::pki_types::ServerName;
 use std::env;
 use std::path::{Path, PathBuf};
 
-/// What Kubernetes gives to each pod.
+/// The directory that Kubernetes mounts into each pod.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// What a URL says.
+/// A parsed `kubernetes:` URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Address {
     /// Empty for the namespace of the pod or of the context.
@@ -27,30 +27,30 @@ pub(super) struct Address {
     /// `None` if the URL does not choose between the pod's service account and the kubeconfig.
     in_cluster: Option<bool>,
     verify: Verify,
-    /// `None` if the URL does not say: then they are hashed, with a warning.
+    /// `None` if the URL does not choose: names are then hashed, with a warning.
     pub(super) lease_names: Option<LeaseNames>,
 }
 
-/// Which lease a lock has if its name ends in `-` and 16 hexadecimal digits, as hashed names do.
+/// Which lease a lock uses if its name ends in `-` and 16 hexadecimal digits, as hashed names do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LeaseNames {
-    /// One with a hash behind the name, as in all earlier versions.
+    /// The name with a hash appended, as in all earlier versions.
     Hashed,
-    /// The one of exactly this name, which another program may use too.
+    /// Exactly the lock's name, so that another program can share the lease.
     Literal,
 }
 
-/// An API server, and who this client is to it.
+/// An API server, and this client's credentials for it.
 pub(super) struct Cluster {
-    /// `https://HOST:PORT`, without a slash at its end.
+    /// `https://HOST:PORT`, without a trailing slash.
     pub(super) server: String,
-    /// What the URL of each request begins with. Its host is the one that TLS asks for.
+    /// The base URL of all requests. Its host is the TLS server name (SNI).
     pub(super) base: String,
     pub(super) namespace: String,
     pub(super) route: HttpRoute,
-    /// For a client certificate that a plugin prints.
+    /// Kept to rebuild the TLS settings when an exec plugin returns a client certificate.
     pub(super) verifier: Verifier,
-    /// Those of each request.
+    /// Sent with every request.
     pub(super) headers: HeaderMap,
     pub(super) credentials: UserCredentials,
     pub(super) warnings: Vec<ClusterWarning>,
@@ -59,7 +59,7 @@ pub(super) struct Cluster {
 /// A setting that endangers locks.
 #[derive(Clone, Debug)]
 pub(super) struct ClusterWarning {
-    /// That of the finding.
+    /// The id of the `doctor` finding.
     pub(super) id: &'static str,
     pub(super) title: &'static str,
     pub(super) text: String,
@@ -71,16 +71,13 @@ const REMEDIES: Remedies = Remedies {
     client: "set a valid client-certificate and client-key in the kubeconfig",
 };
 
-/// Reads a URL.
-///
-/// # Errors
-/// Config, for a URL that cannot be read.
+/// Parses a URL. Fails with `Config` if it is invalid.
 pub(super) fn read(url: &str) -> Result<Address, Error> {
     let own = StoreUrl::split(url, &["context", "kubeconfig", "in_cluster", "lease_names"])?;
     let is_label =
         own.hosts.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
     if !is_label || own.login().is_some() || !own.path.trim_matches('/').is_empty() {
-        let why = "the URL names no namespace: write kubernetes://NAMESPACE; the server and the user are those of kubectl";
+        let why = "the URL names no namespace: write kubernetes://NAMESPACE; the server and the user come from the kubeconfig";
         return Err(Error::config(why));
     }
     own.refuse_others("context, kubeconfig, in_cluster and lease_names")?;
@@ -112,11 +109,11 @@ impl Address {
 }
 
 impl Cluster {
-    /// Looks where kubectl looks, but in a pod prefers the service account to `~/.kube/config`:
-    /// earlier versions have their locks there.
+    /// Searches like kubectl, but in a pod prefers the service account to `~/.kube/config`, because
+    /// earlier versions keep their locks in the pod's cluster.
     ///
     /// # Errors
-    /// Config, if there is no cluster or a file cannot be used.
+    /// `Config` if no cluster is found or a file is invalid.
     pub(super) fn find(address: &Address) -> Result<Cluster, Error> {
         let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
         Cluster::find_in(address, variable, Path::new(SERVICE_ACCOUNT))
@@ -130,7 +127,7 @@ impl Cluster {
         let named = address.kubeconfig.clone().or_else(|| variable("KUBECONFIG"));
         let at_home = || places::home(&variable).unwrap_or_default() + "/.kube/config";
         let paths = named.clone().unwrap_or_else(at_home);
-        // Several files are one. Some may not exist.
+        // Several files are merged, and missing ones are skipped.
         let files: Vec<PathBuf> = env::split_paths(&paths).filter(|file| file.exists()).collect();
         let pod = variable("KUBERNETES_SERVICE_HOST").zip(variable("KUBERNETES_SERVICE_PORT"));
         let pod = pod.map(|(host, port)| place(&host, port.parse().unwrap_or(443)));
@@ -139,7 +136,7 @@ impl Cluster {
         match (pod, address.in_cluster) {
             (Some(pod), Some(true)) => in_pod(address, &pod, account),
             (None, Some(true)) => {
-                Err(Error::config("in_cluster=true needs a pod, and this is none"))
+                Err(Error::config("in_cluster=true is set, but this process is not in a pod"))
             }
             (Some(pod), None) if prefers_pod => {
                 let mut cluster = in_pod(address, &pod, account)?;
@@ -148,10 +145,7 @@ impl Cluster {
             }
             _ if files.is_empty() => Err(Error::config(match named {
                 Some(paths) => format!("there is no kubeconfig {paths}"),
-                None => {
-                    "there is no cluster: run this in a pod, or name a kubeconfig by KUBECONFIG"
-                        .to_owned()
-                }
+                None => "no cluster found: run in a pod, or set KUBECONFIG".to_owned(),
             })),
             _ => {
                 of_context(address, &Kubeconfig::read(&files)?.context(address.context.as_deref())?)
@@ -159,7 +153,6 @@ impl Cluster {
         }
     }
 
-    /// A cluster without special settings.
     fn new(
         server: String,
         verifier: Verifier,
@@ -172,8 +165,8 @@ impl Cluster {
         Ok(Cluster { server, base, namespace, route, verifier, headers, credentials, warnings })
     }
 
-    /// Asks for this name in the TLS handshake, since gateways route by it. A proxy would connect to
-    /// that name, so behind one it is only verified.
+    /// Sends `name` in the TLS handshake, since gateways route by it. A proxy would connect to that
+    /// name, so behind a proxy it is only used for verification.
     fn ask_for(&mut self, name: &str) -> Option<()> {
         let is_set = |name: &&str| env::var_os(name).is_some_and(|value| !value.is_empty());
         let has_proxy = ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"].iter().any(is_set);
@@ -207,7 +200,7 @@ fn in_pod(address: &Address, place: &str, account: &Path) -> Result<Cluster, Err
     Ok(Cluster { namespace, ..Cluster::new(format!("https://{place}"), verifier, credentials)? })
 }
 
-/// Warns if kubectl, which prefers the files, works in another cluster or namespace than this pod.
+/// Warns if kubectl, which prefers the files, uses a different cluster or namespace than this pod.
 fn differs_from_kubectl(
     pod: &Cluster,
     address: &Address,
@@ -240,14 +233,14 @@ fn of_context(address: &Address, context: &ContextEntries<'_>) -> Result<Cluster
     let name = entry.text("tls-server-name").map(|name| ServerName::try_from(name.to_owned()));
     let name = name
         .transpose()
-        .map_err(|_| Error::config("tls-server-name of the kubeconfig is no host name"))?;
+        .map_err(|_| Error::config("tls-server-name in the kubeconfig is not a host name"))?;
     let authority = entry.content("certificate-authority")?;
     let roots = match &authority {
         _ if server.starts_with("http://") => Roots::SystemIfAny,
         Some(text) => Roots::Text(Pem { text, origin: "certificate-authority of the kubeconfig" }),
         None => Roots::System,
     };
-    // kubectl refuses the two together. The authority is a demand to verify.
+    // kubectl rejects the two settings together. Here a CA means that verification is wanted.
     let is_insecure = entry.is_insecure() && authority.is_none();
     let verify = if is_insecure { Verify::Nothing } else { address.verify };
     let verifier = tls::verifier(roots, verify, name.clone())?;

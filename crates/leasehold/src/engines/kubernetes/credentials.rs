@@ -1,4 +1,4 @@
-//! Who a client is to an API server, for each request anew: tokens expire.
+//! Credentials for an API server, looked up for each request because tokens expire.
 
 use crate::error::{Error, ErrorKind};
 use crate::net::file;
@@ -15,16 +15,16 @@ use tokio::sync::{Mutex, oneshot};
 
 /// Where the credentials of a request come from.
 pub(super) enum UserCredentials {
-    /// The client has a certificate, or the server asks for no user.
+    /// The client has a certificate, or the server requires no authentication.
     None,
-    /// The value of the header `Authorization`.
+    /// The value of the `Authorization` header.
     Fixed(Secret),
-    /// Kubernetes writes a new token into it now and then.
+    /// A token file, which Kubernetes rotates.
     File(PathBuf),
     Plugin(Box<Plugin>),
 }
 
-/// A text that no message shows.
+/// A string that must not appear in messages.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Secret(pub(super) Arc<str>);
 
@@ -37,17 +37,14 @@ impl Secret {
 /// The credentials of one request.
 #[derive(Clone, Default)]
 pub(super) struct Proof {
-    /// The value of the header `Authorization`.
+    /// The value of the `Authorization` header.
     pub(super) authorization: Option<Secret>,
-    /// A client certificate and its key, as a plugin has printed them.
+    /// A client certificate and its key, from an exec plugin.
     pub(super) certificate: Option<(Secret, Secret)>,
 }
 
 impl UserCredentials {
-    /// The token in a file.
-    ///
-    /// # Errors
-    /// Config, if the file cannot be read.
+    /// Uses a token file. Fails with `Config` if it cannot be read.
     pub(super) fn in_file(path: PathBuf) -> Result<UserCredentials, Error> {
         token_in(&path, ErrorKind::Config)?;
         Ok(UserCredentials::File(path))
@@ -56,8 +53,8 @@ impl UserCredentials {
     /// Returns the credentials to send.
     ///
     /// # Errors
-    /// Unavailable, if a file or a program gives none at present. Config and permission for a
-    /// program that has never worked, and will not by itself.
+    /// `Unavailable` if the file or the plugin currently provides none. `Config` or `Permission`
+    /// for a plugin that has never worked and needs the user to act.
     pub(super) async fn proof(&self, world: &World) -> Result<Proof, Error> {
         let authorization = match self {
             UserCredentials::None => None,
@@ -68,7 +65,7 @@ impl UserCredentials {
         Ok(Proof { authorization, certificate: None })
     }
 
-    /// The server refuses the credentials. True if there may be new ones.
+    /// Called when the server rejects the credentials. Returns true if there may be new ones.
     pub(super) async fn renew(&self) -> bool {
         match self {
             UserCredentials::None | UserCredentials::Fixed(_) => false,
@@ -90,7 +87,7 @@ pub(super) struct Plugin {
     command: PathBuf,
     arguments: Vec<String>,
     variables: Vec<(String, String)>,
-    /// How to install it, as the kubeconfig says.
+    /// The kubeconfig's `installHint`.
     pub(super) install_hint: Option<String>,
     login: Mutex<Login>,
 }
@@ -99,29 +96,29 @@ pub(super) struct Plugin {
 struct Login {
     last: Option<Printed>,
     has_worked: bool,
-    /// When the program was started, and where its output comes. It may need longer than the
-    /// request that wanted the token: then a later one gets it.
+    /// The start time and the output of the current run. If it outlasts the request that started
+    /// it, a later request gets the token.
     running: Option<(Instant, oneshot::Receiver<io::Result<Output>>)>,
 }
 
 #[derive(Clone)]
 struct Printed {
     proof: Proof,
-    /// Microseconds since 1970 by the host's clock, as the program counts too.
+    /// Microseconds since 1970 by the host's clock, which the plugin uses too.
     end: Option<u64>,
 }
 
-/// A token is replaced so many microseconds before its end.
+/// A token is replaced this long before it expires.
 const EARLY: u64 = 30_000_000;
 
-/// How long a request waits for the program while the old token is still valid.
+/// How long requests wait for the plugin while the old token is still valid.
 const SHORT_PATIENCE: Duration = Duration::from_millis(300);
 
-/// How long a client waits for the program when it connects: a little less than for the server, so
-/// that the error names the one that is slow.
+/// How long a request without a valid token waits for the plugin: a little less than the connect
+/// timeout, so that the error names the plugin rather than the server.
 const PATIENCE: Duration = Duration::from_secs(8);
 
-/// A program that has not ended by then is started again.
+/// A plugin that has not exited by then is started again.
 const LONGEST_RUN: Duration = Duration::from_secs(60);
 
 impl Plugin {
@@ -168,18 +165,18 @@ impl Plugin {
         let (begun, output) = login.running.insert(running);
         let until = if has_token { *begun + SHORT_PATIENCE } else { now + PATIENCE };
         let Some(output) = world.until(until, output).await else {
-            return Err(self.failed(ErrorKind::Unavailable, "it has not ended yet"));
+            return Err(self.failed(ErrorKind::Unavailable, "it is still running"));
         };
         login.running = None;
         self.read(output.unwrap_or_else(|error| Err(io::Error::other(error))))
     }
 
-    /// Starts the program, which may take seconds, on a thread of its own.
+    /// Runs the plugin, which may take seconds, on its own thread.
     fn start(&self) -> Result<oneshot::Receiver<io::Result<Output>>, Error> {
         let mut command = Command::new(&self.command);
         command.args(&self.arguments).envs(self.variables.iter().cloned()).stdin(Stdio::null());
         let (told, output) = oneshot::channel();
-        // The client may have ended.
+        // The client may have been dropped.
         World::thread("leasehold-login", move || drop(told.send(command.output())))
             .map_err(|error| self.failed(ErrorKind::Unavailable, &error.to_string()))?;
         Ok(output)
@@ -220,11 +217,11 @@ impl Plugin {
 
     fn failed(&self, kind: ErrorKind, why: &str) -> Error {
         let name = self.command.display();
-        Error::new(kind, format!("{name}, which the kubeconfig names, gives no token: {why}"))
+        Error::new(kind, format!("{name}, the kubeconfig's exec plugin, returned no token: {why}"))
     }
 }
 
-/// How the clouds' plugins complain if a person must act. Any other failure may pass.
+/// What the clouds' plugins print if the user must log in. Any other failure may be transient.
 const NEEDS_LOGIN: [&str; 7] = [
     "log in",
     "az login",

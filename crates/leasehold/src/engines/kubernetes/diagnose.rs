@@ -1,4 +1,4 @@
-//! The checks of an API server.
+//! The `doctor` checks for Kubernetes.
 
 use super::api::{Api, ApiReply};
 use super::cluster::{self, Cluster};
@@ -12,20 +12,20 @@ use crate::world::World;
 use reqwest::Method;
 use serde_json::json;
 
-/// What a client does with leases.
+/// The RBAC verbs that a client needs on leases.
 const VERBS: [&str; 6] = ["get", "list", "watch", "create", "patch", "delete"];
 
 /// Checks the server and the namespace of `url`.
 ///
 /// # Errors
-/// It cannot be reached, or refuses this user.
+/// Fails if the server is unreachable or rejects this user.
 pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
     let failed = |error: Error| error.on(Kubernetes::NAME);
     let cluster = Cluster::find(&cluster::read(url).map_err(failed)?).map_err(failed)?;
     let api = Api::new(cluster, world).map_err(failed)?;
     let mut findings = Vec::new();
     let refused = match try_to_create(&api).await.map_err(failed) {
-        // The reviews say which permissions are missing.
+        // The access reviews below show which permissions are missing.
         Err(error) if error.kind() == ErrorKind::Permission => Some(error),
         tried => {
             findings.push(store_clock::diagnose("kubernetes.proxy_clock", &api.http, tried?));
@@ -45,11 +45,11 @@ fn version(stamps_updates: bool) -> Finding {
         return Finding::ok(id, "the server records the time of each update", "1.25 or newer");
     }
     Finding::warning(id, "the server may not record the time of an update", "older than 1.25, or unknown")
-        .means("If another election or an earlier version of Leasehold has died holding a lease, only a client that waits for the full duration gets it. Earlier versions of Leasehold can take a live holder's lock.")
-        .remedy("Upgrade the cluster, or at least all clients of Leasehold.")
+        .means("If another election or an earlier version of Leasehold died while holding a lease, only a client that waits for the full duration acquires it. Earlier versions of Leasehold can take a live holder's lock.")
+        .remedy("Upgrade the cluster, or at least all Leasehold clients.")
 }
 
-/// Checks the user's permissions. `refused` is the error of a trial write.
+/// `denied` is the error of the dry run, if that was rejected.
 async fn rights(api: &Api, refused: Option<Error>) -> Result<Finding, Error> {
     let mut missing = Vec::new();
     for verb in VERBS {
@@ -75,23 +75,22 @@ async fn rights(api: &Api, refused: Option<Error>) -> Result<Finding, Error> {
         let seen = format!("namespace {}", api.cluster.namespace);
         return Ok(Finding::ok(id, "this user may use leases", seen));
     }
-    let seen =
-        format!("namespace {}: not allowed are {}", api.cluster.namespace, missing.join(", "));
+    let seen = format!("namespace {}: not allowed: {}", api.cluster.namespace, missing.join(", "));
     let (space, user) = (quoted(&api.cluster.namespace), quoted(&user(api).await));
     let remedy = format!(
         "kubectl --namespace {space} create role leasehold --verb={} --resource=leases.coordination.k8s.io && kubectl --namespace {space} create rolebinding leasehold --role=leasehold --user={user}",
         VERBS.join(",")
     );
-    let means = "Locks fail, or are found late by waiters, and a lock that is released stays until its lease ends.";
-    let lacks = Finding::danger(id, "this user lacks rights to leases", seen);
+    let means = "Locks fail or waiters are granted late, and a released lock stays held until its lease expires.";
+    let lacks = Finding::danger(id, "this user lacks permissions on leases", seen);
     Ok(lacks.means(means).remedy(remedy))
 }
 
-/// The name that the server has for this user, or a word for it.
+/// Returns this user's name on the server, or a placeholder.
 async fn user(api: &Api) -> String {
     let review = json!({ "apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview" });
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
-    // Servers before 1.28 do not tell.
+    // Servers before 1.28 lack this API.
     let answer = api.call(Method::POST, path, Some(&review)).await;
     let name = match &answer {
         Ok(ApiReply::Done(review)) => review["status"]["userInfo"]["username"].as_str(),

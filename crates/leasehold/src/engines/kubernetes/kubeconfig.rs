@@ -10,17 +10,17 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use yaml_rust2::{Yaml, YamlLoader};
 
-/// The files, each with its folder.
+/// The parsed files, each with its directory.
 pub(super) struct Kubeconfig(Vec<(PathBuf, Yaml)>);
 
-/// A context, a cluster or a user, and the folder that its paths count from.
+/// A context, cluster or user, and the directory that its relative paths start from.
 #[derive(Clone, Copy)]
 pub(super) struct Entry<'a> {
     folder: &'a Path,
     fields: &'a Yaml,
 }
 
-/// What one context names.
+/// The namespace, cluster and user of one context.
 pub(super) struct ContextEntries<'a> {
     pub(super) namespace: &'a str,
     pub(super) cluster: Entry<'a>,
@@ -28,10 +28,7 @@ pub(super) struct ContextEntries<'a> {
 }
 
 impl Kubeconfig {
-    /// Reads the files in the order of their precedence.
-    ///
-    /// # Errors
-    /// Config, for a file that cannot be read.
+    /// Reads the files in order of precedence. Fails with `Config` if one cannot be read.
     pub(super) fn read(files: &[PathBuf]) -> Result<Kubeconfig, Error> {
         let mut documents = Vec::new();
         for file in files {
@@ -48,10 +45,7 @@ impl Kubeconfig {
         Ok(Kubeconfig(documents))
     }
 
-    /// Returns the context with this name, or else the current one.
-    ///
-    /// # Errors
-    /// Config, if an entry is missing.
+    /// Returns the named context, or else the current one. Fails with `Config` on a missing entry.
     pub(super) fn context(&self, name: Option<&str>) -> Result<ContextEntries<'_>, Error> {
         let mut files = self.0.iter().map(|(folder, fields)| Entry { folder, fields });
         let name = name.or_else(|| files.find_map(|file| file.text("current-context")));
@@ -71,7 +65,7 @@ impl Kubeconfig {
         })
     }
 
-    /// The entry `kind` with this name: the first one counts.
+    /// Returns the first entry of this kind and name.
     fn entry(&self, kind: &str, name: &str) -> Result<Entry<'_>, Error> {
         let found = self.0.iter().find_map(|(folder, document)| {
             let mut entries = document[&*format!("{kind}s")].as_vec()?.iter();
@@ -83,26 +77,23 @@ impl Kubeconfig {
 }
 
 impl<'a> Entry<'a> {
-    /// A field. As for kubectl, an empty one is absent.
+    /// Returns a string field. As in kubectl, an empty one counts as absent.
     pub(super) fn text(self, name: &'a str) -> Option<&'a str> {
         self.fields[name].as_str().filter(|text| !text.is_empty())
     }
 
-    /// The address of a cluster, without a slash at its end.
+    /// Returns a cluster's URL, without a trailing slash.
     pub(super) fn server(self) -> String {
         let server = self.text("server").unwrap_or_default().trim_end_matches('/');
         if server.contains("://") { server.to_owned() } else { format!("https://{server}") }
     }
 
-    /// True for a cluster whose certificate is not to be verified.
     pub(super) fn is_insecure(self) -> bool {
         self.fields["insecure-skip-tls-verify"].as_bool() == Some(true)
     }
 
-    /// What it has as `NAME-data`, or in the file `NAME`.
-    ///
-    /// # Errors
-    /// Config, if that cannot be read.
+    /// Returns the decoded field `NAME-data`, or else the content of the file that `NAME` points
+    /// to. Fails with `Config` if that cannot be read.
     pub(super) fn content(self, name: &str) -> Result<Option<Vec<u8>>, Error> {
         let unusable = |error: &dyn std::fmt::Display| {
             Error::config(format!("{name} of the kubeconfig cannot be read: {error}"))
@@ -117,10 +108,8 @@ impl<'a> Entry<'a> {
 }
 
 impl ContextEntries<'_> {
-    /// Returns the headers by which the user acts as another one.
-    ///
-    /// # Errors
-    /// Config, for a name that HTTP cannot carry.
+    /// Returns the `Impersonate-*` headers. Fails with `Config` for a value that is invalid in
+    /// HTTP.
     pub(super) fn impersonation(&self) -> Result<HeaderMap, Error> {
         let user = self.user.fields;
         let mut fields = vec![
@@ -137,7 +126,7 @@ impl ContextEntries<'_> {
             for value in texts(values).filter(|value| !value.is_empty()) {
                 let name = HeaderName::try_from(format!("Impersonate-{name}")).ok();
                 let (name, value) = name.zip(HeaderValue::try_from(value).ok()).ok_or_else(|| {
-                    Error::config("the user that the kubeconfig acts as has characters that HTTP cannot carry")
+                    Error::config("the impersonated user in the kubeconfig is not a valid HTTP header value")
                 })?;
                 headers.append(name, value);
             }
@@ -145,10 +134,7 @@ impl ContextEntries<'_> {
         Ok(headers)
     }
 
-    /// Returns where the user's credentials come from.
-    ///
-    /// # Errors
-    /// Config and unsupported, for those that cannot be used.
+    /// Returns the source of the user's credentials. Fails with `Config` or `Unsupported`.
     pub(super) fn credentials(&self) -> Result<UserCredentials, Error> {
         let user = self.user;
         let file = user.text("tokenFile").map(|file| user.folder.join(file));
@@ -192,7 +178,7 @@ impl ContextEntries<'_> {
         let pairs =
             pairs.filter_map(|it| texts(&it["name"]).next().zip(texts(&it["value"]).next()));
         let variables = pairs.chain([("KUBERNETES_EXEC_INFO".to_owned(), info.to_string())]);
-        // A command with a slash is a path that counts from the folder of the file.
+        // A command with a slash is relative to the kubeconfig's directory.
         let command =
             if command.contains('/') { exec.folder.join(command) } else { command.into() };
         let mut plugin =
@@ -201,7 +187,7 @@ impl ContextEntries<'_> {
         Ok(plugin)
     }
 
-    /// What a plugin with `provideClusterInfo` learns about the cluster.
+    /// Returns the cluster information for a plugin with `provideClusterInfo`.
     fn cluster_info(&self) -> Result<Value, Error> {
         let cluster = self.cluster;
         let mut info = json!({ "server": cluster.server() });
@@ -223,7 +209,7 @@ impl ContextEntries<'_> {
     }
 }
 
-/// The texts of a list, or the one of a scalar. YAML reads an unquoted `1000` as a number.
+/// Returns the items of a list, or a single scalar. YAML reads an unquoted `1000` as a number.
 fn texts(yaml: &Yaml) -> impl Iterator<Item = String> {
     let all = yaml.as_vec().map_or(std::slice::from_ref(yaml), Vec::as_slice);
     all.iter().filter_map(|item| match as_json(item) {

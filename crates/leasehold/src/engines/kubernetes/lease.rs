@@ -1,4 +1,4 @@
-//! The form of a `Lease`, which `kubectl` shows and other elections respect.
+//! The layout of a `Lease` object, which `kubectl` shows and other elections respect.
 
 use super::TOKENS;
 use crate::engine::Inspection;
@@ -11,47 +11,42 @@ use leasehold_core::{Instant, ResourceName};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Its record.
 const RECORD: &str = "leasehold/record";
 
-/// The holder when that was written. Another client that takes the lease changes only the holder.
+/// Annotates the holder when the record was written. Other programs change only `holderIdentity`.
 const HOLDER: &str = "leasehold/holder";
 
-/// The name of the lock. That of the lease may be a shorter one.
+/// Annotates the lock's name, since the lease's name may be shortened.
 const NAME: &str = "leasehold/name";
 
-/// A label of all leases with a record: whether this engine has created them.
+/// Labels every lease with a record as `created` by this engine, or `adopted`.
 pub(super) const LABEL: &str = "leasehold/lease";
 
-/// A lease as the server has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Lease {
-    /// The number of its last write.
     pub(super) write: u64,
-    /// Empty if nobody holds it.
+    /// Empty if the lease is free.
     pub(super) holder: String,
-    /// How often the holder has changed.
     transitions: i64,
-    /// True if another program has created it, and may want to keep it.
+    /// True if another program created it, and may want to keep it.
     pub(super) is_adopted: bool,
-    /// The name of the lock and its record. `None` if a client of another engine holds it, or
-    /// nobody.
+    /// The lock's name and its record. `None` if the lease is free or another program holds it.
     pub(super) record: Option<(String, String)>,
-    /// How long the holder has it from the last write on. `None` if the lease does not say.
+    /// `leaseDurationSeconds`, which counts from the last write.
     pub(super) span: Option<Duration>,
     /// The latest time in `managedFields`, by the server's clock. Up to Kubernetes 1.24, it may be
     /// that of an earlier write.
     pub(super) written: Option<Instant>,
-    /// True if that is certainly the time of the last renewal: see [`manager`].
+    /// True if `written_at` is certainly the time of the last renewal: see [`field_manager`].
     pub(super) is_stamped: bool,
-    /// Its `renewTime`, in microseconds since 1970.
+    /// In microseconds since 1970.
     renewed: Option<i64>,
-    /// When the hold of another program ends, as this client has measured it.
+    /// When another program's hold expires, as measured by this client.
     pub(super) end: Option<Instant>,
 }
 
 impl Lease {
-    /// Reads a lease. `None` if it has no version, as no server would write it.
+    /// Returns `None` without a numeric `resourceVersion`, which every server sets.
     pub(super) fn read(lease: &Value) -> Option<Lease> {
         let (about, spec) = (&lease["metadata"], &lease["spec"]);
         let (notes, holder) = (&about["annotations"], spec["holderIdentity"].as_str());
@@ -77,30 +72,29 @@ impl Lease {
     }
 }
 
-/// Reads a time of the server.
 pub(super) fn time(field: &Value) -> Option<Instant> {
     http::stamp(DateTime::parse_from_rfc3339(field.as_str()?).ok()?.timestamp())
 }
 
-/// The name of the field manager that writes this lease, made of its `renewTime`. Kubernetes 1.24
-/// stamps only the first write of a manager, so each write has a manager of its own. The name then
-/// proves that a stamp belongs to the present `renewTime`.
+/// Returns the field manager for a write, derived from its `renewTime`. Kubernetes 1.24 timestamps
+/// only a manager's first write, so each write uses a new manager. The name then proves that a
+/// timestamp belongs to the current `renewTime`.
 pub(super) fn manager(lease: &Value) -> String {
     let renewed = lease["spec"]["renewTime"].as_str().unwrap_or_default();
     format!("leasehold-{}", renewed.replace(|c: char| !c.is_ascii_digit(), ""))
 }
 
-/// The number of the write that gave an object this version, which rises across all of them.
+/// Converts a `resourceVersion` to a write number, which increases across all objects.
 fn number(version: &str) -> Option<u64> {
     Some(version.parse::<u64>().ok()?.saturating_mul(TOKENS))
 }
 
-/// The version after the write with this number.
+/// The inverse of [`parse_version`].
 pub(super) fn version(write: u64) -> String {
     (write / TOKENS).to_string()
 }
 
-/// The lease of a lock with this record, in place of `before`. `now` is in microseconds since 1970.
+/// Builds the lease that replaces `previous` and holds `record`. `now` is in µs since 1970.
 pub(super) fn with_record(
     name: &ResourceName,
     record: &str,
@@ -124,7 +118,7 @@ pub(super) fn with_record(
         let time = DateTime::<Utc>::from_timestamp_micros(micros.cast_signed()).unwrap_or_default();
         time.to_rfc3339_opts(SecondsFormat::Micros, true)
     };
-    // Each write must change it, for other elections and for [`manager`].
+    // Each write must change `renewTime`, for other elections and for `field_manager`.
     let now = now + u64::from(before.is_some_and(|it| it.renewed == Some(now.cast_signed())));
     let began = now.saturating_sub(u64::try_from(since.as_micros()).unwrap_or(0));
     json!({
@@ -142,7 +136,7 @@ pub(super) fn with_record(
     })
 }
 
-/// What takes the record out of a lease that another program has created.
+/// Returns the patch that removes the record from a lease that another program created.
 pub(super) fn without_record() -> Value {
     json!({
         "metadata": {

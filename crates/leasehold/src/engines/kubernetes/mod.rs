@@ -1,11 +1,11 @@
-//! The store in a Kubernetes cluster: each lock that is in use is a `Lease`.
+//! The Kubernetes store: each lock in use is a `Lease` object.
 //!
-//! The record is an annotation of the lease. Its other fields tell `kubectl` and other clients who
-//! holds it and for how long, and the record counts only while they say the same. A lease that
-//! another client holds is a lock that another client holds.
+//! The record is an annotation of the lease. The standard fields show `kubectl` and other programs
+//! the holder and the duration, and the record is valid only while they agree with it. If another
+//! program holds the lease, the lock is held.
 //!
-//! The server tells when a lease was written; then clients measure the leases: see `Leases`
-//! and `StoreClock`.
+//! The server reports when a lease was written, and clients measure the leases from there: see
+//! `Leases` and `StoreClock`.
 
 mod api;
 mod cluster;
@@ -43,11 +43,11 @@ use watch::Followed;
 /// `?kubeconfig=FILE`, `?in_cluster=false` and `?lease_names=literal`. In a pod, its service account is enough.
 ///
 /// # Errors
-/// Config for the URL, the kubeconfig and a namespace that does not exist, permission for the user
-/// and its permissions, else unavailable.
+/// `Config` for an invalid URL or kubeconfig or a missing namespace, `Permission` for rejected
+/// credentials or missing permissions, otherwise `Unavailable`.
 ///
 /// # Cancel safety
-/// If the future is dropped, its request ends within 10 s.
+/// If the future is dropped, its request stops within 10 s.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     let failed = |error: Error| error.on(Kubernetes::NAME);
     let address = cluster::read(url).map_err(failed)?;
@@ -70,7 +70,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     Ok(RecordEngine::start(Kubernetes { shared }, &context, claims))
 }
 
-/// Where a URL leads, without a connection.
+/// Returns the namespace of a URL, without connecting.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str) -> Result<String, Error> {
     Ok(cluster::read(url)?.namespace)
@@ -87,7 +87,7 @@ async fn check_access(api: &Api, read_only: bool) -> Result<(), Error> {
     }
 }
 
-/// Asks the server whether it would create a lease, and returns its time. Leaves nothing behind.
+/// Creates a lease in a dry run, which leaves nothing behind. Returns the server's time.
 async fn try_to_create(api: &Api) -> Result<Option<Instant>, Error> {
     let mut trial = new_lease("leasehold-trial");
     trial["spec"] = json!({});
@@ -126,21 +126,19 @@ struct Namespace {
     world: World,
     measured: Leases,
     clock: StoreClock,
-    /// See [`stamps_updates`].
+    /// The cached result of [`timestamps_updates`].
     stamps_updates: OnceLock<bool>,
     /// The leases that this client has read or written.
     known: Mutex<HashMap<ResourceName, Lease>>,
     followed: Followed,
 }
 
-/// A client remembers so many leases. One that it has forgotten costs a request more.
+/// A cache miss costs one more request.
 const MOST_KNOWN: usize = 10_000;
 
-/// One write has this many tokens.
 const TOKENS: u64 = Tokens::PER_WRITE as u64;
 
 impl Namespace {
-    /// The name of a lock's lease.
     fn lease_name(&self, name: &ResourceName) -> String {
         let name = name.as_str();
         let is_literal = self.lease_names == Some(LeaseNames::Literal) && is_reserved(name);
@@ -152,20 +150,20 @@ impl Namespace {
         if known.len() >= MOST_KNOWN {
             known.clear();
         }
-        // What the server tells about changes may come late.
+        // Watch events may arrive late.
         if known.get(name).is_none_or(|last| last.write <= lease.write) {
             known.insert(name.clone(), lease);
         }
     }
 
-    /// What a lease says about this lock now. Also true if a reading of the server's clock would
-    /// probably end a hold or a place sooner.
+    /// Converts a lease to the lock's current state. The flag is true if reading the server's clock
+    /// would probably make a hold or a queue entry expire sooner.
     fn stored(&self, name: &ResourceName, mut lease: Lease) -> Result<(Stored, bool), Error> {
         let (version, now, times) = (lease.write, leases::now(&self.world), self.times(&lease));
         let free = Stored { version, token_base: version, time_base: now, now, ..Stored::absent() };
         let found = match lease.record.clone() {
             Some((other, _)) if other != name.as_str() => {
-                let why = format!("the lock {other:?} has the same lease: take another name");
+                let why = format!("the lock {other:?} maps to the same Lease: use another name");
                 Err(Error::config(why))
             }
             Some((_, text)) => {
@@ -179,8 +177,8 @@ impl Namespace {
         found
     }
 
-    /// The same for a lease that another program holds. It ends once it is unchanged for its
-    /// duration, and never if it has none.
+    /// Like `to_stored`, for a lease that another program holds. It expires once it is unchanged
+    /// for its duration, and never if it has none.
     fn foreign(
         &self,
         name: &ResourceName,
@@ -210,7 +208,7 @@ impl Namespace {
         StoreTimes { written: times.written.filter(|_| is_trusted), ..times }
     }
 
-    /// What a lease says about this lock, after asking the server for what makes a difference.
+    /// Like `to_stored`, but fetches the server's version and clock if they affect the result.
     async fn verified(&self, name: &ResourceName, lease: Lease) -> Result<Stored, Error> {
         let is_foreign = !lease.is_stamped && !lease.holder.is_empty();
         if is_foreign
@@ -241,8 +239,7 @@ impl Namespace {
         self.verified(name, lease).await
     }
 
-    /// Writes a record into the lease that this client knows, or into a new one. `None` if another
-    /// client was faster.
+    /// Writes a record to the cached lease, or to a new one. Returns `None` on a conflict.
     async fn write(&self, name: &ResourceName, text: &str) -> Result<Option<u64>, Error> {
         let (known, object) = (self.known.locked().get(name).cloned(), self.lease_name(name));
         let path = self.api.leases(&format!("/{object}"));
@@ -283,7 +280,7 @@ impl Namespace {
         }
     }
 
-    /// The number of a write, by the lease that it has made.
+    /// Caches the lease that a write returned, and returns its write number.
     fn written(&self, name: &ResourceName, lease: &Value) -> Option<u64> {
         let lease = Lease::read(lease)?;
         let write = lease.write;
@@ -294,12 +291,12 @@ impl Namespace {
 
 impl RecordStore for Kubernetes {
     const NAME: &'static str = "kubernetes";
-    /// Each time, the server sends all leases of the namespace that have a record.
+    /// Each sweep fetches all leases of the namespace that have a record.
     const SWEEPS: Option<Duration> = Some(Duration::from_secs(60));
     const LONGEST_BEAT: Duration = Duration::from_secs(10);
 
     const QUEUE: QueueLimit = QueueLimit::HTTP;
-    /// A look sends no request. It keeps the watch open, which reports each change at once.
+    /// A poll sends no request. It keeps the watch open, which reports each change at once.
     const PACE: Pace =
         Pace { first: Duration::from_secs(1), last: Duration::from_secs(2), slows_down: true };
 
@@ -360,7 +357,7 @@ impl RecordStore for Kubernetes {
         let (shared, name) = (Arc::clone(&self.shared), name.clone());
         let before = shared.last_seen(&name);
         Ok(Box::pin(async move {
-            // This sends no request: it keeps the watch open, and reads what that has delivered.
+            // This sends no request: it keeps the watch open and reads its last event.
             while shared.last_seen(&name) == before {
                 shared.world.sleep(Duration::from_millis(50)).await;
             }
@@ -377,7 +374,7 @@ impl RecordStore for Kubernetes {
         let mut records = Vec::new();
         for lease in found["items"].as_array().into_iter().flatten().filter_map(Lease::read) {
             let name = lease.record.as_ref().map(|(name, _)| name.clone()).unwrap_or_default();
-            // A name that is none was written by no client of ours.
+            // Skip invalid names: no Leasehold client wrote them.
             let Ok(resource) = ResourceName::stored(&name) else { continue };
             if name.as_str() > after {
                 records.push((name, shared.verified(&resource, lease).await?));

@@ -1,4 +1,4 @@
-//! Follows the leases for which this client waits. The server tells each change at once.
+//! Watches the leases that this client waits for. The server reports each change at once.
 
 use super::Namespace;
 use super::lease::Lease;
@@ -13,17 +13,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// A lease is followed for so long after a waiter has looked at it.
+/// How long a watch stays open after a waiter's last poll. Also bounds each request.
 const KEPT: Duration = Duration::from_secs(5);
 
-/// Between two attempts to follow a lease. Without the permission to, it is read as often.
+/// The delay between attempts to watch. Without that permission, the lease is read this often.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// The leases that are followed.
 #[derive(Debug, Default)]
 pub(super) struct Followed {
     seen: Mutex<HashMap<ResourceName, Seen>>,
-    /// Notified when one of them has changed.
+    /// Notified when a watched lease has changed.
     pub(super) changed: Notify,
 }
 
@@ -34,8 +33,8 @@ struct Seen {
 }
 
 impl Namespace {
-    /// What the server has told last about a lock, unless this client has written since. Follows its
-    /// lease from now on.
+    /// Returns the last state that the watch reported, unless this client has written since. Starts
+    /// the watch or keeps it open.
     pub(super) fn last_seen(self: &Arc<Namespace>, name: &ResourceName) -> Option<Stored> {
         let written = self.known.locked().get(name).map_or(0, |lease| lease.write);
         self.follow_on(name).filter(|last| last.version >= written)
@@ -78,7 +77,7 @@ impl Namespace {
         }
     }
 
-    /// False once no waiter looks at the lease any more. Then it is forgotten.
+    /// Returns false, and removes the watch, once no waiter polls the lease any more.
     fn is_awaited(&self, name: &ResourceName) -> bool {
         let mut followed = self.followed.seen.locked();
         let now = self.world.now();
@@ -97,7 +96,7 @@ impl Namespace {
         }
     }
 
-    /// True if this client has written since the server has told something.
+    /// True if this client has written since the last watch event.
     fn is_behind(&self, name: &ResourceName) -> bool {
         let written = self.known.locked().get(name).map_or(0, |lease| lease.write);
         let followed = self.followed.seen.locked();
@@ -105,7 +104,7 @@ impl Namespace {
         last.is_some_and(|last| last.version < written)
     }
 
-    /// What a changed lease says. Waiters need only their places from it, so a record is not measured.
+    /// Converts a watch event. Waiters need only their queue entries, so leases are not measured.
     fn pushed(&self, name: &ResourceName, lease: Lease) -> Option<Stored> {
         let Some((_, text)) = lease.record.clone().filter(|(of, _)| of == name.as_str()) else {
             return Some(self.stored(name, lease).ok()?.0);
@@ -116,12 +115,12 @@ impl Namespace {
         Some(stored)
     }
 
-    /// Reads changes, one in each line, until the server ends them.
+    /// Reads events, one per line, until the server closes the stream.
     async fn read(&self, name: &ResourceName, mut changes: Response) {
         let mut text = Vec::new();
         while self.is_awaited(name) {
             match self.world.until(self.world.now() + PAUSE, changes.chunk()).await {
-                // It would have told of this client's own writes, so the connection may be dead.
+                // This client's own write was not reported, so the connection may be dead.
                 None if self.is_behind(name) => return,
                 None => continue,
                 Some(Ok(Some(chunk))) => text.extend_from_slice(&chunk),

@@ -13,14 +13,11 @@ const NAME: &str = ".clock";
 
 const CONTENT: &str = "Leasehold writes this object to read the clock of the store.\n";
 
-/// A time that the store's clock has just shown. `None` if the store does not tell.
-///
-/// # Errors
-/// Those of the requests.
+/// Returns a time that the store's clock has just shown, or `None` if the store reports none.
 pub(super) async fn read(bucket: &Bucket, etags: EtagForm) -> Result<Option<Instant>, Error> {
     let (store, path) = (&bucket.store, bucket.folder.clone().join(NAME));
     let get = || store.get_opts(&path, GetOptions::default());
-    // A conflict or a rate limit says that another client has just written it, which does as well.
+    // A conflict or a rate limit means that another client has just written it, which is as good.
     let put = async |mode: PutMode| match store.put_opts(&path, CONTENT.into(), mode.into()).await {
         Ok(_) | Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => Ok(()),
         Err(error) => {
@@ -38,7 +35,7 @@ pub(super) async fn read(bucket: &Bucket, etags: EtagForm) -> Result<Option<Inst
     }
     let found = get().await.map_err(explain)?;
     let stamp = http::stamp(found.meta.last_modified.timestamp());
-    // A response that is read to its end leaves its connection open.
+    // Read the response to its end, so that the connection can be reused.
     found.bytes().await.map_err(explain)?;
     Ok(stamp)
 }

@@ -19,11 +19,10 @@ use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// What is needed to open a bucket.
 pub(super) struct Opening<'a> {
-    /// Its hosts are the name of the bucket.
+    /// Its `hosts` is the bucket's name.
     pub(super) url: &'a StoreUrl,
-    /// The server, unless it is that of the cloud.
+    /// A custom endpoint, or `None` for the cloud's own.
     pub(super) endpoint: Option<&'a str>,
     pub(super) transport: Transport,
 }
@@ -32,10 +31,7 @@ pub(super) struct Opening<'a> {
 pub(super) type Opened = (Arc<dyn ObjectStore>, Vec<String>);
 
 impl Opening<'_> {
-    /// Opens a bucket of S3.
-    ///
-    /// # Errors
-    /// Config for the settings of the host, permission without credentials.
+    /// Fails with `Config` for invalid host settings, and with `Permission` without credentials.
     pub(super) fn s3(mut self) -> Result<Opened, Error> {
         use AmazonS3ConfigKey as Key;
 
@@ -58,7 +54,7 @@ impl Opening<'_> {
         let profile = Profile::find(self.url.get("credentials"), self.url.get("profile"));
         let has = |key| builder.get_config_value(&key).is_some();
         let has_endpoint = has(Key::Endpoint) || has(Key::S3Endpoint);
-        // Following it now would move the locks of earlier versions.
+        // Only warn: using that endpoint would put the locks elsewhere than earlier versions do.
         let warning = profile.setting("endpoint_url").filter(|_| !has_endpoint).map(|_| {
             "the AWS profile has an endpoint_url, but the locks are in Amazon S3: to keep them at that endpoint, add ?endpoint= to the URL of every client".to_owned()
         });
@@ -72,8 +68,8 @@ impl Opening<'_> {
         Ok((Arc::new(store), Vec::from_iter(warning)))
     }
 
-    /// In the order of AWS's own tools: variables, a web identity, the files, the container's role,
-    /// the host's role.
+    /// Searches in the order of AWS's own tools: environment variables, a web identity, the
+    /// profile, the container's role, the host's role.
     fn with_aws_credentials(
         &mut self,
         mut builder: AmazonS3Builder,
@@ -83,7 +79,7 @@ impl Opening<'_> {
 
         let has = |key| builder.get_config_value(&key).is_some();
         let is_named = self.url.get("credentials").or(self.url.get("profile")).is_some();
-        // The variables stand in for a profile that needs a login, as its error asks.
+        // Exported variables replace a profile that needs a login, as its error message advises.
         let is_exported = profile.needs_login() && profile.credential().is_err();
         if has(Key::AccessKeyId) && (!is_named || is_exported) {
             self.transport.has_fixed_credentials = true;
@@ -112,15 +108,12 @@ impl Opening<'_> {
         Ok(builder.with_credentials(self.renewing(source.credentials())))
     }
 
-    /// Opens a bucket of Google Cloud Storage.
-    ///
-    /// # Errors
-    /// Config for the settings of the host.
+    /// Fails with `Config` for invalid host settings.
     pub(super) fn google(mut self) -> Result<Opened, Error> {
         use GoogleConfigKey as Key;
 
         let named = self.url.get("credentials");
-        // Pipelines use these names for the address of an account, too.
+        // CI pipelines also use these names for an account's e-mail address.
         let plain = variable("SERVICE_ACCOUNT").map(|file| (Key::ServiceAccount, file));
         let is_meant = |(key, value): &(Key, String)| match key {
             Key::ServiceAccount => named.is_none() && json(value)["private_key"].is_string(),
@@ -136,7 +129,7 @@ impl Opening<'_> {
         }
         let has = |key| builder.get_config_value(&key).is_some();
         let has_key = has(Key::ServiceAccount) || has(Key::ServiceAccountKey);
-        // The variable of gcloud, for a login that lasts as long as one job.
+        // gcloud's variable for a login that lasts for one job.
         let token = if named.is_none() { secret("CLOUDSDK_AUTH_ACCESS_TOKEN")? } else { None };
         if let Some(token) = token.or(secret("GOOGLE_BEARER_TOKEN")?) {
             self.transport.has_fixed_credentials = true;
@@ -153,17 +146,14 @@ impl Opening<'_> {
         Ok((Arc::new(store), Vec::new()))
     }
 
-    /// Opens a container of Azure Blob Storage.
-    ///
-    /// # Errors
-    /// Config for the settings of the host.
+    /// Fails with `Config` for invalid host settings.
     pub(super) fn azure(self) -> Result<Opened, Error> {
         use AzureConfigKey as Key;
 
         check_settings::<Key>("AZURE_")?;
         let builder = settings("AZURE_")
             .fold(MicrosoftAzureBuilder::new(), |it, (key, value)| it.with_config(key, value));
-        // The variables of `az` have other names than those of the libraries.
+        // `az` uses different variable names than the SDKs.
         let account = self.url.get("account").map(str::to_owned);
         let others = [
             (Key::AccountName, account.or_else(|| variable("AZURE_STORAGE_ACCOUNT"))),
@@ -223,7 +213,7 @@ fn aws_role(
             Error::config("AWS_CONTAINER_AUTHORIZATION_TOKEN has characters that HTTP cannot carry")
         })?;
         token.set_sensitive(true);
-        // The crate uses the container's address only with a token in a file.
+        // `object_store` uses the container's URI only together with a token file.
         issuer.authorization = Some(token);
         builder = builder.with_config(Key::ContainerAuthorizationTokenFile, places::EMPTY_FILE);
     }
@@ -234,7 +224,7 @@ fn aws_role(
     Ok((builder, issuer))
 }
 
-/// The file with Google's application default credentials, if there is one.
+/// Returns the file with Google's application default credentials, if there is one.
 fn google_credentials(named: Option<&str>) -> Option<String> {
     let of_gcloud = || {
         let folder = variable("CLOUDSDK_CONFIG").into_iter();
@@ -257,7 +247,7 @@ fn supported(file: String) -> Result<String, Error> {
     }
 }
 
-/// Adds what `AZURE_STORAGE_CONNECTION_STRING` has. It never leads a URL with an account elsewhere.
+/// Applies `AZURE_STORAGE_CONNECTION_STRING`. It never redirects a URL that names an account.
 fn with_connection_string(mut builder: MicrosoftAzureBuilder) -> MicrosoftAzureBuilder {
     use AzureConfigKey as Key;
 
@@ -294,7 +284,7 @@ fn is_logged_in_to_azure() -> bool {
     })
 }
 
-/// The content of a JSON file; null if there is none. A pipe stays unread for its real reader.
+/// Returns null if there is no such JSON file. A pipe is left unread for its real reader.
 fn json(path: &str) -> Value {
     let text = Path::new(path).is_file().then(|| file::read_text(path).ok()).flatten();
     serde_json::from_str(text.unwrap_or_default().trim_start_matches('\u{feff}'))
@@ -311,7 +301,7 @@ fn trimmed(value: &str) -> Option<String> {
     Some(value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
-/// A variable that may become a header, for which `object_store` panics on a control character.
+/// Reads a variable that may become a header: `object_store` panics on a control character there.
 fn secret(name: &str) -> Result<Option<String>, Error> {
     variable(name).map(|value| printable(name, value)).transpose()
 }
@@ -325,7 +315,7 @@ fn printable(name: &str, value: String) -> Result<String, Error> {
     Ok(value)
 }
 
-/// Refuses a control character in any of the [`settings`].
+/// Rejects a control character in any of the [`env_settings`].
 fn check_settings<K: FromStr>(prefix: &str) -> Result<(), Error> {
     let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     names
@@ -338,7 +328,7 @@ fn is_true(name: &str) -> bool {
     variable(name).is_some_and(|value| words.contains(&&*value.to_ascii_lowercase()))
 }
 
-/// The variables with this prefix that `object_store` knows.
+/// Returns the variables with this prefix that `object_store` knows.
 fn settings<K: FromStr>(prefix: &str) -> impl Iterator<Item = (K, String)> {
     env::vars_os().filter_map(move |(name, _)| {
         let name = name.to_str().filter(|name| name.starts_with(prefix))?;
@@ -346,7 +336,7 @@ fn settings<K: FromStr>(prefix: &str) -> impl Iterator<Item = (K, String)> {
     })
 }
 
-/// The engine sends each request once: see the contract.
+/// An engine must not repeat a request that the store may have executed.
 fn no_retries() -> RetryConfig {
     RetryConfig { max_retries: 0, ..RetryConfig::default() }
 }
@@ -354,7 +344,7 @@ fn no_retries() -> RetryConfig {
 fn unusable(error: object_store::Error) -> Error {
     let cause = explain(error);
     match std::error::Error::source(&cause) {
-        // What the crate says about a setting.
+        // The source is `object_store`'s message about the setting.
         Some(why) => Error::config(format!("the settings for this store cannot be used: {why}")),
         None => cause,
     }

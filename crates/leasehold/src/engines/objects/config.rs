@@ -1,4 +1,4 @@
-//! Reads the URL of a bucket.
+//! Parses the URL of a bucket.
 
 use super::clouds::Opening;
 use super::transport::Transport;
@@ -11,25 +11,24 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use std::sync::Arc;
 
-/// The options of a URL.
 const OPTIONS: [&str; 6] = ["endpoint", "region", "credentials", "profile", "account", "ca"];
 
-/// Where the locks are.
+/// The bucket and the folder that contain the locks.
 pub(super) struct Bucket {
     pub(super) store: Arc<dyn ObjectStore>,
-    /// Has one object for each lock.
+    /// Contains one object per lock.
     pub(super) folder: Path,
     pub(super) http: Arc<Http>,
     pub(super) warnings: Vec<String>,
 }
 
-/// What a URL says.
+/// A parsed bucket URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Address {
     cloud: Cloud,
     pub(super) bucket: String,
     pub(super) folder: String,
-    /// The server, unless it is that of the cloud.
+    /// A custom endpoint, or `None` for the cloud's own.
     pub(super) endpoint: Option<String>,
 }
 
@@ -40,10 +39,7 @@ enum Cloud {
     Azure,
 }
 
-/// Reads a URL. Also returns its options.
-///
-/// # Errors
-/// Config, for a URL that cannot be read.
+/// Returns the address and the options of a URL. Fails with `Config` if it is invalid.
 pub(super) fn read(url: &str) -> Result<(Address, StoreUrl), Error> {
     let own = StoreUrl::split(url, &OPTIONS)?;
     let cloud = match Url::parse(url).scheme_name() {
@@ -57,8 +53,8 @@ pub(super) fn read(url: &str) -> Result<(Address, StoreUrl), Error> {
         Cloud::Azure => "az://CONTAINER/PREFIX?account=NAME",
     };
     if own.login().is_some() {
-        let why = "it has no user and no password, which the store's own programs keep";
-        return Err(Error::config(format!("the URL of a bucket is {form}: {why}")));
+        let why = "with no user and no password: credentials come from the cloud's own tools";
+        return Err(Error::config(format!("the URL of a bucket must be {form}, {why}")));
     }
     let is_name = |name: &str| {
         !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
@@ -82,15 +78,12 @@ pub(super) fn read(url: &str) -> Result<(Address, StoreUrl), Error> {
 }
 
 impl Bucket {
-    /// Opens no connection yet.
-    ///
-    /// # Errors
-    /// Config for the URL and the settings of the host, permission without credentials.
+    /// Does not connect yet. Fails with `Config` for an invalid URL or host settings, and with
+    /// `Permission` without credentials.
     pub(super) fn new(url: &str, world: &World) -> Result<Bucket, Error> {
         let (address, own) = read(url)?;
         let folder = Path::parse(&address.folder).map_err(|error| {
-            Error::config("the prefix of the URL cannot be a part of an object's name")
-                .caused_by(error)
+            Error::config("the prefix in the URL is not valid in an object name").caused_by(error)
         })?;
         let is_encrypted = address.endpoint.as_ref().is_none_or(|url| !url.starts_with("http://"));
         let trust = http::trust(own.get("ca"), own.verify, is_encrypted)?;

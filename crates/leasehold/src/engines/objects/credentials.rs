@@ -1,7 +1,7 @@
-//! Renews cloud credentials beside the requests, and keeps the last ones while that fails.
+//! Renews cloud credentials in the background, and keeps the last ones while renewal fails.
 //!
-//! The crate `object_store` asks for new credentials some minutes before the old ones expire, and
-//! fails each request if it gets none.
+//! `object_store` requests new credentials some minutes before the old ones expire, and fails every
+//! request if it gets none.
 
 use crate::error::Error;
 use crate::net::dial;
@@ -14,23 +14,22 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long a renewal may take: a little less than connecting, so that the error names it.
+/// A little less than the connect timeout, so that the error names the renewal.
 const LONGEST_RENEWAL: Duration = Duration::from_secs(8);
 
-/// How long a renewal delays requests if the last credentials were good within [`RECENT`].
+/// How long a renewal delays requests if the last credentials were valid within [`MAX_FRESH_AGE`].
 const SHORT_DELAY: Duration = Duration::from_millis(300);
 
-/// How long it delays them otherwise, when those may have expired.
+/// How long a renewal delays requests otherwise, when the credentials may have expired.
 const LONG_DELAY: Duration = Duration::from_secs(4);
 
 const RECENT: Duration = Duration::from_secs(60);
 
-/// The pause after a renewal that has failed.
 const PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) type Source<T> = Arc<dyn CredentialProvider<Credential = T>>;
 
-/// Why the credentials in use may have expired, while their renewal fails or is late.
+/// The error of a failed or late renewal, which explains why the credentials may have expired.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RenewalFailure(Arc<Mutex<Option<Error>>>);
 
@@ -56,31 +55,27 @@ struct Renewals<T> {
 }
 
 struct RenewalState<T> {
-    /// In the order in which they are tried. Only the first one that has worked stays.
+    /// In the order in which they are tried. Only the first one that works is kept.
     sources: Vec<Source<T>>,
-    /// The last credentials, and when their source returned them last.
+    /// The last credentials, and when their source last returned them.
     last: Option<(Arc<T>, Instant)>,
-    /// When the last renewal began. The channel closes when it is over.
+    /// When the last renewal started. The channel closes when it finishes.
     running: Option<(Instant, watch::Receiver<()>)>,
     failed_at: Option<Instant>,
 }
 
 impl<T: Send + Sync + 'static> Renewing<T> {
-    /// Renews on the thread of `world`.
     pub(super) fn beside(source: Source<T>, failure: RenewalFailure, world: &World) -> Source<T> {
         Renewing::start(vec![source], failure, world.clone(), false)
     }
 
-    /// Renews on a thread of its own, for sources that block while they run a program.
-    ///
-    /// # Errors
-    /// Unavailable, if the system refuses a thread.
+    /// For sources that block while they run a program. Fails if no thread can be started.
     pub(super) fn apart(
         sources: Vec<Source<T>>,
         failure: RenewalFailure,
     ) -> Result<Source<T>, Error> {
         let world = World::with_thread("leasehold-login")
-            .map_err(|error| Error::unavailable("the system refuses a thread").caused_by(error))?;
+            .map_err(|error| Error::unavailable("cannot start a thread").caused_by(error))?;
         Ok(Renewing::start(sources, failure, world, true))
     }
 
@@ -116,7 +111,8 @@ impl<T: Send + Sync + 'static> Renewals<T> {
         last.ok_or_else(|| self.failure.get().unwrap_or_else(late))
     }
 
-    /// Returns the running renewal, or starts one, and until when requests wait for it.
+    /// Starts a renewal unless one is running. Returns the deadline until which requests wait for
+    /// it, or `None` shortly after a failure.
     fn renewal(self: &Arc<Self>) -> Option<(Instant, watch::Receiver<()>)> {
         let (now, mut state) = (self.world.now(), self.state.locked());
         if state.failed_at.is_some_and(|at| now.since(at) < PAUSE) {
@@ -165,8 +161,8 @@ fn late() -> Error {
     )
 }
 
-/// An error that is not that of a request comes from a file or a program. If it `has_worked`
-/// before, it may do so again.
+/// An error that is not from a request comes from a file or a program. It counts as transient if
+/// that source has worked before.
 fn explain(error: &object_store::Error, has_worked: bool) -> Error {
     if let Some(own) = dial::causes(error).find_map(|cause| cause.downcast_ref::<Error>()) {
         return own.clone();
@@ -193,6 +189,6 @@ impl<T: Send + Sync + 'static> CredentialProvider for Renewing<T> {
 
 impl<T> fmt::Debug for Renewing<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Renewing").finish_non_exhaustive()
+        f.debug_struct("RenewingProvider").finish_non_exhaustive()
     }
 }

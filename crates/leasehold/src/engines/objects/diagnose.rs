@@ -1,4 +1,4 @@
-//! The checks of a bucket.
+//! The `doctor` checks for object storage.
 
 use super::Objects;
 use super::config::Bucket;
@@ -9,13 +9,13 @@ use crate::finding::Finding;
 use crate::world::World;
 use std::time::Duration;
 
-/// S3 refuses requests of a host whose clock differs by 15 minutes.
+/// A larger skew gets a warning. S3 rejects requests from a host whose clock is 15 minutes off.
 const WORRYING: Duration = Duration::from_secs(60);
 
 /// Checks the bucket at `url`.
 ///
 /// # Errors
-/// It cannot be reached, refuses this user, or has no conditional writes.
+/// Fails if the store is unreachable, rejects this user, or has no conditional writes.
 pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
     let failed = |error: Error| error.on(Objects::NAME);
     let bucket = Bucket::new(url, world).map_err(failed)?;
@@ -33,9 +33,7 @@ pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, E
         Finding::ok("objects.clock", "the clock of this host is right", seen)
     } else {
         Finding::warning("objects.clock", "the clock of this host is wrong", seen)
-            .means(
-                "Locks do not depend on it, but a store refuses requests whose time is too wrong.",
-            )
+            .means("Locks do not depend on it, but a store rejects requests if it is far off.")
             .remedy("timedatectl set-ntp true")
     };
     let title = "the AWS tools use another server than the locks";

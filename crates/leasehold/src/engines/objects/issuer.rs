@@ -1,4 +1,4 @@
-//! Carries the requests for credentials: to STS, an OAuth endpoint or the host's metadata service.
+//! Sends the requests for credentials: to STS, an OAuth endpoint or the host's metadata service.
 
 use super::transport::between;
 use crate::error::Error;
@@ -16,11 +16,10 @@ use std::sync::Arc;
 /// those of the store.
 #[derive(Clone, Debug)]
 pub(super) struct Issuer {
-    /// The connections of the client.
     pub(super) http: Arc<Http>,
-    /// Replaces the header `Authorization`; an empty value removes it.
+    /// Replaces the `Authorization` header; an empty value removes it.
     pub(super) authorization: Option<HeaderValue>,
-    /// True if the host's metadata service must not be asked.
+    /// True if the host's metadata service must not be contacted.
     pub(super) avoids_metadata: bool,
 }
 
@@ -81,7 +80,7 @@ impl Issuer {
     }
 }
 
-/// The error of a host that gives no credentials. If it `had` some, it may give others soon.
+/// The error for a host that provides no credentials. It is transient if the host did before.
 fn without_credentials(had: bool) -> Error {
     if had {
         return Error::unavailable("this host does not renew the credentials for the store");
@@ -91,7 +90,7 @@ fn without_credentials(had: bool) -> Error {
     )
 }
 
-/// True for a refusal that a later request may not get. STS sends these with status 400.
+/// True if a retry may succeed. STS sends the listed codes with status 400.
 fn may_pass(status: StatusCode, body: &str) -> bool {
     let codes =
         ["Throttl", "RequestLimitExceeded", "IDPCommunicationError", "temporarily_unavailable"];

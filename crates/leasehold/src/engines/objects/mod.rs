@@ -1,12 +1,12 @@
-//! The store in a bucket: S3 and what speaks its protocol, Google Cloud Storage, Azure Blob Storage.
+//! Object storage: S3 and compatible services, Google Cloud Storage, and Azure Blob Storage.
 //!
-//! Each lock has an object in the folder `leasehold`. Its first line has the number of the last
-//! write and a random one, so that no two writes are equal: some stores tell them apart by a hash
-//! of the content. The name of the lock and its record follow while it is in use.
+//! Each lock has an object in the folder `leasehold`. Its first line holds the write number and a
+//! random number, so that no two writes are equal: some stores derive the ETag from the content.
+//! The lock's name and its record follow while the lock is in use.
 //!
-//! An object is never deleted, since not every store can do that only if nobody has changed it. A
-//! free one has 34 bytes. `Last-Modified` tells how old a record is; then clients measure the
-//! leases: see `Leases` and `StoreClock`.
+//! An object is never deleted, since not every store has a conditional delete. A free one has 34
+//! bytes. `Last-Modified` gives a record's age, and clients measure the leases from there: see
+//! `Leases` and `StoreClock`.
 
 mod clock;
 mod clouds;
@@ -48,11 +48,11 @@ use transport::explain;
 /// `az://CONTAINER/PREFIX?account=NAME`, with `?endpoint=URL` for another server.
 ///
 /// # Errors
-/// Config for what the URL says and for a bucket that does not exist, permission for credentials and
-/// permissions, unsupported for a store without conditional writes, else unavailable.
+/// `Config` for an invalid URL or a missing bucket, `Permission` for missing credentials or
+/// permissions, `Unsupported` for a store without conditional writes, otherwise `Unavailable`.
 ///
 /// # Cancel safety
-/// If the future is dropped, its requests end within 30 s.
+/// If the future is dropped, its requests stop within 30 s.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     let failed = |error: Error| error.on(Objects::NAME);
     let bucket = Bucket::new(url, &context.world).map_err(failed)?;
@@ -73,7 +73,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     Ok(RecordEngine::start(objects, &context, claims))
 }
 
-/// Where a URL leads, without a connection.
+/// Returns the bucket, folder and endpoint of a URL, without connecting.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str) -> Result<String, Error> {
     let (address, _) = config::read(url)?;
@@ -91,29 +91,26 @@ struct Objects {
     versions: Mutex<HashMap<ResourceName, Version>>,
 }
 
-/// What a client knows of an object that it has read or written.
+/// The version of an object that this client last read or wrote.
 #[derive(Clone, Debug)]
 struct Version {
-    /// The number in its first line.
+    /// The write number in its first line.
     write: u64,
-    /// How the store tells it from what was there before.
+    /// The ETag or generation for the next conditional write.
     tag: UpdateVersion,
     is_free: bool,
 }
 
-/// A client remembers so many objects. One that it has forgotten costs a request more.
+/// A cache miss costs one more request.
 const MOST_VERSIONS: usize = 10_000;
 
-/// So many records are read at once.
 const PAGE: usize = 64;
 
-/// One write has this many tokens.
 const TOKENS: u64 = Tokens::PER_WRITE as u64;
 
-/// The length of the first line.
 const HEAD: usize = 34;
 
-/// What an object says: the number of its write, the name of its lock, and its record.
+/// Returns an object's write number, lock name and record.
 fn content(text: &str) -> Option<(u64, &str, &str)> {
     let (head, rest) = text.split_at_checked(HEAD)?;
     let write = u64::from_str_radix(head.strip_suffix('\n')?.split_once(' ')?.0, 16).ok()?;
@@ -144,11 +141,10 @@ impl Objects {
         versions.insert(name.clone(), version);
     }
 
-    /// Writes a record in the place of the one that this client knows, or of none. `None` if another
-    /// client was faster.
+    /// Replaces the cached version of the object, or creates it. Returns `None` on a conflict.
     async fn put(&self, name: &ResourceName, text: &str) -> Result<Option<u64>, Error> {
         let known = self.known(name);
-        // An object may be deleted by hand. Then the clock keeps the tokens rising.
+        // If an object is deleted by hand, the clock keeps the tokens increasing.
         let next =
             known.as_ref().map_or(0, |known| known.write + TOKENS).max(self.bucket.http.micros());
         let mut content = format!("{next:016x} {:016x}\n", self.world.random());
@@ -163,13 +159,13 @@ impl Objects {
                 self.remember(name, Version { write: next, tag, is_free });
                 Ok(Some(next))
             }
-            // S3 says the first of two requests that meet, even if it executes neither.
+            // S3 reports `AlreadyExists` for concurrent writes, even if it executes neither.
             Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => Ok(None),
             Err(error) => Err(explain(error)),
         }
     }
 
-    /// Reads an object of a listing. `None` if it has been deleted since, or is not a lock.
+    /// Reads a listed object. Returns `None` if it has been deleted since, or is not a lock.
     async fn listed(&self, path: &Path) -> Result<Option<(String, Stored)>, Error> {
         let found = match self.bucket.store.get_opts(path, GetOptions::default()).await {
             Err(StoreError::NotFound { .. }) => return Ok(None),
@@ -179,14 +175,14 @@ impl Objects {
             Err(error) if error.kind() == ErrorKind::Config => return Ok(None),
             object => object?,
         };
-        // The copy of an object is not a lock.
+        // A copy of an object under another name is not a lock.
         let name = ResourceName::new(&object.name).ok();
         let name = name.filter(|name| self.path(name.as_str()) == *path);
         let Some(name) = name else { return Ok(None) };
         Ok(Some((name.as_str().to_owned(), self.stored(&name, object).await)))
     }
 
-    /// What an object says about this lock.
+    /// Converts an object to the lock's current state.
     async fn stored(&self, name: &ResourceName, object: Object) -> Stored {
         let Object { write, record: text, tag, written, .. } = object;
         self.remember(name, Version { write, tag, is_free: text.is_empty() });
@@ -195,7 +191,7 @@ impl Objects {
         let found = Stored { version, token_base, time_base: now, now, text, blocker: None };
         let times = self.clock.times(&self.bucket.http, written);
         let stored = self.leases.measured_at(name, found.clone(), times);
-        // The store's clock is read by a write.
+        // Reading the store's clock takes a write.
         if self.read_only || !self.leases.is_overdue(name, now, times) {
             return stored;
         }
@@ -206,7 +202,6 @@ impl Objects {
     }
 }
 
-/// An object as it was read.
 struct Object {
     write: u64,
     /// Empty if the lock is free.
@@ -222,7 +217,7 @@ async fn read(found: GetResult) -> Result<Object, Error> {
     let written = http::stamp(found.meta.last_modified.timestamp());
     let bytes = found.bytes().await.map_err(explain)?;
     let Some((write, name, record)) = std::str::from_utf8(&bytes).ok().and_then(content) else {
-        return Err(Error::config(format!("the object {location} is no lock: delete it")));
+        return Err(Error::config(format!("the object {location} is not a lock: delete it")));
     };
     let (name, record) = (name.to_owned(), record.to_owned());
     Ok(Object { write, name, record, tag, written })
@@ -234,7 +229,7 @@ impl RecordStore for Objects {
     const KEEPS_FREE_LOCKS: bool = true;
     const ONE_TOKEN_ORDER: bool = false;
     const LONGEST_BEAT: Duration = Duration::from_secs(10);
-    /// A lock that is held for a moment only is seen to be free soon. Each look costs money.
+    /// Polls start fast, to notice the end of a short hold, and slow down, since each costs money.
     const PACE: Pace =
         Pace { first: Duration::from_millis(100), last: Duration::from_secs(2), slows_down: true };
 
@@ -265,8 +260,8 @@ impl RecordStore for Objects {
                     return Ok(Write::Conflict(stored));
                 }
             }
-            // An empty text is written, too: a claim without an answer may still be under way, and
-            // expects the object that this replaces.
+            // An empty text is written too: a claim request without a response may still be in
+            // flight, and its condition names the version that this write replaces.
             let sent = leases::now(&self.world);
             if let Some(write) = self.put(name, text).await? {
                 self.leases.wrote(name, text, (write, sent));
@@ -300,7 +295,7 @@ impl RecordStore for Objects {
         };
         if !object.name.is_empty() && object.name != name.as_str() {
             let other = object.name;
-            let why = format!("the lock {other:?} has the same object: take another name");
+            let why = format!("the lock {other:?} maps to the same object: use another name");
             return Err(Error::config(why));
         }
         Ok(self.stored(name, object).await)
@@ -312,7 +307,7 @@ impl RecordStore for Objects {
         loop {
             let is_used = |meta: &ObjectMeta| {
                 let is_lock = meta.location.filename().is_some_and(|name| !name.starts_with('.'));
-                // Locks of another prefix may be in a folder below.
+                // A subfolder may hold the locks of another prefix.
                 let is_here = meta.location.parent().as_ref() == Some(folder);
                 ready(is_lock && is_here && meta.size > HEAD as u64)
             };

@@ -15,7 +15,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How a store wants the ETag in `If-Match`.
+/// The form in which a store expects the ETag in `If-Match`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EtagForm {
     /// Exactly as the store sent it, which is normally in quotes.
@@ -28,7 +28,7 @@ impl EtagForm {
     /// In the order in which the probe tries them.
     const ALL: [EtagForm; 2] = [EtagForm::Verbatim, EtagForm::Unquoted];
 
-    /// The mode of a write that replaces this version and no other.
+    /// Returns the mode of a write that replaces only this version.
     pub(super) fn replacing(self, mut version: UpdateVersion) -> PutMode {
         if self == EtagForm::Unquoted {
             version.e_tag = version.e_tag.map(|tag| tag.trim_matches('"').to_owned());
@@ -36,7 +36,7 @@ impl EtagForm {
         PutMode::Update(version)
     }
 
-    /// The content of the marker. Earlier versions only look whether the marker exists.
+    /// Earlier versions only check whether the marker exists.
     fn marker(self) -> &'static str {
         match self {
             EtagForm::Verbatim => "This store has conditional writes.\nIf-Match: verbatim\n",
@@ -45,21 +45,17 @@ impl EtagForm {
     }
 }
 
-/// How the store tells an object from what was there before.
 pub(super) fn version_of(found: &GetResult) -> UpdateVersion {
     UpdateVersion { e_tag: found.meta.e_tag.clone(), version: found.meta.version.clone() }
 }
 
-/// The name of the marker object. No lock has this name.
+/// No lock has this name.
 const MARKER: &str = ".checked";
 
-/// The name of the object that the probe writes.
 const TRIAL: &str = ".trial";
 
-/// How often a step is tried before its failure counts.
 const ATTEMPTS: usize = 3;
 
-/// The probe of one folder.
 pub(super) struct Probe {
     pub(super) store: Arc<dyn ObjectStore>,
     pub(super) folder: Path,
@@ -67,10 +63,7 @@ pub(super) struct Probe {
 }
 
 impl Probe {
-    /// Returns the stored result, or runs the probe if there is none.
-    ///
-    /// # Errors
-    /// Those of [`Probe::run`].
+    /// Returns the stored result, or runs the probe if there is none. Fails like [`Probe::run`].
     pub(super) async fn result(&self) -> Result<EtagForm, Error> {
         let marker = self.read(MARKER).await?;
         if let Some(form) = marker.as_ref().and_then(form_in) {
@@ -79,7 +72,7 @@ impl Probe {
         let probed =
             select(pin!(self.run()), pin!(self.result_of_another_client())).await.factor_first().0;
         match probed {
-            // The marker is that of an earlier version, and this user may only read.
+            // An earlier version wrote the marker, and this user may only read.
             Err(error) if marker.is_some() && error.kind() == ErrorKind::Permission => {
                 Ok(EtagForm::Verbatim)
             }
@@ -88,9 +81,6 @@ impl Probe {
     }
 
     /// Tests only that the folder can be read, for a client that never writes and needs no ETag.
-    ///
-    /// # Errors
-    /// Those of the request.
     pub(super) async fn check_access(&self) -> Result<EtagForm, Error> {
         self.read(MARKER).await.map(|_| EtagForm::Verbatim)
     }
@@ -98,17 +88,17 @@ impl Probe {
     async fn result_of_another_client(&self) -> Result<EtagForm, Error> {
         loop {
             self.world.sleep(Duration::from_millis(500)).await;
-            // The probe of this client meets the same errors, and reports them.
+            // Errors are ignored here: this client's own probe gets and reports them too.
             if let Some(form) = self.read(MARKER).await.ok().flatten().as_ref().and_then(form_in) {
                 return Ok(form);
             }
         }
     }
 
-    /// Tests that the store refuses wrong conditions and accepts a right one. Stores the result.
+    /// Tests that the store rejects wrong conditions and accepts a correct one. Stores the result.
     ///
     /// # Errors
-    /// Unsupported if it does not, and the errors of the requests.
+    /// `Unsupported` if the test fails, or the error of a request.
     pub(super) async fn run(&self) -> Result<EtagForm, Error> {
         if self.accepts(PutMode::Create).await? && self.accepts(PutMode::Create).await? {
             return Err(without_conditions());
@@ -125,12 +115,12 @@ impl Probe {
             }
         }
         Err(Error::unsupported(
-            "the server refuses a conditional write to an unchanged object, so a lock could never be renewed or released: use a bucket with conditional writes and without a retention policy",
+            "the server rejects a conditional write to an unchanged object, so a lock could never be renewed or released: use a bucket with conditional writes and without a retention policy",
         ))
     }
 
-    /// False if the store keeps refusing to replace an object that no other client has changed. A
-    /// single refusal proves nothing: S3 may refuse both of two concurrent writes.
+    /// False if the store keeps rejecting writes to an object that no other client has changed. A
+    /// single rejection proves nothing: S3 may reject both of two concurrent writes.
     async fn accepts_current_version(&self, form: EtagForm) -> Result<bool, Error> {
         let version = async || match self.read(TRIAL).await? {
             Some((version, _)) => Ok(version),
@@ -150,7 +140,7 @@ impl Probe {
         Ok(false)
     }
 
-    /// Writes the trial object. False if the store refuses the condition.
+    /// Writes the trial object. Returns false if the store rejects the condition.
     async fn accepts(&self, mode: PutMode) -> Result<bool, Error> {
         let mut attempts = 1;
         loop {
@@ -184,7 +174,7 @@ impl Probe {
         }
     }
 
-    /// The version and the content of an object; `None` if it does not exist.
+    /// Returns the version and the content of an object, or `None` if it does not exist.
     async fn read(&self, name: &str) -> Result<Option<(UpdateVersion, Vec<u8>)>, Error> {
         let path = self.folder.clone().join(name);
         let found = match self.store.get_opts(&path, GetOptions::default()).await {
@@ -194,14 +184,14 @@ impl Probe {
         Ok(Some((version_of(&found), found.bytes().await.map_err(explain)?.into())))
     }
 
-    /// Sleeps for a random part of `longest`, so that concurrent probes spread out.
+    /// Sleeps for a random part of `max`, so that concurrent probes spread out.
     async fn pause(&self, longest: Duration) {
         self.world.sleep(longest / 1000 * (self.world.random() % 1000) as u32).await;
     }
 }
 
-/// The result in a marker. `None` for the marker of an earlier version, whose probe never tested
-/// that a right condition is accepted.
+/// Returns `None` for the marker of an earlier version, whose probe never tested that a correct
+/// condition is accepted.
 fn form_in((_, content): &(UpdateVersion, Vec<u8>)) -> Option<EtagForm> {
     EtagForm::ALL.into_iter().find(|form| content.starts_with(form.marker().as_bytes()))
 }

@@ -1,4 +1,4 @@
-//! The files in which the programs of AWS keep credentials and regions.
+//! Reads credentials and regions from the AWS profile files.
 
 use crate::error::Error;
 use crate::net::file;
@@ -14,15 +14,15 @@ use std::sync::Arc;
 /// The settings of one profile.
 #[derive(Clone, Debug)]
 pub(super) struct Profile {
-    /// `~/.aws/credentials`, or what stands in its place.
+    /// `~/.aws/credentials`, unless overridden.
     credentials: PathBuf,
-    /// `~/.aws/config`, or what stands in its place.
+    /// `~/.aws/config`, unless overridden.
     config: Option<PathBuf>,
     name: String,
 }
 
 impl Profile {
-    /// The profile that AWS's own programs would use, or the one with this name, or in this file.
+    /// Finds the profile that AWS's own tools would use. `file` and `name` override their defaults.
     pub(super) fn find(file: Option<&str>, name: Option<&str>) -> Profile {
         let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
         let at_home =
@@ -43,10 +43,8 @@ impl Profile {
         self.settings().remove(name)
     }
 
-    /// Refuses a mistyped name, which would otherwise lead to the host's role.
-    ///
-    /// # Errors
-    /// Config, if neither file has this profile.
+    /// Fails with `Config` if neither file has this profile. Otherwise a mistyped name would fall
+    /// back to the host's role.
     pub(super) fn check_exists(&self) -> Result<(), Error> {
         if self.name == "default" || self.sections().next().is_some() {
             return Ok(());
@@ -60,21 +58,18 @@ impl Profile {
         )))
     }
 
-    /// True if it has a key, or a part of one.
+    /// True if the profile has an access key id, with or without its secret.
     pub(super) fn has_credentials(&self) -> bool {
         self.setting("aws_access_key_id").is_some()
     }
 
-    /// The token's file and the role, if it has these instead of a key.
+    /// Returns the token file and the role, if the profile has these instead of a key.
     pub(super) fn web_identity(&self) -> Option<(String, String)> {
         let identity = self.setting("web_identity_token_file").zip(self.setting("role_arn"));
         identity.filter(|_| !self.has_credentials())
     }
 
-    /// The key and its secret.
-    ///
-    /// # Errors
-    /// Permission, if the files have none for this profile.
+    /// Returns the access key. Fails with `Permission` if the profile has none.
     pub(super) fn credential(&self) -> Result<AwsCredential, Error> {
         let mut settings = self.settings();
         let key =
@@ -89,7 +84,7 @@ impl Profile {
         Ok(AwsCredential { key_id, secret_key, token: settings.remove("aws_session_token") })
     }
 
-    /// True if the profile has more than a key, which the AWS's own program turns into one.
+    /// True if the profile has settings that only AWS's own tools can turn into a key.
     pub(super) fn needs_login(&self) -> bool {
         let settings = self.settings();
         ["sso_session", "sso_start_url", "role_arn", "credential_process", "login_session"]
@@ -97,12 +92,11 @@ impl Profile {
             .any(|name| settings.contains_key(*name))
     }
 
-    /// The settings in both files.
     fn settings(&self) -> HashMap<String, String> {
         self.sections().flatten().filter(|(_, value)| !value.is_empty()).collect()
     }
 
-    /// The sections of this profile; later ones take precedence.
+    /// Returns this profile's sections of both files; later ones take precedence.
     fn sections(&self) -> impl Iterator<Item = HashMap<String, String>> {
         let read = |path: &Path| file::read_text(path).unwrap_or_default();
         let config = self.config.as_deref().map(read).unwrap_or_default();
@@ -115,7 +109,7 @@ impl Profile {
     }
 }
 
-/// The lines `NAME = VALUE` behind `[SECTION]`.
+/// Returns the `NAME = VALUE` lines of the section `[wanted]`.
 fn section(text: &str, wanted: &str) -> Option<HashMap<String, String>> {
     let (mut is_wanted, mut exists) = (false, false);
     let mut found = HashMap::new();

@@ -1,4 +1,4 @@
-//! Carries the requests of the crate `object_store`, and says what a refusal means.
+//! Sends the requests of `object_store` and converts error responses.
 
 use super::credentials::RenewalFailure;
 use crate::error::Error;
@@ -21,7 +21,7 @@ use std::time::Duration;
 pub(super) struct Transport {
     pub(super) http: Arc<Http>,
     pub(super) renewal: RenewalFailure,
-    /// True if the credentials are in variables, where nothing can renew them.
+    /// True if the credentials come from environment variables, and so cannot be renewed.
     pub(super) has_fixed_credentials: bool,
 }
 
@@ -42,7 +42,7 @@ impl HttpService for Transport {
     {
         Box::pin(async move {
             let answer = self.answer_within_rate(request).await;
-            // `explain` finds this error again.
+            // `to_error` unwraps this error again.
             answer.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))
         })
     }
@@ -56,7 +56,7 @@ impl Transport {
         Transport { http, renewal: RenewalFailure::default(), has_fixed_credentials: false }
     }
 
-    /// Sends a request. A write that is refused with 429 was not executed, and is sent once more:
+    /// Sends a request. A write that is rejected with 429 was not executed, and is retried once:
     /// otherwise the release of a lock that was held for less than a second would always fail.
     async fn answer_within_rate(&self, request: HttpRequest) -> Result<HttpResponse, Error> {
         let repetition = (request.method() == Method::PUT).then(|| request.clone());
@@ -73,7 +73,7 @@ impl Transport {
     async fn answer(&self, request: HttpRequest) -> Result<HttpResponse, Error> {
         let place = request.uri().authority().map(ToString::to_string).unwrap_or_default();
         let has_body = request.method() != Method::GET;
-        // The request was signed by now, with credentials that are as old as this says.
+        // The request is already signed, so read the state of its credentials before sending.
         let renewal_failure = self.renewal.get();
         let response = self.http.client()?.call(request).await;
         let response = response.map_err(|error| self.http.unanswered(&place, &*error))?;
@@ -109,14 +109,13 @@ fn has_expired(body: &str) -> bool {
     codes.iter().any(|code| body.contains(code))
 }
 
-/// What an answer means that is no success. `None` if it says that an object is missing, or is
-/// another one than the request expects.
+/// Converts an error response. Returns `None` for a missing object or a failed condition.
 fn refusal(status: StatusCode, body: &str) -> Option<Error> {
     let has = |codes: &[&str]| codes.iter().any(|code| body.contains(code));
     Some(if has(&["NoSuchBucket", "ContainerNotFound", "The specified bucket does not exist"]) {
         Error::config("the server has no bucket of this name")
     } else if has(&["RequestTimeTooSkewed", "Request is not yet valid"]) {
-        Error::config("the server refuses every request, since the clock of this host is wrong")
+        Error::config("the server rejects all requests: the clock of this host is wrong")
     } else if has_expired(body) {
         Error::unavailable("the server says that the credentials have expired: renew them")
     } else if has(&[
@@ -149,28 +148,25 @@ fn refusal(status: StatusCode, body: &str) -> Option<Error> {
     })
 }
 
-/// The text of an XML element.
 pub(super) fn between<'a>(body: &'a str, element: &str) -> Option<&'a str> {
     let (_, rest) = body.split_once(&format!("<{element}>"))?;
     let (text, _) = rest.split_once(&format!("</{element}>"))?;
     Some(text.trim()).filter(|text| !text.is_empty())
 }
 
-/// The error of a store that cannot keep locks.
 pub(super) fn without_conditions() -> Error {
     Error::unsupported(
-        "the server replaces an object even if another client has changed it, so two processes could hold one lock: take a store with conditional writes",
+        "the server replaces an object even if another client has changed it, so two processes could hold one lock: use a store with conditional writes",
     )
 }
 
-/// What an error of the crate means for the caller.
 pub(super) fn explain(error: object_store::Error) -> Error {
     let mut causes = successors(Some(&error as &(dyn StdError + 'static)), |&cause| cause.source());
     if let Some(own) = causes.find_map(|cause| cause.downcast_ref::<Error>()) {
         return own.clone();
     }
     let cause = dial::root_cause(&error);
-    Error::unavailable("the server gave no usable answer").caused_by(cause).maybe_done()
+    Error::unavailable("the server sent an invalid response").caused_by(cause).maybe_done()
 }
 
 #[cfg(test)]

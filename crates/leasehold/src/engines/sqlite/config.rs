@@ -1,4 +1,4 @@
-//! Reads the URL of a lock database and finds the default one.
+//! Parses the URL of a lock database and finds the default one.
 
 use crate::error::Error;
 use crate::url::{clean_url, from_drive};
@@ -7,26 +7,26 @@ use percent_encoding::percent_decode_str;
 use std::env;
 use std::path::{Path, PathBuf};
 
-/// The content of a `sqlite:` URL.
+/// A parsed `sqlite:` URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Config {
-    /// The database file, absolute.
+    /// The absolute path of the database file.
     pub(super) path: PathBuf,
     /// True if a missing directory is created. This is only done for the default path, since
     /// another path may be mistyped.
     pub(super) makes_directory: bool,
-    /// True if the file system is not to be checked (`fs=any`).
+    /// True to skip the file system check (`fs=any`).
     pub(super) any_fs: bool,
 }
 
 impl Config {
-    /// Reads `sqlite:PATH`, `sqlite:///abs/path` or `sqlite:` (the default path), each with
-    /// `?fs=any` behind it or not.
+    /// Parses `sqlite:PATH`, `sqlite:///abs/path` or `sqlite:` (the default), each with an optional
+    /// `?fs=any`.
     pub(super) fn parse(url: &str) -> Result<Config, Error> {
         let rest = clean_url(url)?;
         let rest = rest
             .strip_prefix("sqlite:")
-            .ok_or_else(|| Error::config("the url of a lock database begins with sqlite:"))?;
+            .ok_or_else(|| Error::config("the url of a lock database must begin with sqlite:"))?;
         let (path, options) = rest.split_once('?').unwrap_or((rest, ""));
         let path = parse_path(path)?;
         let makes_directory = default_path().is_ok_and(|default| default == path);
@@ -55,14 +55,13 @@ fn parse_path(text: &str) -> Result<PathBuf, Error> {
     }
     if text == ":memory:" {
         return Err(Error::config(
-            "a lock database is a file; the url of locks inside one process is memory:",
+            "a lock database must be a file: for locks inside one process, use the url memory:",
         ));
     }
     let path = places::from_bytes(decode(without_slashes(text, places::HAS_DRIVES)?)?);
     absolute(&path.ok_or_else(|| Error::config("the path of a lock database is not UTF-8"))?)
 }
 
-/// Removes the slashes that belong to the URL, not to the path.
 fn without_slashes(text: &str, has_drives: bool) -> Result<&str, Error> {
     let after_slashes = text.strip_prefix("//");
     let path = after_slashes.unwrap_or(text);
@@ -93,9 +92,7 @@ fn decode(text: &str) -> Result<Vec<u8>, Error> {
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     let decoded: Vec<u8> = percent_decode_str(text).collect();
     if decoded.contains(&0) || !text.split('%').skip(1).all(is_escape) {
-        return Err(Error::config(
-            "a % in a url is followed by two hexadecimal digits, but not by 00",
-        ));
+        return Err(Error::config("a % in a url must be followed by two hex digits other than 00"));
     }
     Ok(decoded)
 }

@@ -10,35 +10,34 @@ use std::io::{self, ErrorKind as IoKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long opening waits for another process that opens the same database.
 const OPEN_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The paths of one lock database.
 #[derive(Clone, Debug)]
 pub(super) struct Files {
-    /// The path that every process was given.
+    /// The path from the URL.
     given: PathBuf,
-    /// The file that it leads to; SQLite names its other files after this one.
+    /// The same with links resolved. SQLite names its other files after this one.
     pub(super) db: PathBuf,
     /// The directory of the sockets by which clients wake each other.
     pub(super) wake: PathBuf,
 }
 
-/// Which files the names stand for at present: the database, its log and its index.
+/// Identifies the files that are currently at the paths of the database, its WAL and its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Identity([(u64, u64); 3]);
 
-/// Held while a database is opened or made; the kernel ends it with its process.
+/// Held while a database is opened or created. The kernel releases it when the process exits.
 #[derive(Debug)]
 pub(super) struct OpenLock {
     _file: File,
 }
 
 impl Files {
-    /// Checks the directory and its file system. Makes the directory only for the default path.
+    /// Checks the directory and its file system. Creates the directory only for the default path.
     pub(super) fn prepare(config: &Config) -> Result<Files, Error> {
         let given = &config.path;
-        let parent = given.parent().expect("the configuration refuses a path without a file name");
+        let parent = given.parent().expect("the config rejects a path without a file name");
         if config.makes_directory {
             make_directory(parent).map_err(|error| no_place(error, parent))?;
         }
@@ -56,7 +55,7 @@ impl Files {
         Ok(files)
     }
 
-    /// Waits until no other process opens this database.
+    /// Waits until no other process is opening this database.
     pub(super) fn lock_for_opening(&self, world: &World) -> Result<OpenLock, Error> {
         let path = self.wake.join("open.lock");
         let file = match files::create_file(&path) {
@@ -81,8 +80,7 @@ impl Files {
         }
     }
 
-    /// Creates the database file if it is missing, and removes old files with the names of its log
-    /// and index. The caller must have the lock for opening.
+    /// Creates the database file if it is missing, and removes a stale WAL and index.
     // Closing any descriptor of a file drops all POSIX locks that the process has on it. Here that
     // is safe: the file is new, so no process has it open.
     pub(super) fn make(&self, _lock: &OpenLock) -> Result<(), Error> {
@@ -91,22 +89,20 @@ impl Files {
                 Err(Error::config(format!("{} is not a file", self.db.display())))
             }
             Ok(_) if files::facts(&self.db).is_ok_and(|found| found.names > 1) => {
-                let message = "has several names (hard links), and SQLite keeps a log for each: give it one name";
+                let message = "has several hard links, and SQLite keeps a log for each: give it one name";
                 Err(Error::config(format!("the lock database {} {message}", self.db.display())))
             }
-            // SQLite removes the index before the log: an index alone is that of a log that was
-            // deleted.
+            // SQLite removes the index before the WAL, so a lone index belongs to a deleted WAL.
             Ok(_) if !self.has("-wal") => self.remove("-shm"),
             Ok(_) => Ok(()),
             Err(error) if error.kind() == IoKind::NotFound => {
                 if fs::symlink_metadata(&self.db).is_ok() {
                     let link = self.db.display();
                     return Err(Error::config(format!(
-                        "{link} is a link that leads nowhere: remove it, or make what it names"
+                        "{link} is a link that leads nowhere: remove it, or create its target"
                     )));
                 }
-                // SQLite finds them by name, so those of a deleted database would be taken for the
-                // new one's.
+                // SQLite finds these by name, and would use a deleted database's for the new one.
                 ["-wal", "-shm", "-journal"]
                     .into_iter()
                     .try_for_each(|suffix| self.remove(suffix))?;
@@ -128,13 +124,13 @@ impl Files {
         }
     }
 
-    /// Which files the names stand for now; `None` if one is missing, empty or not readable.
+    /// Returns `None` if a file is missing or unreadable, or if the database is empty.
     pub(super) fn identity(&self) -> Option<Identity> {
         let id = |suffix| match files::OPEN_FILES_KEEP_NAMES {
             true => Some((0, 0)),
             false => files::facts(&beside(&self.db, suffix)).ok().map(|found| found.id),
         };
-        // A database that was truncated to nothing is no longer the one that it was.
+        // A database that was truncated to zero bytes counts as replaced.
         let db = files::facts(&self.given).ok().filter(|found| found.bytes > 0)?;
         Some(Identity([db.id, id("-wal")?, id("-shm")?]))
     }
@@ -155,37 +151,36 @@ impl Files {
 pub(super) fn no_directory(directory: &Path) -> Error {
     let directory = directory.display();
     Error::config(format!(
-        "the directory {directory} does not exist: make it, or correct the url of the store"
+        "the directory {directory} does not exist: create it, or correct the url of the store"
     ))
 }
 
-/// Makes a directory for this user alone, and its parents.
+/// Creates a directory and its parents, accessible only to this user.
 fn make_directory(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
     path.parent().map_or(Ok(()), make_directory)?;
     match files::create_directory(path) {
-        // Another process was faster.
+        // Another process has just created it.
         Err(_) if path.is_dir() => Ok(()),
         made => made,
     }
 }
 
-/// Translates an error on the directory of the default lock database, which the user did not name.
+/// Converts an error for the directory of the default lock database, which the user did not name.
 fn no_place(error: io::Error, directory: &Path) -> Error {
     let kind = match error.kind() {
         IoKind::PermissionDenied | IoKind::ReadOnlyFilesystem => ErrorKind::Permission,
-        // Some file systems, such as /proc, have no place for directories.
+        // Some file systems, such as /proc, do not allow new directories.
         IoKind::NotFound => ErrorKind::Config,
         _ => return io_error(error, directory),
     };
     let (directory, variables) = (directory.display(), places::STATE_VARIABLES);
-    Error::new(kind, format!("{directory} cannot be made: set {variables} or a url"))
+    Error::new(kind, format!("{directory} cannot be created: set {variables} or a url"))
         .caused_by(error)
 }
 
-/// Translates an error of the operating system on `path` for the caller.
 pub(super) fn io_error(error: io::Error, path: &Path) -> Error {
     let path = path.display();
     let (kind, message) = match error.kind() {
@@ -209,11 +204,11 @@ fn judge_file_system(found: &FileSystem, directory: &Path) -> Result<(), Error> 
     let FileSystem::Unsafe(name) = found else { return Ok(()) };
     let directory = directory.display();
     Err(Error::config(format!(
-        "the file system of {directory} is {name}, whose locks may not hold: choose a local one, or add ?fs=any to the url"
+        "the file system of {directory} is {name}, whose file locks may be unreliable: choose a local one, or add ?fs=any to the url"
     )))
 }
 
-/// Where `path` leads, though the file itself may not be there yet.
+/// Resolves the links in `path`, even if the file itself does not exist yet.
 fn resolve(path: &Path) -> io::Result<PathBuf> {
     match files::canonical(path) {
         Err(error) if error.kind() == IoKind::NotFound => {

@@ -30,7 +30,7 @@ use store::Store;
 use tokio::sync::oneshot;
 use worker::{Job, NAME, Worker};
 
-/// Where a URL leads, without a look at the file.
+/// Returns the path of a URL, without accessing the file.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str) -> Result<String, Error> {
     Ok(Config::parse(url)?.path.display().to_string())
@@ -42,7 +42,7 @@ pub struct SqliteEngine {
 }
 
 impl SqliteEngine {
-    /// Opens the lock database at `url` (`sqlite:PATH`), or makes it.
+    /// Opens the lock database at `url` (`sqlite:PATH`), or creates it.
     ///
     /// # Errors
     /// [`ErrorKind::Config`](crate::ErrorKind::Config) if the URL, the file system or the file is
@@ -61,12 +61,12 @@ impl SqliteEngine {
         let (jobs, todo) = channel();
         let worker = Worker::new(store, context, todo)?;
         World::thread("leasehold-sqlite", move || worker.run()).map_err(|error| {
-            Error::unavailable("no thread for the lock database").caused_by(error)
+            Error::unavailable("cannot start a thread for the lock database").caused_by(error)
         })?;
         Ok(Arc::new(SqliteEngine { jobs }))
     }
 
-    /// Sends a job to the database's thread. Returns a future of its answer.
+    /// Sends a job to the database's thread. Returns a future of its reply.
     fn hand_over<T: Send + 'static>(
         &self,
         job: impl FnOnce(oneshot::Sender<Result<T, Error>>) -> Job,
@@ -98,7 +98,7 @@ impl Engine for SqliteEngine {
     }
 
     fn forget(&self, claim: ClaimId) {
-        // A closed engine has forgotten all.
+        // A closed engine has no claims left to forget.
         let _ = self.jobs.send(Job::Forget(claim));
     }
 
@@ -125,7 +125,7 @@ impl Engine for SqliteEngine {
 
     fn close(&self) -> Answer<()> {
         let closing = self.hand_over(Job::Close);
-        // One that is closed already is closed.
+        // Closing twice is not an error.
         Box::pin(async { closing.await.or(Ok(())) })
     }
 }

@@ -1,8 +1,8 @@
 //! The jobs that wait for the database's thread, and the order in which it takes them.
 //!
-//! Jobs run in the order in which they were handed over, with two exceptions that never reorder the
-//! requests of one claim. Queued requests share a transaction, grouped by lock. And the heartbeats of
-//! waiters are admitted a few at a time, so that no number of them delays a renewal or a release.
+//! Jobs run in submission order, with two exceptions that never reorder the requests of one claim.
+//! Queued requests share a transaction, grouped by lock. And the heartbeats of waiters are admitted
+//! a few at a time, so that no number of them delays a renewal or a release.
 
 use super::worker::{Job, too_late};
 use crate::engine::{EventSender, Operation, Request};
@@ -14,10 +14,9 @@ use std::collections::VecDeque;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
-/// So many jobs are searched for requests that can share a transaction.
+/// How many jobs are searched for requests that can share a transaction.
 const BATCH: usize = 128;
 
-/// So many heartbeats are admitted at a time.
 const HEARTBEATS: usize = 32;
 
 #[derive(Debug)]
@@ -28,7 +27,7 @@ pub(super) struct Queue {
     admitted: VecDeque<Job>,
     /// Heartbeats that were not admitted yet.
     heartbeats: FxHashMap<ClaimId, Request>,
-    /// Their claims, oldest first. It may name some that were admitted early.
+    /// The claims in `heartbeats`, oldest first. May include some that were admitted early.
     heartbeat_order: VecDeque<ClaimId>,
 }
 
@@ -38,7 +37,7 @@ impl Queue {
         Queue { world, events, jobs, admitted, heartbeats, heartbeat_order }
     }
 
-    /// Waits for the next job whose deadline is not over. `None` once the engine is dropped.
+    /// Waits for the next job whose deadline has not passed. `None` once the engine is dropped.
     pub(super) fn next(&mut self) -> Option<Job> {
         loop {
             if self.admitted.is_empty() {
@@ -58,7 +57,7 @@ impl Queue {
     }
 
     /// Returns `first` and the requests that share its transaction, grouped by lock. None of them
-    /// passes a read or a close.
+    /// overtakes a read or a close.
     pub(super) fn batch(&mut self, first: Request) -> Vec<Vec<Request>> {
         let (now, mut locks, mut others) = (self.world.now(), vec![vec![first]], Vec::new());
         for _ in 0..BATCH {
@@ -85,20 +84,18 @@ impl Queue {
         locks
     }
 
-    /// Makes these the next jobs.
+    /// Puts jobs at the front of the queue.
     pub(super) fn put_back(&mut self, jobs: Vec<Job>) {
         jobs.into_iter().rev().for_each(|job| self.admitted.push_front(job));
     }
 
-    /// Returns all jobs that are left.
     pub(super) fn into_rest(mut self) -> VecDeque<Job> {
         self.fetch();
         self.admit_heartbeats(usize::MAX);
         self.admitted
     }
 
-    /// Leaves the database to other processes for a moment. Meanwhile, refuses jobs whose deadline
-    /// is over.
+    /// Sleeps briefly while another process has the database, and rejects expired jobs meanwhile.
     // The pause is short and random, so that no client waits for long or is always just too late.
     // After eight tries the pauses get shorter, which favours the clients that have waited longest.
     pub(super) fn pause(&mut self, deadline: Instant, tries: &mut u64) -> Result<(), Error> {

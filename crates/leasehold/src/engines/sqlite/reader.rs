@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 /// How long the first read waits for other processes.
 const OPEN_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Reads a lock database. One that does not exist has no locks.
+/// Reads a lock database. A missing database has no locks.
 #[derive(Clone, Debug)]
 pub(super) struct Reader {
     path: PathBuf,
@@ -30,7 +30,7 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Checks that the path names a lock database that this user can read, or a place for one.
+    /// Checks that the path is a lock database that this user can read, or could become one.
     pub(super) fn open(config: Config, world: &World) -> Result<Reader, Error> {
         if let Some(parent) = config.path.parent().filter(|parent| !parent.exists())
             && !config.makes_directory
@@ -43,7 +43,7 @@ impl Reader {
         Ok(reader)
     }
 
-    /// Runs `query` on a thread of its own, since SQLite blocks. Without a database, answers `empty`.
+    /// Runs `query` on its own thread, since SQLite blocks. Without a database, returns `empty`.
     fn answer<T: Send + 'static>(
         &self,
         deadline: Instant,
@@ -51,7 +51,7 @@ impl Reader {
         query: impl Fn(Rows<'_>, Here<'_>) -> SqlResult<T> + Send + 'static,
     ) -> Answer<T> {
         let (reader, (reply, answer)) = (self.clone(), oneshot::channel());
-        // Without a thread, the sender is dropped, and that answers.
+        // If no thread can be started, the sender is dropped, which fails the future.
         let _ = World::thread("leasehold-sqlite", move || {
             let found = reader.read(deadline, &query).map(|found| found.unwrap_or(empty));
             let _ = reply.send(found.map_err(|error| error.on(NAME)));
@@ -65,8 +65,8 @@ impl Reader {
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
                 path => path.map_err(|error| io_error(error, &self.path))?,
             };
-            // No process has a database without a log open. SQLite would create the log and its
-            // index, unless it is told that the file is immutable. That is verified afterwards.
+            // Without a WAL, no process has the database open. SQLite would create the WAL and its
+            // index unless the file is opened as immutable, an assumption that is verified below.
             let unused = || {
                 let written = fs::metadata(&path).and_then(|file| file.modified()).ok();
                 written.filter(|_| !beside(&path, "-wal").exists())

@@ -1,6 +1,6 @@
-//! One write transaction: a lock's rows become a record and back.
+//! One write transaction: converts a lock's rows to a record and back.
 //!
-//! Core's rules are applied to the record, and the differences are written.
+//! The core's rules are applied to the record, and the differences are written.
 
 use super::rows::{Here, Holder, Left, Mark, Rows, Waiter, instant, nanos, span, until};
 use super::window::Window;
@@ -16,14 +16,13 @@ use std::time::Duration;
 pub(super) enum Push {
     /// A waiter got the lock.
     Granted(Grant),
-    /// An operator took a hold or a place away.
+    /// An operator revoked a hold or a queue entry.
     Revoked(ClaimId),
-    /// A released hold keeps the lock closed for a while.
+    /// A released hold is in cooldown, so the waiter should repeat its request.
     AskAgain(ClaimId),
 }
 
 impl Push {
-    /// Returns the claim that the message is for.
     pub(super) fn claim(&self) -> ClaimId {
         match self {
             Push::Granted(grant) => grant.claim,
@@ -32,15 +31,14 @@ impl Push {
     }
 }
 
-/// What a request has brought.
+/// The result of one request.
 pub(super) struct Executed {
     pub(super) reply: Reply,
-    /// The number of permits in use, if the claim expects another one.
+    /// The lock's total number of permits, if the claim expects a different one.
     pub(super) in_use: Option<u32>,
     pub(super) pushes: Vec<Push>,
 }
 
-/// One write transaction.
 #[derive(Debug)]
 pub(super) struct Transaction<'c> {
     pub(super) rows: Rows<'c>,
@@ -50,7 +48,7 @@ pub(super) struct Transaction<'c> {
     pub(super) labels: &'c Labels,
 }
 
-/// The rows of a lock, and the record that they make, in the same order.
+/// The rows of a lock, and the record built from them in the same order.
 struct LockRows<'r> {
     resource: &'r str,
     holders: Vec<Holder>,
@@ -59,7 +57,7 @@ struct LockRows<'r> {
 }
 
 impl Transaction<'_> {
-    /// Executes requests for one lock, at least one, in their order.
+    /// Executes one or more requests for one lock, in order.
     pub(super) fn execute(&self, requests: &[Request]) -> Result<Vec<Executed>> {
         self.apply(&requests[0].resource, requests, |record, now, tokens| {
             requests.iter().map(|request| execute(record, now, request, tokens)).collect()
@@ -104,7 +102,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Reads the holders of a lock. Notes when this boot first saw the rows of another one.
+    /// Reads the holders of a lock, and notes when this boot first saw the rows of another boot.
     fn read<'r>(&self, resource: &'r str, waiters: Window) -> Result<LockRows<'r>> {
         let (rows, here) = (self.rows, self.here);
         let holders = rows.holders(resource)?;
@@ -118,7 +116,7 @@ impl Transaction<'_> {
                 rows.watch_waiter(row, here)?;
             }
         }
-        // The holders say how many permits are in use, or else the first waiter.
+        // The capacity comes from the holders, or else from the first waiter.
         let first = waiters.rows.first().map(|row| row.capacity);
         let capacity = holders.first().map(|row| row.capacity).or(first).unwrap_or(0);
         let record = Record {
@@ -153,8 +151,8 @@ impl Transaction<'_> {
             let waited = lock.waiters.rows.iter().find(|row| row.claim == new.claim);
             let asked = waited.and_then(|row| Want::new(row.permits, row.capacity));
             let asked = asked.unwrap_or_else(|| want_of(new.claim, requests));
-            // A mutex has one permit of one in the file, whatever is in use: a program that knows no
-            // other kind would renew one of several.
+            // A mutex is stored as one permit of one, whatever the capacity: a version that knows
+            // only mutexes would otherwise renew one permit of several.
             let is_mutex = asked == Want::ALL_OF_ONE;
             let (permits, capacity) =
                 if is_mutex { (1, 1) } else { (new.permits, record.capacity) };
@@ -174,7 +172,7 @@ impl Transaction<'_> {
                 about: waited.map_or_else(|| self.about(lock, new.claim), |row| row.about.clone()),
             };
             self.rows.insert_holder(&row)?;
-            // A later request of the same transaction has changed it.
+            // The insert ignores the state, which a later request in this transaction has changed.
             if row.state != HoldState::Live {
                 self.rows.update_holder(&row)?;
             }
@@ -182,11 +180,10 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// A holder's row after a change of its entry.
     fn updated(&self, row: &Holder, new: &HoldEntry, capacity: u32) -> Holder {
         let (permits, token, state) = (new.permits, new.token, new.standing);
         let mut row = Holder { permits, capacity, token, state, ..row.clone() };
-        // The lease of another boot ends by that one's clock, as it was written.
+        // A lease from another boot keeps the times of that boot's clock.
         if row.mark.is_of(self.here) {
             row.ends = until(new.lease_end);
             (row.span, row.delay) = (row.ends - self.here.now, nanos(new.lock_delay));
@@ -228,7 +225,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// The row of the claim that has just asked.
+    /// Builds the row of a waiter that has just sent a request.
     fn waiter(&self, lock: &LockRows<'_>, new: &Place, (arrival, want): (i64, Want)) -> Waiter {
         Waiter {
             resource: lock.resource.into(),
@@ -248,7 +245,6 @@ impl Transaction<'_> {
         }
     }
 
-    /// Returns the description of this client in the row of one of its claims.
     fn about(&self, lock: &LockRows<'_>, claim: ClaimId) -> String {
         self.labels
             .of_claim_in(lock.resource, claim, self.about)
@@ -266,7 +262,7 @@ fn execute(record: &mut Record, now: Instant, request: &Request, tokens: &mut To
     Executed { reply: outcome.reply.into(), in_use, pushes }
 }
 
-/// What a claim asks for by one of these requests; all permits if it makes none.
+/// Returns the permits that a claim requests in `requests`, or all permits if it has no request.
 fn want_of(claim: ClaimId, requests: &[Request]) -> Want {
     let asks = |request: &&Request| {
         request.claim == claim && matches!(request.operation, Operation::Claim(_))
@@ -282,8 +278,8 @@ fn pushes<R>(outcome: &Outcome<R>) -> Vec<Push> {
 fn hold(row: &Holder, here: Here<'_>) -> HoldEntry {
     let (lease_end, lock_delay) = match row.record_left(here) {
         Left::Ours(_) => (instant(row.ends), span(row.delay)),
-        // Another clock does not show whether the lease has ended. So its claim holds no more, and
-        // keeps others out.
+        // With another boot's clock it is unknown whether the lease has expired. So the claim loses
+        // its hold, but the row still blocks others.
         Left::Foreign(left) | Left::Unseen(left) => (instant(here.now), span(left)),
     };
     HoldEntry {
@@ -301,7 +297,7 @@ fn hold(row: &Holder, here: Here<'_>) -> HoldEntry {
 fn place(row: &Waiter, capacity: u32, here: Here<'_>) -> Place {
     let (end, margin) = match row.left(here) {
         Left::Ours(_) => (instant(row.ends), span(row.margin)),
-        // It may have ended, so it is never granted.
+        // It may have expired, so it is never granted.
         Left::Foreign(left) | Left::Unseen(left) => (instant(here.now) + span(left), Duration::MAX),
     };
     let asked = Want::new(row.permits, row.capacity);

@@ -1,4 +1,4 @@
-//! The rows of a lock database: reading, writing, and whether time has ended them.
+//! The rows of a lock database: reading, writing, and expiry.
 
 use leasehold_core::table::HoldState;
 use leasehold_core::{ClaimId, Instant, ReqNo, Token};
@@ -7,14 +7,13 @@ use rusqlite::{CachedStatement, Connection, OptionalExtension, Params, Result, R
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Added to a full span before a row of another boot counts as ended: 1 % for drift, 2 ms for
-/// coarse clocks.
+/// A row from another boot expires after its TTL plus 1 % for drift, plus this for coarse clocks.
 const WATCH_MARGIN_NS: i64 = 2_000_000;
 
-/// Nanoseconds of a clock, or a span of it.
+/// An instant or a duration in nanoseconds.
 pub(super) type Nanos = i64;
 
-/// Whose clock a row was written by, and how long a process of another boot has seen it unchanged.
+/// The boot whose clock wrote a row, and since when another boot has seen the row unchanged.
 #[derive(Clone, Debug)]
 pub(super) struct Mark {
     boot: String,
@@ -22,15 +21,14 @@ pub(super) struct Mark {
     watch: Option<(String, Nanos, i64)>,
 }
 
-/// The remaining time of a row.
+/// The remaining time of a row; zero or less if it has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Left {
-    /// This long, by the clock that wrote it; at most zero if it has ended.
+    /// The exact time, for a row from this boot.
     Ours(Nanos),
-    /// A foreign row lasts this long at most, since this boot has seen it unchanged for some time.
-    /// Zero or less if it has ended.
+    /// An upper bound, for a row from another boot that this boot has seen unchanged for a while.
     Foreign(Nanos),
-    /// A foreign row that this boot has not seen in its present version: this long at most.
+    /// An upper bound, for a row from another boot whose current version this boot has not seen.
     Unseen(Nanos),
 }
 
@@ -47,10 +45,9 @@ impl Left {
 }
 
 impl Mark {
-    /// Returns the remaining time of a row that ends at `ends`. The last write of its owner gave it
-    /// `span`.
-    // A foreign clock does not show how much time has passed. So such a row ends only after it was
-    // seen unchanged for its full span.
+    /// Returns the remaining time of a row whose owner last gave it `ttl`. Another boot's clock
+    /// does not show how much time has passed, so its rows expire only after they were seen
+    /// unchanged for their full TTL.
     fn left(&self, ends: Nanos, span: Nanos, here: Here<'_>) -> Left {
         if self.is_of(here) {
             return Left::Ours(ends - here.now);
@@ -65,16 +62,16 @@ impl Mark {
     }
 }
 
-/// The reader's clock.
+/// The clock of the client that runs a transaction.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Here<'a> {
-    /// Names the boot and the time namespace.
+    /// Identifies the boot and the time namespace.
     pub(super) boot: &'a str,
     /// The instant of the transaction.
     pub(super) now: Nanos,
 }
 
-/// The states of a holder, each at its number in the table.
+/// The states of a holder, indexed by their stored number.
 const STATES: [HoldState; 4] =
     [HoldState::Live, HoldState::Detached, HoldState::Cooldown, HoldState::Revoked];
 
@@ -82,7 +79,7 @@ const STATES: [HoldState; 4] =
 #[derive(Clone, Debug)]
 pub(super) struct Holder {
     pub(super) resource: String,
-    /// The token of the first grant, in whose order holders stand.
+    /// The token of the first grant, by which holders are ordered.
     pub(super) rank: Token,
     pub(super) token: Token,
     pub(super) claim: ClaimId,
@@ -90,7 +87,7 @@ pub(super) struct Holder {
     pub(super) capacity: u32,
     pub(super) state: HoldState,
     pub(super) since: Nanos,
-    /// The end of the lease; the record ends `delay` later.
+    /// When the lease expires. The row expires `lock_delay` later.
     pub(super) ends: Nanos,
     pub(super) span: Nanos,
     pub(super) delay: Nanos,
@@ -99,7 +96,7 @@ pub(super) struct Holder {
 }
 
 impl Holder {
-    /// Returns the remaining time of the record: the lease and the lock delay after it.
+    /// Returns the remaining time of the lease plus the lock delay.
     pub(super) fn record_left(&self, here: Here<'_>) -> Left {
         self.mark.left(
             self.ends.saturating_add(self.delay),
@@ -108,7 +105,6 @@ impl Holder {
         )
     }
 
-    /// Returns the remaining time of the lease.
     pub(super) fn lease_left(&self, here: Here<'_>) -> Left {
         self.mark.left(self.ends, self.span, here)
     }
@@ -147,10 +143,9 @@ pub(super) struct Waiter {
     pub(super) is_hidden: bool,
     pub(super) ask: ReqNo,
     pub(super) since: Nanos,
-    /// The end of the place.
     pub(super) ends: Nanos,
     pub(super) span: Nanos,
-    /// A place is not promoted with less than this left.
+    /// A waiter with less than this time remaining is not granted the lock.
     pub(super) margin: Nanos,
     pub(super) delay: Nanos,
     pub(super) mark: Mark,
@@ -158,13 +153,12 @@ pub(super) struct Waiter {
 }
 
 impl Waiter {
-    /// Returns the remaining time of the place.
     pub(super) fn left(&self, here: Here<'_>) -> Left {
         self.mark.left(self.ends, self.span, here)
     }
 
-    /// The column `permits`. A hidden row has the capacity added: earlier versions read more permits
-    /// than the capacity as all of them.
+    /// Returns the `permits` column. A hidden row has the capacity added: earlier versions read
+    /// more permits than the capacity as all permits.
     fn stored_permits(&self) -> u32 {
         self.permits.checked_add(self.capacity).filter(|_| self.is_hidden).unwrap_or(self.permits)
     }
@@ -228,7 +222,7 @@ impl Rows<'_> {
         self.prepare(include_str!("sql/last_arrival.sql"))?.query_row([resource], |row| row.get(0))
     }
 
-    /// The number of the last token; the floor is in microseconds.
+    /// Returns the last token, raised so that the next is at least `floor`, the wall clock in µs.
     pub(super) fn last_token(self, floor: i64) -> Result<u64> {
         let last: i64 = self
             .prepare(include_str!("sql/last_token.sql"))?
@@ -242,7 +236,7 @@ impl Rows<'_> {
         self.run(include_str!("sql/set_last_token.sql"), [last.cast_signed()])
     }
 
-    /// Enters a holder whose rank is its token.
+    /// Inserts a holder whose rank is its token.
     pub(super) fn insert_holder(self, row: &Holder) -> Result<()> {
         self.run(
             include_str!("sql/insert_holder.sql"),
@@ -348,34 +342,29 @@ impl Rows<'_> {
 }
 
 impl Mark {
-    /// The mark of a row that is written by the clock of `here`.
     pub(super) fn ours(here: Here<'_>) -> Mark {
         Mark { boot: here.boot.into(), version: 0, watch: None }
     }
 
-    /// True if the row was written by the clock of `here`.
     pub(super) fn is_of(&self, here: Here<'_>) -> bool {
         self.boot == here.boot
     }
 }
 
-/// A span in nanoseconds.
 pub(super) fn nanos(span: Duration) -> Nanos {
-    // Half the range, so that a sum of an instant and two spans cannot overflow.
+    // A quarter of the range, so that the sum of an instant and two durations cannot overflow.
     Nanos::try_from(span.as_nanos()).unwrap_or(Nanos::MAX).min(Nanos::MAX / 4)
 }
 
-/// Nanoseconds as a span; zero if there are none left.
+/// Negative values become zero.
 pub(super) fn span(nanos: Nanos) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))
 }
 
-/// An instant of the clock that the rows use.
 pub(super) fn instant(nanos: Nanos) -> Instant {
     Instant::from_nanos(0) + span(nanos)
 }
 
-/// The same in nanoseconds.
 pub(super) fn until(instant: Instant) -> Nanos {
     nanos(instant.since(Instant::from_nanos(0)))
 }
@@ -401,6 +390,6 @@ fn parsed<T: FromStr>(row: &Row<'_>, at: usize) -> Result<T> {
 }
 
 fn damaged(at: usize, kind: Type) -> rusqlite::Error {
-    let why = "a row holds a value that is never written";
+    let why = "a row contains an invalid value";
     rusqlite::Error::FromSqlConversionFailure(at, kind, why.into())
 }

@@ -17,19 +17,19 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-/// "Lshd": tells a lock database from any other SQLite file.
+/// "Lshd": distinguishes a lock database from any other SQLite file.
 pub const APPLICATION_ID: i32 = 0x4C73_6864;
 
-/// The only schema there is yet.
+/// The only schema version so far.
 pub const SCHEMA: i32 = 1;
 
-/// How often a transaction starts over on a file that has just been replaced.
+/// How often a transaction restarts on a file that has just been replaced.
 const REPLACEMENTS: u32 = 3;
 
 /// How long opening waits for other processes' transactions.
 const OPEN_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Waits a moment for other processes. Fails if the caller's deadline is over.
+/// Waits briefly for other processes. Fails if the caller's deadline has passed.
 pub(super) type Pause<'p> = &'p mut dyn FnMut() -> Result<(), Error>;
 
 /// One client's access to one lock database.
@@ -52,7 +52,6 @@ struct Open {
     identity: Identity,
 }
 
-/// The kind of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
     Read,
@@ -63,20 +62,20 @@ enum Mode {
 enum Setback {
     /// Another process has the database locked.
     Busy,
-    /// The path now leads to another file than the open one.
+    /// The path points to a different file than the open one.
     Replaced,
     /// It was not executed, unless the error says so.
     Failed(Error),
 }
 
-/// The error on a host whose leases cannot be told from those before a reboot.
+/// The error for a host that cannot distinguish its leases from those before a reboot.
 pub(super) fn unknown_boot(error: std::io::Error) -> Error {
-    let why = "the system does not say which boot this is; on Linux it does in /proc";
+    let why = "the system does not provide a boot id; on Linux it does in /proc";
     Error::unsupported(why).caused_by(error)
 }
 
 impl Store {
-    /// Opens the database, or makes it.
+    /// Opens the database, or creates it.
     pub(super) fn open(config: Config, context: &Context) -> Result<Store, Error> {
         let boot = world::boot().map_err(unknown_boot)?;
         let about =
@@ -95,7 +94,6 @@ impl Store {
         Ok(store)
     }
 
-    /// Where the files of the database are.
     pub(super) fn files(&self) -> Result<Files, Error> {
         Files::prepare(&self.config)
     }
@@ -106,7 +104,6 @@ impl Store {
         std::mem::take(&mut self.replaced)
     }
 
-    /// Runs an operation that writes.
     pub(super) fn write<T>(
         &mut self,
         pause: Pause<'_>,
@@ -124,7 +121,6 @@ impl Store {
         done
     }
 
-    /// Runs an operation that only reads.
     pub(super) fn read<T>(
         &mut self,
         pause: Pause<'_>,
@@ -151,9 +147,7 @@ impl Store {
                     self.replaced = true;
                     replacements += 1;
                     if replacements > REPLACEMENTS {
-                        return Err(Error::unavailable(
-                            "the lock database is replaced again and again",
-                        ));
+                        return Err(Error::unavailable("the lock database keeps being replaced"));
                     }
                 }
                 Err(Setback::Failed(error)) => return Err(error),
@@ -165,14 +159,13 @@ impl Store {
         if self.open.is_none() {
             self.open = Some(Open::new(&self.config, &self.world)?);
         }
-        Ok(self.open.as_mut().expect("it was opened just now"))
+        Ok(self.open.as_mut().expect("opened above"))
     }
 
     /// Drops the connection to a file that the path no longer names.
     fn forget(&mut self) {
         if let Some(open) = self.open.take() {
-            // SQLite's last connection removes the log by its name, which may be the new database's
-            // by now.
+            // The last connection deletes the WAL by name, which may be the new database's by now.
             open.db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).ok();
         }
     }
@@ -188,9 +181,7 @@ impl Open {
             match connect(&files.db) {
                 Ok(db) => {
                     let Some(identity) = files.identity() else {
-                        return Err(Error::unavailable(
-                            "the lock database vanished while it was opened",
-                        ));
+                        return Err(Error::unavailable("the lock database vanished while opening"));
                     };
                     return Ok(Open { db, files, identity });
                 }
@@ -211,8 +202,7 @@ impl Open {
     ) -> Result<T, Setback> {
         let begin = if mode == Mode::Write { "BEGIN IMMEDIATE" } else { "BEGIN" };
         self.statement(begin).map_err(|error| self.setback(error))?;
-        // Check this inside the transaction, so that nothing is written to a file that was replaced
-        // before.
+        // Check inside the transaction, so that nothing is written to an already replaced file.
         if self.files.identity() != Some(self.identity) {
             self.roll_back();
             return Err(Setback::Replaced);
@@ -228,7 +218,7 @@ impl Open {
 
     fn commit(&self) -> Result<(), Setback> {
         let Err(error) = self.statement("COMMIT") else { return Ok(()) };
-        // An open transaction was not committed; without one, the outcome is unknown.
+        // If the transaction is still open, it was not committed. Otherwise the outcome is unknown.
         let open = !self.db.is_autocommit();
         self.roll_back();
         match self.setback(error) {
@@ -272,14 +262,14 @@ impl From<rusqlite::Error> for Refusal {
 }
 
 fn connect(path: &Path) -> Result<Connection, Refusal> {
-    // SQLite does not tell that this process may open no more files.
+    // SQLite does not report that the process has reached its limit of open files.
     World::check_files().map_err(|error| Refusal::Other(io_error(error, path)))?;
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let db = Connection::open_with_flags(path, flags)?;
-    // SQLite's own waiting backs off up to 100 ms and starves clients that have waited long.
+    // SQLite's busy handler backs off up to 100 ms and starves clients that have waited long.
     db.busy_timeout(Duration::ZERO)?;
     db.set_prepared_statement_cache_capacity(64);
-    // No plan here depends on a value. Without this promise SQLite parses a statement again
+    // No query plan depends on a bound value. Without QPSG, SQLite prepares a statement again
     // whenever a value changes.
     db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
     if db.is_readonly("main")? {
@@ -290,18 +280,18 @@ fn connect(path: &Path) -> Result<Connection, Refusal> {
     }
     let is_new = is_new(&db, path)?;
     db.pragma_update_and_check(None, "journal_mode", "wal", |_| Ok(()))?;
-    // A commit survives the process. After a power loss the boot is another one, and no lease of
-    // this one counts.
+    // A commit survives a process crash. A power loss means a new boot, in which no lease of this
+    // boot is valid.
     db.pragma_update(None, "synchronous", "normal")?;
     if is_new {
         make_tables(&db)?;
     }
-    // Opens log and index, so that their identity can be noted.
+    // Opens the WAL and its index, so that their file ids can be recorded.
     db.query_row("SELECT token FROM counter", [], |_| Ok(()))?;
     Ok(db)
 }
 
-/// True if the file is empty; an error if it is not ours.
+/// True if the file is empty. Fails if it is not a lock database of this version.
 pub(super) fn is_new(db: &Connection, path: &Path) -> Result<bool, Refusal> {
     let refuse =
         |message: &str| Refusal::Other(Error::config(format!("{} {message}", path.display())));
@@ -312,7 +302,7 @@ pub(super) fn is_new(db: &Connection, path: &Path) -> Result<bool, Refusal> {
         (0, 0) if tables == 0 => Ok(true),
         (APPLICATION_ID, SCHEMA) => Ok(false),
         (APPLICATION_ID, newer) if newer > SCHEMA => Err(refuse(&format!(
-            "was written by a newer leasehold (schema {newer}, known is {SCHEMA}): update this one"
+            "was written by a newer leasehold (schema {newer}, not {SCHEMA}): upgrade this one"
         ))),
         (APPLICATION_ID, _) => Err(refuse("has a schema that was never released: move it away")),
         _ => Err(refuse("is the database of another application: choose another path")),
@@ -328,7 +318,7 @@ fn make_tables(db: &Connection) -> SqlResult<()> {
         db.execute_batch("ROLLBACK").ok();
     }
     made?;
-    // Write the tables into the file itself, in case its log gets lost.
+    // Write the tables to the main file, in case the WAL gets lost.
     db.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()))
 }
 
@@ -342,12 +332,11 @@ pub(super) fn is_busy(error: &rusqlite::Error) -> bool {
     error.sqlite_error_code().is_some_and(|code| busy.contains(&code))
 }
 
-/// Translates an error of SQLite for the caller.
 pub(super) fn sql_error(error: rusqlite::Error, path: &Path) -> Error {
     let name = path.display();
     let (kind, message) = match error.sqlite_error_code() {
         Some(code) if code == ErrorCode::DiskFull || is_disk_full(code, path) => {
-            // Programs find the reason by this kind of error, as for other files.
+            // Callers detect a full disk by this error kind, as for other files.
             return io_error(io::Error::new(io::ErrorKind::StorageFull, error), path);
         }
         Some(ErrorCode::ReadOnly | ErrorCode::PermissionDenied) => (
@@ -373,16 +362,16 @@ pub(super) fn sql_error(error: rusqlite::Error, path: &Path) -> Error {
         _ => (
             ErrorKind::Config,
             format!(
-                "{name} is not a lock database, or is damaged: stop its users and move it away, and it is made anew"
+                "{name} is not a lock database, or is damaged: stop its users and move it away, and a new one is created"
             ),
         ),
     };
     Error::new(kind, message).caused_by(error)
 }
 
-/// True if this error may come from a full disk: SQLite does not always tell.
+/// True if this error may come from a full disk, which SQLite does not always report as such.
 fn is_disk_full(code: ErrorCode, path: &Path) -> bool {
-    // The log and its index begin with 36 KB.
+    // The WAL and its index need 36 KB initially.
     const LEAST: u64 = 64 << 10;
     matches!(code, ErrorCode::SystemIoFailure | ErrorCode::CannotOpen)
         && files::free_space(path).is_ok_and(|free| free.has_size && free.bytes < LEAST)

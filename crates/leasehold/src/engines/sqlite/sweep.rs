@@ -1,15 +1,14 @@
-//! Removes, from time to time, expired rows of resources that no client uses any more.
+//! Periodically removes the expired rows of resources that no client uses any more.
 
 use super::rows::{Here, Left, Nanos, Rows};
 use rusqlite::Result;
 
-/// Rows of each table looked at in one sweep.
+/// Applies to each table.
 const ROWS: u32 = 256;
 
-/// Nanoseconds between two sweeps of one process.
 const EVERY: Nanos = 1_000_000_000;
 
-/// Where the next sweep goes on, and when.
+/// Where and when this client's next sweep continues.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
     due: Nanos,
@@ -30,8 +29,7 @@ impl Sweep {
         self.due = here.now + EVERY;
         let swept = self.holders(rows, here).and_then(|()| self.waiters(rows, here));
         match swept {
-            // An unreadable row does not stop the sweep. Requests for its resource report the
-            // error.
+            // An unreadable row does not fail the transaction. Requests for its lock report it.
             Err(rusqlite::Error::FromSqlConversionFailure(..)) => Ok(()),
             swept => swept,
         }

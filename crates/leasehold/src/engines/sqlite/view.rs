@@ -8,7 +8,6 @@ use leasehold_core::table::HoldState;
 use rusqlite::Result;
 use std::collections::BTreeMap;
 
-/// Rows read at once.
 const CHUNK: u32 = 256;
 
 /// Returns the holders and the waiters of one resource.
@@ -27,7 +26,7 @@ pub(super) fn inspect(
     Ok(seen)
 }
 
-/// Returns the same for every resource, sorted by name.
+/// Returns the holders and the waiters of every resource, sorted by name.
 pub(super) fn list(rows: Rows<'_>, here: Here<'_>) -> Result<Vec<Inspection>> {
     let mut seen: BTreeMap<String, Inspection> = BTreeMap::new();
     let mut after = (String::new(), 0);
@@ -72,7 +71,7 @@ fn entry<'m>(
     seen.get_mut(resource)
 }
 
-/// How many permits there are in all; `None` for a mutex.
+/// Returns `None` for a mutex.
 fn permits(row: &Holder) -> Option<u32> {
     Some(row.capacity).filter(|capacity| *capacity > 1)
 }

@@ -20,7 +20,7 @@ pub(super) struct Post {
     sockets: SocketFolder,
 }
 
-/// A client's own socket. Dropping it removes it.
+/// A client's own socket, which is removed on drop.
 #[derive(Debug)]
 pub(super) struct Mailbox {
     path: PathBuf,
@@ -85,7 +85,7 @@ impl From<Push> for Event {
     }
 }
 
-/// `1 granted CLAIM ASK TOKEN`, `1 revoked CLAIM` or `1 again CLAIM`.
+/// `1 granted CLAIM REQUEST_NO TOKEN`, `1 revoked CLAIM` or `1 again CLAIM`.
 fn encode(push: Push) -> String {
     match push {
         Push::Granted(Grant { claim, token, bound: LeaseSpan::FromClaim(ReqNo(ask)), .. }) => {
@@ -97,7 +97,6 @@ fn encode(push: Push) -> String {
     }
 }
 
-/// Returns `None` for any other message.
 fn decode(message: &[u8]) -> Option<Event> {
     let words: Vec<&str> = std::str::from_utf8(message).ok()?.split(' ').collect();
     match words[..] {

@@ -1,6 +1,6 @@
 //! The part of a lock's queue that a transaction reads, however long the queue is.
 //!
-//! Grants follow arrival order, and never pass a waiter that is due. So if one such waiter near the
+//! Grants follow arrival order and never skip an eligible waiter. So if one such waiter near the
 //! front still waits after the transaction, the rows behind it had no influence on the result.
 
 use super::rows::{Rows, Waiter};
@@ -8,7 +8,7 @@ use leasehold_core::table::{Place, Record};
 use leasehold_core::{ClaimId, Instant};
 use rusqlite::Result;
 
-/// The first waiters of a lock, and those behind them that make a request.
+/// The first waiters of a lock, plus any later ones that have a request in this transaction.
 pub(super) struct Window {
     /// In arrival order.
     pub(super) rows: Vec<Waiter>,

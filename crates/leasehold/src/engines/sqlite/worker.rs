@@ -1,4 +1,4 @@
-//! The thread of an engine that uses the database. It executes the requests of each lock in order.
+//! The engine's database thread, which executes the requests of each lock in order.
 
 use super::queue::Queue;
 use super::record::{Executed, Push, Transaction};
@@ -17,13 +17,10 @@ use tokio::sync::oneshot;
 /// The engine's name in errors and capabilities.
 pub(super) const NAME: &str = "sqlite";
 
-/// How often the thread checks that the socket's name still exists.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Receives the answer of a read.
 type Answered<T> = oneshot::Sender<Result<T, Error>>;
 
-/// A job for the thread.
 #[derive(Debug)]
 pub(super) enum Job {
     Request(Request),
@@ -46,7 +43,7 @@ impl Job {
         }
     }
 
-    /// The reply to a request that was not executed.
+    /// Returns the reply to a request that was not executed.
     pub(super) fn refusal(&self, error: Error) -> Option<Reply> {
         match self {
             Job::Request(request) => Some(request.refuse(error.on(NAME))),
@@ -54,7 +51,7 @@ impl Job {
         }
     }
 
-    /// Answers with an error; nothing was executed.
+    /// Replies with an error; nothing was executed.
     pub(super) fn refuse(self, error: Error, events: &EventSender) {
         match self {
             Job::Request(request) => events.send(request.answered(request.refuse(error.on(NAME)))),
@@ -67,12 +64,11 @@ impl Job {
     }
 }
 
-/// Answers the caller, unless it has dropped the future.
-fn answer<T>(reply: Answered<T>, answer: Result<T, Error>) {
-    reply.send(answer.map_err(|error| error.on(NAME))).ok();
+/// Replies to the caller, unless it has dropped the future.
+fn answer<T>(reply: Answered<T>, result: Result<T, Error>) {
+reply.send(result.map_err(|error| error.on(NAME))).ok();
 }
 
-/// The thread's state.
 #[derive(Debug)]
 pub(super) struct Worker {
     queue: Queue,
@@ -80,13 +76,13 @@ pub(super) struct Worker {
     links: Links,
 }
 
-/// The ways to this client and to the others.
+/// Delivers replies and wake-ups to this client and to others.
 #[derive(Debug)]
 struct Links {
     world: World,
     client: u64,
     events: EventSender,
-    /// The claims of this client that have not ended.
+    /// This client's open claims.
     claims: BTreeSet<ClaimId>,
     /// `None` while it is being replaced, or if that failed. Then waiters poll once per heartbeat.
     post: Option<(Post, Mailbox)>,
@@ -107,13 +103,13 @@ impl Worker {
         Ok(Worker { queue, store, links })
     }
 
-    /// Works until the engine is closed or dropped.
+    /// Runs until the engine is closed or dropped.
     pub(super) fn run(mut self) {
         while let Some(job) = self.queue.next() {
             if let Job::Close(reply) = job {
                 let events = self.links.events.clone();
                 let jobs = self.close();
-                // Answer only now, so that everything is removed when the caller gets the answer.
+                // Reply last, so that everything is removed when the caller gets the reply.
                 answer(reply, Ok(()));
                 jobs.into_iter().for_each(|job| job.refuse(closed(), &events));
                 return;
@@ -212,7 +208,7 @@ impl Links {
         Ok(())
     }
 
-    /// True if this client's socket was removed. Checks this from time to time.
+    /// True if this client's socket was removed. Checks at most once per interval.
     fn is_cut_off(&mut self) -> bool {
         let now = self.world.now();
         if now < self.look_at {
@@ -222,20 +218,19 @@ impl Links {
         self.post.as_ref().is_none_or(|(_, mailbox)| !mailbox.is_found())
     }
 
-    /// Answers the claim.
     fn tell(&mut self, store: &mut Store, request: Request, reply: Reply) {
         if matches!(request.operation, Operation::Claim(_)) {
             self.claims.insert(request.claim);
         }
         if store.take_replaced() || self.is_cut_off() {
-            // Without a socket, heartbeats do the waking.
+            // If this fails, waiters rely on their heartbeats.
             self.connect(store).ok();
             self.claims.iter().for_each(|claim| self.events.send(Event::AskAgain(*claim)));
         }
         self.events.send(request.answered(reply));
     }
 
-    /// Sends the messages of a request to other claims.
+    /// Sends the messages that a request produced for other claims.
     fn push(&self, pushes: Vec<Push>) {
         for push in pushes {
             match &self.post {
@@ -247,11 +242,10 @@ impl Links {
     }
 }
 
-/// The error of a request to a closed engine.
 pub(super) fn closed() -> Error {
     Error::unavailable("the connection was closed").on(NAME)
 }
 
 pub(super) fn too_late() -> Error {
-    Error::unavailable("the lock database did not get free in time").on(NAME)
+    Error::unavailable("timed out waiting for the lock database").on(NAME)
 }

@@ -1,6 +1,5 @@
-//! The messages of ZooKeeper that locks need. Numbers are big-endian, lengths come first.
+//! The ZooKeeper messages that locks need. Numbers are big-endian, and lengths come first.
 
-/// What a request does.
 pub(super) mod operation {
     pub const CREATE: i32 = 15;
     pub const DELETE: i32 = 2;
@@ -14,7 +13,7 @@ pub(super) mod operation {
     pub const LOG_IN: i32 = 100;
 }
 
-/// The errors that mean something to a lock.
+/// The error codes that matter to locks.
 pub(super) mod code {
     pub const NO_NODE: i32 = -101;
     pub const NO_AUTH: i32 = -102;
@@ -25,7 +24,7 @@ pub(super) mod code {
     pub const THROTTLED: i32 = -127;
 }
 
-/// A message that is being written.
+/// A builder for an outgoing message.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Message(pub(super) Vec<u8>);
 
@@ -45,24 +44,21 @@ impl Message {
         self
     }
 
-    /// A text, or any bytes.
     pub(super) fn bytes(self, value: impl AsRef<[u8]>) -> Message {
         let value = value.as_ref();
-        // A lock's record is far smaller than the 2 GB that a length can name.
+        // A lock's record is far smaller than the maximum length of 2 GB.
         let mut message = self.int(i32::try_from(value.len()).unwrap_or(i32::MAX));
         message.0.extend(value);
         message
     }
 
-    /// Another message behind this one.
     pub(super) fn with(mut self, other: &Message) -> Message {
         self.0.extend(&other.0);
         self
     }
 }
 
-/// What is left of a message that was received. A message that is too short has zeros and empty
-/// texts at its end.
+/// The unread part of a received message. Reads past its end return zeros and empty strings.
 #[derive(Debug)]
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
@@ -89,7 +85,7 @@ impl<'a> Reader<'a> {
         self.take(1) == [1]
     }
 
-    /// A text, or any bytes. A length of -1 stands for nothing.
+    /// Reads a string or a buffer. A length of -1 means null.
     pub(super) fn bytes(&mut self) -> &'a [u8] {
         let length = self.int();
         self.take(usize::try_from(length).unwrap_or(0))
@@ -99,7 +95,7 @@ impl<'a> Reader<'a> {
         String::from_utf8_lossy(self.bytes()).into_owned()
     }
 
-    /// A list of texts. It ends with the message, whatever its count says.
+    /// Reads a list of strings. Stops at the end of the message, whatever the count says.
     pub(super) fn texts(&mut self) -> Vec<String> {
         let count = self.int();
         (0..count).map_while(|_| (!self.0.is_empty()).then(|| self.text())).collect()
@@ -114,10 +110,10 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// What the server says of a node.
+/// A node's metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Stat {
-    /// The number of the last write, one counter for all nodes.
+    /// The transaction id of the last write; one counter for all nodes.
     pub(super) written: i64,
     /// The leader's clock at that write, in milliseconds since 1970.
     pub(super) mtime: i64,

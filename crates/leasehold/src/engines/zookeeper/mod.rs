@@ -1,12 +1,12 @@
-//! The store in ZooKeeper 3.6 or newer.
+//! The ZooKeeper store, for ZooKeeper 3.6 or newer.
 //!
 //! | node | data |
 //! |---|---|
 //! | `leasehold/NAME` | the record |
-//! | `leasehold/.CLIENT` | the last notifications of one client; ends with its session |
+//! | `leasehold/.CLIENT` | the last notifications of one client; an ephemeral node |
 //!
-//! No lock depends on a session. Each write returns the leader's clock, which tells how old a
-//! record is; then clients measure the leases: see `Leases`.
+//! No lock depends on a session. Each write returns the leader's time, which gives a record's age,
+//! and clients measure the leases from there: see `Leases`.
 
 mod messages;
 mod opener;
@@ -36,11 +36,11 @@ use std::time::Duration;
 /// Connects to the servers at `url`: `zookeeper://[user:password@]host[:port][,host…][/path]`.
 ///
 /// # Errors
-/// Config for what the URL says, permission for user, password and privileges, else unavailable. There
-/// is one attempt; later losses are fixed in the background.
+/// `Config` for an invalid URL, `Permission` for rejected credentials or missing privileges,
+/// otherwise `Unavailable`. Connecting is tried once; lost connections recover in the background.
 ///
 /// # Cancel safety
-/// If the future is dropped, nothing stays behind.
+/// Dropping the future leaves nothing behind.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     connect_as(url, CredentialSource::default(), context).await
 }
@@ -48,7 +48,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
 /// Like [`connect`], with credentials that replace those of the URL.
 ///
 /// # Errors
-/// Those of [`connect`].
+/// See [`connect`].
 pub(crate) async fn connect_as(
     url: &str,
     credentials: CredentialSource,
@@ -81,7 +81,7 @@ fn read(
     ZookeeperOpener::new(&own, credentials, context, claims)
 }
 
-/// Where a URL leads, without a connection.
+/// Returns the servers and the root node of a URL, without connecting.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error> {
     let opener =
@@ -89,7 +89,7 @@ pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error>
     Ok(format!("{} {}", crate::engines::record::link::Opener::place(&opener), opener.root))
 }
 
-/// Reads a message in every form, with its length and without.
+/// Parses `bytes` as every kind of message, with and without a length prefix.
 #[cfg(fuzzing)]
 pub(crate) fn read_any(bytes: &[u8]) {
     use futures_util::FutureExt;
@@ -107,42 +107,37 @@ struct Zookeeper {
     world: World,
     leases: Leases,
     versions: Mutex<HashMap<ResourceName, Version>>,
-    /// All names at the last time when a list began.
+    /// All lock names, as of the start of the last listing.
     names: Mutex<Vec<String>>,
 }
 
-/// What a client knows of a node that it has read or written.
+/// The version of a node that this client last read or wrote.
 #[derive(Clone, Copy, Debug)]
 struct Version {
-    /// The number of its last write, as the engine knows it.
+    /// The engine's number for the last write.
     write: u64,
-    /// How often it was written, as the server compares it.
+    /// The node's write count, which the server compares.
     count: i32,
-    /// When it was read or written.
     seen: Instant,
 }
 
-/// A client remembers so many nodes. One that it has forgotten costs a round trip more.
+/// A cache miss costs one more round trip.
 const MOST_VERSIONS: usize = 10_000;
 
-/// A client relies on a version for so long. A node that was free for ten minutes may be removed,
-/// and counts from 0 if it comes back.
+/// A node that was free for ten minutes may be deleted, and its version restarts at 0.
 const VERSION_LIFE: Duration = Duration::from_secs(300);
 
-/// So many records are read at once.
 const PAGE: usize = 256;
 
-/// One write has this many tokens.
 const TOKENS: u64 = Tokens::PER_WRITE as u64;
 
-/// All else is escaped in the name of a node. So none begins with a dot.
+/// The characters that are escaped in node names. So no lock's node begins with a dot.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b':');
 
 fn write_number(stat: &Stat) -> u64 {
     stat.written.cast_unsigned().saturating_mul(TOKENS)
 }
 
-/// An instant by the leader's clock.
 fn leader_time(millis: i64) -> Instant {
     Instant::from_nanos(millis.cast_unsigned().saturating_mul(1_000_000))
 }
@@ -178,7 +173,7 @@ impl Zookeeper {
         let (version, now) = (self.remember(name, &stat), leases::now(&self.world));
         let stored =
             Stored { version, token_base: version, time_base: now, now, text, blocker: None };
-        // The server cuts its clock to milliseconds.
+        // The server rounds its clock down to milliseconds.
         let written = leader_time(stat.mtime.saturating_add(1));
         let now = if age.is_zero() { leader_time(stat.mtime) } else { written + age };
         self.leases.measured_at(
@@ -188,7 +183,7 @@ impl Zookeeper {
         )
     }
 
-    /// What a read has found. A node may be gone.
+    /// Converts the result of a read. A missing node is a free lock.
     async fn found(
         &self,
         name: &ResourceName,
@@ -208,10 +203,10 @@ impl Zookeeper {
         }
     }
 
-    /// Writes a node that has been written `count` times, and the notifications with it.
+    /// Writes a node if it still has `version`, together with the notifications.
     ///
-    /// `count` is odd while the lock is free, and even while it is not. So a late claim of a free
-    /// lock never replaces a holder, though a node that was removed counts from 0 again.
+    /// The version is odd while the lock is free, and even while it is not. So a late claim of a
+    /// free lock never replaces a holder, even though a recreated node restarts at 0.
     async fn put(
         &self,
         name: &ResourceName,
@@ -239,7 +234,7 @@ impl Zookeeper {
             };
             match written {
                 Ok(stat) => break stat,
-                // That client has no session at present. It repeats its requests when it is back.
+                // That client has no session. It repeats its requests when it reconnects.
                 Err((which, ZooKeeperError::Refused(code::NO_NODE))) if writes[which].2 == -1 => {
                     drop(writes.remove(which))
                 }
@@ -267,7 +262,7 @@ impl RecordStore for Zookeeper {
     async fn create(&self, name: &ResourceName, text: &str, _: &str) -> Result<Write, Error> {
         let change = Change::new(0, text);
         if text.is_empty() {
-            // A session begins after the writes of those before it, so a read misses none.
+            // A session starts after the writes of earlier sessions, so a read misses none.
             return self.load(name).await.map(Write::Conflict);
         }
         if let Some(Version { count, .. }) = self.known(name).filter(|known| known.count % 2 == 1) {
@@ -347,7 +342,7 @@ impl RecordStore for Zookeeper {
         connection.refresh_clock(&self.world).await?;
         let mut records = Vec::with_capacity(page.len());
         for (name, found) in page.into_iter().zip(read) {
-            // A name that is none was written by no client of ours.
+            // Skip invalid names: no Leasehold client wrote them.
             let Ok(resource) = ResourceName::stored(&name) else { continue };
             let stored = match found {
                 Ok(found) => self.stored(&resource, found, &connection),

@@ -23,24 +23,23 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
-/// After this long without a write, a client asks for the leader's time again.
+/// After this long without a write, a client fetches the leader's time again.
 const CLOCK_LIFE: Duration = Duration::from_secs(10);
 
-/// A session logs in with at most so many passwords.
+/// The most passwords that one session logs in with.
 const MOST_LOGINS: usize = 8;
 
-/// A session, and what the requests in it need.
+/// A session, and the state that its requests need.
 pub(super) struct Connection {
     pub(super) session: Session,
-    /// The permissions to new nodes.
+    /// The ACL for new nodes.
     pub(super) rights: Message,
     pub(super) clock: Clock,
     /// `None` for a read-only client.
     inbox: Option<String>,
 }
 
-/// The last write of this client, which has the leader's time, and when its reply came by the
-/// client's own clock.
+/// This client's last write, which carries the leader's time, and the local time of its reply.
 #[derive(Debug)]
 pub(super) struct Clock(Mutex<(Stat, Instant)>);
 
@@ -53,21 +52,21 @@ impl Clock {
         *self.0.locked() = (*stat, world.now());
     }
 
-    /// How long ago a node was written, or a little less.
+    /// Returns a lower bound on the time since a node was written.
     pub(super) fn age(&self, written: &Stat, world: &World) -> Duration {
         let (last, seen) = self.read();
         let passed = world.now().since(seen);
-        // A fast clock of this client must not end a lease early. The server cuts its clock to
+        // A fast local clock must not expire a lease early. The server rounds its clock down to
         // milliseconds.
         let leader = leader_time(last.mtime) + passed.mul_f64(0.99);
         let age = leader.since(leader_time(written.mtime.saturating_add(1)));
-        // The leader's clock may have been set back since. But this write came after the last one.
+        // The leader's clock may have been set back, but a write after ours is younger than ours.
         if written.written > last.written { age.min(passed) } else { age }
     }
 }
 
 impl Connection {
-    /// Reads the leader's time again if it was read long ago.
+    /// Fetches the leader's time if the last reading is too old.
     pub(super) async fn refresh_clock(&self, world: &World) -> Result<(), Error> {
         if world.now().since(self.clock.read().1) > CLOCK_LIFE {
             let stat = match &self.inbox {
@@ -80,25 +79,25 @@ impl Connection {
     }
 }
 
-/// Only a write shows the leader's clock, so a read-only client uses that of its host. This affects
-/// what it displays, and no lease.
+/// Only a write reveals the leader's clock, so a read-only client uses the host's. This affects
+/// what it displays, but no lease.
 fn local_time(world: &World) -> Stat {
     Stat { written: i64::MAX, mtime: (world.wall_micros() / 1000).cast_signed(), version: 0 }
 }
 
-/// Where one client finds its notifications.
+/// Returns the node in which a client receives its notifications.
 pub(super) fn inbox(root: &str, client: u64) -> String {
     format!("{root}/.{client:016x}")
 }
 
-/// Tries the servers in turn.
+/// Connects to the first server that responds.
 pub(super) struct ZookeeperOpener {
     servers: Servers,
     #[cfg(feature = "tls")]
     tls: Option<Arc<rustls::ClientConfig>>,
     pub(super) root: String,
     client: u64,
-    /// The newest write that this client has seen: a server that lacks it is not used.
+    /// The newest transaction that this client has seen. A server that lacks it is not used.
     latest: Arc<AtomicI64>,
     claims: Claims,
     world: World,
@@ -108,10 +107,7 @@ pub(super) struct ZookeeperOpener {
 }
 
 impl ZookeeperOpener {
-    /// Reads a URL.
-    ///
-    /// # Errors
-    /// Config, for what the URL says.
+    /// Validates the URL. Fails with `Config` if it is invalid.
     pub(super) fn new(
         own: &StoreUrl,
         credentials: CredentialSource,
@@ -124,7 +120,7 @@ impl ZookeeperOpener {
         own.refuse_others("tls, ca, cert and key")?;
         if servers.path.split('/').skip(1).any(|node| ["", ".", ".."].contains(&node)) {
             return Err(Error::config(
-                "the path of the URL names no node of ZooKeeper: write it without //, /./ and /../",
+                "the path in the URL is not a valid ZooKeeper path: write it without //, /./ and /../",
             ));
         }
         let encrypted = own.wants_tls(false)?;
@@ -173,8 +169,8 @@ impl ZookeeperOpener {
         self.open_on(stream, host).await
     }
 
-    /// Connects to the first address of a host that answers. Each attempt begins with another one,
-    /// since a server that hangs still takes connections.
+    /// Connects to the first of a host's addresses that responds. Each attempt starts with a
+    /// different one, since a hung server still accepts connections.
     async fn dial(&self, host: &str) -> io::Result<TcpStream> {
         let (name, port) = host_and_port(host);
         let mut addresses = dial::addresses(name, port).await?;
@@ -197,7 +193,7 @@ impl ZookeeperOpener {
         )
         .await;
         let (session, moving) = opened.map_err(|error| {
-            let why = "refuses a session: it may be starting, or have all the connections that maxClientCnxns allows to one host, 60 by default";
+            let why = "refuses a session: it may be starting, or this host may have reached maxClientCnxns (60 connections by default)";
             Error::unavailable(format!("{host} {why}")).caused_by(error)
         })?;
         let mut moving = Box::pin(moving);
@@ -234,7 +230,7 @@ impl ZookeeperOpener {
                 Err(ZooKeeperError::Refused(code::NO_NODE)) => {
                     self.create_root(&session, &allowed).await?
                 }
-                // That of an earlier session.
+                // Left over from an earlier session.
                 Err(ZooKeeperError::Refused(code::NODE_EXISTS)) => {
                     let _ = session
                         .send(operation::DELETE, Message::default().bytes(&inbox).int(-1))
@@ -269,7 +265,7 @@ impl ZookeeperOpener {
             self.root.match_indices('/').skip(1).map(|(end, _)| end).chain([self.root.len()]);
         for end in ends {
             match session.create(&self.root[..end], "", (rights, 0)).await {
-                // A user may lack the permission to create a node that is there.
+                // A user may lack the permission to create an ancestor that already exists.
                 Ok(_) | Err(ZooKeeperError::Refused(code::NODE_EXISTS)) => {}
                 Err(ZooKeeperError::Refused(code::NO_AUTH)) if end < self.root.len() => {}
                 Err(error) => return Err(error),
@@ -301,7 +297,7 @@ async fn listen(session: &Session, inbox: &str, changed: &Notify, claims: &Claim
         if stat.version == last + 1 {
             claims.delivered(&text, write_number(&stat));
         } else if stat.version != last {
-            // Some were overwritten before they were read.
+            // Some notifications were overwritten before they were read.
             claims.reconnected();
         }
         last = stat.version;

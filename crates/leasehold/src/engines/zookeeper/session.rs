@@ -1,4 +1,4 @@
-//! One session on a ZooKeeper server: requests that are answered in order, and notices of changes.
+//! One session on a ZooKeeper server: requests with in-order replies, and watch events.
 
 use super::messages::{Message, Reader, Stat, code, operation};
 use crate::engine::changes::{NextChange, Subscribers};
@@ -14,43 +14,40 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-/// A session ends this long after the server last heard of its client.
 const SESSION: Duration = Duration::from_secs(10);
 
-/// Numbers of messages that answer no request.
+/// The ids of messages that are not replies to a request.
 const NOTICE: i32 = -1;
 const PING: i32 = -2;
 
-/// No message of ours is longer.
 const LONGEST: usize = 64 << 20;
 
-/// So much memory is taken for a message before it arrives.
+/// How much memory is allocated ahead of the bytes that have arrived.
 const PIECE: usize = 64 << 10;
 
 /// Why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ZooKeeperError {
-    /// The server refused it, and executed nothing.
+    /// The server rejected it with this code, and executed nothing.
     Refused(i32),
-    /// The connection was lost: it may have been executed.
+    /// It may have been executed.
     Lost,
 }
 
 type RawReply = Result<Vec<u8>, ZooKeeperError>;
 
-/// Sends requests. The session ends with the future that moves its bytes.
+/// Sends requests. The session lasts as long as its I/O future.
 #[derive(Clone, Debug)]
 pub(super) struct Session {
     requests: mpsc::UnboundedSender<(i32, Message, oneshot::Sender<RawReply>)>,
-    /// By path.
+    /// Keyed by path.
     subscribers: Arc<Subscribers>,
 }
 
 type Requests = mpsc::UnboundedReceiver<(i32, Message, oneshot::Sender<RawReply>)>;
 
-/// What moves the messages of a session.
 struct Traffic {
-    /// Requests that were sent, oldest first.
+    /// Requests that await their reply, oldest first.
     open: Mutex<VecDeque<oneshot::Sender<RawReply>>>,
     latest: Arc<AtomicI64>,
     changed: Arc<Notify>,
@@ -66,9 +63,9 @@ impl Drop for Traffic {
 }
 
 impl Session {
-    /// Opens a session. The future moves its bytes until the connection is lost. `latest` is the
-    /// newest write that this client has seen on any connection: a server that lacks it refuses.
-    /// `changed` is notified when a watched node has changed.
+    /// Opens a session. The returned future drives its I/O until the connection is lost.
+    /// `last_zxid` is the newest transaction that this client has seen on any connection: a server
+    /// that lacks it rejects the session. `changed` is notified when a watched node has changed.
     pub(super) async fn open<S>(
         mut stream: S,
         latest: Arc<AtomicI64>,
@@ -97,27 +94,26 @@ impl Session {
         let work = async move {
             let (mut input, mut output) = split(stream);
             let traffic = Traffic { open: Mutex::default(), latest, changed, subscribers, world };
-            // Pings are answered, so a silent server is dead.
+            // The server replies to pings, so a silent server is dead.
             let receiving = traffic.receive(&mut input, agreed * 2 / 3);
             select(pin!(receiving), pin!(traffic.transmit(&mut output, queue, agreed / 3))).await;
         };
         Ok((session, work))
     }
 
-    /// Sends a request before this returns. The future waits for the reply.
+    /// Queues the request immediately. The future only waits for the reply.
     pub(super) fn send(
         &self,
         operation: i32,
         message: Message,
     ) -> impl Future<Output = RawReply> + Send + use<> {
         let (sender, reply) = oneshot::channel();
-        // If the session has ended, the sender is dropped, and that answers.
+        // If the session is closed, the sender is dropped, which fails the future.
         let _ = self.requests.send((operation, message, sender));
         async move { reply.await.unwrap_or(Err(ZooKeeperError::Lost)) }
     }
 
-    /// Creates a node. `rights` is a list of who may do what; `kind` is 0, or 1 for a node that
-    /// ends with the session.
+    /// Creates a node. `flags` is 0 for a persistent node, and 1 for an ephemeral one.
     pub(super) fn create(
         &self,
         path: &str,
@@ -136,7 +132,7 @@ impl Session {
         }
     }
 
-    /// Reads a node; with `watch`, its next change is notified.
+    /// Reads a node. With `watch`, the server reports its next change.
     pub(super) fn read(
         &self,
         path: &str,
@@ -172,8 +168,8 @@ impl Session {
         Ok(Reader(&reply).stat())
     }
 
-    /// Replaces the data of several nodes, or of none, and returns what the last one is then. On a
-    /// refusal, tells which write it was.
+    /// Atomically replaces the data of several nodes, and returns the last one's `Stat`. An error
+    /// includes the index of the rejected write.
     pub(super) fn write_all(
         &self,
         writes: &[(String, String, i32)],
@@ -200,7 +196,7 @@ impl Session {
                     last = Ok(reader.stat());
                     continue;
                 }
-                // Writes before the refused one have the code 0.
+                // Writes before the rejected one have the code 0.
                 let code = reader.int();
                 if code != 0 {
                     return Err((which, ZooKeeperError::Refused(code)));
@@ -212,7 +208,7 @@ impl Session {
 }
 
 impl Traffic {
-    /// Writes requests as they come, and a ping after each `pause` without one.
+    /// Writes requests as they arrive, and a ping after each `interval` without one.
     async fn transmit(
         &self,
         output: &mut (impl AsyncWrite + Unpin),
@@ -236,7 +232,7 @@ impl Traffic {
         }
     }
 
-    /// Passes messages on, until none comes for as long as `patience`.
+    /// Dispatches incoming messages until none arrives within `timeout`.
     async fn receive(&self, input: &mut (impl AsyncRead + Unpin), patience: Duration) {
         while let Some(Ok(message)) =
             self.world.until(self.world.now() + patience, read(input)).await
@@ -259,7 +255,7 @@ impl Traffic {
                         Err(ZooKeeperError::Refused(error))
                     };
                     if let Some(request) = self.open.locked().pop_front() {
-                        // The request may have been given up.
+                        // The request may have been cancelled.
                         let _ = request.send(reply);
                     }
                 }
@@ -272,7 +268,6 @@ async fn write(output: &mut (impl AsyncWrite + Unpin), message: &Message) -> io:
     output.write_all(&Message::default().bytes(&message.0).0).await
 }
 
-/// Receives a message.
 pub(super) async fn read(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let length = usize::try_from(input.read_i32().await?).unwrap_or(usize::MAX);
     if length > LONGEST {
@@ -280,7 +275,7 @@ pub(super) async fn read(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec
     }
     let mut message = Vec::new();
     while message.len() < length {
-        // It grows with what arrives: a server that is no ZooKeeper may send any length.
+        // Grow only as bytes arrive: a server that is not ZooKeeper may send any length.
         let begin = message.len();
         message.resize(length.min(begin + PIECE), 0);
         input.read_exact(&mut message[begin..]).await?;
@@ -288,7 +283,6 @@ pub(super) async fn read(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec
     Ok(message)
 }
 
-/// What a failure means for the caller.
 pub(super) fn explain(failure: ZooKeeperError) -> Error {
     match failure {
         ZooKeeperError::Lost => Error::unavailable("the connection was lost").maybe_done(),
@@ -308,7 +302,7 @@ pub(super) fn explain(failure: ZooKeeperError) -> Error {
             Error::unavailable("another client changed the node leasehold")
         }
         ZooKeeperError::Refused(code) => {
-            Error::unavailable(format!("the server answered with error {code}")).maybe_done()
+            Error::unavailable(format!("the server returned error {code}")).maybe_done()
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The content of a lock database: its type, its log, its integrity, and its transactions.
+//! Checks the content of a lock database: its type, its WAL, its integrity, and transactions.
 
 use crate::engines::sqlite::file::beside;
 use crate::engines::sqlite::store::{APPLICATION_ID, SCHEMA};
@@ -13,12 +13,10 @@ use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-/// How long a transaction may take to begin.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How long the check of every page may take.
 const LIMIT: Duration = Duration::from_secs(3);
 
-/// Runs all checks of the content; none if there is no file yet.
+/// Runs all content checks, or none if the file does not exist yet.
 pub(super) fn checks(path: &Path, world: &World) -> Vec<Finding> {
     let Ok(path) = crate::world::system::files::canonical(path) else { return Vec::new() };
     // Opening anything but a regular file, such as a pipe, could wait forever.
@@ -39,8 +37,7 @@ pub(super) fn quoted(path: &Path) -> String {
     text::quoted(&path.display().to_string())
 }
 
-/// Reads the type of the file from its first bytes. Returns true if it is a lock database with a
-/// log.
+/// Checks the file's header. The flag is true if it is a lock database of this version.
 fn schema(path: &Path) -> (Finding, bool) {
     let id = "sqlite.schema";
     let mut head = Vec::new();
@@ -54,36 +51,34 @@ fn schema(path: &Path) -> (Finding, bool) {
     if head.is_empty() {
         return (
             Finding::note(id, "the lock database is empty", "0 bytes")
-                .means("nothing: it is filled when it is first used"),
+                .means("nothing: it is initialized on first use"),
             false,
         );
     }
     let number = |at: usize| {
         head.get(at..at + 4)
-            .map(|bytes| i32::from_be_bytes(bytes.try_into().expect("they are four")))
+            .map(|bytes| i32::from_be_bytes(bytes.try_into().expect("four bytes")))
     };
     let (application, version) = (number(68).unwrap_or(0), number(60).unwrap_or(0));
     if !head.starts_with(b"SQLite format 3\0") || application != APPLICATION_ID || version != SCHEMA
     {
         let seen = if !head.starts_with(b"SQLite format 3\0") {
-            "it does not begin as an SQLite database".into()
+            "it has no SQLite header".into()
         } else if application != APPLICATION_ID {
             format!("application id 0x{application:08x}, not 0x{APPLICATION_ID:08x}")
         } else {
-            format!("schema {version}, this program knows {SCHEMA}")
+            format!("schema {version}, but this version supports {SCHEMA}")
         };
         let check = Finding::danger(id, "the file is not a lock database of this version", seen)
-            .means("locks do not work: it is refused")
+            .means("locks do not work: the file is rejected")
             .remedy(format!("file {}    # choose another path, or move it away", quoted(path)));
         return (check, false);
     }
     let has_log = head[18] == 2 && head[19] == 2;
     if !has_log {
         let check = Finding::warning(id, "the lock database is not in WAL mode", "its header says rollback journal")
-            .means(
-                "locks stay safe; but somebody changed it. The next client changes it back, which fails while others have it open",
-            )
-            .remedy(format!("sqlite3 {} 'PRAGMA journal_mode=WAL'    # when nobody uses it", quoted(path)));
+            .means("locks stay safe, but the journal mode was changed. The next client changes it back, which fails while others have the file open")
+            .remedy(format!("sqlite3 {} 'PRAGMA journal_mode=WAL'    # while it is not in use", quoted(path)));
         return (check, true);
     }
     (
@@ -96,51 +91,47 @@ fn schema(path: &Path) -> (Finding, bool) {
     )
 }
 
-/// Checks that the log and its index belong together.
+/// Checks that the WAL and its index belong together.
 fn log(path: &Path) -> Finding {
     let id = "sqlite.log";
     let there = |suffix: &str| beside(path, suffix).exists();
     let (has_log, index, journal) = (there("-wal"), there("-shm"), there("-journal"));
     let seen = match (has_log, index) {
-        (true, true) => {
-            "-wal and -shm are there: the database is in use, or its last user was killed"
-        }
-        (false, false) => "neither -wal nor -shm: nobody has it open",
+        (true, true) => "-wal and -shm exist: the database is in use, or its last user was killed",
+        (false, false) => "neither -wal nor -shm exists: the database is not in use",
         (true, false) => "-wal without -shm",
         (false, true) => "-shm without -wal",
     };
     if journal {
-        return Finding::warning(id, "a rollback journal lies beside the lock database", format!("{}-journal", path.display()))
-            .means("the next client rolls back what it says: if it is another file's, two may hold the lock")
+        return Finding::warning(id, "the lock database has a rollback journal", format!("{}-journal", path.display()))
+        .means("the next client applies the journal: if it belongs to another file, two may hold the lock")
             .remedy(format!("ls -l {}*", quoted(path)));
     }
     if index && !has_log {
         return Finding::warning(id, "the log of the lock database was deleted", seen)
-            .means(
-                "what stood in it is lost: if holds were, two may hold the lock until their next renewal, and tokens rest on the wall clock",
-            )
+            .means("its content is lost: if it had holds, two may hold the lock until their next renewal, and tokens depend on the wall clock")
             .remedy(format!("fuser -v {}    # who has it open? It is fixed when the next client opens it", quoted(path)));
     }
     Finding::ok(id, "the log and its index belong to the lock database", seen)
 }
 
-/// Checks every page for a limited time, and changes nothing.
+/// Checks every page, with a timeout. Changes nothing.
 fn integrity(path: &Path, world: &World) -> Finding {
     let id = "sqlite.integrity";
     let begun = world.now();
     let aside = quoted(&beside(path, ".damaged"));
     let move_away =
-        format!("mv {} {aside}    # when nobody uses it any more: it is made anew", quoted(path));
+        format!("mv {} {aside}    # once it is not in use: a new one is created", quoted(path));
     match quick_check(path) {
         Ok(lines) if lines == ["ok"] => {
-            Finding::ok(id, "the lock database is sound", format!("quick_check: ok, in {:?}", rounded(world.now().since(begun))))
+            Finding::ok(id, "the lock database is intact", format!("quick_check: ok, in {:?}", rounded(world.now().since(begun))))
         }
         Ok(lines) => Finding::danger(id, "the lock database is damaged", lines.join("; "))
             .means("two may hold the lock: holds may be missing, and the token counter may be older than it was")
             .remedy(move_away),
         Err(error) => match error.sqlite_error_code() {
             Some(ErrorCode::OperationInterrupted) => {
-                Finding::note(id, "the lock database was not looked at to its end", format!("quick_check took more than {LIMIT:?}"))
+                Finding::note(id, "the integrity check did not finish", format!("quick_check took more than {LIMIT:?}"))
                     .means("nothing by itself")
                     .remedy(format!("sqlite3 {} 'PRAGMA quick_check'", quoted(path)))
             }
@@ -149,8 +140,8 @@ fn integrity(path: &Path, world: &World) -> Finding {
                     .means("locks do not work, and two may hold the lock: holds may be missing")
                     .remedy(move_away)
             }
-            _ => Finding::warning(id, "the lock database cannot be looked at", error.to_string())
-                .means("not known: what cannot be read here may not be read by a client either")
+            _ => Finding::warning(id, "the lock database cannot be checked", error.to_string())
+            .means("unknown: clients may not be able to read it either")
                 .remedy(format!("ls -l {}*", quoted(path))),
         },
     }
@@ -161,13 +152,12 @@ fn rounded(span: Duration) -> Duration {
 }
 
 fn quick_check(path: &Path) -> rusqlite::Result<Vec<String>> {
-    // Without a log, no process has the database open. Then a read of the file alone creates no
-    // other files.
+    // Without a WAL, no process has the database open. Opening it as immutable creates no files.
     let alone = !beside(path, "-wal").exists();
     let db = open(path, alone)?;
     let handle = db.get_interrupt_handle();
     let (done, over) = channel::<()>();
-    // If the system refuses the thread, the check goes on to its end.
+    // If no thread can be started, the check runs without a timeout.
     let _ = World::thread("leasehold-doctor", move || {
         if over.recv_timeout(LIMIT) == Err(RecvTimeoutError::Timeout) {
             handle.interrupt();
@@ -181,8 +171,7 @@ fn quick_check(path: &Path) -> rusqlite::Result<Vec<String>> {
     drop(done);
     let came_meanwhile = alone && beside(path, "-wal").exists();
     match lines {
-        // We read without a lock, so a concurrent write of a client can look like damage. Finding
-        // again.
+        // An immutable read takes no lock, so a concurrent write can look like damage. Retry.
         Ok(found) if found != ["ok"] && came_meanwhile => quick_check(path),
         Err(_) if came_meanwhile => quick_check(path),
         lines => lines,
@@ -221,8 +210,8 @@ fn transaction(path: &Path, world: &World) -> Option<Finding> {
     };
     Some(match error.sqlite_error_code() {
         Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => {
-            Finding::danger(id, "somebody holds the lock database up", format!("no transaction could begin within {PATIENCE:?}"))
-                .means("locks stay safe; but nothing is granted or renewed: all holders lose their locks by time. Often a process that is stopped (T) inside a transaction")
+            Finding::danger(id, "another process blocks the lock database", format!("no transaction could begin within {PATIENCE:?}"))
+            .means("locks stay safe, but nothing is granted or renewed, so all leases expire. The cause is often a process that is stopped (T) inside a transaction")
                 .remedy(format!("ps -o pid,stat,cmd -p \"$(fuser {} 2>/dev/null | tr -s ' ' ,)\"", quoted(path)))
         }
         Some(ErrorCode::ReadOnly | ErrorCode::CannotOpen | ErrorCode::PermissionDenied) => {

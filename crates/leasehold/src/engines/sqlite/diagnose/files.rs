@@ -1,4 +1,4 @@
-//! The checks of a lock database's file: its place, its owner, its permissions, and the free space.
+//! Checks a lock database's files: their location, owner, permissions, and the free space.
 
 use super::content::quoted;
 use crate::engines::sqlite::config::Config;
@@ -11,15 +11,15 @@ use std::fs::{self, Metadata};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// The size of a log that is never written back, because the database is always being read.
+/// A larger WAL is never checkpointed, because the database is always being read.
 const LARGE_LOG: u64 = 64 << 20;
-/// The size of a database that no load of locks explains.
+/// No lock workload explains a larger database.
 const LARGE: u64 = 1 << 30;
 
 /// Runs all checks that need no SQLite. `url` is the URL from the user.
 ///
 /// # Errors
-/// Permission, if the file cannot be inspected.
+/// `Permission` or `Config` if the file cannot be inspected.
 pub(super) fn checks(config: &Config, url: &str) -> Result<Vec<Finding>, Error> {
     let found = match fs::metadata(&config.path) {
         Ok(found) => Some(found),
@@ -52,16 +52,15 @@ pub(super) fn checks(config: &Config, url: &str) -> Result<Vec<Finding>, Error> 
     Ok(checks)
 }
 
-/// Returns the nearest directory that exists.
 pub(super) fn existing(path: &Path) -> PathBuf {
     let path = real(path);
     let is_last = |at: &&Path| at.is_dir() || at.parent().is_none();
     let at = path.ancestors().skip(1).find(is_last).unwrap_or(&path);
-    // The mode of a link has no meaning.
+    // The mode of a symbolic link has no meaning.
     real(at)
 }
 
-/// The path without links, if it exists.
+/// Returns the path unchanged if it does not exist.
 fn real(path: &Path) -> PathBuf {
     files::canonical(path).unwrap_or_else(|_| path.to_owned())
 }
@@ -72,20 +71,19 @@ fn shown(words: &[&str], path: &Path) -> String {
 
 fn absent(config: &Config, directory: &Path) -> Finding {
     let id = "sqlite.file";
-    let seen = format!("{} is not there", config.path.display());
+    let seen = format!("{} does not exist", config.path.display());
     let broken = |title: &str, seen: String| {
-        Finding::danger(id, title, seen).means("locks do not work: it cannot be made")
+        Finding::danger(id, title, seen).means("locks do not work: it cannot be created")
     };
     if fs::symlink_metadata(&config.path).is_ok() {
         let to = fs::read_link(&config.path).unwrap_or_default();
-        let seen =
-            format!("{} leads to {}, which is not there", config.path.display(), to.display());
+        let seen = format!("{} points to the missing {}", config.path.display(), to.display());
         return broken("the lock database is a link that leads nowhere", seen)
             .remedy(shown(&["rm"], &config.path));
     }
     if let Some(leftover) = unusable_leftover(&config.path) {
         return broken(
-            "a file beside the lock database is in its way",
+            "a leftover file blocks the lock database",
             leftover.display().to_string(),
         )
         .remedy(shown(&["ls", "-ld"], &leftover));
@@ -101,19 +99,19 @@ fn absent(config: &Config, directory: &Path) -> Finding {
             Some(_) => "no directory and no lock database yet",
         };
         return Finding::note(id, title, seen).means(
-            "nothing, if the path is right: what is missing is made when it is first used. A mistyped path is another lock",
+            "nothing, if the path is right: it is created on first use. A mistyped path gives separate locks",
         );
     }
     Finding::danger(
         id,
-        "there is no lock database, and it cannot be made",
+        "there is no lock database, and it cannot be created",
         format!("{seen}, and {} cannot be written", directory.display()),
     )
     .means("locks do not work for this user")
     .remedy(shown(&["ls", "-ld"], directory))
 }
 
-/// Finds a log, an index or a socket directory that a new lock database could not use.
+/// Finds a WAL, an index or a socket directory that a new lock database could not use.
 fn unusable_leftover(path: &Path) -> Option<PathBuf> {
     [("-wal", false), ("-shm", false), ("-wake", true)].into_iter().find_map(|(suffix, is_dir)| {
         let at = file::beside(path, suffix);
@@ -126,7 +124,7 @@ fn file_system(config: &Config, directory: &Path) -> Finding {
     let id = "sqlite.file_system";
     match files::file_system(directory) {
         Ok(found) => judge_file_system(&found, config.any_fs, directory),
-        Err(error) => Finding::warning(id, "the file system cannot be told", error.to_string())
+        Err(error) => Finding::warning(id, "the file system is unknown", error.to_string())
             .remedy(shown(&["df", "-T"], directory)),
     }
 }
@@ -134,32 +132,31 @@ fn file_system(config: &Config, directory: &Path) -> Finding {
 fn judge_file_system(found: &FileSystem, is_taken: bool, directory: &Path) -> Finding {
     let id = "sqlite.file_system";
     let at = directory.display();
-    let taken = if is_taken { ", taken because of ?fs=any" } else { "" };
+    let taken = if is_taken { ", accepted because of ?fs=any" } else { "" };
     match found {
         FileSystem::Unsafe(name) => Finding::danger(id, "the file system is not known to be local", format!("{at} is {name}{taken}"))
             .means("its locks and memory maps may not be shared by all who open the file: two may hold the lock, and the file may be damaged")
             .remedy("# put the file on a local disk, or use redis:// to share locks between hosts"),
         FileSystem::InMemory => Finding::warning(id, "the file system is lost at boot", format!("{at} is in memory (tmpfs)"))
-            .means("locks stay safe: a boot ends all holders too; but holds of `leasehold acquire` are forgotten, and tokens rest on the wall clock from then on")
+            .means("locks stay safe, since a reboot stops all holders too; but holds of `leasehold acquire` are lost, and tokens then depend on the wall clock")
             .remedy("export LEASEHOLD_URL=sqlite:/var/lib/NAME/locks.db    # a path on a disk"),
-        FileSystem::Overlay => Finding::note(id, "the file system goes with its container", format!("{at} is an overlay"))
-            .means("locks stay safe inside this container; other containers and the host have another file, so two may hold the lock")
-            .remedy("# mount one directory into all that share the locks, or use redis://"),
+        FileSystem::Overlay => Finding::note(id, "the file system is private to its container", format!("{at} is an overlay"))
+        .means("locks stay safe inside this container; other containers and the host have a different file, so two may hold the lock")
+        .remedy("# mount one directory into all containers that share the locks, or use redis://"),
         FileSystem::Local(kind) => Finding::ok(id, "the file system is local", format!("{at}, {kind}")),
     }
 }
 
-/// Checks which users could replace the file, from its directory to the root. `is_whole` is true if
-/// every directory in between exists.
+/// Checks which users could replace the file, in each directory from `directory` up to the root.
 fn way(directory: &Path, is_whole: bool, (me, my_group): (u32, u32)) -> Finding {
     let id = "sqlite.directory";
     for at in directory.ancestors() {
         let Some(found) = files::ownership(at) else { continue };
         let (mode, is_sticky) = (found.mode, found.mode & 0o1000 != 0);
         let seen = format!("{} has mode {:04o}, owner {}", at.display(), mode & 0o7777, found.user);
-        let means = "whoever may write there can replace the file while it is in use: two may hold the lock until the next renewal";
+        let means = "a user who may write there can replace the file while it is in use: two may hold the lock until the next renewal";
         if mode & 0o002 != 0 && !is_sticky {
-            return Finding::danger(id, "everybody may replace the lock database", seen)
+            return Finding::danger(id, "any user may replace the lock database", seen)
                 .means(means)
                 .remedy(shown(&["chmod", "o-w"], at));
         }
@@ -174,12 +171,12 @@ fn way(directory: &Path, is_whole: bool, (me, my_group): (u32, u32)) -> Finding 
                 .remedy("# put the file into a directory of this user, below directories of this user or of root");
         }
         if is_whole && at == directory && mode & 0o002 != 0 {
-            return Finding::warning(id, "the lock database lies where everybody may make files", seen)
-                .means("nobody else can replace it while it is there; but others can make it first, or what stands beside it, and such places are cleaned up: two may hold the lock if it goes while in use")
+            return Finding::warning(id, "the lock database is in a world-writable directory", seen)
+            .means("other users cannot replace it while it exists, but they can create it or its side files first, and such directories are cleaned up: two may hold the lock if it is deleted while in use")
                 .remedy("export LEASEHOLD_URL=sqlite:$HOME/.local/state/leasehold/locks.db    # a directory of this user");
         }
     }
-    Finding::ok(id, "nobody else may replace the lock database", directory.display().to_string())
+    Finding::ok(id, "no other user may replace the lock database", directory.display().to_string())
 }
 
 fn space(directory: &Path) -> Finding {
@@ -187,7 +184,7 @@ fn space(directory: &Path) -> Finding {
     let FreeSpace { bytes: free, files, .. } = match files::free_space(directory) {
         Ok(found) => found,
         Err(error) => {
-            return Finding::warning(id, "the free space cannot be told", error.to_string())
+            return Finding::warning(id, "the free space is unknown", error.to_string())
                 .remedy(shown(&["df", "-h"], directory));
         }
     };
@@ -195,7 +192,7 @@ fn space(directory: &Path) -> Finding {
     let files =
         files.map_or_else(|| "any number of files".into(), |files| format!("{files} files"));
     let seen = format!("{} MB and {files} free", free >> 20);
-    let means = "locks stay safe; but nothing is granted, renewed or released once the space is used up, and holders lose their locks by time";
+    let means = "locks stay safe, but once the space is used up nothing is granted, renewed or released, and all leases expire";
     let remedy = shown(&["df", "-h"], directory) + "\n" + &shown(&["df", "-i"], directory);
     let check = judge_space(free, no_files, seen);
     if check.severity == Severity::Ok { check } else { check.means(means).remedy(remedy) }
@@ -212,7 +209,6 @@ fn judge_space(free: u64, no_files: bool, seen: String) -> Finding {
     Finding::ok(id, "there is space for the lock database", seen)
 }
 
-/// Returns the files of the database that exist.
 fn parts(path: &Path) -> Vec<(PathBuf, Metadata)> {
     let path = real(path);
     let named = ["", "-wal", "-shm", "-wake"].into_iter().map(|suffix| file::beside(&path, suffix));
@@ -230,14 +226,14 @@ fn owner(config: &Config, url: &str, me: u32) -> Finding {
     let Some((path, found)) = parts.iter().find(|(_, found)| found.user != me) else {
         return Finding::ok(
             id,
-            "the files are this user's",
+            "this user owns the files",
             format!("owner {me}, {} files", parts.len()),
         );
     };
     let seen = format!("{} belongs to user {}, this is user {me}", path.display(), found.user);
     if me == 0 {
-        return Finding::warning(id, "the lock database is another user's", seen)
-            .means("files that root makes beside it shut its owner out: locks then do not work for the owner")
+        return Finding::warning(id, "another user owns the lock database", seen)
+        .means("side files that root creates lock the owner out: locks then do not work for the owner")
             .remedy(format!(
                 "setpriv --reuid={} --regid={} --clear-groups {}",
                 found.user,
@@ -245,7 +241,7 @@ fn owner(config: &Config, url: &str, me: u32) -> Finding {
                 text::leasehold(url, "doctor", [""; 0])
             ));
     }
-    Finding::danger(id, "the lock database is another user's", seen)
+    Finding::danger(id, "another user owns the lock database", seen)
         .means("locks do not work for this user: one lock database serves one user")
         .remedy(
             "export LEASEHOLD_URL=sqlite:$HOME/.local/state/leasehold/locks.db    # or redis://, to share locks between users",
@@ -262,28 +258,27 @@ fn mode(config: &Config) -> Finding {
     let base = quoted(&real(&config.path));
     let remedy = format!("chmod go-rwx {base}*");
     if let Some(part) = with(0o002) {
-        return Finding::danger(id, "everybody may write to the lock database", seen(part))
-            .means("locks are safe only as far as every user of this host wishes: anybody can delete a hold or set the counter back")
+        return Finding::danger(id, "any user may write to the lock database", seen(part))
+        .means("locks are safe only if all users of this host are trusted: each can delete a hold or reset the token counter")
             .remedy(remedy);
     }
     if let Some(part) = with(0o020) {
         return Finding::warning(id, "a group may write to the lock database", seen(part))
-            .means("locks are safe only as far as every member wishes: each can delete a hold or set the counter back")
+            .means("locks are safe only if all members are trusted: each can delete a hold or reset the token counter")
             .remedy(remedy);
     }
     if let Some(part) = with(0o044) {
         return Finding::warning(id, "others may read the lock database", seen(part))
-            .means("locks stay safe; but others see names, hosts and labels, and can hold a lock on the file that keeps its log from being cleared")
+            .means("locks stay safe, but others see names, hosts and labels, and can hold a file lock that keeps the log from being cleared")
             .remedy(remedy);
     }
     Finding::ok(
         id,
-        "nobody else may read or write the files",
+        "no other user may read or write the files",
         format!("{} files, none accessible to others", parts.len()),
     )
 }
 
-/// Checks that this user can take a lock.
 fn writable(config: &Config, directory: &Path) -> Finding {
     let parts: Vec<PathBuf> = parts(&config.path).into_iter().map(|(path, _)| path).collect();
     judge_rights(&parts, directory, |path| files::check_access(path).is_ok())
@@ -319,10 +314,10 @@ fn one_name(config: &Config, found: &Metadata) -> Finding {
     let names = files::facts(&config.path).map_or(1, |found| found.names);
     if names > 1 {
         return Finding::danger(id, "the lock database has several names", format!("{names} hard links"))
-            .means("locks do not work: SQLite keeps a log for each name, so that the file would be damaged, and Leasehold refuses it")
+            .means("locks do not work: SQLite keeps a log for each name, which would damage the file, so Leasehold rejects it")
             .remedy(format!("find / -xdev -samefile {}", quoted(&config.path)));
     }
-    Finding::ok(id, "the lock database is one file of one name", config.path.display().to_string())
+    Finding::ok(id, "the lock database has no other hard links", config.path.display().to_string())
 }
 
 fn size(config: &Config, found: &Metadata) -> Finding {
@@ -333,16 +328,16 @@ fn size(config: &Config, found: &Metadata) -> Finding {
         .find(|(path, _)| path.as_os_str().as_encoded_bytes().ends_with(b"-wal"))
         .map_or(0, |(_, found)| found.len());
     let seen = format!("database {} kB, log {} kB", found.len() >> 10, log >> 10);
-    let means = "locks stay safe; but every claim takes longer, and the disk may fill up";
+    let means = "locks stay safe, but every claim takes longer, and the disk may fill up";
     if log > LARGE_LOG {
         return Finding::warning(id, "the log of the lock database is never cleared", seen)
             .means(means)
-            .remedy(shown(&["fuser", "-v"], &config.path) + "    # somebody reads it without end");
+            .remedy(shown(&["fuser", "-v"], &config.path) + "    # find the long-running reader");
     }
     if found.len() > LARGE {
         return Finding::warning(id, "the lock database is large", seen)
             .means(means)
-            .remedy(format!("sqlite3 {} VACUUM    # when nobody uses it", quoted(&config.path)));
+            .remedy(format!("sqlite3 {} VACUUM    # while it is not in use", quoted(&config.path)));
     }
     Finding::ok(id, "the lock database is small", seen)
 }

@@ -1,4 +1,4 @@
-//! The checks of a lock database that is a file.
+//! The `doctor` checks for SQLite.
 
 mod content;
 mod files;
@@ -15,14 +15,14 @@ use crate::world::{World, boot};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long all checks may take: a file system without its server never answers.
+/// Bounds all checks together: a network file system without its server never responds.
 const LIMIT: Duration = Duration::from_secs(15);
 
 /// Checks the file that `url` names. Runs on the thread of `world`.
 ///
 /// # Errors
-/// Config, if the URL is not understood; permission, if the file cannot be inspected; unavailable,
-/// if its file system does not answer; unsupported, if this host cannot have such locks.
+/// `Config` for an invalid URL, `Permission` if the file cannot be inspected, `Unavailable` if its
+/// file system does not respond, `Unsupported` if this host cannot have such locks.
 pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, Error> {
     let config = Config::parse(url).map_err(|error| error.on(NAME))?;
     let path = config.path.display().to_string();
@@ -40,8 +40,7 @@ pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, E
     checked.await.unwrap_or_else(|| Err(late())).map_err(|error: Error| error.on(NAME))
 }
 
-/// Returns the result of `work`, or `None` after `limit`. The thread of `work` then goes on by
-/// itself.
+/// Runs `work` on its own thread. Returns `None` after `timeout`, and leaves the thread running.
 async fn within<T: Send + 'static>(
     limit: Duration,
     work: impl FnOnce() -> T + Send + 'static,

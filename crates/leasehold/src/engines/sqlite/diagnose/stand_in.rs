@@ -27,7 +27,7 @@ impl StandIn {
     /// Returns `None` unless `url` names a lock database that does not exist.
     ///
     /// # Errors
-    /// The directory cannot be created.
+    /// Fails if the directory cannot be created.
     pub(crate) fn if_absent(url: &str) -> Result<Option<StandIn>, Error> {
         if Url::parse(url).scheme() != Some(Scheme::Sqlite) {
             return Ok(None);
