@@ -10,5 +10,5 @@ use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|time: &str| {
     let _ = servers(&format!("redlock://a,b,c?max_ttl={time}"));
-    let _ = (times::ttl(time), times::wait(time));
+    let _ = (times::parse_ttl(time), times::parse_wait(time));
 });

@@ -143,7 +143,7 @@ def test_a_path_without_a_drive_gets_a_warning(windows: Windows, separator: str)
 
     ended = windows.leasehold("acquire", "a", "--ttl", "1m", "--url", f"sqlite:{whole[2:]}")
 
-    assert "another lock file on each drive" in ended.errors
+    assert "a different lock file on each drive" in ended.errors
     for path in (whole, f"///{whole}"):
         assert windows.leasehold("inspect", "a", "--url", f"sqlite:{path}").errors == ""
 

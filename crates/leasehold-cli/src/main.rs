@@ -1,4 +1,4 @@
-//! The program: puts any command under a distributed lock.
+//! The `leasehold` CLI, which puts any command under a distributed lock.
 #![cfg_attr(
     windows,
     allow(dead_code, unused_imports, reason = "`bench` and job control are left out")

@@ -40,11 +40,10 @@ Examples:
 
 Exit codes: 0 its last client disconnected · 64 the socket's path cannot be used, or bad usage";
 
-/// Parses permissions as `chmod` does.
 fn mode(text: &str) -> Result<u32, String> {
     match u32::from_str_radix(text, 8) {
         Ok(mode) if mode <= 0o777 => Ok(mode),
-        _ => Err("write it as for chmod, such as 660".into()),
+        _ => Err("expected an octal mode as for chmod, such as 660".into()),
     }
 }
 

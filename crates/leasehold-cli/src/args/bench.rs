@@ -82,7 +82,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// Its name on the command line.
+    /// Returns the protocol's name on the command line.
     pub fn name(self) -> String {
         self.to_possible_value().map_or(String::new(), |value| value.get_name().into())
     }
@@ -122,7 +122,6 @@ with --verify:
    \"sold\", \"oversold\", \"first_oversold\", \"overlaps\", \"tokens_out_of_order\", \"fenced\", \"killed\",
    \"paused\", \"stuck\", \"elapsed_ms\", \"sales_per_s\", \"wait_us\": SPREAD, \"ok\"}], \"ok\"}";
 
-/// A number of seconds, which may have a fraction.
 fn seconds(text: &str) -> Result<Duration, String> {
     let number: f64 =
         text.parse().map_err(|_| "a number of seconds, such as 5 or 0.5".to_string())?;

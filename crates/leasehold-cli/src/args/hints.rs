@@ -1,4 +1,4 @@
-//! The right form of a command line that is wrong, if it is plain what the user meant.
+//! Hints that correct an invalid command line when the user's intent is clear.
 
 use crate::args::Cli;
 use crate::os::shell::{BUILTINS, INTERPRETERS, RUN_LINE, quoted};
@@ -7,8 +7,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser};
 use std::ffi::OsString;
 
-/// Options of `flock`, of lock libraries and of similar programs, then the option that does the same
-/// here, and its use.
+/// Options of `flock` and other lock tools, the equivalent option here, and the hint.
 const FOREIGN_OPTIONS: [(&[&str], &str, &str); 9] = [
     (
         &["--timeout", "--lock-timeout", "--wait-timeout", "--max-wait", "-w"],
@@ -22,14 +21,14 @@ const FOREIGN_OPTIONS: [(&[&str], &str, &str); 9] = [
     ),
     (
         &["--timeout", "--max-wait", "--wait", "-w"],
-        // Only `elect` has it.
+        // `--address` identifies `elect`: no other subcommand has it.
         "address",
         "`elect` waits for its turn without a limit; `leasehold run NAME --wait 10s` gives up",
     ),
     (
         &["--nonblock", "--nb", "--no-wait", "--nowait", "--try", "-n"],
         "wait",
-        "`--wait 0s` asks for the lock once",
+        "`--wait 0s` tries to acquire the lock once",
     ),
     (
         &["--expire", "--expires", "--expiry", "--lease"],
@@ -54,7 +53,7 @@ const FOREIGN_OPTIONS: [(&[&str], &str, &str); 9] = [
     ),
 ];
 
-/// Commands of other programs, then those that do the same here.
+/// Subcommands of other tools, and a hint at the equivalent here.
 const FOREIGN_COMMANDS: [(&[&str], &str); 3] = [
     (
         &["exec", "lock", "with"],
@@ -62,7 +61,7 @@ const FOREIGN_COMMANDS: [(&[&str], &str); 3] = [
     ),
     (
         &["free", "kill", "unlock"],
-        "`leasehold release NAME --claim CLAIM` releases a lock, `leasehold release NAME --force` takes it away from its holder",
+        "`leasehold release NAME --claim CLAIM` releases a lock, `leasehold release NAME --force` revokes it from its holder",
     ),
     (
         &["info", "ps", "show", "status"],
@@ -70,7 +69,7 @@ const FOREIGN_COMMANDS: [(&[&str], &str); 3] = [
     ),
 ];
 
-/// Returns the way out for words that are no command line.
+/// Returns a hint for a command line that clap rejected.
 pub fn way_out(words: &[OsString], error: &clap::Error) -> Option<String> {
     without_dashes(words)
         .or_else(|| own_option(words, error))
@@ -78,10 +77,10 @@ pub fn way_out(words: &[OsString], error: &clap::Error) -> Option<String> {
         .or_else(|| claim_or_force(words, error))
 }
 
-/// Returns the right form if the user wrote `leasehold run NAME COMMAND` without `--` in between.
-/// The command begins with the first word before which `--` makes the words so far a command line.
+/// Handles `leasehold run NAME COMMAND` without `--`. The command starts at the first argument
+/// before which `--` makes the command line valid.
 fn without_dashes(words: &[OsString]) -> Option<String> {
-    // More words than options and names take.
+    // More than any realistic number of options and lock names.
     const MOST: usize = 50;
     let verb = words.get(1)?.to_str().filter(|verb| ["run", "elect"].contains(verb))?;
     if words.iter().any(|word| word == "--") {
@@ -99,7 +98,6 @@ fn without_dashes(words: &[OsString]) -> Option<String> {
     Some(format!("put `--` before the command: leasehold {verb} NAME -- {command}"))
 }
 
-/// Names the option of this program that does the same as one of another program.
 fn own_option(words: &[OsString], error: &clap::Error) -> Option<String> {
     let (ErrorKind::UnknownArgument, Some(ContextValue::String(given))) =
         (error.kind(), error.get(ContextKind::InvalidArg))
@@ -116,7 +114,7 @@ fn own_option(words: &[OsString], error: &clap::Error) -> Option<String> {
     Some(format!("there is no {given}: {advice}"))
 }
 
-/// Names the command that does the same as one of another program, or the missing `run`.
+/// Also suggests a missing `run`.
 fn own_command(words: &[OsString], error: &clap::Error) -> Option<String> {
     let is_mistyped = error.get(ContextKind::SuggestedSubcommand).is_some();
     if error.kind() != ErrorKind::InvalidSubcommand || is_mistyped {
@@ -130,7 +128,6 @@ fn own_command(words: &[OsString], error: &clap::Error) -> Option<String> {
     has_command.then(|| "put `run` before the name: leasehold run NAME -- COMMAND".to_owned())
 }
 
-/// Names both ways to release a lock if the user has chosen none.
 fn claim_or_force(words: &[OsString], error: &clap::Error) -> Option<String> {
     let (ErrorKind::MissingRequiredArgument, Some(ContextValue::Strings(missing))) =
         (error.kind(), error.get(ContextKind::InvalidArg))
@@ -140,24 +137,23 @@ fn claim_or_force(words: &[OsString], error: &clap::Error) -> Option<String> {
     let is_release = words.get(1).is_some_and(|word| word == "release");
     let lacks_claim = missing.iter().all(|argument| argument.starts_with("--claim"));
     (is_release && lacks_claim).then(|| {
-        "add `--claim CLAIM`, as `acquire` printed it, or `--force`, which takes the lock away from its holder"
+        "add `--claim CLAIM`, as `acquire` printed it, or `--force`, which revokes the lock from its holder"
             .to_owned()
     })
 }
 
-/// Returns the right form of a command that could not be started, if it needs another program.
+/// Returns a hint for a command that failed to start because it needs an interpreter or a shell.
 pub fn to_start(words: &[OsString]) -> Option<String> {
     let first = words.first()?.to_str()?;
     match INTERPRETERS.iter().find(|(extension, _)| first.to_lowercase().ends_with(extension)) {
         Some((_, program)) => {
             Some(format!("a script needs its interpreter: -- {program} {}", quoted(first)))
         }
-        None => Some(format!("for a line of shell: -- {}", by_shell(words)?)),
+        None => Some(format!("to run it in a shell: -- {}", by_shell(words)?)),
     }
 }
 
-/// Returns how a shell runs these words, if they are no program with its arguments but a line for a
-/// shell.
+/// Wraps `argv` in a shell invocation if it is shell syntax rather than a program with arguments.
 fn by_shell(words: &[OsString]) -> Option<String> {
     let first = words.first()?.to_str()?;
     let is_line = first.contains(|c: char| c.is_whitespace() || "|&;<>()$`=".contains(c));

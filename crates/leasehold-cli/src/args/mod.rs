@@ -1,4 +1,4 @@
-//! The command line, as people write it.
+//! The command-line arguments, as clap types.
 
 mod agent;
 mod bench;

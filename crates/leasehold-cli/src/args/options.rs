@@ -1,4 +1,4 @@
-//! The options after their conversion. No type here depends on clap.
+//! Parsed options, as plain types that do not depend on clap.
 
 pub use super::times::Wait;
 use crate::output::exit::{self, Code};
@@ -33,15 +33,15 @@ pub struct LockOptions {
     pub ttl: Option<Duration>,
     /// Whether the lease is renewed.
     pub renew: Renewal,
-    /// The time from the grant to the last renewal.
+    /// How long after the grant renewals stop.
     pub max_hold: Option<Duration>,
-    /// Others wait until this long after the grant.
+    /// The cooldown after an early release lasts until this long after the grant.
     pub min_hold: Option<Duration>,
-    /// Others wait this much longer after a loss.
+    /// The cooldown after a loss.
     pub lock_delay: Duration,
-    /// How many replicas must have the lock.
+    /// How many replicas must confirm the grant.
     pub replicas: u8,
-    /// True if the server's disk must have the lock.
+    /// True if the grant must be on the server's disk.
     pub fsync: bool,
 }
 
@@ -51,7 +51,7 @@ impl LockOptions {
         self.ttl.unwrap_or(DEFAULT_TTL)
     }
 
-    /// Returns what must have the lock before it counts as held.
+    /// Returns the durability that a grant needs before the lock counts as held.
     pub fn durability(&self) -> Durability {
         match self.replicas {
             0 if self.fsync => Durability::Fsync,
@@ -84,7 +84,7 @@ pub struct Permits {
 }
 
 impl Share {
-    /// Returns how many permits are taken if others may hold the lock too; `None` for all.
+    /// Returns the number of permits taken; `None` if the lock is taken exclusively.
     pub fn part(self) -> Option<u32> {
         match self {
             Share::Reader => Some(1),
@@ -94,7 +94,7 @@ impl Share {
     }
 }
 
-/// The command-line option, with a space behind it. Empty if all of the lock is taken.
+/// Formats the command-line option with a trailing space, or nothing for an exclusive hold.
 impl fmt::Display for Share {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -119,8 +119,7 @@ pub struct WaitOptions {
 }
 
 impl WaitOptions {
-    /// Returns `fault` with the exit code that the user chose for a lock that was not granted in
-    /// time.
+    /// Replaces the exit code [`exit::BUSY`] with that of `--busy-exit`.
     pub fn as_asked(&self, fault: Fault) -> Fault {
         match self.busy_exit {
             Some(code) if fault.code == exit::BUSY => {
@@ -130,8 +129,7 @@ impl WaitOptions {
         }
     }
 
-    /// Returns true if nothing is printed when the lock is not granted in time: the user expects
-    /// that, and asked for silence.
+    /// Returns true if a busy lock is not reported, as with `--quiet --busy-exit`.
     pub fn hides_busy(&self, quiet: bool) -> bool {
         quiet && self.busy_exit.is_some()
     }

@@ -1,4 +1,4 @@
-//! `leasehold run`, as people write it.
+//! The options of `leasehold run`.
 
 use super::times::positive;
 use super::{PolicyArgs, ShareArgs, StoreArgs, WaitArgs, span};

@@ -1,4 +1,4 @@
-//! How much of a lock a command takes: all of it, a reader's part, or some of its permits.
+//! The options `--shared` and `--permits`.
 
 use super::options::{Permits, Share};
 use clap::Args;

@@ -1,4 +1,4 @@
-//! Times, as people write them.
+//! Parsers for durations on the command line.
 
 use leasehold::HoldPolicy;
 use std::time::Duration;
@@ -6,13 +6,13 @@ use std::time::Duration;
 /// How long to wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Until it is granted.
+    /// Until the lock is granted.
     Forever,
-    /// This long.
+    /// At most this long.
     For(Duration),
 }
 
-/// Parses a time of any length.
+/// Parses a duration of any length.
 pub fn span(text: &str) -> Result<Duration, String> {
     span_or(text, "write a time such as 500ms, 10s or 1h 30m")
 }
@@ -25,25 +25,22 @@ fn span_or(text: &str, hint: &str) -> Result<Duration, String> {
     // Otherwise `5M` would be five months.
     let small = text.to_lowercase();
     if small != text && humantime::parse_duration(&small).is_ok() {
-        return Err(format!("units are small letters: {small}"));
+        return Err(format!("units must be lower case: {small}"));
     }
     humantime::parse_duration(text).map_err(|_| hint.into())
 }
 
-/// Parses a time that the policy of a lock may have.
+/// Parses a duration of at most 24 h, the limit of a hold policy.
 pub fn up_to_a_day(text: &str) -> Result<Duration, String> {
     let span = span(text)?;
     if span > HoldPolicy::MAX_TTL { Err("at most 24h".into()) } else { Ok(span) }
 }
 
-/// Parses a time that is not zero.
+/// Parses a non-zero duration.
 pub fn positive(text: &str) -> Result<Duration, String> {
     let span = span(text)?;
-    if span.is_zero() {
-        Err("more than zero; leave the option out for no limit".into())
-    } else {
-        Ok(span)
-    }
+    let error = "must be more than zero; omit the option for no limit";
+    if span.is_zero() { Err(error.into()) } else { Ok(span) }
 }
 
 /// Parses a TTL.
@@ -52,7 +49,7 @@ pub fn ttl(text: &str) -> Result<Duration, String> {
     if span < HoldPolicy::MIN_TTL { Err("at least 400ms".into()) } else { Ok(span) }
 }
 
-/// Parses how long to wait.
+/// Parses the value of `--wait`.
 pub fn wait(text: &str) -> Result<Wait, String> {
     let endless = ["forever", "inf", "infinite", "infinity"];
     if endless.iter().any(|word| text.eq_ignore_ascii_case(word)) {
@@ -68,9 +65,9 @@ mod tests {
     #[test]
     fn a_time_that_means_something_else_is_refused_with_the_right_form() {
         for (text, way_out) in [
-            ("5M", "units are small letters: 5m"),
-            ("1h 5M", "units are small letters: 1h 5m"),
-            ("10S", "units are small letters: 10s"),
+            ("5M", "units must be lower case: 5m"),
+            ("1h 5M", "units must be lower case: 1h 5m"),
+            ("10S", "units must be lower case: 10s"),
             ("1.5", "a time needs a unit: 1.5s"),
             ("inf", "write a time such as"),
             ("-1", "write a time such as"),

@@ -4,7 +4,6 @@ use super::{StoreArgs, span};
 use clap::Args;
 use std::time::Duration;
 
-/// The shortest and the longest time between two inspections.
 const LIMITS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(3600)];
 
 /// `leasehold top`

@@ -11,11 +11,10 @@ use crate::output::fault::{Fault, refused};
 use crate::store::Store;
 use leasehold::diagnose::{Finding, diagnose, diagnose_read_only};
 
-/// Checks the store and this host. Blocks for some seconds. With `read_only`, leaves out the
-/// checks that write to the store.
+/// Checks the store and this host, blocking for a few seconds. `read_only` skips checks that write.
 ///
 /// # Errors
-/// The reason why nothing could be checked.
+/// Fails if nothing could be checked.
 pub fn checks(store: &Store, read_only: bool) -> Result<Vec<Finding>, Fault> {
     let runtime = runtime().map_err(refused)?;
     let url = store.current_url();

@@ -1,4 +1,4 @@
-//! Formats all checks, for people and for programs.
+//! Formats the findings as text or JSON.
 
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
@@ -7,7 +7,6 @@ use leasehold::diagnose::{Finding, Severity, text};
 use serde::Serialize;
 use std::fmt::Write;
 
-/// The greatest width of a line of text.
 const WIDTH: usize = 110;
 
 /// The findings of `leasehold doctor`, in the stable format of `--json`.
@@ -17,7 +16,7 @@ pub struct Report {
     checks: Vec<Finding>,
     worst: Severity,
     exit_code: Code,
-    /// True if the store asks for a password.
+    /// True if the store's URL contains a password.
     #[serde(skip)]
     is_secret: bool,
 }
@@ -34,7 +33,7 @@ pub enum Detail {
 }
 
 impl Report {
-    /// Makes the report of these checks.
+    /// Creates the report of these checks.
     pub fn new(store: &Store, checks: Vec<Finding>) -> Report {
         let worst = checks.iter().map(|check| check.severity).max().unwrap_or(Severity::Ok);
         let exit_code = match worst {
@@ -51,7 +50,7 @@ impl Report {
         }
     }
 
-    /// Makes the report of a store that could not be checked.
+    /// Creates the report of a store that could not be checked.
     pub fn of_fault(store: &Store, fault: &Fault) -> Report {
         let check = Finding::danger("store", "the store cannot be checked", &fault.message)
             .means("locks do not work from here");
@@ -63,7 +62,7 @@ impl Report {
         self.exit_code
     }
 
-    /// Formats the report for people.
+    /// Formats the report as human-readable text.
     pub fn text(&self, detail: Detail) -> String {
         let least = match (detail, self.worst) {
             (Detail::Verbose, _) => Severity::Ok,
@@ -72,7 +71,7 @@ impl Report {
         };
         let mut shown: Vec<&Finding> =
             self.checks.iter().filter(|check| check.severity >= least).collect();
-        // The most severe checks come first. Equal ones stay in the order in which they were made.
+        // Most severe first. The sort is stable, so ties keep their order.
         shown.sort_by_key(|check| std::cmp::Reverse(check.severity));
         let mut text = String::new();
         if detail != Detail::Quiet || !shown.is_empty() {
@@ -85,15 +84,9 @@ impl Report {
     }
 
     fn summary(&self, detail: Detail) -> String {
-        let counted = |severity, what: &str| match self
-            .checks
-            .iter()
-            .filter(|check| check.severity == severity)
-            .count()
-        {
-            0 => None,
-            1 => Some(format!("1 {what}")),
-            more => Some(format!("{more} {what}s")),
+        let counted = |severity, noun: &str| {
+        let count = self.checks.iter().filter(|check| check.severity == severity).count();
+        (count > 0).then(|| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }))
         };
         let (checks, notes) = (self.checks.len(), counted(Severity::Note, "note"));
         if self.worst < Severity::Warning {
@@ -117,7 +110,7 @@ impl Report {
             text += "\nCONFIG SET lasts until the server restarts; CONFIG REWRITE keeps it, if the server has a file of its own.\n";
         }
         if self.is_secret && proposed("redis-cli ") {
-            text += "\nredis-cli gives no password by itself: export REDISCLI_AUTH=PASSWORD first, and add --user NAME unless it is \
+            text += "\nredis-cli needs the password: export REDISCLI_AUTH=PASSWORD first, and add --user NAME unless it is \
                      the default user's.\n";
         }
         if proposed("ACL SETUSER") {
@@ -148,7 +141,7 @@ fn paragraph(check: &Finding) -> String {
     text
 }
 
-/// Returns `text` after `head`, wrapped at spaces, with each further line indented.
+/// Wraps `prefix` and `text` at spaces, and indents the continuation lines.
 fn wrapped(head: &str, text: &str, indent: usize) -> String {
     let mut words = text.split(' ');
     let (mut whole, mut line) = (String::new(), head.to_owned() + words.next().unwrap_or_default());

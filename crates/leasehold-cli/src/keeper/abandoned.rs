@@ -1,4 +1,4 @@
-//! The release of a lock whose `leasehold` was killed.
+//! Releases the locks of a `leasehold` process that was killed.
 
 use super::messages::HeldLock;
 use crate::os::{now, runtime};
@@ -10,18 +10,17 @@ use leasehold::{Client, Error, ErrorKind, Instant, Notice, Released};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How long the release of one lock may take. If it fails, the lease expires.
+/// Applies to each lock. If the release fails, the lease expires.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The pause between two attempts to connect.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// After so many timeouts in a row, the store counts as down and the other locks are left to expire.
+/// After this many, the store counts as down and the remaining locks are left to expire.
 const MAX_TIMEOUTS: u32 = 3;
 
-/// Releases the locks by their claims, with one client, as `leasehold` would have done. Unless the
-/// job `is_done`, `--min-hold` does not keep others out: another host shall run it. A cooldown is
-/// retried until `deadline`, when the leases expire.
+/// Releases the locks by their claims. The `--min-hold` cooldown applies only if the job `is_done`,
+/// so that another host can run an unfinished job. A release that starts a cooldown is retried
+/// until `deadline`, when the leases expire.
 pub fn release(holds: &[HeldLock], is_done: bool, deadline: Instant) {
     let (Some(first), Ok(runtime)) = (holds.first(), runtime()) else { return };
     let cooldown_end = Instant::from_nanos(if is_done { first.closed_until_ns } else { 0 });
@@ -52,7 +51,7 @@ async fn connect(store: &Store, retry_until: Instant) -> Option<Client> {
     }
 }
 
-/// Returns whether each claim still held its lock. `None` if the store stopped responding.
+/// Returns whether all claims still held their locks; `None` if the store stopped responding.
 async fn release_all(
     client: &Client,
     holds: &[HeldLock],

@@ -1,8 +1,7 @@
-//! The keeper: a small process that owns the command's process tree and ends it in time.
-//! It ends the tree before the lease ends, even if everything else fails.
+//! The keeper: a small process that terminates the command's process tree before the lease expires.
 //!
-//! All systems share its `rules` and `messages`. `unix` and `windows` each have the process itself
-//! (`main`), its `handle` for `leasehold run`, and the `tree` in which inner runs look for it.
+//! It does so even if everything else fails. `rules` and `messages` are portable. `unix` and
+//! `windows` each have the process (`main`), its `handle`, and the `tree` that inner runs search.
 
 mod abandoned;
 pub mod messages;

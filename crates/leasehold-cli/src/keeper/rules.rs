@@ -1,15 +1,14 @@
-//! The rules of the keeper, as a state machine without a clock or a system call.
-//! So tests can check each rule to the nanosecond.
+//! The keeper's state machine, free of clocks and system calls so that tests control time exactly.
 
 use leasehold::Instant;
 use std::time::Duration;
 
-/// The spans that determine when a tree is told to end, and when it is killed.
+/// The durations that determine when a process tree gets SIGTERM and SIGKILL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct EndingTimes {
     /// Time between SIGTERM and SIGKILL.
     pub grace: Duration,
-    /// Time between SIGKILL and the end of the lease, for the kill itself.
+    /// Time between SIGKILL and the lease deadline, for the kill to take effect.
     pub reserve: Duration,
 }
 
@@ -17,8 +16,7 @@ impl EndingTimes {
     /// The grace period unless the user chooses another. The TTL limits it.
     pub const DEFAULT_GRACE: Duration = Duration::from_secs(5);
 
-    /// Returns the spans for a lease of `ttl` with this grace, which is limited to
-    /// [`EndingTimes::most_grace`].
+    /// Returns the times for a lease of `ttl`. `grace` is capped at [`KillTimes::max_grace`].
     pub fn of(ttl: Duration, grace: Duration) -> EndingTimes {
         EndingTimes {
             grace: grace.min(EndingTimes::most_grace(ttl)),
@@ -26,7 +24,7 @@ impl EndingTimes {
         }
     }
 
-    /// Returns the longest grace. With a longer one, a healthy run would be told to end between two
+    /// Returns the maximum grace period. A longer one would terminate healthy runs between
     /// renewals.
     pub fn most_grace(ttl: Duration) -> Duration {
         ttl / 3
@@ -51,25 +49,24 @@ pub struct TreeRules {
     /// False for `--on-lost warn`: then the loss of the lease never affects the tree.
     kills: bool,
     deadline: Instant,
-    /// When the command has run for too long.
+    /// When the command reaches `--max-runtime`.
     time_limit: Instant,
     is_timed_out: bool,
     stage: TreeStage,
     main_ended: bool,
     hung_up: bool,
-    /// True once the lease was reported as lost.
     reported_lost: bool,
     /// True while the keeper may release the lock if `leasehold` dies.
     is_releasable: bool,
-    /// True once the command's descendants may go on without the lock.
+    /// True once the command's descendants may continue without the lock.
     is_left: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TreeStage {
-    /// The lease is in force.
+    /// No signal has been sent.
     Watching,
-    /// SIGTERM was sent. SIGKILL follows at `until`, or earlier if the lease ends earlier.
+    /// SIGTERM was sent. SIGKILL follows at `kill_by`, or earlier if the lease requires it.
     Ending { until: Instant, lost: bool },
     /// SIGKILL was sent.
     Killing { lost: bool },
@@ -93,7 +90,7 @@ impl TreeRules {
         }
     }
 
-    /// Terminates the tree at this instant, whatever the lease.
+    /// Terminates the tree at `limit`, regardless of the lease.
     pub fn limit_time(&mut self, limit: Instant) {
         self.time_limit = limit;
     }
@@ -103,15 +100,14 @@ impl TreeRules {
         self.is_timed_out
     }
 
-    /// The lease was renewed. This has no effect once the lease counts as lost: the tree was told
-    /// to end.
+    /// Extends the deadline, unless the tree is already being terminated for a lost lease.
     pub fn renewed(&mut self, deadline: Instant) {
         if !self.was_lost() {
             self.deadline = self.deadline.max(deadline);
         }
     }
 
-    /// The store no longer has the lease.
+    /// Handles the report that the store has lost the lease.
     pub fn lost(&mut self, now: Instant) -> Option<TreeAction> {
         (self.is_releasable, self.reported_lost) = (false, true);
         self.give_up(now)
@@ -123,8 +119,7 @@ impl TreeRules {
         }
         match self.stage {
             TreeStage::Watching => self.end(now, now + self.spans.grace, true),
-            // The command itself ended under the lease. Only the processes that it left behind
-            // remain. They end without delay.
+            // Already terminating. `lost` is kept: a command that exited in time lost nothing.
             TreeStage::Ending { until, lost } => {
                 self.stage = TreeStage::Ending { until: until.min(now + self.spans.grace), lost };
                 self.tick(now)
@@ -133,26 +128,26 @@ impl TreeRules {
         }
     }
 
-    /// No more renewals will be reported.
+    /// Handles the death of `leasehold`, after which no renewal will be reported.
     pub fn hung_up(&mut self, now: Instant) -> Option<TreeAction> {
         self.hung_up = true;
         self.is_releasable &= !self.was_lost();
         self.give_up(now)
     }
 
-    /// Returns true if the keeper must release the lock: `leasehold` died while it held it, and no
-    /// process works under it any more.
+    /// Returns true if the keeper must release the lock: `leasehold` died while holding it, and no
+    /// process relies on it any more.
     pub fn may_release(&self, now: Instant, tree_is_empty: bool) -> bool {
         let is_unused = tree_is_empty || self.is_left;
         self.hung_up && self.is_releasable && is_unused && !self.is_past_deadline(now)
     }
 
-    /// The command itself ended; its descendants may still run.
+    /// Records that the command itself has exited. Its descendants may still run.
     pub fn main_ended(&mut self) {
         self.main_ended = true;
     }
 
-    /// The run is over: ends the processes that the command left behind.
+    /// Terminates the command's leftover processes after the run has finished.
     pub fn sweep(&mut self, now: Instant) -> Option<TreeAction> {
         if self.stage != TreeStage::Watching {
             return None;
@@ -160,8 +155,7 @@ impl TreeRules {
         self.end(now, now + self.spans.grace, false)
     }
 
-    /// The run is over: lets the processes that the command left behind go on, unless they were
-    /// told to end before.
+    /// Lets the leftover processes continue without the lock, unless they are being terminated.
     pub fn leave(&mut self) {
         self.is_left = self.stage == TreeStage::Watching;
     }
@@ -195,7 +189,7 @@ impl TreeRules {
         }
     }
 
-    /// Returns true once the tree was told to end because the lease was lost, or almost lost.
+    /// Returns true once the tree was signalled because the lease was lost or about to expire.
     pub fn was_lost(&self) -> bool {
         matches!(
             self.stage,
@@ -213,17 +207,17 @@ impl TreeRules {
         matches!(self.stage, TreeStage::Killing { .. })
     }
 
-    /// Returns true while the lease is in force and the tree was not told to end.
+    /// Returns true until the tree is signalled.
     pub fn is_watching(&self) -> bool {
         self.stage == TreeStage::Watching
     }
 
-    /// Returns true once no more renewals are reported.
+    /// Returns true once the connection to `leasehold` is closed.
     pub fn is_hung_up(&self) -> bool {
         self.hung_up
     }
 
-    /// Returns true once the lease is over by the clock.
+    /// Returns true once the lease has expired by the clock.
     pub fn is_past_deadline(&self, now: Instant) -> bool {
         now >= self.deadline
     }
@@ -233,14 +227,12 @@ impl TreeRules {
         self.deadline
     }
 
-    /// Returns true if the keeper has finished. `tree_is_empty` is true if no process of the tree
-    /// is left.
+    /// Returns true if the keeper may exit.
     pub fn is_over(&self, tree_is_empty: bool) -> bool {
-        // With `--on-lost warn`, and `leasehold` gone, the keeper ends with the command.
+        // With `--on-lost warn` and `leasehold` dead, the keeper exits with the command.
         self.main_ended && (tree_is_empty || self.is_left || (self.hung_up && !self.kills))
     }
 
-    /// Returns true if the tree must not outlive the lease.
     fn ends_with_lease(&self) -> bool {
         self.kills && !self.is_left
     }
@@ -258,8 +250,8 @@ impl TreeRules {
         self.kill_at().before(self.spans.grace)
     }
 
-    // Returns the time of the kill. No process of the tree may run when the lease ends, so the kill
-    // starts a reserve earlier, even if the grace period is not over.
+    // No process may run when the lease expires, so the kill precedes the deadline by `reserve`,
+    // even if that shortens the grace period.
     fn kill_at(&self) -> Instant {
         if self.is_timed_out && !self.kills {
             return Instant::FAR;
@@ -386,7 +378,7 @@ mod tests {
     #[test]
     fn an_abandoned_lock_is_released_only_when_its_tree_is_gone_and_its_lease_in_force() {
         let mut rules = rules();
-        assert!(!rules.may_release(at(1_000), true), "leasehold lives");
+        assert!(!rules.may_release(at(1_000), true), "leasehold is still running");
         rules.hung_up(at(1_000));
         assert!(!rules.may_release(at(2_000), false));
         assert!(rules.may_release(at(2_000), true));

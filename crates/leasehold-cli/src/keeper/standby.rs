@@ -10,11 +10,11 @@ use std::ffi::OsString;
 use std::io::{self, ErrorKind, Read, Write};
 use std::process::{Child, ExitCode, Stdio};
 
-/// The hidden command that makes this program a standby: `leasehold __standby FD`.
+/// The hidden subcommand that runs a standby: `leasehold __standby FD`.
 pub const HIDDEN: &str = "__standby";
 
-/// A running standby. Dropping it dismisses it, which must happen before the command starts: it
-/// would release the locks without waiting for the command's processes.
+/// A running standby. Dropping it kills the process, which must happen before the command starts:
+/// the standby would release the locks without waiting for the command's processes.
 #[derive(Debug)]
 pub struct Standby {
     process: Child,
@@ -25,7 +25,7 @@ impl Standby {
     /// Starts a standby for one lock.
     ///
     /// # Errors
-    /// Errors of the operating system, if it refuses a process or a socket.
+    /// Fails if the process or its socket cannot be created.
     pub fn start(hold: &HeldLock) -> io::Result<Standby> {
         // A signal to the process group of the run must not reach it.
         let (process, socket) = child_process::start_apart(HIDDEN, hold, |standby| {
@@ -34,7 +34,7 @@ impl Standby {
         Ok(Standby { process, socket })
     }
 
-    /// Adds a lock. If the standby is gone, that lock expires by itself after a kill.
+    /// Adds a lock. If the standby has died, a killed run leaves that lock to expire.
     pub fn add(&mut self, hold: &HeldLock) {
         let _ = self.socket.write_all(&json_lines::line(hold));
     }
@@ -42,13 +42,13 @@ impl Standby {
 
 impl Drop for Standby {
     fn drop(&mut self) {
-        // Before the socket closes, which the standby would take for the death of this process.
+        // Kill it before the socket closes, which it would take for the death of this process.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// Waits for the death of the parent process, then releases the locks that it has named.
+/// Waits for the parent process to die, then releases the locks that it has sent.
 pub fn main(args: &[OsString]) -> ExitCode {
     let mut received = match read_until_parent_dies(args) {
         Ok(received) => received,

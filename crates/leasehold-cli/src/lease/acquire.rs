@@ -1,4 +1,4 @@
-//! Acquires a lock: connects, requests, waits, names the holder, and gives up on a signal.
+//! Acquires a lock for a command: connects, waits, reports the holder, and aborts on a signal.
 
 use super::lock::{CapacityWarning, lock};
 use super::nested;
@@ -26,24 +26,22 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{sleep, timeout};
 
-/// How long a wait lasts before it is reported.
 const WORTH_A_WORD: Duration = Duration::from_millis(300);
 
-/// How long a wait lasts before monitors learn that it blocks this process: if it holds other locks,
-/// and so may be deadlocked, and if not.
+/// When a wait is reported to monitors as blocked: if the process holds other locks, and so may be
+/// deadlocked, and if it holds none.
 const BLOCKED_AFTER: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(60)];
 
 /// How often a waiting nested run checks which outer runs it blocks.
 const NESTING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How much later than `--wait` a request may end if the store is silent. The end of the client adds
-/// 200 ms.
+/// How far a request to an unresponsive store may exceed `--wait`. Client shutdown adds 200 ms.
 const LATE: Duration = Duration::from_millis(600);
 
-/// How long naming the holder may take once the wait is over.
+/// Bounds the lookup of the holder after the wait has timed out.
 const LAST_LOOK: Duration = Duration::from_millis(300);
 
-/// With less of the wait left, a further lock gets one attempt: a timeout could beat the reply.
+/// With less time left, a further lock gets one attempt, since a timeout could precede the reply.
 const SHORTEST_WAIT: Duration = Duration::from_millis(100);
 
 /// How a command acquires its locks.
@@ -55,9 +53,9 @@ pub struct LockRequest {
     pub waiting: WaitOptions,
     /// The program name that others see for the holder.
     pub program: String,
-    /// True if a lock that `--min-hold` keeps closed is opened first.
+    /// True if a `--min-hold` cooldown is cancelled first (`--reopen`).
     pub reopens: bool,
-    /// True for `elect`, whose wait is a standby. After a lost lock it runs for the lock again.
+    /// True for `elect`, which waits as a standby and campaigns again after a loss.
     pub is_candidate: bool,
     /// True if only errors are printed.
     pub quiet: bool,
@@ -69,12 +67,12 @@ pub struct LockClient<'a> {
     request: &'a LockRequest,
     /// The store.
     pub store: &'a Store,
-    /// Tells the user if the store stops answering.
+    /// Reports outages of the store to the user.
     pub outages: Arc<Outages>,
     client: Option<Client>,
     /// The start of the wait, which all locks share.
     begun: Instant,
-    /// The timeout of the last acquire.
+    /// The deadline of the latest acquire.
     limit: Instant,
     observer: Arc<RequestFailures>,
     futile: UnboundedReceiver<Error>,
@@ -90,23 +88,22 @@ impl<'a> LockClient<'a> {
         LockClient { request, store, outages, client: None, begun, limit, observer, futile }
     }
 
-    /// Acquires the lock `name`. After an error, [`LockClient::give_up`] completes the withdrawal.
+    /// Acquires the lock `name`. After an error, [`LockClient::abort`] completes the withdrawal.
     ///
     /// # Errors
-    /// A [`Fault`] with the exit code for the reason. [`exit::BUSY`] means that others held the lock
-    /// until the end of the wait.
+    /// [`exit::BUSY`] if other clients held the lock until the timeout, or another [`Fault`].
     pub async fn acquire(&mut self, name: &str, signals: &Signals) -> Result<Guard, Fault> {
         let trimmed = name.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
-        // `cmd.exe` keeps single quotes, and files of variables keep both kinds.
+        // `cmd.exe` keeps single quotes, and env files keep both kinds.
         let unquoted = ['\'', '"'].iter().find_map(|it| name.strip_prefix(*it)?.strip_suffix(*it));
         let (cause, meant) =
             unquoted.map_or(("white space surrounds", trimmed), |meant| ("quotes surround", meant));
         if meant != name && !self.request.quiet {
             print_message(format_args!(
-                "warning: {cause} the name, so this is another lock than {meant}"
+                "warning: {cause} the name, so this is a different lock from {meant}"
             ));
         }
-        // One attempt may take as long as the store needs: a distant one answers late.
+        // A single attempt has no timeout here, since a distant store replies late.
         let is_one_attempt = self.request.waiting.wait == Wait::For(Duration::ZERO);
         let time_left = self.time_left().filter(|_| !is_one_attempt);
         self.limit = time_left.map_or(Instant::FAR, |left| now() + left + LATE);
@@ -127,7 +124,7 @@ impl<'a> LockClient<'a> {
         if request.reopens {
             client.reopen(name).await?;
         }
-        // These are failures of an earlier lock, which was granted after all.
+        // Discard the failures of an earlier lock, which was granted after all.
         while self.futile.try_recv().is_ok() {}
         let is_too_short = |left| !is_first && left < SHORTEST_WAIT;
         let time_left = self.time_left();
@@ -156,7 +153,7 @@ impl<'a> LockClient<'a> {
     /// Returns the client, to acquire `name`. If the store is down, retries while the wait lasts.
     ///
     /// # Errors
-    /// Errors of [`Client::connect`]: that of the last attempt that came to an end.
+    /// The error of [`Client::connect`] from the last attempt that completed.
     pub async fn connect(&mut self, name: &str) -> Result<Client, Fault> {
         if let Some(client) = &self.client {
             return Ok(client.clone());
@@ -184,7 +181,7 @@ impl<'a> LockClient<'a> {
                 print_message(format_args!("waiting for the store: {why}"));
             }
             sleep(pause.min(time_left)).await;
-            // The last attempt may begin as the wait ends, and ends before `acquire` gives up.
+            // The last attempt may start at the timeout, and finishes within the margin.
             time_for_attempt = time_left.saturating_sub(pause).saturating_add(LATE / 2);
             last = Some(error);
             pause = (pause * 2).min(Duration::from_secs(2));
@@ -198,14 +195,14 @@ impl<'a> LockClient<'a> {
         if *quiet { builder } else { builder.observer(Arc::new(CapacityWarning::default())) }
     }
 
-    /// Warns once of what endangers locks in the store. `elect` connects again for each term.
+    /// Prints each warning only once, since `elect` connects again for each term.
     fn warn_of_settings(&self, client: &Client) {
         if !self.request.quiet {
             client.warnings().iter().for_each(|warning| self.store.warn_once(warning));
         }
     }
 
-    /// Returns the rest of the wait; `None` if it has no limit.
+    /// Returns the time until `--wait` elapses; `None` if it is unlimited.
     pub fn time_left(&self) -> Option<Duration> {
         match self.request.waiting.wait {
             Wait::Forever => None,
@@ -213,7 +210,7 @@ impl<'a> LockClient<'a> {
         }
     }
 
-    /// Returns the fault for a store that did not answer until the end of the wait.
+    /// Returns the fault for a store that did not respond before the timeout.
     pub fn silent(&self, name: &str) -> Fault {
         let message = format!("{name} was not granted: {} does not answer", self.store.title());
         Fault { code: exit::UNAVAILABLE, message }
@@ -238,10 +235,10 @@ impl<'a> LockClient<'a> {
     }
 }
 
-/// Awaits `work`, unless a signal ends the wait. A result that is there already is not dropped.
+/// Awaits `work`, unless a terminating signal arrives. A result that is ready takes precedence.
 ///
 /// # Errors
-/// Errors of `work`, and the signal.
+/// The error of `work`, or a fault that names the signal.
 pub async fn unless_signalled<T>(
     signals: &Signals,
     work: impl Future<Output = Result<T, Fault>>,
@@ -250,13 +247,13 @@ pub async fn unless_signalled<T>(
         biased;
         answer = work => answer,
         signal = signals.end() => {
-            let message = format!("the wait was ended by {}", signals::name(signal.signal));
+            let message = format!("the wait was cancelled by {}", signals::name(signal.signal));
             Err(Fault { code: Code::of_received(signal), message })
         }
     }
 }
 
-/// Reports outages of the store, and passes on the failures that no wait can end.
+/// Reports outages of the store, and forwards fatal errors to the waiting acquire.
 #[derive(Debug)]
 struct RequestFailures {
     outages: Arc<Outages>,
@@ -277,8 +274,8 @@ impl Observer for RequestFailures {
     }
 }
 
-/// True if no wait ends this: the disk of this host is full, and the command may be the one that
-/// would make room; or this process may open no more files.
+/// True if waiting cannot help: this host's disk is full (and the command may be the one that would
+/// free space), or this process is out of file descriptors.
 fn is_futile(error: &Error) -> bool {
     std::iter::successors(error.source(), |error| (*error).source())
         .filter_map(|error| error.downcast_ref::<io::Error>())
@@ -314,7 +311,7 @@ async fn report_wait<T>(
     }
 }
 
-/// Tells monitors after a `delay`, and until this is dropped, that this wait is no standby.
+/// Notifies monitors after `delay`, and until dropped, that this waiter is blocked, not a standby.
 async fn post_blocked(client: &Client, delay: Duration) -> Infallible {
     sleep(delay).await;
     let _posted = client.post(Notice::Blocked).await;
@@ -341,7 +338,7 @@ async fn post_nesting(client: &Client) -> Infallible {
     pending().await
 }
 
-/// Names what the claim waits for: the holder, or what must have a durable lock first.
+/// Describes what the claim waits for: the holder, or the confirmation of a durable grant.
 fn obstacle(request: &LockRequest, lock: &Inspection) -> String {
     let own = ClientInfo::this_process(None);
     let is_own = |client: &ClientInfo| client.pid == own.pid && client.host == own.host;
@@ -353,8 +350,8 @@ fn obstacle(request: &LockRequest, lock: &Inspection) -> String {
     }
 }
 
-/// Warns after one heartbeat if a run holds the lock and waits for this very process. The URL may name
-/// the same store in another way.
+/// Warns after one heartbeat interval if an outer run holds the lock, and so waits for this
+/// process. Its URL may name the same store in another way.
 async fn warn_of_deadlock(request: &LockRequest, name: &str, client: &Client) {
     let outer_locks = nested::outer_locks();
     if outer_locks.is_empty() {
@@ -365,7 +362,7 @@ async fn warn_of_deadlock(request: &LockRequest, name: &str, client: &Client) {
     let mut claims = inspection.holders.iter().filter_map(|holder| Some(holder.claim?.to_string()));
     if claims.any(|claim| outer_locks.iter().any(|held| held.claim == claim)) {
         print_message(format_args!(
-            "warning: {name} is held by the `leasehold run` that started this command, so this may wait for ever"
+            "warning: {name} is held by the `leasehold run` that started this command, so this may wait forever"
         ));
     }
 }

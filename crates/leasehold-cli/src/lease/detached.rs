@@ -1,4 +1,4 @@
-//! A lock from `leasehold acquire`: renewed while a command runs under it, then left held.
+//! Resumes a detached hold from `leasehold acquire` while a command runs, then leaves it held.
 
 use super::nested::{self, OuterRun};
 use super::set::{Lease, LeaseSource};
@@ -9,8 +9,8 @@ use crate::output::released::NOT_HELD;
 use leasehold::{ClaimId, ClaimInfo, ClaimState, Client, Inspection};
 use std::time::Duration;
 
-/// The start of the program name that the store shows for a lock from `acquire`. The options
-/// `--shared` or `--permits` follow, then the TTL: `renew` and `run --claim` read them there.
+/// The prefix of the program name that the store records for a detached hold. `--shared` or
+/// `--permits` follow, then `--ttl`: `renew` and `run --claim` read them back.
 pub const PROGRAM: &str = "leasehold acquire ";
 
 /// A lock that another process acquired, and that this run renews.
@@ -20,9 +20,9 @@ pub struct Resumption<'a> {
     pub name: &'a str,
     /// The claim that must hold it.
     pub claim: ClaimId,
-    /// How long one renewal lasts; `None` for the TTL of the `acquire`.
+    /// The TTL of each renewal; `None` for the TTL of the `acquire`.
     pub ttl: Option<Duration>,
-    /// The outer run that holds the lock, if it is no lock from `acquire`.
+    /// The outer run that holds the lock, if it is not a detached hold.
     pub outer: Option<OuterRun>,
 }
 
@@ -36,13 +36,13 @@ impl Resumption<'_> {
         let Resumption { name, claim, ttl, outer } = self;
         let seen = client.inspect(name).await?;
         let holder = latest_hold(&seen, claim);
-        // Another run uses this claim. Unless it waits for us, it would release the lock at its
-        // end, while our command still runs.
+        // Another run uses this claim. Unless it waits for us, it could release the lock while our
+        // command still runs.
         let is_running = |holder: &ClaimInfo| {
             holder.state == ClaimState::Live && holder.about.is_some() && !nested::is_outer(claim)
         };
         if holder.is_some_and(is_running) {
-            let why = "is held by a `leasehold run` that goes on; --claim takes a lock from `leasehold acquire`";
+            let why = "is held by an active `leasehold run`; --claim takes a lock from `leasehold acquire`";
             return Err(Fault::usage(format!("{name} {why}")));
         }
         let ttl = ttl.unwrap_or_else(|| ttl_of(holder));
@@ -67,14 +67,13 @@ pub fn latest_hold(lock: &Inspection, claim: ClaimId) -> Option<&ClaimInfo> {
     lock.holders.iter().rfind(|holder| holder.claim == Some(claim))
 }
 
-/// Returns the TTL that `acquire` was given for this hold, or the default TTL if the store does not
-/// know it.
+/// Returns the TTL that `acquire` was given for this hold, or the default if it is unknown.
 pub fn ttl_of(holder: Option<&ClaimInfo>) -> Duration {
     let ttl = options_of(holder).and_then(|(_, ttl)| humantime::parse_duration(ttl).ok());
     ttl.unwrap_or(DEFAULT_TTL)
 }
 
-/// Returns how many permits this hold has if `acquire` was told to leave others; `None` for all.
+/// Returns the number of permits held; `None` for an exclusive hold.
 fn part_of(holder: Option<&ClaimInfo>) -> Option<u32> {
     let (share, _) = options_of(holder)?;
     (!share.is_empty()).then(|| holder.and_then(|holder| holder.permits).unwrap_or(1))

@@ -1,4 +1,4 @@
-//! Turns options into a lock, and warns if that lock has another number of permits.
+//! Builds a lock from options, and warns if it is in use with a different number of permits.
 
 use crate::args::options::{LockOptions, Permits, Share};
 use crate::output::stderr::print_message;
@@ -11,7 +11,7 @@ use std::sync::Mutex;
 /// Returns the lock `name` with these options, for `run`, `acquire` and the agent.
 ///
 /// # Errors
-/// An invalid name, and a store without this kind of lock.
+/// Fails if the name is invalid, or the store does not support this kind of lock.
 pub fn lock(client: &Client, name: &str, options: &LockOptions) -> Result<Lock, Error> {
     let lock = match options.share {
         Share::Mutex => client.mutex(name)?,
@@ -30,7 +30,7 @@ pub fn lock(client: &Client, name: &str, options: &LockOptions) -> Result<Lock, 
     Ok(options.max_hold.into_iter().fold(lock, Lock::max_hold))
 }
 
-/// Warns once for each lock that is in use with another number of permits than the options say.
+/// Warns once for each lock that is in use with a different number of permits than requested.
 #[derive(Default)]
 pub struct CapacityWarning {
     reported: Mutex<HashSet<ResourceName>>,
@@ -45,11 +45,11 @@ impl Observer for CapacityWarning {
         let name = event.resource.as_str();
         if [in_use, wanted].map(u64::from).contains(&OF_RW_LOCK) {
             return print_message(format_args!(
-                "warning: {name} is in use as another kind of lock: take another name, or the same of --shared and --permits everywhere"
+                "warning: {name} is in use as another kind of lock: choose another name, or use either --shared or --permits everywhere"
             ));
         }
         print_message(format_args!(
-            "warning: {name} is in use with {in_use} permits, not {wanted}, and this follows; to change it: leasehold resize {} {wanted}",
+            "warning: {name} is in use with {in_use} permits, not {wanted}, so {in_use} applies; to change it: leasehold resize {} {wanted}",
             quoted(name)
         ));
     }

@@ -1,8 +1,8 @@
-//! Nested runs: a `leasehold run` inside another one uses its lock, and does not wait for itself.
+//! Nested runs: a `leasehold run` inside another one joins its lock instead of deadlocking.
 //!
-//! `LEASEHOLD_HELD` lists the claims that are held around a process. The text proves nothing: it
-//! also travels to other hosts, containers and users. So an inner run looks for the outer run's
-//! keeper among its own ancestors. That keeper ends all its descendants before the lease ends.
+//! `LEASEHOLD_HELD` lists the claims of the outer runs. The variable proves nothing, since it also
+//! travels to other hosts, containers and users. So an inner run looks for the outer run's keeper
+//! among its own ancestors. That keeper terminates all its descendants before the lease expires.
 
 use crate::keeper::tree;
 use crate::os::{Pid, own_pid};
@@ -13,59 +13,55 @@ use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The environment variable.
 const VARIABLE: &str = "LEASEHOLD_HELD";
 
-/// Linux starts no program with a variable of more than 128 KiB. A longer list continues in the next.
+/// Linux limits a variable to 128 KiB. A longer list continues in the next variable.
 const LONGEST_VARIABLE: usize = 131_000;
 
-/// How often an inner run checks that the outer keeper lives, and an outer run whether inner runs
-/// do.
+/// How often an inner run checks on the outer keeper, and an outer run on its inner runs.
 const BEAT: Duration = Duration::from_millis(200);
 
-/// A claim that is held around this process.
+/// A lock that an outer run holds: an entry of `LEASEHOLD_HELD`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OuterLock {
     /// The lock's name.
     pub name: String,
-    /// The store, as [`store_text`] writes it.
+    /// The store, as [`encode_store`] formats it.
     pub store: String,
-    /// As [`Store::place`] returns it. `None` from earlier versions.
+    /// The store's [`Store::context_hash`]. `None` from earlier versions.
     pub place: Option<String>,
     /// The claim.
     pub claim: String,
     /// The grant's token.
     pub token: u64,
-    /// How long one renewal lasts.
+    /// The TTL of the lease.
     pub ttl_ms: u64,
-    /// True if the run's keeper ends all its descendants before the lease ends. False for `--on-lost
-    /// warn`.
+    /// True if the run's keeper terminates its tree in time. False for `--on-lost warn`.
     pub kills: bool,
 }
 
 impl OuterLock {
-    /// Returns how many permits are held if others may hold the lock too; `None` for all.
+    /// Returns the number of permits held; `None` for an exclusive hold.
     pub fn part(&self) -> Option<u32> {
         self.store.split_once('/').map(|(_, permits)| permits.parse().unwrap_or(1))
     }
 
-    /// Returns a second entry for a run of `f572e2c`, if that would miss this one. It compares URLs
-    /// as they are spelled, and knows only whole locks.
+    /// Returns a second entry for an inner run of version `f572e2c`, if it would miss this one.
+    /// That version compares URLs literally, and supports only exclusive holds.
     pub fn literal(self, store: &Store) -> Option<OuterLock> {
         let store = store.literal_fingerprint();
         (self.part().is_none() && self.store != store).then_some(OuterLock { store, ..self })
     }
 
-    /// Returns true if a run that wants `part` of the permits, or all, need not wait for more.
+    /// Returns true if this hold includes the `wanted` permits, where `None` means all.
     pub fn covers(&self, part: Option<u32>) -> bool {
         self.part().is_none_or(|held| part.is_some_and(|part| part <= held))
     }
 }
 
-/// Returns the fingerprint of the store, and how many permits are held if that is a part of them.
-///
-/// Earlier versions of this program would take a part for the whole lock. With this text they take
-/// it for a lock in another store, and wait.
+/// Returns the store's fingerprint, followed by the number of permits unless the hold is exclusive.
+/// Earlier versions would treat a partial hold as exclusive; the suffix makes them see another
+/// store, so they wait.
 pub fn store_text(store: &Store, part: Option<u32>) -> String {
     let permits = part.map_or(String::new(), |permits| format!("/{permits}"));
     store.fingerprint() + &permits
@@ -76,11 +72,10 @@ fn variable(index: usize) -> String {
     if index == 0 { VARIABLE.into() } else { format!("{VARIABLE}_{}", index + 1) }
 }
 
-/// Returns the locks that are held around this process, according to the environment.
+/// Returns the locks of the outer runs, according to the environment.
 pub fn outer_locks() -> &'static [OuterLock] {
     static LOCKS: OnceLock<Vec<OuterLock>> = OnceLock::new();
-    // A text of another version of this program is ignored. Then we request the lock from the
-    // store.
+    // A value in another version's format is ignored, so the lock is requested from the store.
     let read = |index| serde_json::from_str::<Vec<_>>(&std::env::var(variable(index)).ok()?).ok();
     LOCKS.get_or_init(|| (0..).map_while(read).flatten().collect())
 }
@@ -89,7 +84,7 @@ pub fn outer_locks() -> &'static [OuterLock] {
 pub fn variables(held: &[OuterLock]) -> Vec<(String, String)> {
     let mut lists: Vec<String> = Vec::new();
     for lock in held {
-        let entry = serde_json::to_string(lock).expect("texts and numbers always serialise");
+        let entry = serde_json::to_string(lock).expect("strings and numbers always serialise");
         match lists.last_mut().filter(|list| list.len() + entry.len() < LONGEST_VARIABLE) {
             Some(list) => list.extend([",", &entry]),
             None => lists.push(entry),
@@ -107,8 +102,7 @@ pub struct OuterRun {
 }
 
 impl OuterRun {
-    /// Finds the outer run that holds `name` in `store`, if its keeper is an ancestor of this
-    /// process.
+    /// Finds the outer run that holds `name` in `store`, if its keeper is our ancestor.
     pub fn find(name: &str, store: &Store) -> Option<OuterRun> {
         let fingerprints = [store.fingerprint(), store.literal_fingerprint()];
         let is_in_store = |held: &OuterLock| {
@@ -122,24 +116,24 @@ impl OuterRun {
         Some(OuterRun { held, keeper })
     }
 
-    /// Counts the other runs that have joined this one and run beside the one of `own_keeper`.
+    /// Counts the runs that have joined this outer run, apart from that of `own_keeper`.
     pub fn parallel_runs(&self, own_keeper: Pid) -> usize {
         let is_keeper = |pid: &Pid| tree::keeps(*pid, &self.held.claim);
-        // A run inside one of them, or a command that a keeper has only just forked, is not another.
+        // Skip runs nested in one of those, and commands that a keeper has only just forked.
         let has_joined =
             |pid: &Pid| tree::ancestors(*pid).into_iter().find(is_keeper) == Some(self.keeper);
         let others = tree::below(self.keeper).into_iter().filter(|pid| *pid != own_keeper);
         others.filter(is_keeper).filter(has_joined).count()
     }
 
-    /// Waits until the outer keeper has ended. May be dropped at any await.
+    /// Waits until the outer keeper has exited. Cancel safe.
     pub async fn ended(&self) {
         while tree::is_above(self.keeper) {
             sleep(BEAT).await;
         }
     }
 
-    /// Does the same, also if the outer run has lost the lock and goes on.
+    /// Waits until the outer keeper has exited or has lost the lock.
     pub async fn lost(&self) {
         while tree::is_above(self.keeper) && tree::keeps(self.keeper, &self.held.claim) {
             sleep(BEAT).await;
@@ -163,9 +157,9 @@ pub fn blocked_runs() -> Vec<ClaimId> {
     runs.into_iter().filter(is_blocked).filter_map(|held| held.claim.parse().ok()).collect()
 }
 
-/// Waits until no inner run below `keeper` uses one of `claims`. May be dropped at any await.
+/// Waits until no inner run below `keeper` uses one of `claims`. Cancel safe.
 pub async fn inner_runs_ended(keeper: Pid, claims: &[String]) {
-    // A run can be missed once, while its parent ends and it gets another.
+    // A run can be missed once, while it is being re-parented.
     let mut unseen = 0;
     while unseen < 2 {
         let uses_one = |pid| claims.iter().any(|claim| tree::keeps(pid, claim));

@@ -1,4 +1,4 @@
-//! The leases that a command runs under: it ends with the first that is lost.
+//! The leases that a command runs under; the loss of any one of them terminates it.
 
 use super::nested::OuterRun;
 use futures_util::future::LocalBoxFuture;
@@ -16,13 +16,13 @@ pub struct Lease {
     pub name: String,
     /// The claim that holds it.
     pub claim: String,
-    /// The fencing token. 0 if the store does not know it any more: every resource refuses 0.
+    /// The fencing token, or 0 if the store has forgotten it. Every resource rejects 0.
     pub token: u64,
-    /// How long one renewal lasts.
+    /// The TTL of each renewal.
     pub ttl: Duration,
-    /// How many permits are held if others may hold the lock too; `None` for all.
+    /// The number of permits held; `None` for an exclusive hold.
     pub part: Option<u32>,
-    /// The end of the lease, as last reported.
+    /// The lease deadline, as last reported.
     pub deadline: Instant,
     /// Who acquired it.
     pub source: LeaseSource,
@@ -36,14 +36,14 @@ pub enum LeaseSource {
     /// An earlier command, or this outer run, whose keeper terminates nothing. This run renews the
     /// lock, and leaves it held.
     Resumed(Guard, Option<OuterRun>),
-    /// An outer run, whose keeper ends this process in time, too.
+    /// An outer run, whose keeper also terminates this process in time.
     Outer(OuterRun),
 }
 
 /// A change of a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseChange {
-    /// The lease lasts until then.
+    /// The lease was renewed until this deadline.
     Until(Instant),
     /// The lease is lost, for this reason.
     Lost(String),
@@ -93,7 +93,7 @@ async fn renewed(guard: &Guard, known: Instant) -> Instant {
 /// The leases of a run.
 #[derive(Default)]
 pub struct LeaseSet {
-    /// By the position of their names on the command line.
+    /// Keyed by the position of the lock's name on the command line.
     leases: BTreeMap<usize, Lease>,
     /// The next change of each lease that is not lost.
     changes: FuturesUnordered<LocalBoxFuture<'static, (usize, LeaseChange)>>,
@@ -127,14 +127,13 @@ impl LeaseSet {
         self.iter().map(|lease| lease.claim.clone()).collect()
     }
 
-    /// Returns the lock whose lease ends first, as last reported, and when.
+    /// Returns the name and the deadline of the lease that expires first, as last reported.
     pub fn next_end(&self) -> (&str, Instant) {
         let ends = self.iter().map(|lease| (lease.name.as_str(), lease.deadline));
         ends.min_by_key(|(_, end)| *end).unwrap_or(("", Instant::FAR))
     }
 
-    /// Waits for the next change of a lease, and returns it with the lock's name. May be dropped at
-    /// any await. Does not end once all leases are lost.
+    /// Returns the next change with the lock's name. Cancel safe. Pends once all leases are lost.
     pub async fn changed(&mut self) -> (String, LeaseChange) {
         let Some((position, change)) = self.changes.next().await else { return pending().await };
         let name = self.leases[&position].name.clone();

@@ -1,16 +1,16 @@
-//! The messages between the processes of this program: one line of JSON each.
+//! The framing of messages between the CLI's processes: one line of JSON each.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Returns a message as a line.
+/// Encodes a message as a line.
 pub fn line(message: &impl Serialize) -> Vec<u8> {
-    let mut line = serde_json::to_vec(message).expect("texts and numbers always serialise");
+    let mut line = serde_json::to_vec(message).expect("strings and numbers always serialise");
     line.push(b'\n');
     line
 }
 
-/// Takes the next message out of the bytes that have arrived. Skips lines that are none.
+/// Removes the next message from the buffer and decodes it. Skips invalid lines.
 pub fn next<T: DeserializeOwned>(received: &mut Vec<u8>) -> Option<T> {
     while let Some(end) = received.iter().position(|byte| *byte == b'\n') {
         let line: Vec<u8> = received.drain(..=end).collect();

@@ -1,7 +1,6 @@
 //! The system calls of processes, signals, files and clocks. Only this folder has `unsafe`.
 //!
-//! `unix` and `windows` offer the same items to the rest of the program. What only one of them has
-//! is for the keeper of that system.
+//! `unix` and `windows` export the same items, except for those that only their keeper needs.
 
 pub mod json_lines;
 pub mod peer;
@@ -15,10 +14,10 @@ use leasehold::world::World;
 use std::io;
 use tokio::runtime::{Builder, Runtime};
 
-/// Returns a runtime for this thread.
+/// Creates a single-threaded runtime.
 ///
 /// # Errors
-/// Errors of the operating system, if too many files are open.
+/// Fails if too many files are open.
 pub fn runtime() -> io::Result<Runtime> {
     World::check_files()?;
     Builder::new_current_thread().enable_all().build()

@@ -1,22 +1,22 @@
-//! The process at the other end of a connection, as every system describes it.
+//! Portable types that describe the process at the other end of a connection.
 
 /// The process at the other end of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientProcess {
-    /// Its id, if the operating system tells it.
+    /// Its id, if the operating system reports it.
     pub pid: Option<i32>,
     /// True if this process opened the connection. The parent of an agent on pipes may be a mere
     /// wrapper, which exits while the client lives.
     pub is_client: bool,
 }
 
-/// What a process does.
+/// The state of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProcessState {
-    /// It runs, or this host does not show it.
+    /// It is running, or is not visible on this host.
     Running,
     /// A signal or a debugger has stopped it. Never seen without `/proc`, as on macOS and Windows.
-    #[allow(dead_code, reason = "not every system tells it")]
+    #[allow(dead_code, reason = "not every system reports it")]
     Stopped,
     /// It has exited, though its parent may not have noticed yet.
     Exited,
@@ -26,10 +26,10 @@ pub enum ProcessState {
 pub struct ClientConnection<R, W> {
     /// Its requests.
     pub input: R,
-    /// Its answers.
+    /// Its responses.
     pub output: W,
     /// Its process.
     pub process: ClientProcess,
-    /// The user of this process, if the client belongs to another one who is not root.
+    /// The agent's own uid, if the client runs as a different user other than root.
     pub other_than: Option<u32>,
 }

@@ -9,20 +9,20 @@ use std::process::ExitCode;
 pub const OK: Code = Code::new(0);
 /// A verified property does not hold.
 pub const VIOLATED: Code = Code::new(1);
-/// Locks may be in danger later.
+/// `doctor` found a warning.
 pub const WARNED: Code = Code::new(1);
-/// Locks are in danger.
+/// `doctor` found a danger.
 pub const ENDANGERED: Code = Code::new(2);
 /// The command line, a name, a policy or a URL is wrong, or the store does not support the request
 /// (`EX_USAGE`).
 pub const USAGE: Code = Code::new(64);
-/// The store does not answer (`EX_UNAVAILABLE`).
+/// The store is unreachable (`EX_UNAVAILABLE`).
 pub const UNAVAILABLE: Code = Code::new(69);
 /// The lease was lost (`EX_SOFTWARE`).
 pub const LOST: Code = Code::new(70);
 /// The lock was not granted in time (`EX_TEMPFAIL`).
 pub const BUSY: Code = Code::new(75);
-/// The store refuses this user (`EX_NOPERM`).
+/// The store denies permission (`EX_NOPERM`).
 pub const PERMISSION: Code = Code::new(77);
 /// The command ran for longer than `--max-runtime`; the code of `timeout`.
 pub const TIMED_OUT: Code = Code::new(124);
@@ -37,9 +37,9 @@ pub const NOT_FOUND: Code = Code::new(127);
 pub struct Code {
     /// 0 to 255, except for a command on Windows.
     number: i32,
-    /// True if Ctrl-C ended the command, or the wait.
+    /// True if Ctrl-C terminated the command or cancelled the wait.
     by_ctrl_c: bool,
-    /// True if the rest of the job has not seen that Ctrl-C.
+    /// True if the rest of the shell job has not received that Ctrl-C.
     is_for_job: bool,
 }
 
@@ -56,23 +56,23 @@ impl Code {
         Code { number, by_ctrl_c: false, is_for_job: false }
     }
 
-    /// Returns the exit code for a signal that ended the command.
+    /// Returns the exit code for a signal that terminated the command.
     pub fn of_signal(signal: i32) -> Code {
         Code::new(128 + signal)
     }
 
-    /// Returns the exit code for a signal that ended this program, or its wait.
+    /// Returns the exit code for a signal that terminated this process or cancelled its wait.
     pub fn of_received(signal: ReceivedSignal) -> Code {
         if signal.is_ctrl_c() { Code::CTRL_C } else { Code::of_signal(signal.signal) }
     }
 
-    /// Returns the exit code for a signal that ended a service, which is no error unless it was Ctrl-C.
+    /// Returns the exit code of a service that a signal shut down: success, except after Ctrl-C.
     pub fn of_service(is_interrupt: bool) -> Code {
         if is_interrupt && io::stdin().is_terminal() { Code::CTRL_C } else { OK }
     }
 
-    /// Ends this process. After Ctrl-C it dies of SIGINT: a shell goes on with its loop or script
-    /// if the program exits normally.
+    /// Exits this process. After Ctrl-C it dies of SIGINT, since a shell would continue its loop or
+    /// script after a normal exit.
     pub fn exit(self) -> ExitCode {
         if self.by_ctrl_c {
             signals::die_of_interrupt(self.is_for_job);
@@ -83,7 +83,7 @@ impl Code {
         self.into()
     }
 
-    /// Returns the exit code for the system's error when the command was to be started.
+    /// Returns the exit code for a command that failed to start with this OS error code.
     pub fn of_start(errno: i32) -> Code {
         if io::Error::from_raw_os_error(errno).kind() == io::ErrorKind::NotFound {
             NOT_FOUND

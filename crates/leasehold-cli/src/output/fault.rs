@@ -1,4 +1,4 @@
-//! The error that ends a command.
+//! The error that aborts a command.
 
 use crate::output::exit::{self, Code};
 use leasehold::Error;
@@ -19,7 +19,7 @@ impl Fault {
         Fault { code, message: message.into() }
     }
 
-    /// A mistake of the user.
+    /// A usage error.
     pub fn usage(message: impl Into<String>) -> Fault {
         Fault::new(exit::USAGE, message)
     }
@@ -27,7 +27,7 @@ impl Fault {
 
 impl From<Error> for Fault {
     fn from(error: Error) -> Fault {
-        // The sentence with its causes, and then what an administrator pastes.
+        // `Debug` prints the message, its causes, and any statements for an administrator.
         let mut message = format!("{error:?}");
         // The user did not name the locks of our own checks.
         let is_own = |name: &str| OWN_NAMES.iter().any(|own| name.starts_with(own));
@@ -38,12 +38,11 @@ impl From<Error> for Fault {
     }
 }
 
-/// The beginnings of the names that this program itself looks at.
 const OWN_NAMES: [&str; 2] = ["leasehold:", "leasehold-doctor:"];
 
-/// Returns the fault for an operating system that refuses a basic resource.
+/// Returns the fault for a failed system call.
 pub fn refused(error: io::Error) -> Fault {
-    Fault::new(exit::UNAVAILABLE, format!("the operating system refuses: {error}"))
+    Fault::new(exit::UNAVAILABLE, format!("operating system error: {error}"))
 }
 
 #[cfg(test)]

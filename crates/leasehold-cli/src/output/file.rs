@@ -5,10 +5,8 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 
-/// Writes `text` to `file` in one step: a reader sees either the whole text or the file before.
-/// `mode` applies even if the umask is stricter. A link is followed. A target that is not a regular
-/// file (a pipe, a device), and the file that has the output of this process, are written to, never
-/// replaced.
+/// Replaces `file` with `text` atomically, following symlinks. `mode` applies even if the umask is
+/// stricter. A pipe, a device, or this process's own output is written to instead of replaced.
 ///
 /// # Errors
 /// Errors of the operating system.
@@ -22,7 +20,7 @@ pub fn write_file(file: &Path, text: &[u8], mode: Option<u32>) -> io::Result<()>
     let file = linked.as_deref().unwrap_or(file);
     let name = file.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_string_lossy();
     let draft = file.with_file_name(format!(".{name}.{}", std::process::id()));
-    // A killed process or another program may have left this file. It is never written through.
+    // A killed process or another program may have left this path behind. Never write through it.
     let _ = fs::remove_file(&draft);
     let written = files::create(&draft, mode).and_then(|mut new| new.write_all(text));
     let written = written.and_then(|()| fs::rename(&draft, file));

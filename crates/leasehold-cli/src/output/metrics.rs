@@ -1,4 +1,4 @@
-//! Metrics as text, by the exporter that applications use.
+//! Renders metrics in the Prometheus text format, with the exporter that applications use.
 
 use metrics::{Label, describe_gauge, gauge, with_local_recorder};
 use metrics_exporter_prometheus::PrometheusBuilder;
@@ -10,14 +10,13 @@ pub fn rendered(work: impl FnOnce()) -> String {
     recorder.handle().render()
 }
 
-/// Describes and sets a gauge, inside [`rendered`].
+/// Describes and sets a gauge, inside [`render_metrics`].
 pub fn set_gauge(name: &'static str, meaning: &'static str, labels: &[Label], value: f64) {
     describe_gauge!(name, meaning);
     gauge!(name, labels.to_vec()).set(value);
 }
 
-/// Returns a label. Its value is escaped for the exporter, which takes a lone backslash for the begin
-/// of an escape.
+/// Returns a label. Backslashes are doubled, since the exporter reads a single one as an escape.
 pub fn label(key: &'static str, value: &str) -> Label {
     Label::new(key, value.replace('\\', "\\\\"))
 }

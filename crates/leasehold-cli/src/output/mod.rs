@@ -1,4 +1,4 @@
-//! What the program prints, writes and exits with.
+//! The CLI's output: messages, results, files and exit codes.
 
 pub mod exit;
 pub mod fault;

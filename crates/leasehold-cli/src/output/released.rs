@@ -1,16 +1,16 @@
-//! The result of a release, for people and for programs.
+//! Formats the result of a release.
 
 use leasehold::Released;
 
-/// Why a claim from `acquire` does not hold. The store does not remember which it is.
+/// Why the claim of a detached hold does not hold its lock. The store cannot tell the two apart.
 pub const NOT_HELD: &str = "it was released before, or its lease has ended";
 
-/// The warning for a release that has not started the cooldown of its minimum hold time.
+/// Returns the warning for a release that may not have started its `--min-hold` cooldown.
 pub fn no_cooldown(name: &str) -> String {
     format!("the cooldown of {name} may not have been stored, so its job may run again")
 }
 
-/// Describes the result of a release for people.
+/// Describes the result of a release in a sentence.
 pub fn sentence(released: &Released) -> String {
     let ended = "the lease had already ended";
     match released {
@@ -22,7 +22,7 @@ pub fn sentence(released: &Released) -> String {
     }
 }
 
-/// Describes the result of a release in one word for programs.
+/// Returns the result of a release as a stable label for JSON.
 pub fn word(released: &Released) -> &'static str {
     match released {
         Released::Released => "released",

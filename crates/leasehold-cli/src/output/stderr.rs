@@ -2,8 +2,7 @@
 
 use std::io::Write;
 
-/// Prints one line, and the statements for an administrator on a second one. A closed stderr is not
-/// an error.
+/// Prints one line, and any statements for an administrator on a second. Ignores write errors.
 pub fn print_message(text: impl std::fmt::Display) {
     let line = format!("leasehold: {}\n", lines(&text.to_string()));
     let _ = std::io::stderr().write_all(line.as_bytes());
@@ -18,8 +17,7 @@ fn lines(text: &str) -> String {
     }
 }
 
-/// Returns text from others, safe for a terminal: escapes characters that move its cursor, or turn
-/// or hide text.
+/// Escapes the characters in untrusted text that move a terminal's cursor, or reorder or hide text.
 pub fn printable(text: &str) -> String {
     let acts = |c: char| {
         c.is_control()

@@ -3,7 +3,7 @@
 use super::fault::{Fault, refused};
 use std::io::{self, Write};
 
-/// Writes a result to stdout. A reader that went away is not an error.
+/// Writes a result to stdout. A closed pipe is not an error.
 pub fn print(text: &str) -> Result<(), Fault> {
     match write_all(text) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(refused(error)),
@@ -29,5 +29,5 @@ pub fn print_json(value: &impl serde::Serialize) -> Result<(), Fault> {
 
 /// Returns the text that `--json` prints.
 pub fn json(value: &impl serde::Serialize) -> String {
-    serde_json::to_string_pretty(value).expect("texts and numbers always serialise") + "\n"
+    serde_json::to_string_pretty(value).expect("strings and numbers always serialise") + "\n"
 }

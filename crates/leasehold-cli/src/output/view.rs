@@ -1,4 +1,4 @@
-//! Shows holders and waiters, for people and for programs.
+//! Formats holders and waiters as text and JSON.
 
 use crate::output::stderr::printable;
 use leasehold::diagnose::text::humane;
@@ -17,7 +17,7 @@ pub struct LockView {
     name: String,
     holders: Vec<ClaimView>,
     waiters: Vec<ClaimView>,
-    /// How many there are in all.
+    /// The total number of permits.
     permits: Option<u32>,
 }
 
@@ -67,7 +67,7 @@ impl From<&ClaimInfo> for ClaimView {
     }
 }
 
-/// Returns a span in whole milliseconds.
+/// Returns a duration in whole milliseconds.
 pub fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
@@ -81,7 +81,7 @@ pub fn holder_text(lock: &Inspection) -> String {
     let Some(holder) = lock.holders.first() else { return format!("just released{waiters}") };
     if holder.state == ClaimState::Cooldown {
         let left = holder.lease_left.map_or("some time".into(), humane);
-        return format!("closed for {left} more by --min-hold or --lock-delay{waiters}");
+        return format!("in cooldown for {left} more by --min-hold or --lock-delay{waiters}");
     }
     let since = holder.since.map_or(String::new(), |since| format!(" for {}", humane(since)));
     let more = match lock.holders.len() {
@@ -91,7 +91,7 @@ pub fn holder_text(lock: &Inspection) -> String {
     format!("held by {}{more}{since}, {}{waiters}", client_text(holder), lease_text(holder))
 }
 
-/// Returns true if the permits of this lock tell something: several can hold it.
+/// Returns true if the lock can have several holders, so that its permits are worth showing.
 pub fn has_permits(lock: &Inspection) -> bool {
     let is_several = |permits: Option<u32>| permits.is_some_and(|permits| permits > 1);
     let mut claims = lock.holders.iter().chain(&lock.waiters);
@@ -100,8 +100,7 @@ pub fn has_permits(lock: &Inspection) -> bool {
         || claims.any(|claim| is_several(claim.permits))
 }
 
-/// Returns how many permits these holders or waiters of a lock have together, and of how many.
-/// For a column, in the form of `--permits`.
+/// Formats the sum of these claims' permits and the lock's capacity, as `--permits` takes them.
 pub fn permits_text(lock: &Inspection, infos: &[ClaimInfo]) -> String {
     let all = lock.permits.map(u64::from).filter(|all| *all != OF_RW_LOCK);
     match (infos.iter().filter_map(|info| info.permits.map(u64::from)).sum::<u64>(), all) {
@@ -112,8 +111,7 @@ pub fn permits_text(lock: &Inspection, infos: &[ClaimInfo]) -> String {
     }
 }
 
-/// Returns the table of `list`: a line for each lock. The last column is empty, and so not seen,
-/// unless several can hold one of the locks.
+/// Returns the table of `list`. The last column is empty unless a lock can have several holders.
 pub fn list(all: &[Inspection]) -> String {
     let with_permits = all.iter().any(has_permits);
     let permits = if with_permits { "PERMITS" } else { "" };
@@ -138,8 +136,7 @@ pub fn summary(lock: &Inspection) -> [String; 4] {
     ]
 }
 
-/// Returns the table of `inspect`: a line for each holder and waiter. The last column is as in
-/// [`list`].
+/// Returns the table of `inspect`, with a row for each holder and waiter.
 pub fn inspect(lock: &Inspection) -> String {
     if lock.holders.is_empty() && lock.waiters.is_empty() {
         return format!("{}: free\n", printable(lock.resource.as_str()));
@@ -162,7 +159,7 @@ pub fn inspect(lock: &Inspection) -> String {
     table(&rows)
 }
 
-/// Names a holder or waiter for people.
+/// Describes the client of a holder or waiter.
 pub fn client_text(info: &ClaimInfo) -> String {
     let mut text = match (&info.about, &info.foreign) {
         (Some(about), _) => client(about, info.state),
@@ -181,31 +178,29 @@ pub fn client_text(info: &ClaimInfo) -> String {
 
 fn client(about: &ClientInfo, state: ClaimState) -> String {
     let label = about.label.as_ref().map_or(String::new(), |label| format!(" {label:?}"));
-    // The process that acquired a detached lock has ended.
+    // The process that acquired a detached hold has exited.
     let pid =
         if state == ClaimState::Detached { String::new() } else { format!(" pid {}", about.pid) };
     format!("{}{pid} on {}{label}", printable(&about.program), printable(&about.host))
 }
 
-/// Describes when a hold ends, as far as that is known.
+/// Describes when a hold expires, if that is known.
 fn lease_text(holder: &ClaimInfo) -> String {
     if holder.state == ClaimState::Unreachable {
-        return "as far as its client has noted".into();
+        return "according to its client".into();
     }
     let Some(left) = holder.lease_left.map(humane) else { return "without an expiry".into() };
     match holder.state {
         _ if holder.foreign.is_some() => format!("{left} left"),
         ClaimState::Live => "renewed until it is released".into(),
-        ClaimState::Detached => {
-            format!(
-                "ends in {left} if it is not renewed; if you took it, use `leasehold run --claim`"
-            )
-        }
-        _ => format!("ends in {left} at the latest"),
+        ClaimState::Detached => format!(
+        "expires in {left} if it is not renewed; if you took it, use `leasehold run --claim`"
+        ),
+        _ => format!("expires in {left} at the latest"),
     }
 }
 
-/// Formats the remaining time of a lease or of a place in the queue, for a column.
+/// Formats the remaining time of a lease or of a queue entry, for a column.
 fn lease_left_text(info: &ClaimInfo) -> String {
     if info.state == ClaimState::Unreachable {
         return "unknown".into();
@@ -286,7 +281,7 @@ mod tests {
         );
         assert_eq!(
             holder_text(&lock()),
-            "held by p on h \"l\" [detached] for 1m 15s, ends in 800ms if it is not renewed; if you took it, use `leasehold run --claim`"
+            "held by p on h \"l\" [detached] for 1m 15s, expires in 800ms if it is not renewed; if you took it, use `leasehold run --claim`"
         );
     }
 
@@ -299,7 +294,7 @@ mod tests {
             "held by p pid 7 on h \"l\" for 1m 15s, renewed until it is released"
         );
         lock.holders[0].state = ClaimState::Cooldown;
-        assert_eq!(holder_text(&lock), "closed for 800ms more by --min-hold or --lock-delay");
+        assert_eq!(holder_text(&lock), "in cooldown for 800ms more by --min-hold or --lock-delay");
     }
 
     #[test]

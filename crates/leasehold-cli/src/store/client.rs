@@ -11,10 +11,9 @@ use std::time::Duration;
 use tokio::task::LocalSet;
 use tokio::time::timeout;
 
-/// How long disconnecting from the store may take.
 const GOODBYE: Duration = Duration::from_secs(2);
 
-/// Runs `work` on a runtime of this thread's own.
+/// Runs `work` on a new single-threaded runtime.
 pub fn on_runtime<T>(work: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
     LocalSet::new().block_on(&runtime().map_err(refused)?, work)
 }
@@ -35,7 +34,7 @@ pub fn with_client<T>(
 ) -> Result<T, Fault> {
     let store = choose_store(options)?;
     request(store.connect(None), async |client| {
-        // Only the client that creates an SQL table can warn of its place.
+        // Only the client that creates an SQL table can warn about its location.
         let is_sql = matches!(store.scheme(), Some(Scheme::MySql | Scheme::Postgres));
         for warning in client.warnings().iter().filter(|_| is_sql && !options.quiet) {
             print_message(format_args!("warning: {}: {warning}", store.title()));
@@ -44,7 +43,7 @@ pub fn with_client<T>(
     })
 }
 
-/// Does the same with the client that `connecting` returns, such as a read-only one.
+/// Like [`with_client`], but with the client that `connecting` returns, such as a read-only one.
 pub fn request<T>(
     connecting: impl Future<Output = Result<Client, Error>>,
     ask: impl AsyncFnOnce(&Client) -> Result<T, Error>,
@@ -57,7 +56,7 @@ pub fn request<T>(
     })
 }
 
-/// Disconnects a client, so that its claims are withdrawn before this process ends.
+/// Disconnects a client, so that its claims are withdrawn before this process exits.
 pub async fn disconnect(client: Client) {
     let _ = timeout(GOODBYE, client.shutdown()).await;
 }

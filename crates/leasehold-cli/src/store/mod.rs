@@ -1,4 +1,4 @@
-//! The choice of a store: its URL, the secrets in it, and the connection to it.
+//! Chooses a store, protects the secrets in its URL, and connects to it.
 
 pub mod client;
 pub mod notices;
@@ -23,11 +23,11 @@ pub struct Store {
     url: String,
     /// The database that serves while the store is down, or [`LOCAL_UNSAFE`].
     fallback: Option<String>,
-    /// Has the URL with its current credentials.
+    /// The file that holds the URL with its current credentials.
     url_file: Option<PathBuf>,
 }
 
-/// Stands for a fallback's URL: without its store, the process continues alone.
+/// The `--fallback` value with which the process continues without a store during an outage.
 const LOCAL_UNSAFE: &str = "local-unsafe";
 
 impl std::fmt::Debug for Store {
@@ -41,12 +41,11 @@ impl Store {
     /// path of the lock file, unless the URL contains it.
     ///
     /// # Errors
-    /// Bad usage, if a file cannot be read, the URL has no scheme, or the locks would end with this
-    /// process.
+    /// Bad usage if a file cannot be read, the URL has no scheme, or the store is `memory:`.
     pub fn choose(options: &StoreOptions) -> Result<Store, Fault> {
         let store = Store::choose_any(options)?;
         if store.scheme() == Some(Scheme::Memory) {
-            let why = "memory: locks nothing here, since it ends with this process; use sqlite:PATH or redis://HOST";
+            let why = "memory: locks nothing here, since it exists only in this process; use sqlite:PATH or redis://HOST";
             return Err(Fault::usage(why));
         }
         if !options.quiet {
@@ -57,14 +56,14 @@ impl Store {
         Ok(store)
     }
 
-    /// The same, but also allows a store inside this process, which can be measured and checked.
+    /// Like [`Store::choose`], but also allows `memory:`, which can be measured and checked.
     ///
     /// # Errors
-    /// Errors of [`Store::choose`], except the last.
+    /// The other errors of [`Store::choose`].
     pub fn choose_any(options: &StoreOptions) -> Result<Store, Fault> {
         let fallback = match &options.fallback {
             Some(url) => Some(clean_url(url)?),
-            None => variable("LEASEHOLD_FALLBACK", "do without")?,
+            None => variable("LEASEHOLD_FALLBACK", "use no fallback")?,
         };
         let fallback = fallback.map(|url| {
             if url.eq_ignore_ascii_case(LOCAL_UNSAFE) { LOCAL_UNSAFE.to_owned() } else { url }
@@ -105,9 +104,9 @@ impl Store {
         }
         let whole = from_root(&url);
         let doubt = if lacks_drive(&url) {
-            Some("a path without a drive letter names another lock file on each drive")
+            Some("a path without a drive letter names a different lock file on each drive")
         } else {
-            whole.as_ref().map(|_| "a relative path names another lock file in each directory")
+            whole.as_ref().map(|_| "a relative path names a different lock file in each directory")
         };
         let url = whole.unwrap_or(url);
         if let Some(doubt) = doubt.filter(|_| !quiet) {
@@ -116,7 +115,7 @@ impl Store {
         Ok(Store::at(url))
     }
 
-    /// Returns the store at a URL that was chosen before.
+    /// Returns the store for a URL that was already validated.
     pub fn at(url: impl Into<String>) -> Store {
         Store { url: url.into(), fallback: None, url_file: None }
     }
@@ -225,7 +224,7 @@ impl Store {
         self.connect_as_built(builder).await
     }
 
-    /// Connects with a builder that may have a credential provider of its own.
+    /// Connects with a builder that may have its own credential provider, ignoring `--url-file`.
     ///
     /// # Errors
     /// Errors of [`Client::connect`].
@@ -240,17 +239,17 @@ impl Store {
         builder.connect(&self.url).await
     }
 
-    /// Returns a number that is equal for equal stores, and reveals no password.
+    /// Returns a hash that is equal for equal stores, and reveals no password.
     pub fn fingerprint(&self) -> String {
         hashed(&Url::parse(&absolute(&self.url)).identity())
     }
 
-    /// Returns the fingerprint that `f572e2c` gives this store: that of the URL as it is spelled.
+    /// Returns the fingerprint as version `f572e2c` computes it, from the URL as written.
     pub fn literal_fingerprint(&self) -> String {
         hashed(&Url::parse(&absolute(&self.url)).literal_identity())
     }
 
-    /// Returns such a number for the user and the variables that lead one URL to several stores.
+    /// Hashes the user and the environment variables that make one URL name different stores.
     pub fn place(&self) -> String {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let user = Url::parse(&self.url).database_of_user().map(|user| format!("@{user}"));
@@ -258,8 +257,7 @@ impl Store {
     }
 }
 
-/// FNV-1a gives the same result in every version of this program, unlike the standard library's
-/// hashes.
+/// Hashes with FNV-1a, which is stable across versions, unlike the standard library's hashers.
 pub fn hashed(text: &str) -> String {
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
@@ -293,8 +291,7 @@ fn variable(name: &str, if_unset: &str) -> Result<Option<String>, Fault> {
     Ok(Some(url))
 }
 
-/// Returns the URL that the user probably meant by hosts and ports: the usual port tells the store.
-/// `None` for a text that may hold a password.
+/// Guesses the URL for `HOST:PORT,…` from well-known ports. `None` if it may contain a password.
 fn with_scheme(text: &str) -> Option<String> {
     let (places, path) = text.split_once('/').unwrap_or((text, "0"));
     let is_number = |text: &str| text.parse::<u16>().is_ok();
@@ -316,13 +313,12 @@ fn with_scheme(text: &str) -> Option<String> {
     is_number(path).then(|| format!("{scheme}://{text}"))
 }
 
-/// Returns true for a `sqlite:` URL that means another file in each directory.
+/// Returns true for a `sqlite:` URL with a relative path.
 pub fn is_relative(url: &str) -> bool {
     from_root(url).is_some()
 }
 
-/// Returns true for a `sqlite:` URL whose path starts at the root of the current drive. Only Windows
-/// has such paths.
+/// Returns true for a `sqlite:` URL whose Windows path starts at the root of the current drive.
 fn lacks_drive(url: &str) -> bool {
     let path = Path::new(Url::parse(url).path());
     url.starts_with("sqlite:") && path.has_root() && !path.is_absolute()
@@ -341,7 +337,7 @@ fn from_root(url: &str) -> Option<String> {
     Some(format!("sqlite:{}{options}", whole.display()))
 }
 
-/// Returns a path as part of a URL: characters that would end it there, or be dropped, are escaped.
+/// Percent-encodes the characters that would end a path in a URL, or be dropped from it.
 fn encoded(path: &Path) -> String {
     let mut text = String::new();
     for c in path.display().to_string().chars() {
@@ -354,14 +350,14 @@ fn encoded(path: &Path) -> String {
     text
 }
 
-/// The variables that lead the same URL to another store.
+/// The environment variables that point one URL to different stores, by scheme.
 const LEADING: [(&str, &[&str]); 3] = [
     ("az:", &["AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME"]),
     ("kubernetes:", &["KUBECONFIG"]),
     ("s3:", &["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"]),
 ];
 
-/// Returns the variables that decide where the store of this URL is. Empty for most stores.
+/// Returns the endpoint variables for this URL with their values. Empty for most stores.
 fn led_by(url: &str, variable: impl Fn(&str) -> Option<String>) -> String {
     let of_store = LEADING.iter().filter(|(scheme, _)| url.starts_with(scheme));
     let names = of_store.flat_map(|(_, names)| names.iter());

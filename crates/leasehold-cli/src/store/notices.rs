@@ -1,4 +1,4 @@
-//! Tells `top` and the dashboard why holds have ended.
+//! Posts notices, from which `top` and the dashboard learn why holds have ended.
 
 use crate::os::now;
 use futures_util::FutureExt;
@@ -9,13 +9,13 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 
-/// The most notices for one event. Each costs as much as an acquire and a release.
+/// The maximum number of notices for one event. Each costs as much as an acquire and a release.
 pub const MOST_NOTICES: usize = 32;
 
 /// How long posting may delay the exit of this process.
 const LIMIT: Duration = Duration::from_secs(2);
 
-/// In this time, a process posts at most [`MOST_NOTICES`] in the background.
+/// A process posts at most [`MAX_NOTICES`] in the background per interval.
 const PERIOD: Duration = Duration::from_secs(5);
 
 /// A rate limit for notices: a flush makes an agent lose thousands of locks at once.
@@ -54,8 +54,8 @@ pub fn of_loss<'g>(guards: impl IntoIterator<Item = &'g Guard>) -> Vec<Notice> {
     lost_among(&states.collect::<Vec<_>>())
 }
 
-/// If the store or an operator took some of the locks, the others are released as usual. Otherwise
-/// the time of all is up. An operator's command posts its own notice.
+/// If the store lost some of the locks or an operator revoked them, the others are released as
+/// usual. Otherwise all count as expired. A revocation posts its own notice.
 fn lost_among(states: &[(ClaimId, Option<LostWhy>)]) -> Vec<Notice> {
     let were_taken =
         states.iter().any(|(_, why)| matches!(why, Some(LostWhy::Store | LostWhy::Revoked)));

@@ -1,4 +1,4 @@
-//! The message about a store that does not answer: one line for each outage.
+//! Prints one message for each outage of the store.
 
 use crate::output::stderr::print_message;
 use crate::store::Store;
@@ -7,13 +7,12 @@ use std::error::Error as _;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Tells the user that the store does not answer, once in each outage.
+/// Notifies the user that the store is down, once per outage.
 #[derive(Debug)]
 pub struct Outages {
-    /// The store and its address.
     store: String,
     is_quiet: bool,
-    /// True once the present outage was reported.
+    /// True once the current outage was reported.
     is_told: AtomicBool,
 }
 
@@ -23,7 +22,7 @@ impl Outages {
         Outages { store: store.title(), is_quiet, is_told: AtomicBool::new(false) }
     }
 
-    /// A request failed, and will be repeated.
+    /// Records a failed request that will be retried.
     pub fn failed(&self, error: &Error) {
         if !self.is_told.swap(true, Ordering::Relaxed) && !self.is_quiet {
             print_message(still_trying(&self.store, error));
@@ -35,7 +34,7 @@ impl Outages {
         self.is_told.load(Ordering::Relaxed)
     }
 
-    /// The store has answered.
+    /// Records a reply, which ends the outage.
     pub fn answered(&self) {
         self.is_told.store(false, Ordering::Relaxed);
     }
@@ -51,7 +50,7 @@ fn still_trying(store: &str, error: &Error) -> String {
     }
     let causes = std::iter::successors(error.source(), |error| (*error).source());
     let cause = causes.filter_map(|cause| cause.downcast_ref::<io::Error>()).last();
-    // The words of a server have no kind of their own.
+    // An error that a server sent has the kind `Other`.
     let of_network = cause.filter(|cause| cause.kind() != io::ErrorKind::Other);
     let is_cut_off = ["no connection", "was lost", "connection ended", "was closed"]
         .iter()

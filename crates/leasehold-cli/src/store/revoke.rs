@@ -1,24 +1,24 @@
-//! Force-releases a lock, for `release --force` and the web page.
+//! Force-releases a lock, for `release --force` and the dashboard.
 
 use super::notices;
 use futures_util::future::join;
 use leasehold::{ClaimState, Client, Error, Notice};
 
-/// The result of taking a lock away.
+/// The result of revoking a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Revoked {
     /// How many claims held it.
     pub holds: usize,
     /// True if another program's key holds it, which stays as it is.
     pub is_foreign: bool,
-    /// True if only `--min-hold` kept it closed.
+    /// True if the lock was only in a `--min-hold` cooldown.
     pub was_closed: bool,
 }
 
-/// Why a key of another program stays as it is.
+/// Explains why another program's key is not revoked.
 pub const FOREIGN: &str = "another program's key holds it, and leasehold changes only its own; delete that key in the store, if nothing works under it";
 
-/// Takes the lock `name` away from its holders. With `now`, others may hold it at once.
+/// Revokes the lock `name` from its holders. With `immediately`, others may acquire it at once.
 ///
 /// # Errors
 /// Errors of [`Client::revoke`].
@@ -30,8 +30,8 @@ pub async fn revoke(client: &Client, name: &str, now: bool) -> Result<Revoked, E
     Ok(Revoked { holds, is_foreign, was_closed })
 }
 
-/// Calls [`Client::revoke`], and posts a notice: a holder may let go before any monitor has seen that
-/// it was revoked.
+/// Calls [`Client::revoke`], and posts a notice: the holder may release before any monitor has seen
+/// the revocation.
 ///
 /// # Errors
 /// Errors of [`Client::revoke`].
@@ -44,14 +44,14 @@ pub async fn revoke_holds(client: &Client, name: &str, now: bool) -> Result<usiz
     Ok(holds)
 }
 
-/// Describes the result for people, unless the key is foreign.
+/// Describes the result in a sentence, unless the key is foreign.
 pub fn revoked_text(revoked: Revoked, now: bool) -> &'static str {
     match revoked {
         Revoked { holds: 0, .. } => "nobody holds it",
         Revoked { was_closed: true, .. } => {
-            "revoked; --min-hold had closed it, and others may hold it now"
+            "revoked; the --min-hold cooldown is cancelled, and others may hold it now"
         }
         _ if now => "revoked; others may hold it now",
-        _ => "revoked; free when its holder lets go, or its lease ends",
+        _ => "revoked; free when its holder releases it, or its lease expires",
     }
 }

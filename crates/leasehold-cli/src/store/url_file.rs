@@ -6,14 +6,14 @@ use leasehold::url::{Url, clean_url};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// What this process has read. It has one such file at most.
+/// Global, since a process has at most one URL file.
 static STATE: Mutex<UrlFileState> =
     Mutex::new(UrlFileState { first: None, last_good: None, problem: None });
 
 struct UrlFileState {
     first: Option<String>,
     last_good: Option<String>,
-    /// What was reported last, so that each attempt to reconnect does not repeat it.
+    /// The problem reported last, so that reconnect attempts do not repeat it.
     problem: Option<String>,
 }
 
@@ -21,7 +21,7 @@ fn state() -> MutexGuard<'static, UrlFileState> {
     STATE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Returns the URL that the file had when this process first read it. That one names the store.
+/// Returns the URL that the file held when this process first read it, which names the store.
 ///
 /// # Errors
 /// Bad usage, if the file has no URL.
@@ -34,8 +34,7 @@ pub fn first_url(file: &Path) -> Result<String, Fault> {
     Ok(state.first.insert(read_url(file).map_err(wrong)?).clone())
 }
 
-/// Returns the path under which any process can read the file again; `None` for a pipe, and for a
-/// descriptor of this process.
+/// Returns a path by which any process can reread the file; `None` for a pipe or a descriptor.
 pub fn lasting_path(file: &Path) -> Option<PathBuf> {
     let is_descriptor =
         ["/dev/stdin", "/dev/fd", "/proc/self"].iter().any(|it| file.starts_with(it));

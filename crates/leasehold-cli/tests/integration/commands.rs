@@ -267,7 +267,7 @@ fn a_name_that_looks_like_another_one_is_told() {
     for name in ["deploy ", "'deploy'", "\"deploy\""] {
         let output = place.output(&["run", name, "--", "true"]);
         assert_eq!(code(&output), 0);
-        assert!(err(&output).contains("another lock than deploy"), "{output:?}");
+        assert!(err(&output).contains("a different lock from deploy"), "{output:?}");
     }
 }
 

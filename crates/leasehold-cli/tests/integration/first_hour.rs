@@ -109,14 +109,14 @@ fn what_was_ended_with_the_command_is_named() {
         (code(&one), err(&one).as_str()),
         (
             0,
-            "leasehold: ended 1 process that the command left running: sleep; \
+            "leasehold: terminated 1 process that the command left running: sleep; \
              --leave-tree spares such processes\n"
         )
     );
     let script = "setsid sleep 77 & setsid sleep 78 & true";
     let two = err(&place.output(&["run", "d", "--", "sh", "-c", script]));
     assert!(
-        two.starts_with("leasehold: ended 2 processes that the command left running: "),
+        two.starts_with("leasehold: terminated 2 processes that the command left running: "),
         "{two}"
     );
     let help = out(&place.output(&["run", "--help"]));
@@ -131,7 +131,7 @@ fn a_refusal_names_min_hold() {
         assert_eq!(code(&at(place, url, &["run", "cron", "--min-hold", "5m", "--", "true"])), 0);
         let refused = at(place, url, &["run", "cron", "--wait", "0s", "--", "true"]);
         let text = err(&refused);
-        assert!(text.starts_with("leasehold: cron was not granted: closed for 4m 5"), "{text}");
+        assert!(text.starts_with("leasehold: cron was not granted: in cooldown for 4m 5"), "{text}");
         assert!(text.contains(" more by --min-hold"), "{text}");
     });
 }
@@ -319,7 +319,7 @@ fn mistakes_are_told_with_the_way_out() {
             "`forever`, `0s` to try once, or a time such as 10s",
         ),
         (&["run", "x", "--max-hold", "soon", "--", "true"], "a time such as 500ms, 10s or 1h 30m"),
-        (&["run", "x", "--max-hold", "5M", "--", "true"], "units are small letters: 5m"),
+        (&["run", "x", "--max-hold", "5M", "--", "true"], "units must be lower case: 5m"),
         (&["run", "x", "--timeout", "5s", "--", "true"], "`--wait 10s` limits the wait"),
         (&["run", "x", "echo hi | cat"], "leasehold run NAME -- sh -c 'echo hi | cat'"),
     ];
@@ -335,7 +335,7 @@ fn a_line_for_a_shell_is_no_program_and_its_right_form_is_told() {
     let place = Place::new();
     let output = place.output(&["run", "x", "--", "echo hi | cat"]);
     assert_eq!(code(&output), 127, "{output:?}");
-    let way_out = "; for a line of shell: -- sh -c 'echo hi | cat'\n";
+    let way_out = "; to run it in a shell: -- sh -c 'echo hi | cat'\n";
     assert!(err(&output).ends_with(way_out), "{output:?}");
 }
 

@@ -225,7 +225,7 @@ fn with_warn_the_command_runs_on_without_the_lock() {
         "sleep 2; exit 9",
     ]);
     assert_eq!(code(&output), 9);
-    assert!(err(&output).contains("and the command runs on without it"), "{output:?}");
+    assert!(err(&output).contains("and the command continues without it"), "{output:?}");
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn a_revoked_hold_ends_its_command() {
     let output = place.output(&["release", "a", "--force"]);
     assert_eq!(
         (code(&output), out(&output).as_str()),
-        (0, "revoked; free when its holder lets go, or its lease ends\n")
+        (0, "revoked; free when its holder releases it, or its lease expires\n")
     );
     assert_eq!(run.end().code(), Some(70));
     assert!(place.read("run.err").contains("an operator revoked it"), "{}", place.read("run.err"));

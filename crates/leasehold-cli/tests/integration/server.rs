@@ -219,7 +219,7 @@ fn a_release_that_goes_through_late_is_no_failure() {
     assert_eq!(run.end().code(), Some(0));
 
     let told = site.place.read("run.err");
-    assert!(!told.contains("the lock ends by itself"), "{told}");
+    assert!(!told.contains("the lock will expire"), "{told}");
     let story: Value = serde_json::from_str(&site.place.read("story")).unwrap();
     assert_eq!(story["release"], "released", "{told}");
     assert_eq!(site.json(&["inspect", "a", "--json"])["holders"], serde_json::json!([]));

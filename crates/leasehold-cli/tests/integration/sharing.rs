@@ -333,7 +333,7 @@ fn a_run_inside_a_reader_reads_and_cannot_write() {
     assert_eq!(code(&inside(&["run", "a"], "--shared")), 0);
     assert_eq!(code(&inside(&["run", "a", "--shared"], "--shared")), 0);
     let refused = inside(&["run", "a", "--shared"], "");
-    assert!(code(&refused) == 64 && err(&refused).contains("holds a part of a"), "{refused:?}");
+    assert!(code(&refused) == 64 && err(&refused).contains("only part of a"), "{refused:?}");
 
     let acquired = json(&place.output(&["acquire", "a", "--shared", "--ttl", "10m", "--json"]));
     let claim = acquired["claim"].as_str().unwrap();

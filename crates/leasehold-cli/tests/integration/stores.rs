@@ -81,7 +81,7 @@ fn does_the_same(url: &str) {
     let job = ["run", "cron", "--wait", "0s", "--min-hold", "1m", "--", "true"];
     assert_eq!((shell.run(&job).0, shell.run(&job).0), (0, 75), "its job is done");
     let (code, told) = shell.run(&["release", "cron", "--force"]);
-    assert!(code == 0 && told.contains("--min-hold had closed it"), "{told}");
+    assert!(code == 0 && told.contains("cooldown is cancelled"), "{told}");
     assert_eq!(shell.run(&job).0, 0, "it is open again");
     let doctor = shell.leasehold(&["doctor", "--verbose"]);
     let text = String::from_utf8(doctor.stdout).unwrap();

@@ -1,11 +1,11 @@
-//! The processors: their number, and whether a limit delays this process, and so its renewals.
+//! Checks whether a CPU limit throttles this process, which delays its renewals.
 
 use leasehold::diagnose::Finding;
 use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// How many periods are enough for a judgement.
+/// With fewer scheduler periods, the throttling ratio is not meaningful.
 const ENOUGH: u64 = 20;
 
 /// Checks the control group of this process.
@@ -15,16 +15,15 @@ pub fn check() -> Finding {
     judge(cpus, find(Path::new("/sys/fs/cgroup"), &groups).as_ref())
 }
 
-/// The processor limit of a control group.
 #[derive(Clone, Debug, PartialEq)]
 struct CpuLimit {
-    /// How many processors it may use, if that is limited.
+    /// The quota in CPUs, if there is one.
     cpus: Option<f64>,
     periods: u64,
     throttled: u64,
 }
 
-/// Finds the innermost control group that has figures. `groups` is the text of `/proc/self/cgroup`.
+/// Finds the innermost cgroup with CPU statistics. `cgroups` is the text of `/proc/self/cgroup`.
 fn find(root: &Path, groups: &str) -> Option<CpuLimit> {
     let mut directories: Vec<PathBuf> = Vec::new();
     for line in groups.lines() {
@@ -68,28 +67,24 @@ fn quota(directory: &Path) -> Option<f64> {
 }
 
 fn judge(cpus: usize, limit: Option<&CpuLimit>) -> Finding {
-    let (id, unlimited) = ("host.cpu", "no limit holds this process up");
+    let (id, unlimited) = ("host.cpu", "no CPU limit throttles this process");
     let Some(limit) = limit else {
-        return Finding::ok(
-            id,
-            unlimited,
-            format!("{cpus} processors; no limit of a group is seen"),
-        );
+    return Finding::ok(id, unlimited, format!("{cpus} processors; no cgroup limit found"));
     };
     let allowed =
         limit.cpus.map_or("no limit".into(), |cpus| format!("limited to {cpus:.2} of them"));
     let seen = format!(
-        "{cpus} processors, {allowed}; held up in {} of {} periods",
+        "{cpus} processors, {allowed}; throttled in {} of {} periods",
         limit.throttled, limit.periods
     );
     let share = if limit.periods < ENOUGH { 0 } else { limit.throttled * 100 / limit.periods };
     let check = match share {
         0..=4 => return Finding::ok(id, unlimited, seen),
-        5..=24 => Finding::note(id, "a limit of its group holds this process up at times", seen),
-        _ => Finding::warning(id, "a limit of its group holds this process up", seen),
+        5..=24 => Finding::note(id, "a CPU limit throttles this process at times", seen),
+        _ => Finding::warning(id, "a CPU limit throttles this process", seen),
     };
     check
-        .means("locks stay safe: a loss is detected locally at the lease deadline; but a process that is held up renews late, loses short leases, and `leasehold run` may kill late")
+        .means("locks stay safe: a loss is detected locally at the lease deadline; but a throttled process renews late, loses short leases, and `leasehold run` may kill late")
         .remedy("docker update --cpus 2 NAME    # or raise limits.cpu of the pod, or CPUQuota= of the unit")
 }
 

@@ -11,7 +11,7 @@ use rustix::time::{ClockId, TimerfdClockId, TimerfdFlags, clock_gettime, timerfd
 use std::path::Path;
 use std::time::Duration;
 
-/// The largest difference between the rates of two clocks that the library allows for.
+/// The maximum difference between two clock rates that the library tolerates.
 const DRIFT_PPM: i64 = 10_000;
 
 /// Runs all checks of this host.
@@ -19,12 +19,12 @@ pub fn checks() -> Vec<Finding> {
     vec![clock(), rate(), sync(), namespace(), processes(), cpu::check()]
 }
 
-/// Checks the clock of deadlines: it exists, it advances, and it has a timer.
+/// Checks that the deadline clock exists, advances and supports timers.
 fn clock() -> Finding {
     let id = "host.clock";
     let broken = |what: String| {
         Finding::danger(id, "the clock that counts suspend does not work", what)
-            .means("deadlines cannot be told in time on this host: two may hold the lock")
+            .means("lease deadlines cannot be detected in time on this host: two clients may hold the lock")
             .remedy("uname -r    # Linux 3.15 or newer is needed")
     };
     let now = |clock| Duration::try_from(clock_gettime(clock)).unwrap_or_default();
@@ -32,7 +32,7 @@ fn clock() -> Finding {
     std::thread::sleep(Duration::from_millis(20));
     let (after, later) = (now(ClockId::Monotonic), now(ClockId::Boottime));
     let (moved, passed) = (later.saturating_sub(boot), after.saturating_sub(before));
-    // This clock counts at least the time in between. A suspend meanwhile makes it count more.
+    // The boot clock's interval encloses the monotonic one, and a suspend only lengthens it.
     if moved + Duration::from_millis(1) < passed {
         return broken(format!("CLOCK_BOOTTIME moved by {moved:?} in {passed:?}"));
     }
@@ -45,22 +45,21 @@ fn clock() -> Finding {
 }
 
 fn rate() -> Finding {
-    os::clock_correction().map_or_else(|_| hidden("host.clock_rate"), |it| judge_rate(it.rate_ppm))
+    let Ok(correction) = os::clock_correction() else { return hidden("host.clock_rate") };
+    judge_rate(correction.rate_ppm)
 }
 
 fn judge_rate(ppm: i64) -> Finding {
     let id = "host.clock_rate";
-    let seen = format!(
-        "all clocks are steered by {ppm} ppm; leases allow for {DRIFT_PPM} ppm between holder and store"
-    );
+    let seen = format!("the rate is adjusted by {ppm} ppm; leases tolerate {DRIFT_PPM} ppm");
     let check = match ppm.unsigned_abs() {
         0..=1000 => return Finding::ok(id, "the clocks run at their natural rate", seen),
-        1001..=9999 => Finding::warning(id, "the clocks are steered hard", seen),
-        _ => Finding::danger(id, "the clocks are steered beyond what leases allow for", seen),
+        1001..=9999 => Finding::warning(id, "the clock rate is strongly adjusted", seen),
+        _ => Finding::danger(id, "the clock rate is off by more than leases tolerate", seen),
     };
     check
-        .means("leases rest on clocks whose rates differ by 1 % at most: a slower one here lets a holder believe for too long")
-        .remedy("adjtimex --print    # tick should be 10000, frequency within ±500 ppm; chronyc tracking says who steers")
+        .means("leases assume that the clock rates of holder and store differ by 1 % at most: with a slower clock here, a holder detects an expiry too late")
+        .remedy("adjtimex --print    # tick should be 10000, frequency within ±500 ppm; chronyc tracking shows the time source")
 }
 
 fn sync() -> Finding {
@@ -71,23 +70,16 @@ fn sync() -> Finding {
         let seen = format!("synchronised, at most {error:?} off");
         return Finding::ok(id, "the time of day is synchronised", seen);
     }
-    // Only the lowest token of a lock file depends on this clock. Virtual machines are often
-    // synchronised from outside.
-    Finding::note(
-        id,
-        "the clock is not synchronised",
-        "the kernel's clock is marked unsynchronised",
-    )
+    // Only a lock file's lowest token depends on this clock. VMs are often synchronised externally.
+    let seen = "the kernel's clock is marked unsynchronised";
+    Finding::note(id, "the clock is not synchronised", seen)
     .means("exclusion does not depend on it; the order of tokens does if the store loses its data")
     .remedy("timedatectl set-ntp true")
 }
 
 fn hidden(id: &'static str) -> Finding {
-    Finding::ok(
-        id,
-        "the kernel's steering of its clocks cannot be seen here",
-        "adjtimex is not allowed, as in some containers",
-    )
+    let seen = "adjtimex is not allowed, as in some containers";
+    Finding::ok(id, "the kernel's clock adjustments cannot be read here", seen)
 }
 
 fn namespace() -> Finding {
@@ -99,17 +91,14 @@ fn namespace() -> Finding {
         .filter(|line| !line.ends_with(" 0 0"))
         .collect();
     if moved.is_empty() {
-        return Finding::ok(
-            id,
-            "the clocks are those of the host",
-            "no time namespace with an offset",
-        );
+        let seen = "no time namespace with an offset";
+        return Finding::ok(id, "the clocks are those of the host", seen);
     }
     Finding::note(id, "this is a time namespace of its own", moved.join(", "))
         .means("locks stay safe; of a sqlite: store that is shared with others, a dead holder's lock is free only one TTL and 1 % after it was first seen")
 }
 
-/// Checks that `leasehold run` can end every process that its command started.
+/// Checks that `leasehold run` can terminate every process that its command started.
 fn processes() -> Finding {
     let id = "host.processes";
     let mut missing = Vec::new();
@@ -126,14 +115,11 @@ fn processes() -> Finding {
         missing.push("no /proc/PID/task/TID/children");
     }
     if missing.is_empty() {
-        return Finding::ok(
-            id,
-            "leasehold run can end all that its command starts",
-            "subreaper, parent-death signal, /proc",
-        );
-    }
-    Finding::warning(id, "leasehold run cannot end all that its command starts", missing.join(", "))
-        .means("what a command of `leasehold run` left in the background may outlive the lease: two may do its work")
+        let seen = "subreaper, parent-death signal, /proc";
+        return Finding::ok(id, "leasehold run can terminate the whole process tree", seen);
+        }
+        Finding::warning(id, "leasehold run cannot terminate the whole process tree", missing.join(", "))
+        .means("background processes of a command under `leasehold run` may outlive the lease, and overlap with the next holder")
         .remedy("mount | grep '^proc'    # /proc must be mounted, and the kernel needs CONFIG_PROC_CHILDREN")
 }
 

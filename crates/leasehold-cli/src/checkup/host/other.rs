@@ -1,12 +1,12 @@
-//! The checks of hosts without Linux.
+//! The host checks on Unix systems other than Linux.
 
 use leasehold::diagnose::Finding;
 
-/// Returns the difference that matters to locks.
+/// Reports the one difference from Linux that affects locks.
 pub fn checks() -> Vec<Finding> {
-    let title = "leasehold run ends the process group of its command only";
+    let title = "leasehold run terminates only the process group of its command";
     vec![
         Finding::note("host.processes", title, std::env::consts::OS)
-            .means("a process that left this group may outlive the lease: P1 is not kept for it"),
+            .means("a process that leaves this group may outlive the lease"),
     ]
 }

@@ -1,4 +1,4 @@
-//! The keeper as seen by `leasehold`: start, orders, events, and the cleanup after its death.
+//! The handle through which `leasehold` starts a keeper, talks to it, and cleans up if it dies.
 
 use super::signal_target::SignalTarget;
 use super::{HIDDEN, tree};
@@ -20,11 +20,11 @@ pub struct KeeperHandle {
     process: Child,
     stream: UnixStream,
     received: Vec<u8>,
-    /// Orders that the socket has not taken yet.
+    /// Requests that were not written to the socket yet.
     unsent: Vec<u8>,
     /// Children that this process had before the keeper. They are never signalled.
     spared: HashSet<Pid>,
-    /// The processes to kill beside those of the tree.
+    /// The processes to kill in addition to the tree.
     target: SignalTarget,
 }
 
@@ -32,7 +32,7 @@ impl KeeperHandle {
     /// Starts a keeper. The keeper starts `command` with these additions to the environment.
     ///
     /// # Errors
-    /// Errors of the operating system, if it refuses a process or a socket.
+    /// Fails if the process or its socket cannot be created.
     pub fn start(
         setup: &KeeperSetup,
         command: &[OsString],
@@ -59,8 +59,8 @@ impl KeeperHandle {
         tree::names_below(self.pid())
     }
 
-    /// Sends an order. If the socket does not take all of it now, [`KeeperHandle::event`] sends the
-    /// rest. A new socket takes nothing until the runtime has looked at it.
+    /// Sends a request. [`KeeperHandle::next_event`] sends whatever cannot be written at once. A
+    /// new socket is not writable until the runtime has polled it.
     pub fn send(&mut self, order: KeeperOrder) {
         self.unsent.extend(json_lines::line(&order));
         self.flush();
@@ -70,13 +70,13 @@ impl KeeperHandle {
         match self.stream.try_write(&self.unsent) {
             Ok(count) => drop(self.unsent.drain(..count)),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            // The keeper is dead, as the next read tells.
+            // The keeper is dead, which the next read detects.
             Err(_) => self.unsent.clear(),
         }
     }
 
-    /// Returns the next event; `None` once the keeper is dead. Meanwhile, sends what is left of the
-    /// orders. May be dropped at any await without losing an event or an order.
+    /// Returns the next event, or `None` if the keeper died. Flushes requests meanwhile. Cancel
+    /// safe.
     pub async fn event(&mut self) -> Option<KeeperEvent> {
         loop {
             if let Some(event) = json_lines::next(&mut self.received) {
@@ -101,13 +101,12 @@ impl KeeperHandle {
         }
     }
 
-    /// Waits for the end of a keeper that has sent its last event.
+    /// Waits for the keeper to exit after its last event.
     pub fn finish(mut self) {
         let _ = self.process.wait();
     }
 
-    /// Kills the processes that a dead keeper left behind, until none is left. Returns how many
-    /// refuse the signal.
+    /// Kills all processes that a dead keeper left behind. Returns how many cannot be killed.
     pub async fn clean_up(mut self) -> usize {
         let _ = self.process.kill();
         let _ = self.process.wait();
@@ -134,7 +133,7 @@ mod tests {
     use std::io::{BufRead, BufReader};
     use std::process::Command;
 
-    /// A new socket takes nothing before the runtime has looked at it, and a full one neither.
+    /// Neither a new socket that the runtime has not polled nor a full one is writable.
     #[tokio::test]
     async fn no_order_is_dropped_if_the_socket_does_not_take_it_at_once() {
         let (ours, its) = std::os::unix::net::UnixStream::pair().unwrap();
@@ -155,7 +154,7 @@ mod tests {
             lines.take(orders as usize).collect::<Vec<String>>()
         });
 
-        assert_eq!(keeper.event().await, None, "the reader closes the socket at its end");
+        assert_eq!(keeper.event().await, None, "the reader closes the socket when it is done");
         let read = reader.join().unwrap();
         assert_eq!(read.len(), orders as usize);
         assert_eq!(read.last().unwrap(), &format!("{{\"Signal\":{}}}", orders - 1));

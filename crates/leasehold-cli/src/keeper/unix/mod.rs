@@ -3,15 +3,15 @@
 //! ```text
 //! shell ── leasehold run ── keeper ── command ── …
 //!            │ renews          │ subreaper: every descendant of the command stays below it
-//!            └── orders ──────►│ timer on CLOCK_BOOTTIME, armed with the deadline it was told last
+//!            └── requests ────►│ timer on CLOCK_BOOTTIME, armed with the latest deadline
 //!            ◄────── events ───┘
 //! ```
 //!
-//! It waits only for its own three descriptors: no store, no runtime, no write that can block. If
-//! the orders end, their sender is dead, and the keeper ends the tree. Once no process of the tree
-//! is left, the keeper releases the lock (`abandoned`). Not covered: a keeper that is itself
-//! stopped, descendants that belong to another user, uninterruptible sleep, a paused host. Without
-//! Linux, a process group stands for the tree (`signal_target`).
+//! It waits only on its own three descriptors: no store, no runtime, no write that can block. If
+//! the socket closes, `leasehold` is dead, so the keeper terminates the tree and, once the tree is
+//! empty, releases the lock (`abandoned`). Not covered: a keeper that is itself stopped,
+//! descendants that belong to another user, uninterruptible sleep, a paused host. On systems other
+//! than Linux, a process group stands in for the tree (`signal_target`).
 
 pub mod handle;
 mod service_manager;
@@ -42,8 +42,7 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 use terminal::{Terminal, TerminalRole};
 
-/// The hidden command that makes this program a keeper:
-/// `leasehold __keeper FD CLAIM… -- COMMAND ARG…`.
+/// The hidden subcommand that runs a keeper: `leasehold __keeper FD CLAIM… -- COMMAND ARG…`.
 pub const HIDDEN: &str = "__keeper";
 
 /// Runs as a keeper until no process of the command's tree is left.
@@ -66,23 +65,21 @@ struct Keeper {
     rules: TreeRules,
     /// The command, once it runs.
     main: Pid,
-    /// The processes to signal beside those of the tree.
+    /// The processes to signal in addition to the tree.
     target: SignalTarget,
     /// The niceness that the command starts with.
     niceness: i32,
     main_ended: bool,
-    /// True once the command has done its job.
+    /// True if the command finished its job, so that `--min-hold` applies.
     is_done: bool,
     stopped: bool,
     killed: bool,
     immune: usize,
-    /// True once this process shows that its lease is over.
     is_marked: bool,
     received: Vec<u8>,
     holds: Vec<HeldLock>,
 }
 
-/// Prepares everything, then starts the command.
 fn start(args: &[OsString]) -> io::Result<Keeper> {
     let mut parts = args.splitn(2, |word| word == "--");
     let (Some([fd, ..]), Some(command @ [_, ..])) = (parts.next(), parts.next()) else {
@@ -90,8 +87,7 @@ fn start(args: &[OsString]) -> io::Result<Keeper> {
     };
     let mut socket = child_process::parent(fd)?;
     let setup = read_setup(&mut socket)?;
-    // All signals are blocked, because a signal to a whole control group must not end the keeper
-    // before the tree.
+    // Block all signals: one sent to the whole cgroup must not stop the keeper before the tree.
     signals::block_all()?;
     let signals = SignalFile::open(&[libc::SIGCHLD])?;
     os::adopt_orphans()?;
@@ -133,7 +129,7 @@ fn read_setup(socket: &mut UnixStream) -> io::Result<KeeperSetup> {
 }
 
 impl Keeper {
-    /// Starts the command, unless its lease is almost over.
+    /// Starts the command, unless its lease is about to expire.
     fn launch(&mut self, words: &[OsString], setup: &KeeperSetup, job: Option<Pid>) {
         if self.rules.tick(now()).is_some() {
             self.forget_main();
@@ -148,7 +144,7 @@ impl Keeper {
         let (tty, niceness) = (self.terminal.for_command(), self.niceness);
         let addressed = service_manager::variables();
         let mask = signals::set_of(setup.mask.iter().copied());
-        // If the keeper is killed, the kernel kills the command. `leasehold` then ends the rest.
+        // If the keeper is killed, the kernel kills the command, and `leasehold` kills the rest.
         os::before_exec(&mut command, mask, move || {
             os::restore_priority(niceness);
             os::set_to_own_pid(&addressed);
@@ -183,7 +179,6 @@ impl Keeper {
         self.rules.main_ended();
     }
 
-    /// Runs until no process is left.
     fn run(mut self) {
         let tree_is_empty = loop {
             let tree_is_empty = self.reap();
@@ -193,7 +188,7 @@ impl Keeper {
             self.sleep();
             self.receive();
             let action = self.rules.tick(now());
-            // Before any process is told to end: it may start an inner run then.
+            // Set the mark before any process is signalled, since it may react with an inner run.
             if self.rules.is_lease_over() && !self.is_marked {
                 tree::mark_as_lost();
                 self.is_marked = true;
@@ -205,17 +200,17 @@ impl Keeper {
         };
         self.terminal.take_back(self.main, self.killed);
         self.send(KeeperEvent::Gone(self.rules.was_lost()));
-        // `leasehold` may have been killed while the last processes ended.
+        // `leasehold` may have been killed while the last processes exited.
         self.receive();
         if self.rules.may_release(now(), tree_is_empty) {
             abandoned::release(&self.holds, self.is_done, self.rules.deadline());
         }
     }
 
-    /// Waits for a signal, an order or the timer; while killing, for 10 ms at most.
+    /// Waits for a signal, a request or the timer; while killing, for 10 ms at most.
     fn sleep(&self) {
         let mut pause = self.timer.set(self.rules.wake());
-        // Members of a group that are no children of this process end without a signal.
+        // Group members that are not our children exit without a SIGCHLD, so poll for them.
         if self.rules.is_killing() || (self.main_ended && self.target != SignalTarget::Nothing) {
             pause = Some(Duration::from_millis(10));
         }
@@ -230,7 +225,7 @@ impl Keeper {
         while self.signals.next().is_some() {}
     }
 
-    /// Handles all orders that have arrived.
+    /// Handles all requests that have arrived.
     fn receive(&mut self) {
         let mut bytes = [0; 1024];
         while !self.rules.is_hung_up() {
@@ -308,8 +303,8 @@ impl Keeper {
         self.immune > 0 && self.rules.is_past_deadline(now())
     }
 
-    /// Sends signals that end a program to the command's whole group, as a terminal would. Other
-    /// signals go to the command only.
+    /// Sends a terminating signal to the command's whole group, as a terminal would. Other signals
+    /// go to the command only.
     fn pass_on(&mut self, number: i32) {
         let Some(signal) = Signal::from_named_raw(number) else { return };
         let ends = matches!(signal, Signal::INT | Signal::TERM | Signal::HUP | Signal::QUIT);
@@ -321,7 +316,7 @@ impl Keeper {
         } else {
             kill_process(self.main, signal)
         };
-        // As for `leasehold run NAME -- sudo COMMAND`.
+        // This happens with `leasehold run NAME -- sudo COMMAND`, for example.
         if ends && signal_target::is_refused(sent, self.main) {
             self.send(KeeperEvent::Immune(1));
         }
@@ -343,7 +338,7 @@ impl Keeper {
         self.target.signal(signal);
     }
 
-    /// Handles the ends and stops of all children. Returns true if no process of the tree is left.
+    /// Handles all children that exited or stopped. Returns true if the tree is empty.
     fn reap(&mut self) -> bool {
         loop {
             match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
@@ -352,8 +347,8 @@ impl Keeper {
                 }
                 Ok(Some(_)) | Err(Errno::INTR) => {}
                 Ok(None) => return false,
-                // There are no children. Orphaned descendants would be our children, so there are
-                // none of them either, unless this system left them to another process.
+                // No children, and so no descendants: orphans would have become our children,
+                // unless this system has no subreapers.
                 Err(_) => return self.target.is_gone(),
             }
         }
@@ -361,7 +356,7 @@ impl Keeper {
 
     fn main_changed(&mut self, status: WaitStatus) {
         if let Some(code) = status.exit_status() {
-            // After the end of `leasehold`, the command was told to end.
+            // A command that exits after `leasehold` died was signalled, so it is not done.
             let with_failures = self.holds.iter().any(|hold| hold.with_failures);
             self.is_done = !self.rules.is_lease_over()
                 && !self.rules.is_timed_out()

@@ -1,16 +1,15 @@
-//! The variables by which a service manager such as systemd speaks to one process.
+//! The environment variables by which a service manager such as systemd addresses one process.
 //!
-//! A service ignores its sockets and its watchdog if these name another process. So they must name
-//! the command, as if the manager had started it.
+//! A service ignores its sockets and its watchdog if these variables hold another pid. So they must
+//! hold the command's pid, as if the manager had started it.
 
 use rustix::process::getppid;
 use std::ffi::{CStr, OsStr};
 use std::os::unix::ffi::OsStrExt;
 
-/// Each holds the id of the process that the manager has started.
 const NAMES: [&CStr; 3] = [c"LISTEN_PID", c"WATCHDOG_PID", c"SYSTEMD_EXEC_PID"];
 
-/// Returns those that name `leasehold`, the parent of this keeper.
+/// Returns the variables that hold the pid of `leasehold`, the parent of this keeper.
 pub fn variables() -> Vec<&'static CStr> {
     let Some(leasehold) = getppid() else { return Vec::new() };
     let leasehold = leasehold.as_raw_nonzero().to_string();

@@ -1,4 +1,4 @@
-//! The process group that stands for the command's tree where the system does not show that tree.
+//! The process group that stands in for the command's process tree on systems without `/proc`.
 
 use super::tree;
 use rustix::io::Errno;
@@ -7,34 +7,34 @@ use rustix::process::{
     waitpgid,
 };
 
-/// The processes of a command that are known without its tree.
+/// The processes of a command that can be reached without walking its tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SignalTarget {
-    /// None: the command has not started, or the system shows the tree.
+    /// The command has not started, or the tree is visible.
     Nothing,
     /// The process group that the command leads.
     Group(i32),
 }
 
 impl SignalTarget {
-    /// Returns the processes of a new command. Without a visible tree, it always leads a group.
+    /// Returns the target for a new command. Without a visible tree, it always leads a group.
     pub fn of(command: Pid) -> SignalTarget {
         let group = SignalTarget::Group(command.as_raw_nonzero().get());
         if tree::is_shown() { SignalTarget::Nothing } else { group }
     }
 
-    /// Sends a signal to all of them. Returns true if they refuse it.
+    /// Signals the group. Returns true if permission is denied.
     pub fn signal(self, signal: Signal) -> bool {
         self.group().is_some_and(|group| is_refused(kill_process_group(group, signal), group))
     }
 
-    /// Returns true if none of them is left that this user can end.
+    /// Returns true if the group has no process left that this user can signal.
     pub fn is_gone(self) -> bool {
-        // macOS also refuses a signal to a group whose last processes have just ended.
+        // macOS also denies a signal to a group whose last processes have just exited.
         self.group().is_none_or(|group| test_kill_process_group(group).is_err())
     }
 
-    /// Takes note of the ends of those that have become children of this process.
+    /// Reaps the exited members that have become children of this process.
     pub fn reap(self) {
         let Some(group) = self.group() else { return };
         while let Ok(Some(_)) = waitpgid(group, WaitOptions::NOHANG) {}
@@ -46,8 +46,8 @@ impl SignalTarget {
     }
 }
 
-/// Returns true if a signal to the group of `leader` failed because that belongs to another user.
-/// macOS gives the same error for a group of zombies, but not for a single one.
+/// Returns true if a signal to the group of `leader` failed because it belongs to another user.
+/// macOS returns the same error for a group of zombies, but not for a single zombie.
 pub fn is_refused(sent: Result<(), Errno>, leader: Pid) -> bool {
     sent == Err(Errno::PERM) && test_kill_process(leader) == Err(Errno::PERM)
 }

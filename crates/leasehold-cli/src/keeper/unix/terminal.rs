@@ -1,4 +1,4 @@
-//! The terminal's foreground: given to the command, and taken back when it stops or ends.
+//! Gives the terminal's foreground to the command, and reclaims it when the command stops or exits.
 
 use super::tree;
 use crate::os;
@@ -27,7 +27,7 @@ pub enum TerminalRole {
 #[derive(Debug)]
 pub struct Terminal {
     tty: Option<OwnedFd>,
-    /// `None` if the group has no number in this namespace.
+    /// The job's process group; `None` if it is outside this pid namespace.
     job: Option<Pid>,
     alone: bool,
     modes: Option<Termios>,
@@ -36,8 +36,7 @@ pub struct Terminal {
 }
 
 impl Terminal {
-    /// Inspects the terminal of the job in process group `job`. `leads` is true if `leasehold`
-    /// leads that group.
+    /// Inspects the terminal of the process group `job`, which `leasehold` leads if `is_leader`.
     pub fn inspect(job: Option<Pid>, leads: bool) -> Terminal {
         let tty =
             open("/dev/tty", OFlags::RDWR | OFlags::CLOEXEC | OFlags::NOCTTY, Mode::empty()).ok();
@@ -83,15 +82,14 @@ impl Terminal {
             && self.tty.as_ref().is_some_and(|tty| is_front(tty, Some(group)))
     }
 
-    /// True if the terminal's keys reach the command: in `group`, which it leads, or through the job.
+    /// True if the terminal's keys signal the command, through its own `group` or through the job.
     pub fn is_at(&self, group: Pid) -> bool {
         let by_job = matches!(self.role, TerminalRole::Shared | TerminalRole::OnDemand);
         let is_at = |tty| is_front(tty, Some(group)) || (by_job && is_front(tty, self.job));
         self.tty.as_ref().is_some_and(is_at)
     }
 
-    /// Takes the foreground back from `group` if it has it. After a kill, also restores the earlier
-    /// modes of the terminal.
+    /// Reclaims the foreground from `group`. After a kill, also restores the terminal's modes.
     pub fn take_back(&self, group: Pid, killed: bool) {
         let Some(tty) = &self.tty else { return };
         let ours =
@@ -112,7 +110,6 @@ impl Terminal {
     }
 }
 
-/// True if `group` has the terminal's foreground.
 fn is_front(tty: &OwnedFd, group: Option<Pid>) -> bool {
     tcgetpgrp(tty).is_ok_and(|front| Some(front) == group)
 }

@@ -15,14 +15,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::LazyLock;
 
-/// True if `/proc` shows the processes of this system. It may also belong to another pid namespace,
-/// with other numbers.
+/// False without `/proc`, or if it belongs to another pid namespace and so has other pids.
 static IS_SHOWN: LazyLock<bool> = LazyLock::new(|| {
     let own_number = fs::read_link("/proc/self").unwrap_or_default();
     os::uses_linux() && own_number == Path::new(&getpid().to_string())
 });
 
-/// Returns true if this system shows which processes another one has started.
+/// Returns true if `/proc` shows the process tree.
 pub fn is_shown() -> bool {
     *IS_SHOWN
 }
@@ -32,7 +31,7 @@ pub fn is_shown() -> bool {
 pub struct SignalCount {
     /// How many processes got the signal.
     pub reached: usize,
-    /// How many belong to another user and refuse it.
+    /// How many belong to another user and cannot be signalled.
     pub immune: usize,
 }
 
@@ -47,8 +46,7 @@ pub fn signal_all(root: Pid, signal: Signal, spared: &HashSet<Pid>) -> SignalCou
             Ok(()) => {
                 round.reached += 1;
                 if signal == Signal::KILL {
-                    // A killed process must run once more to end. On a busy machine it should not
-                    // wait for that.
+                    // A killed process must be scheduled once more to exit, even on a busy machine.
                     os::raise_priority(Some(pid));
                 }
             }
@@ -64,15 +62,13 @@ pub fn signal_all(root: Pid, signal: Signal, spared: &HashSet<Pid>) -> SignalCou
 /// Kills every descendant of `root`. Processes that were forked meanwhile are stopped first, so
 /// that they can neither fork nor vanish from the walk. Then they are killed.
 pub fn kill_all(root: Pid, spared: &HashSet<Pid>) -> SignalCount {
-    // Most trees do not fork meanwhile, so kill at once. Stopping each process first would cost
-    // each another turn of the processor.
+    // Most trees do not fork meanwhile, and stopping first would cost each process a time slice.
     signal_all(root, Signal::KILL, spared);
     signal_all(root, Signal::STOP, spared);
     signal_all(root, Signal::KILL, spared)
 }
 
-/// Returns the names of the processes that run below `root`. Skips processes that have ended and
-/// were not reaped yet.
+/// Returns the names of the descendants of `root`, except for zombies.
 pub fn names_below(root: Pid) -> Vec<String> {
     let mut names = Vec::new();
     walk(root, &mut HashSet::new(), &HashSet::new(), &mut |pid| {
@@ -96,7 +92,7 @@ pub fn ancestors(pid: Pid) -> Vec<Pid> {
             found.push(parent);
             (child, last) = (last, parent);
         }
-        // If an ancestor ends meanwhile, its child gets another parent.
+        // If an ancestor exited meanwhile, its child has a new parent, so start again.
         if found.is_empty() || parent_of(child) == Some(last) {
             return found;
         }
@@ -122,7 +118,7 @@ pub fn waiting_ancestors() -> Vec<Pid> {
     ancestors(getpid()).into_iter().take_while(waits).collect()
 }
 
-/// Returns true while `keeper` lives above this process.
+/// Returns true while `keeper` is an ancestor of this process.
 pub fn is_above(keeper: Pid) -> bool {
     ancestors(getpid()).contains(&keeper)
 }
@@ -134,17 +130,16 @@ pub fn below(root: Pid) -> HashSet<Pid> {
     found
 }
 
-/// The name of a keeper whose lease is over.
 const LOST: &str = "leasehold-lost";
 
-/// Shows others that the lease of this keeper is over.
+/// Renames this keeper, so that inner runs see that its lease is lost.
 pub fn mark_as_lost() {
-    // Without the mark, an inner run may join for the rest of the grace.
+    // Without the mark, an inner run could join for the rest of the grace period.
     os::rename(LOST);
 }
 
-/// True if `pid` is a keeper of this user and of this network, whose command runs under `claim`,
-/// and whose lease is not over. In another network, the same URL can name another store.
+/// True if `pid` is a keeper for `claim` whose lease is not lost, and that shares our user and
+/// network namespace. In another network namespace, the same URL can name another store.
 pub fn keeps(pid: Pid, claim: &str) -> bool {
     let file = |name: &str| format!("/proc/{}/{name}", pid.as_raw_nonzero());
     let words = |name: &str| fs::read(file(name)).unwrap_or_default();
@@ -195,7 +190,7 @@ fn children(parent: Pid) -> Vec<Pid> {
     for task in tasks.flatten() {
         match fs::read_to_string(task.path().join("children")) {
             Ok(text) => found.extend(text.split_whitespace().filter_map(pid)),
-            // This happens on kernels without CONFIG_PROC_CHILDREN. A task that ended meanwhile
+            // This happens on kernels without CONFIG_PROC_CHILDREN. A task that exited meanwhile
             // costs only one scan.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && task.path().exists() => {
                 return scan(parent);
@@ -206,7 +201,7 @@ fn children(parent: Pid) -> Vec<Pid> {
     found
 }
 
-/// The slow way: reads the parent of every process of the machine.
+/// The slow fallback: reads the parent of every process on the host.
 fn scan(parent: Pid) -> Vec<Pid> {
     let parents: HashMap<Pid, Pid> = fs::read_dir("/proc")
         .into_iter()
@@ -224,8 +219,7 @@ fn parent_of(child: Pid) -> Option<Pid> {
         return None;
     }
     let stat = fs::read_to_string(format!("/proc/{}/stat", child.as_raw_nonzero())).ok()?;
-    // The name in parentheses may contain any character. So the fields are counted from the last
-    // parenthesis: state, parent.
+    // The name may contain any character, so count from the last parenthesis: state, then parent.
     pid(stat.rsplit_once(')')?.1.split_whitespace().nth(1)?)
 }
 

@@ -1,4 +1,4 @@
-//! The keeper as seen by `leasehold`: start, orders, events, and the cleanup after its death.
+//! The handle through which `leasehold` starts a keeper, talks to it, and cleans up if it dies.
 
 use super::tree::{self, KeeperSigns};
 use super::{HIDDEN, claims, read_messages};
@@ -27,7 +27,7 @@ impl KeeperHandle {
     /// Starts a keeper. The keeper starts `command` with these additions to the environment.
     ///
     /// # Errors
-    /// Errors of the operating system, if it refuses a process, a job or a pipe.
+    /// Fails if the process, its job or a pipe cannot be created.
     pub fn start(
         setup: &KeeperSetup,
         command: &[OsString],
@@ -60,23 +60,22 @@ impl KeeperHandle {
         tree::names_below(self.pid())
     }
 
-    /// Sends an order. If the keeper is dead, the next event tells that.
+    /// Sends a request. If the keeper is dead, [`KeeperHandle::next_event`] reports that.
     pub fn send(&mut self, order: KeeperOrder) {
         let _ = self.orders.send(order);
     }
 
-    /// Returns the next event; `None` once the keeper is dead. May be dropped at any await.
+    /// Returns the next event, or `None` if the keeper died. Cancel safe.
     pub async fn event(&mut self) -> Option<KeeperEvent> {
         self.events.recv().await
     }
 
-    /// Waits for the end of a keeper that has sent its last event.
+    /// Waits for the keeper to exit after its last event.
     pub fn finish(mut self) {
         let _ = self.process.wait();
     }
 
-    /// Waits until the processes of a dead keeper are gone. Returns how many cannot be terminated:
-    /// none, since a job ends all of its processes.
+    /// Kills all processes of a dead keeper. Returns how many cannot be killed: in a job, none.
     pub async fn clean_up(self) -> usize {
         self.signs.mark_as_lost();
         while !self.signs.job.is_empty() {

@@ -3,7 +3,7 @@
 //! ```text
 //! shell ── leasehold run ── keeper ── command ── …
 //!            │ renews          │      └ inner job: terminated by the keeper, or at its death
-//!            └── orders ──────►└ outer job: has a name for inner runs; `leasehold` waits until it is empty
+//!            └── requests ────►└ outer job: named for inner runs; `leasehold` waits until empty
 //! ```
 //!
 //! The keeper leads a process group on the user's console. So Ctrl-C reaches the command directly,
@@ -32,13 +32,13 @@ use std::time::Duration;
 use tree::KeeperSigns;
 use windows_sys::Win32::Foundation::{ERROR_BAD_ARGUMENTS, ERROR_FILE_NOT_FOUND};
 
-/// The hidden command that makes this program a keeper: `leasehold __keeper PIPES -- COMMAND ARG…`.
+/// The hidden subcommand that runs a keeper: `leasehold __keeper PIPES -- COMMAND ARG…`.
 pub const HIDDEN: &str = "__keeper";
 
-/// The longest wait. Its timer stops during suspend, so the keeper is at most this much late after it.
+/// Timers stop during suspend, so this bounds how late the keeper is after a resume.
 const SLICE: Duration = Duration::from_millis(250);
 
-/// How often the keeper looks whether the job is empty, once the command has ended.
+/// How often the keeper checks whether the job is empty, once the command has exited.
 const LOOK: Duration = Duration::from_millis(10);
 
 /// Runs as a keeper until no process of the command's tree is left.
@@ -53,12 +53,10 @@ pub fn main(args: &[OsString]) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// What wakes the keeper.
 enum KeeperInput {
     Order(KeeperOrder),
     /// `leasehold` is dead.
     HungUp,
-    /// The command has exited with this code.
     Exited(i32),
 }
 
@@ -66,18 +64,17 @@ struct Keeper {
     setup: KeeperSetup,
     rules: TreeRules,
     inputs: Receiver<KeeperInput>,
-    /// Keeps `inputs` open, so that a wait for it takes its time.
+    /// Keeps `inputs` open, so that `recv_timeout` blocks instead of failing.
     sender: Sender<KeeperInput>,
     events: PipeWriter,
-    /// Has the command's processes. No other process has a handle of it.
+    /// Contains the command's processes. No other process has a handle to it.
     job: JobObject,
     signs: KeeperSigns,
     main_ended: bool,
-    /// True once the command has done its job.
+    /// True if the command finished its job, so that `--min-hold` applies.
     is_done: bool,
 }
 
-/// Prepares everything, then starts the command.
 fn start(args: &[OsString]) -> io::Result<Keeper> {
     let [pipes, _dashes, words @ ..] = args else { return Err(ErrorKind::InvalidInput.into()) };
     let words = Some(words).filter(|words| !words.is_empty()).ok_or(ErrorKind::InvalidInput)?;
@@ -117,14 +114,14 @@ fn claims<'a>(
     setup.more_claims.iter().chain(own)
 }
 
-/// Handles the messages of a pipe until it ends.
+/// Handles the messages of a pipe until it closes.
 fn read_messages<T: DeserializeOwned>(pipe: impl BufRead, handle: impl FnMut(T)) {
     let lines = pipe.lines().map_while(Result::ok);
     lines.filter_map(|line| serde_json::from_str(&line).ok()).for_each(handle);
 }
 
 impl Keeper {
-    /// Starts the command, unless its lease is almost over.
+    /// Starts the command, unless its lease is about to expire.
     fn launch(&mut self, words: &[OsString]) -> io::Result<()> {
         if self.rules.tick(now()).is_some() {
             self.forget_main();
@@ -138,8 +135,7 @@ impl Keeper {
                 self.watch(child)?;
             }
             Err(error) => {
-                // The standard library has errors without a number, as for an argument that a batch
-                // file cannot take.
+                // Some errors of `std` have no OS code, such as an invalid batch file argument.
                 let is_missing = error.kind() == ErrorKind::NotFound;
                 let like = if is_missing { ERROR_FILE_NOT_FOUND } else { ERROR_BAD_ARGUMENTS };
                 self.send(KeeperEvent::NotStarted(error.raw_os_error().unwrap_or(like as i32)));
@@ -163,7 +159,6 @@ impl Keeper {
         self.rules.main_ended();
     }
 
-    /// Runs until no process is left.
     fn run(mut self) {
         let tree_is_empty = loop {
             let tree_is_empty = self.main_ended && self.job.is_empty();
@@ -175,18 +170,18 @@ impl Keeper {
             let action = self.rules.tick(now());
             self.perform(action);
         };
-        // Processes that are still there may go on, by `--leave-tree` or `--on-lost warn`.
+        // Remaining processes may continue, because of `--leave-tree` or `--on-lost warn`.
         let _ = self.job.kill_on_close(false);
         self.signs.mark_as_lost();
         self.send(KeeperEvent::Gone(self.rules.was_lost()));
-        // `leasehold` may have been killed while the last processes ended.
+        // `leasehold` may have been killed while the last processes exited.
         self.receive(Duration::ZERO);
         if self.rules.may_release(now(), tree_is_empty) {
             abandoned::release(&self.setup.holds, self.is_done, self.rules.deadline());
         }
     }
 
-    /// Waits for an input for at most `pause`, and handles all that have arrived.
+    /// Waits up to `timeout` for an input, then handles all that have arrived.
     fn receive(&mut self, mut pause: Duration) {
         while let Ok(input) = self.inputs.recv_timeout(std::mem::take(&mut pause)) {
             let action = match input {
@@ -214,7 +209,7 @@ impl Keeper {
     }
 
     fn perform(&mut self, action: Option<TreeAction>) {
-        // Before any process is told to end: it may start an inner run then.
+        // Set the mark before any process is signalled, since it may react with an inner run.
         if self.rules.is_lease_over() {
             self.signs.mark_as_lost();
         }
@@ -236,7 +231,7 @@ impl Keeper {
     }
 
     fn main_exited(&mut self, code: i32) {
-        // After the end of `leasehold`, the command was told to end.
+        // A command that exits after `leasehold` died was signalled, so it is not done.
         let with_failures = self.setup.holds.iter().any(|hold| hold.with_failures);
         self.is_done = !self.rules.is_lease_over()
             && !self.rules.is_timed_out()
@@ -251,7 +246,7 @@ impl Keeper {
     }
 }
 
-/// Sends Ctrl-Break on a thread: a console that does not answer must not delay the kill.
+/// Uses a thread, since an unresponsive console must not delay the kill.
 fn ask_tree_to_end() {
     let _ = Builder::new().spawn(signals::break_own_group);
 }

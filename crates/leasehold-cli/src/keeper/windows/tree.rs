@@ -1,21 +1,20 @@
-//! Finds keepers and their processes on Windows, by the names of their jobs and marks.
+//! Finds keepers and their processes on Windows, by the names of their jobs and markers.
 
 use crate::os::job::{JobObject, Mark, processes};
 use crate::os::{Pid, own_pid};
 use std::collections::HashSet;
 use std::io;
 
-/// What shows a keeper to inner runs. It lasts while the keeper or its `leasehold run` has it.
+/// The named objects by which inner runs find a keeper. They exist while it or its run is alive.
 #[derive(Debug)]
 pub struct KeeperSigns {
     /// Contains the keeper and all its descendants.
     pub job: JobObject,
-    /// One for each claim of the run.
     marks: Vec<Mark>,
 }
 
 impl KeeperSigns {
-    /// Creates the signs of a keeper with these claims, or opens them.
+    /// Creates or opens the markers of a keeper with these claims.
     ///
     /// # Errors
     /// Errors of the operating system.
@@ -25,13 +24,13 @@ impl KeeperSigns {
         Ok(KeeperSigns { job, marks: marks.collect::<io::Result<_>>()? })
     }
 
-    /// Shows others that the lease of this keeper is over.
+    /// Signals to inner runs that this keeper's lease is lost.
     pub fn mark_as_lost(&self) {
         self.marks.iter().for_each(Mark::revoke);
     }
 }
 
-/// Returns the keepers above `pid`, the innermost first.
+/// Returns the keepers whose jobs contain `pid`, the innermost first.
 pub fn ancestors(pid: Pid) -> Vec<Pid> {
     let trees = processes().into_iter().map(|(keeper, _)| (below(keeper), keeper));
     let mut above: Vec<_> = trees.filter(|(tree, _)| tree.contains(&pid)).collect();
@@ -44,7 +43,7 @@ pub fn waiting_ancestors() -> Vec<Pid> {
     ancestors(own_pid()).into_iter().filter(|keeper| names_below(*keeper).len() == 1).collect()
 }
 
-/// Returns true while `keeper` lives above this process.
+/// Returns true while `keeper` is alive and its job contains this process.
 pub fn is_above(keeper: Pid) -> bool {
     let members = members(keeper);
     members.contains(&keeper) && members.contains(&own_pid())
@@ -55,7 +54,7 @@ pub fn below(keeper: Pid) -> HashSet<Pid> {
     members(keeper).into_iter().filter(|pid| *pid != keeper).collect()
 }
 
-/// Returns the names of the processes that run below a keeper.
+/// Returns the names of a keeper's descendants.
 pub fn names_below(keeper: Pid) -> Vec<String> {
     let below = below(keeper);
     let names = processes().into_iter().filter(|(pid, _)| below.contains(pid));
@@ -63,7 +62,7 @@ pub fn names_below(keeper: Pid) -> Vec<String> {
     names.map(|(_, name)| name).filter(|name| name != "conhost.exe").collect()
 }
 
-/// True if `pid` is a keeper whose command runs under `claim`, and whose lease is not over.
+/// True if `pid` is a keeper for `claim` whose lease is not lost.
 pub fn keeps(pid: Pid, claim: &str) -> bool {
     Mark::stands(&mark_name(pid, claim))
 }

@@ -1,4 +1,4 @@
-//! Takes all locks of a run, one by one.
+//! Acquires all locks of a run, one by one.
 
 use super::report::RunReport;
 use super::{RunPlan, held_lock};
@@ -28,16 +28,16 @@ pub struct Acquisition<'a, 'c> {
     pub signals: &'a Signals,
 }
 
-/// Joins or acquires all locks of the run. After an error, `set` has those to release.
+/// Joins or acquires all locks of the run. After an error, `set` contains the locks to release.
 pub async fn take_all(
     mut run: Acquisition<'_, '_>,
     set: &mut LeaseSet,
     report: &mut RunReport,
 ) -> Result<(), Fault> {
     let (plan, begun) = (run.plan, now());
-    // Until the command has done its job, `--min-hold` must not close the locks.
+    // The `--min-hold` cooldown applies only once the command has finished its job.
     report.leaves_open = plan.request.lock.min_hold.is_some();
-    // Every client takes locks in the order of their names. So no two of them wait for each other.
+    // Every client acquires locks in the order of their names, so clients cannot deadlock.
     let positions: BTreeMap<&String, usize> =
         plan.names.iter().enumerate().rev().map(|(position, name)| (name, position)).collect();
     let (mut standby, mut previous) = (None, None);
@@ -61,7 +61,7 @@ pub async fn take_all(
     Ok(())
 }
 
-/// Joins the lease of an outer run, resumes a lock from `acquire`, or acquires the lock.
+/// Joins the lease of an outer run, resumes a detached hold, or acquires the lock.
 async fn take(
     Acquisition { plan, client, signals }: &mut Acquisition<'_, '_>,
     name: &str,
@@ -72,7 +72,7 @@ async fn take(
     report.joined |= outer.is_some();
     let (text, ttl) = match (&outer, &plan.claim) {
         (Some(outer), _) if outer.held.kills => return Ok(joined(outer.clone())),
-        // With `--on-lost warn`, the outer keeper ends nothing, so watch the lease here.
+        // With `--on-lost warn`, the outer keeper terminates nothing, so watch the lease here.
         (Some(OuterRun { held, .. }), _) => (&held.claim, Some(Duration::from_millis(held.ttl_ms))),
         (None, Some(text)) => (text, lock.ttl),
         (None, None) => {
@@ -98,7 +98,6 @@ async fn take(
     unless_signalled(signals, resuming).await
 }
 
-/// Finds the outer run whose lock `name` this run uses.
 fn outer_run(
     plan: &RunPlan,
     name: &str,
@@ -108,7 +107,7 @@ fn outer_run(
         (outer, Some(claim)) => Ok(outer.filter(|outer| outer.held.claim == *claim)),
         (Some(outer), None) if !outer.held.covers(plan.request.lock.share.part()) => {
             Err(Fault::usage(format!(
-                "the `leasehold run` around this command holds a part of {name}, so a wait for more would never end"
+                "the outer `leasehold run` holds only part of {name}, so a wait for more would deadlock"
             )))
         }
         (outer, None) => Ok(outer),
@@ -131,12 +130,12 @@ fn joined(outer: OuterRun) -> Lease {
 fn cover(standby: &mut Option<Standby>, hold: &HeldLock) {
     match standby {
         Some(standby) => standby.add(hold),
-        // Without a standby, the lock expires by itself after a kill.
+        // Without a standby, a killed run leaves the lock to expire.
         None => *standby = Standby::start(hold).ok(),
     }
 }
 
-/// Writes down the grant of the last lock, and what the first name got.
+/// Records the time of the last grant, and the claim and token of the first name.
 fn note_grant(report: &mut RunReport, set: &LeaseSet) {
     report.granted_at = Some(timestamp());
     report.held_since = Some(now());
@@ -145,7 +144,7 @@ fn note_grant(report: &mut RunReport, set: &LeaseSet) {
     report.token = Some(set.first().token);
 }
 
-/// Waits until one of the locks that are held already is lost. Returns the reason, too.
+/// Waits until a lock that is already held is lost. Returns the fault and the reason.
 async fn lost(set: &mut LeaseSet, next: &str) -> (Fault, String) {
     loop {
         if let (name, LeaseChange::Lost(why)) = set.changed().await {

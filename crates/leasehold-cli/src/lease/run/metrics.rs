@@ -8,11 +8,10 @@ use std::io;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The program that collects the metrics may read them, even if the job has a strict umask.
+/// World-readable for the collector, even if the job has a strict umask.
 const READABLE: u32 = 0o644;
 
-/// Writes the metrics of one run to `file`, in one step, for the textfile collector of
-/// `node_exporter`.
+/// Atomically writes the run's metrics to `file`, for the textfile collector of `node_exporter`.
 ///
 /// # Errors
 /// Errors of the operating system.

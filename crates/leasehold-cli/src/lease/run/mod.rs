@@ -1,4 +1,4 @@
-//! Runs a command under a lock, and ends it before the lock ends.
+//! Runs a command under a lock, and terminates it before the lease expires.
 
 mod locks;
 mod metrics;
@@ -32,7 +32,7 @@ use running::{RunState, RunningCommand};
 use std::io;
 use std::path::Path;
 
-/// Runs the command, and exits with its code.
+/// Runs the command, and returns the exit code.
 pub fn run(plan: &RunPlan) -> Code {
     let mut report = RunReport::begin(&plan.names);
     let code = prepare(plan, &mut report).unwrap_or_else(|fault| {
@@ -50,8 +50,7 @@ pub fn run(plan: &RunPlan) -> Code {
 fn prepare(plan: &RunPlan, report: &mut RunReport) -> Result<Code, Fault> {
     plan.check()?;
     let mask = signals::block(&signals::FORWARDED).map_err(refused)?;
-    // While the command has the terminal, we write from the background. With `stty tostop` that
-    // would stop us.
+    // While the command has the terminal, `stty tostop` would stop us for background output.
     signals::block(&signals::BACKGROUND_OUTPUT).map_err(refused)?;
     let store = Store::choose(&plan.store)?;
     on_runtime(async {
@@ -65,8 +64,7 @@ fn prepare(plan: &RunPlan, report: &mut RunReport) -> Result<Code, Fault> {
     })
 }
 
-/// Writes the files that the user asked for. A file that cannot be written does not change how the
-/// run ends.
+/// Writes the report and the metrics. A failure does not change the exit code.
 fn write_files(plan: &RunPlan, report: &RunReport) {
     let complain = |option: &str, file: &Path, written: io::Result<()>| {
         if let Err(error) = written {
@@ -129,14 +127,14 @@ async fn run_locked(
         () = releasing => Ok(code),
         signal = signals.end() => {
             report.told_to_end = true;
-            print_message("the lock ends by itself; its release was cut short");
+            print_message("the release was interrupted; the lock will expire");
             Ok(if signal.is_ctrl_c() { Code::CTRL_C } else { code })
         }
     }
 }
 
-/// Warns if more runs share the lock of an outer run than its permits would admit. Each run looks
-/// after its own keeper has started, so of two that overlap at least one sees the other.
+/// Warns if more runs share an outer run's lock than its permits allow. Each run checks once its
+/// own keeper has started, so of two overlapping runs at least one sees the other.
 fn warn_of_parallel_runs(plan: &RunPlan, set: &LeaseSet, keeper: Pid) {
     if plan.store.quiet {
         return;
@@ -183,7 +181,6 @@ fn start_keeper(
     KeeperHandle::start(&setup, &plan.command, &environment(plan, store, set))
 }
 
-/// Returns the variables in which the command finds its locks.
 fn environment(plan: &RunPlan, store: &Store, set: &LeaseSet) -> Vec<(String, String)> {
     let entry = |lease: &Lease| OuterLock {
         name: lease.name.clone(),
@@ -197,7 +194,7 @@ fn environment(plan: &RunPlan, store: &Store, set: &LeaseSet) -> Vec<(String, St
     let is_new = |lease: &&Lease| !matches!(lease.source, LeaseSource::Outer(_));
     let mut held = nested::outer_locks().to_vec();
     held.extend(set.iter().filter(is_new).map(entry));
-    // The list of a run with several names keeps exactly one entry for each.
+    // With several names, the list must keep exactly one entry for each.
     if plan.names.len() == 1 && is_new(&set.first()) {
         held.extend(entry(set.first()).literal(store));
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 pub struct RunPlan {
     /// The locks, in the order of the command line.
     pub names: Vec<String>,
-    /// The claim of a lock from `acquire`, which is used instead of a new one.
+    /// The claim of a detached hold, which is used instead of a new one.
     pub claim: Option<String>,
     /// The choice of a store.
     pub store: StoreOptions,
@@ -50,7 +50,7 @@ pub enum Leftovers {
 }
 
 impl RunPlan {
-    /// Finds the mistakes that can be detected before any request.
+    /// Rejects the usage errors that can be detected before any request.
     pub(super) fn check(&self) -> Result<(), Fault> {
         for name in &self.names {
             ResourceName::new(name).map_err(|error| Fault::usage(error.to_string()))?;
@@ -60,30 +60,28 @@ impl RunPlan {
             return Err(Fault::usage("write the permits without spaces, such as --permits 1/5"));
         }
         if self.claim.is_some() && self.names.len() > 1 {
-            return Err(Fault::usage("--claim is for one lock: put a run inside the other"));
+            return Err(Fault::usage("--claim is for one lock: nest one run for each lock"));
         }
         if self.report.is_some() && self.report == self.metrics_file {
-            return Err(Fault::usage("--report and --metrics-file want a file each"));
+            return Err(Fault::usage("--report and --metrics-file must be different files"));
         }
-        // The TTL of a lock from `acquire` is not known yet. The grace is limited to a third of it
-        // later.
+        // A detached hold's TTL is not known yet. Its grace period is capped at a third later.
         let most = EndingTimes::most_grace(self.request.lock.ttl());
         if self.claim.is_none()
             && let Some(grace) = self.grace.filter(|grace| *grace > most)
         {
             return Err(Fault::usage(format!(
-                "--grace {grace:?} is more than a third of the TTL ({most:?}), so a healthy run would be ended"
+                "--grace {grace:?} is more than a third of the TTL ({most:?}), so a healthy run would be terminated"
             )));
         }
         Ok(())
     }
 }
 
-/// Returns the program name that others see for the holder: the command without its arguments,
-/// which may be secret.
+/// Returns the holder's program name: the command without its arguments, which may be secret.
 pub fn program(words: &[OsString]) -> String {
     let command = words[0].to_string_lossy();
-    // `PASSWORD=x job` in quotes is a line for a shell. It cannot be started, but waits before.
+    // A quoted `PASSWORD=x job` cannot be started, but others would see its name during the wait.
     let is_end = |c: char| c.is_whitespace() || c == '=';
     let command = match Path::new(&words[0]).exists() {
         true => &*command,

@@ -1,4 +1,4 @@
-//! Releases the locks of a run, and reports the store's answers.
+//! Releases the locks of a run, and reports the store's replies.
 
 use super::plan::RunPlan;
 use super::report::RunReport;
@@ -22,20 +22,18 @@ use std::future::ready;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How long the release may take. If it fails, the lease ends by itself.
+/// If the release times out, the lease expires.
 const FAREWELL: Duration = Duration::from_secs(5);
 
-/// The pause before a silent store is asked again.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// How many locks are released at a time. More would time out in the queue of a slow connection.
+/// More concurrent releases would time out in the queue of a slow connection.
 const CONCURRENT: usize = 8;
 
-/// The usual end of a command whose output is piped into `head`.
+/// The usual cause of death of a command whose output is piped into `head`.
 const SIGPIPE: i32 = 13;
 
-/// The name of a lock whose cooldown is not stored yet. Its drop warns, also if a signal has cancelled
-/// the release.
+/// A lock whose cooldown is not stored yet. Warns on drop, even if a signal cancelled the release.
 struct PendingCooldown(Option<String>);
 
 impl Drop for PendingCooldown {
@@ -46,8 +44,8 @@ impl Drop for PendingCooldown {
     }
 }
 
-/// Releases all locks. Returns false if the store did not answer. The command's exit code stands.
-/// `cooldown_end` is the end of `--min-hold`.
+/// Releases all locks, with a `--min-hold` cooldown until `cooldown_end`. Returns false if the
+/// store did not reply. A failure does not change the exit code.
 pub async fn release_leases(
     set: LeaseSet,
     client: &LockClient<'_>,
@@ -65,13 +63,12 @@ pub async fn release_leases(
     let leases = Vec::from_iter(set.into_leases().map(with_cooldown));
     let releases =
         stream::iter(leases).map(|(source, cooldown)| release(source, client, before, cooldown));
-    // After the first release without an answer, the other locks are left to expire.
+    // After the first release without a reply, the remaining locks are left to expire.
     let is_silent = Cell::new(false);
     let answers = releases.buffered(CONCURRENT).inspect(|answer| is_silent.set(answer.is_none()));
     let words: Vec<_> = answers.take_while(|_| ready(!is_silent.get())).collect().await;
     let words = words.into_iter().flatten().chain(is_silent.get().then_some("failed"));
-    // The report has the last answer that tells the most: trouble before success, and a release
-    // before a lock that goes on.
+    // Report the last of the most significant results: failed or lost, then released, then kept.
     report.release = words.max_by_key(|word| match *word {
         "joined" | "kept" => 0,
         "released" => 1,
@@ -122,7 +119,7 @@ pub async fn post_notices(client: &LockClient<'_>, notices: Vec<Notice>) {
     }
 }
 
-/// Releases one lease. Returns the word for the report; `None` if the store did not answer.
+/// Releases one lease. Returns the label for the report; `None` if the store did not reply.
 async fn release(
     source: LeaseSource,
     client: &LockClient<'_>,
@@ -145,7 +142,7 @@ async fn release(
     let limit = FAREWELL + if cooldown.0.is_some() { guard.remaining() } else { Duration::ZERO };
     let releasing = async {
         if report.leaves_open {
-            // The guard's own release would close the lock. It finds nothing to release any more.
+            // The guard's own release would start the cooldown. After this one, it has no effect.
             release_open(client, &guard, outages).await
         } else {
             release_guard(client, guard, outages).await
@@ -164,18 +161,18 @@ async fn release(
         }
         Ok(Err(error)) => {
             let why = Fault::from(error).message;
-            print_message(format_args!("the lock ends by itself; its release failed: {why}"));
+            print_message(format_args!("the lock will expire; its release failed: {why}"));
             Some("failed")
         }
         Err(_) => {
-            print_message("the lock ends by itself; its release was not answered");
+            print_message("the lock will expire; its release timed out");
             None
         }
     }
 }
 
-/// Releases the lock. If the store does not answer, the client repeats the release. Then this waits
-/// until the store says that the claim holds no more.
+/// Releases the lock. During an outage the client retries the release, and this polls until the
+/// claim has stopped holding the lock.
 async fn release_guard(
     client: &Client,
     guard: Guard,
@@ -197,7 +194,6 @@ async fn release_guard(
     }
 }
 
-/// Releases the lock of a job that is not done, so that `--min-hold` does not keep others out.
 async fn release_open(
     client: &Client,
     guard: &Guard,

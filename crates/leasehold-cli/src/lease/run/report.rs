@@ -11,7 +11,7 @@ use std::time::Duration;
 /// 3339 by this host's wall clock.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct RunReport {
-    /// The lock. Of several, the first that the user named: `claim`, `token` are its own, too.
+    /// The first lock that the user named. `claim` and `token` belong to it.
     pub name: String,
     /// All locks.
     pub names: Vec<String>,
@@ -27,23 +27,23 @@ pub struct RunReport {
     pub claim: Option<String>,
     /// Its token.
     pub token: Option<u64>,
-    /// How the command ended.
+    /// The outcome of the command.
     pub command: Option<CommandEnd>,
-    /// The time when the last process of the command's tree had ended.
+    /// The time when the last process of the command's tree exited.
     pub ended_at: Option<String>,
     /// The reason why the lock was lost.
     pub lost: Option<String>,
-    /// The store's answer to the release: released, expired, gone, taken, joined, kept (a lock from
-    /// `acquire`) or failed.
+    /// The result of the release: released, expired, gone, taken, joined, kept (detached) or
+    /// failed.
     pub release: Option<&'static str>,
     /// The reason why the run could not continue.
     pub error: Option<String>,
     /// Our own exit code.
     pub exit_code: Option<Code>,
-    /// True while the job is not done, so that `--min-hold` must not keep others out.
+    /// True while the job is unfinished, so that the `--min-hold` cooldown does not apply.
     #[serde(skip)]
     pub leaves_open: bool,
-    /// True once a signal told the command to end.
+    /// True once this process has received a terminating signal.
     #[serde(skip)]
     pub told_to_end: bool,
     /// True once the command has reached `--max-runtime`.
@@ -52,10 +52,10 @@ pub struct RunReport {
     /// How long the run waited for the lock, granted or not.
     #[serde(skip)]
     pub waited: Option<Duration>,
-    /// True if others held the lock until the end of the wait.
+    /// True if other clients held the lock until the wait timed out.
     #[serde(skip)]
     pub refused: bool,
-    /// The begin of the hold.
+    /// The start of the hold.
     #[serde(skip)]
     pub held_since: Option<Instant>,
     /// The length of the hold.
@@ -70,13 +70,13 @@ impl RunReport {
         RunReport { name, names, asked_at: timestamp(), ..RunReport::default() }
     }
 
-    /// True if the run ended with `code` because of its lock, and not by its command or a signal.
+    /// True if the run exited with `code` because it lost its lock, not by its command or a signal.
     pub fn may_stand_again(&self, code: Code) -> bool {
         let is_lost = self.lost.is_some() || self.command.is_none();
         code == exit::LOST && is_lost && !self.told_to_end
     }
 
-    /// Records that the lock is not held any more, if it was held until now.
+    /// Records the length of the hold, unless it never started or is already recorded.
     pub fn not_held(&mut self, now: Instant) {
         if let (Some(since), None) = (self.held_since, self.held) {
             self.held = Some(now.since(since));

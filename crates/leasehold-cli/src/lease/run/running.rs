@@ -18,7 +18,7 @@ use std::io;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// One run, from the start of the keeper to the end of the command's process tree.
+/// One run, from the start of the keeper until the command's process tree has exited.
 pub struct RunningCommand<'a> {
     /// The plan of the run.
     pub plan: &'a RunPlan,
@@ -37,22 +37,21 @@ pub struct RunningCommand<'a> {
 /// The state of a run.
 #[derive(Debug, Default)]
 pub struct RunState {
-    /// True once the keeper told the tree to end because of the lease.
+    /// True once the keeper terminates the tree because of the lease.
     ending: bool,
     /// True if the command shares our process group.
     shared: bool,
-    /// True if another process sent a SIGINT, which is no Ctrl-C.
+    /// True if another process, not the terminal, sent a SIGINT.
     interrupted: bool,
-    /// How to exit, if Ctrl-C ended the command.
+    /// The exit code if Ctrl-C terminated the command.
     by_ctrl_c: Option<Code>,
-    /// The keeper was told what to do with the processes that the command left behind.
     swept: bool,
-    /// The names of these processes, if they were ended.
+    /// The names of the leftover processes that were terminated.
     left_running: Vec<String>,
 }
 
 impl RunningCommand<'_> {
-    /// Handles events until all processes of the command have ended.
+    /// Handles events until all processes of the command have exited.
     pub async fn wait(&mut self, mut keeper: KeeperHandle) -> Code {
         let (pid, claims) = (keeper.pid(), self.leases.claims());
         loop {
@@ -61,8 +60,8 @@ impl RunningCommand<'_> {
                 && !self.report.timed_out
                 && self.plan.leftovers != Leftovers::Await;
             tokio::select! {
-                // A Ctrl-C from before the command's start has not reached it. So it must be seen
-                // before the event that the command shares the terminal's signals.
+                // A Ctrl-C from before the command's start has not reached it. So signals must be
+                // handled before `KeeperEvent::Shared`, which turns their forwarding off.
                 biased;
                 arrival = self.signals.next() => self.pass_on(arrival, &mut keeper),
                 event = keeper.event() => match event {
@@ -123,7 +122,7 @@ impl RunningCommand<'_> {
             }
             KeeperEvent::Killing => {
                 if self.state.ending || self.report.timed_out {
-                    print_message("killing what is left of the command");
+                    print_message("killing the command's remaining processes");
                 }
             }
             KeeperEvent::Immune(count) => {
@@ -145,7 +144,7 @@ impl RunningCommand<'_> {
         let why = self.why_unrenewed();
         let (name, end) = self.leases.next_end();
         let left = humane(end.since(os::now()));
-        print_message(format_args!("the lock {name} ends in {left}: {why}; ending the command"));
+        print_message(format_args!("the lock {name} expires in {left}: {why}; ending the command"));
         self.report.lost = Some(why.into());
     }
 
@@ -168,7 +167,7 @@ impl RunningCommand<'_> {
                 self.report.not_held(os::now());
                 keeper.send(KeeperOrder::Lost);
                 let ends =
-                    if self.plan.kills { "" } else { ", and the command runs on without it" };
+                    if self.plan.kills { "" } else { ", and the command continues without it" };
                 print_message(format_args!("lost the lock {name}: {why}{ends}"));
                 let is_only = self.plan.names.len() == 1;
                 self.report.lost = Some(if is_only { why } else { format!("{name}: {why}") });
@@ -188,7 +187,6 @@ impl RunningCommand<'_> {
         }
     }
 
-    /// The process tree is gone.
     fn tree_ended(&mut self, lost: bool) -> Code {
         self.report.ended_at = Some(timestamp());
         let with_failures = !self.plan.reopen_on_failure && !self.report.told_to_end;
@@ -198,7 +196,7 @@ impl RunningCommand<'_> {
         self.report.leaves_open &= !is_done;
         if lost && self.report.command.is_none() && !self.state.ending {
             print_message(format_args!(
-                "too little was left of the lock {} to start the command",
+                "the lease of {} was too close to its expiry to start the command",
                 self.leases.next_end().0
             ));
         }
@@ -223,7 +221,6 @@ impl RunningCommand<'_> {
         }
     }
 
-    /// Handles the death of the keeper.
     async fn keeper_died(&mut self, keeper: KeeperHandle) -> Code {
         print_message("the keeper was killed: killing the command");
         self.report.lost.get_or_insert_with(|| "the keeper was killed".into());
@@ -238,11 +235,10 @@ impl RunningCommand<'_> {
     }
 }
 
-/// Names the processes that were ended with the run, after the command itself had ended.
 fn left_running_text(names: &[String]) -> String {
     const MOST: usize = 5;
     let shown = names.iter().take(MOST).map(|name| printable(name)).collect::<Vec<_>>().join(", ");
     let more = if names.len() > MOST { ", …" } else { "" };
     let processes = if names.len() == 1 { "process" } else { "processes" };
-    format!("ended {} {processes} that the command left running: {shown}{more}", names.len())
+    format!("terminated {} {processes} that the command left running: {shown}{more}", names.len())
 }

@@ -1,5 +1,4 @@
-//! Starts processes that run a hidden command of this program.
-//! Both sides have a socket, on which each message is one line of JSON.
+//! Starts hidden subcommands of the CLI, connected by a socket that carries lines of JSON.
 
 use crate::os;
 use crate::os::json_lines::line;
@@ -14,14 +13,13 @@ use std::process::{Child, Command};
 use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The connection between a process and its child. It blocks.
+/// The blocking connection between a process and its child.
 pub type ProcessLink = StdStream;
 
-/// Starts the hidden command `name` in a process group of its own, and sends it `setup`. `complete`
-/// adds to the command.
+/// Starts the hidden subcommand `name` in a new process group, and sends it `setup`.
 ///
 /// # Errors
-/// Errors of the operating system, if it refuses a process or a socket.
+/// Fails if the process or its socket cannot be created.
 pub fn start_apart(
     name: &str,
     setup: &impl Serialize,
@@ -33,10 +31,10 @@ pub fn start_apart(
     Ok((process, socket))
 }
 
-/// Starts the hidden command `name`, and sends it `setup`. `complete` adds to the command.
+/// Starts the hidden subcommand `name`, and sends it `setup`.
 ///
 /// # Errors
-/// Errors of the operating system, if it refuses a process or a socket.
+/// Fails if the process or its socket cannot be created.
 pub fn start(
     name: &str,
     setup: &impl Serialize,
@@ -44,8 +42,7 @@ pub fn start(
 ) -> io::Result<(Child, UnixStream)> {
     catch_child_exits()?;
     let (mut ours, its) = StdStream::pair()?;
-    // No other process is started meanwhile that could inherit the descriptor. The new process
-    // closes it to its own children.
+    // No other process is spawned meanwhile that could inherit it. The child sets CLOEXEC again.
     fcntl_setfd(&its, FdFlags::empty())?;
     let mut command = Command::new(os::own_program());
     command.arg0("leasehold").arg(name).arg(its.as_raw_fd().to_string());
@@ -57,17 +54,16 @@ pub fn start(
     Ok((process, UnixStream::from_std(ours)?))
 }
 
-/// Returns the socket to the parent process, from the first argument of the hidden command.
+/// Returns the socket to the parent process, from the first argument of the hidden subcommand.
 ///
 /// # Errors
-/// Errors of the operating system, if there is no such socket.
+/// Fails if there is no such socket.
 pub fn parent(fd: &OsStr) -> io::Result<ProcessLink> {
     let fd = fd.to_str().and_then(|fd| fd.parse().ok()).ok_or(ErrorKind::InvalidInput)?;
     os::inherited(fd).map(StdStream::from)
 }
 
-/// Makes the system report the end of children, even if this process inherited an ignored SIGCHLD:
-/// then the system would reap them unseen.
+/// Handles SIGCHLD. If it was inherited as ignored, the kernel would reap children silently.
 fn catch_child_exits() -> io::Result<()> {
     // The handler stays when the stream is dropped.
     signal(SignalKind::child()).map(drop)

@@ -1,4 +1,4 @@
-//! The files that the program writes on Unix.
+//! Output files on Unix.
 
 use rustix::fs::{FileType, fstat};
 use std::fs::{self, File, Metadata, Permissions};
@@ -6,19 +6,17 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-/// Opens a file that must be written to, not replaced: an output of this process, a pipe or a
-/// device. `None` for any other.
+/// Opens a target that must not be replaced: our stdout or stderr, a pipe or a device; else `None`.
 pub fn stream(file: &Path) -> Option<io::Result<File>> {
-    // Many programs name their output so.
     let file = if file == Path::new("-") { Path::new("/dev/stdout") } else { file };
     let found = fs::metadata(file).ok()?;
-    // A pipe without a reader is an error, not a wait.
+    // Fail instead of blocking on a pipe without a reader.
     let open = || File::options().write(true).custom_flags(libc::O_NONBLOCK).open(file);
-    // `/dev/stdout` may be a log, with all that the command has printed.
+    // `/dev/stdout` may be a log file that holds the command's output.
     output_to(&found).map(Ok).or_else(|| (!found.is_file()).then(open))
 }
 
-/// Returns the output of this process that goes to the file with this metadata, if there is one.
+/// Returns our stdout or stderr if it is the file with this metadata.
 fn output_to(found: &Metadata) -> Option<File> {
     let outputs = [rustix::stdio::stdout(), rustix::stdio::stderr()];
     let files = outputs.into_iter().filter_map(|output| output.try_clone_to_owned().ok());

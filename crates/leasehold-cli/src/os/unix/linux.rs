@@ -1,4 +1,4 @@
-//! The calls that only Linux has.
+//! The Linux-specific system calls.
 
 use leasehold::Instant;
 use nix::sys::signal::SigSet;
@@ -14,8 +14,7 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 
-/// Makes the kernel kill this process at the end of its parent. Makes a plain system call only, so
-/// it may run between fork and exec.
+/// Makes the kernel kill this process when its parent exits. Safe between fork and exec.
 pub fn die_with_parent() {
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
 }
@@ -29,7 +28,7 @@ pub fn signal_file(signals: &SigSet) -> io::Result<File> {
     Ok(fd.as_fd().try_clone_to_owned()?.into())
 }
 
-/// A timer of the clock that counts suspend.
+/// Creates a timer on the clock that counts suspend.
 ///
 /// # Errors
 /// Errors of the operating system.
@@ -38,28 +37,28 @@ pub fn timer() -> io::Result<OwnedFd> {
     Ok(timerfd_create(TimerfdClockId::Boottime, flags)?)
 }
 
-/// Sets a timer to this instant; [`Instant::FAR`] stops it.
+/// Arms the timer for this instant; [`Instant::FAR`] disarms it.
 pub fn set_timer(timer: &OwnedFd, at: Instant) {
     let spec = |nanos: u64| Timespec {
         tv_sec: (nanos / 1_000_000_000) as i64,
         tv_nsec: (nanos % 1_000_000_000) as i64,
     };
-    // Zero would stop it.
+    // Zero would disarm it.
     let alarm = if at == Instant::FAR { spec(0) } else { spec(at.as_nanos().max(1)) };
     let value = Itimerspec { it_interval: spec(0), it_value: alarm };
     let _ = timerfd_settime(timer, TimerfdTimerFlags::ABSTIME, &value);
 }
 
-/// Gives this process another name.
+/// Sets the name of this process.
 pub fn rename(name: &str) {
-    let name = CString::new(name).expect("it has no zero byte");
+    let name = CString::new(name).expect("the name has no NUL byte");
     let _ = rustix::thread::set_name(&name);
 }
 
 /// The kernel's corrections of its clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockCorrection {
-    /// True unless the system keeps its clocks synchronised with a better one.
+    /// True unless the system synchronises its clocks with a time source.
     pub unsynchronised: bool,
     /// The correction of the rate of all clocks, in parts per million.
     pub rate_ppm: i64,
@@ -70,9 +69,10 @@ pub struct ClockCorrection {
 /// Reads the kernel's corrections of its clocks, and changes nothing.
 ///
 /// # Errors
-/// Errors of the operating system. Some containers may not make this call.
+/// Fails in containers that forbid `adjtimex`.
 pub fn clock_correction() -> io::Result<ClockCorrection> {
-    // SAFETY: plain integers, for which zero is a value; `modes` 0 asks only.
+    // SAFETY: all fields are integers, for which zero is valid. With `modes` 0, the call only
+    // reads.
     let mut state: libc::timex = unsafe { MaybeUninit::zeroed().assume_init() };
     // SAFETY: the structure is valid for the call, which writes it.
     if unsafe { libc::adjtimex(&mut state) } < 0 {

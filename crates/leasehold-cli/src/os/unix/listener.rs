@@ -16,16 +16,15 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 /// True if a client passes a listening socket to its own agent. Otherwise it names one in `--socket`.
 pub const IS_INHERITED: bool = true;
 
-/// The permissions of a socket, unless the user chooses others: this user only.
 const OWN_USER: u32 = 0o600;
 
 /// The connection of a client.
 pub type Accepted = ClientConnection<OwnedReadHalf, OwnedWriteHalf>;
 
-/// Where the clients of an agent connect.
+/// The listener that accepts the clients of an agent.
 pub struct AgentListener {
     listener: UnixListener,
-    /// Its path and inode, if this agent made it.
+    /// The socket's path and inode, if this agent created it.
     file: Option<(PathBuf, u64)>,
 }
 
@@ -36,7 +35,7 @@ impl AgentListener {
     /// Errors of the operating system.
     pub fn inherited() -> io::Result<Option<AgentListener>> {
         let socket = StdStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-        // A connected socket has a peer, and a pipe is no socket.
+        // A connected socket has a peer, and a pipe is not a socket.
         let listens =
             socket.peer_addr().is_err_and(|error| error.kind() == ErrorKind::NotConnected);
         if !listens {
@@ -53,9 +52,9 @@ impl AgentListener {
     /// Errors of the operating system, and if another kind of file is there.
     pub fn bind(path: &Path, mode: Option<u32>) -> io::Result<AgentListener> {
         if fs::symlink_metadata(path).is_ok_and(|file| !file.file_type().is_socket()) {
-            return Err(io::Error::other("there is a file that is no socket"));
+            return Err(io::Error::other("the file exists and is not a socket"));
         }
-        // The path gets the socket in one step, and only once its permissions are set.
+        // Rename the socket into place atomically, and only once its permissions are set.
         let mut unfinished = path.as_os_str().to_owned();
         unfinished.push(format!(".{}", std::process::id()));
         let listener = UnixListener::bind(&unfinished)?;
@@ -72,7 +71,7 @@ impl AgentListener {
         }
     }
 
-    /// Waits for the next client. May be dropped at any await.
+    /// Waits for the next client. Cancel safe.
     ///
     /// # Errors
     /// Errors of the operating system.
@@ -85,13 +84,12 @@ impl AgentListener {
         Ok(ClientConnection { input, output, process, other_than })
     }
 
-    /// Removes the folder that a client made for the socket of its own agent, where sockets need a
-    /// path.
+    /// Removes the socket and the directory that a client created for its private agent, if any.
     pub fn remove_private(self) {
         let address = self.listener.local_addr().ok();
         let Some(path) = address.as_ref().and_then(|address| address.as_pathname()) else { return };
         let _ = fs::remove_file(path);
-        // A folder with other files stays.
+        // This fails if the directory has other files.
         let _ = path.parent().map(fs::remove_dir);
     }
 }
@@ -106,19 +104,15 @@ impl Drop for AgentListener {
     }
 }
 
-/// Continues in the background. Returns true if another process has taken over: the same command, as
-/// no child of the caller. Ctrl-C does not reach it. It has no output, so that the caller's ends with
-/// the caller.
+/// Restarts this command in the background, out of reach of Ctrl-C, and returns true: this process
+/// must exit. The new one has no output, so the caller's output closes when the caller exits.
 ///
 /// # Errors
 /// Errors of the operating system.
-#[allow(
-    clippy::zombie_processes,
-    reason = "this process ends at once, so init takes the child over"
-)]
+#[allow(clippy::zombie_processes, reason = "this process exits at once, so init adopts the child")]
 pub fn detach() -> io::Result<bool> {
     let words = std::env::args_os().skip(1).filter(|word| word != "--detach");
-    // By its own path, the agent has the program's name in lists of processes. That needs /proc.
+    // `current_exe` gives the agent its real name in process lists, but needs /proc.
     let mut command = Command::new(std::env::current_exe().unwrap_or_else(|_| os::own_program()));
     command.args(words).stdin(Stdio::inherit()).stdout(os::null()?).stderr(os::null()?);
     command.process_group(0).spawn()?;

@@ -1,7 +1,6 @@
 //! The system calls of Unix.
 //!
-//! Linux has calls of its own for some of them. `portable` does the same with the calls of every
-//! Unix.
+//! `linux` has the Linux-specific calls, and `portable` their POSIX equivalents.
 
 pub mod child_process;
 pub mod files;
@@ -41,23 +40,22 @@ const CLOCK: ClockId = ClockId::Monotonic;
 /// The error number for too many open files.
 pub const TOO_MANY_FILES: i32 = libc::EMFILE;
 
-/// The length of a record about a signal, that of Linux.
+/// The size of a signal record: that of Linux's `signalfd_siginfo`.
 pub const SIGNAL_RECORD: usize = 128;
 
-/// True if this process uses the calls of Linux. In a debug build, tests turn them off to run the
-/// portable ones.
+/// True if the Linux-specific calls are used. Tests of a debug build can select the portable ones.
 pub fn uses_linux() -> bool {
     cfg!(target_os = "linux")
         && !(cfg!(debug_assertions) && std::env::var_os("LEASEHOLD_PORTABLE").is_some())
 }
 
-/// Returns the current time on the clock of the deadlines.
+/// Returns the current time on the deadline clock.
 pub fn now() -> Instant {
     let now = clock_gettime(CLOCK);
     Instant::from_nanos(now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64)
 }
 
-/// Returns the path of this program.
+/// Returns the path of this executable.
 pub fn own_program() -> PathBuf {
     // On Linux, this also works if the file was replaced meanwhile.
     let running = PathBuf::from("/proc/self/exe");
@@ -68,27 +66,26 @@ pub fn own_program() -> PathBuf {
     std::env::current_exe().unwrap_or_else(|_| called())
 }
 
-/// Opens the device that has no input and drops all output.
+/// Opens `/dev/null`.
 ///
 /// # Errors
-/// Errors of the operating system, with the name of the device: a small container may lack it.
+/// The error names the device, since a minimal container may lack it.
 pub fn null() -> io::Result<File> {
     let opened = File::options().read(true).write(true).open("/dev/null");
     opened.map_err(|error| io::Error::new(error.kind(), format!("/dev/null: {error}")))
 }
 
-/// Takes over the descriptor that the parent process left open for this one. Programs that are
-/// started later do not inherit it.
+/// Takes ownership of a descriptor inherited from the parent, and sets it to close on exec.
 ///
 /// # Errors
-/// Errors of the operating system, if there is no such descriptor.
+/// Fails if there is no such descriptor.
 pub fn inherited(fd: i32) -> io::Result<OwnedFd> {
-    // SAFETY: the call only asks whether there is such a descriptor.
+    // SAFETY: the call only checks that the descriptor exists.
     if unsafe { libc::fcntl(fd, libc::F_GETFD) } < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the descriptor is open, and by the protocol of the hidden command nothing else in
-    // this process has it.
+    // SAFETY: the descriptor is open, and by the protocol of the hidden subcommand nothing else in
+    // this process owns it.
     let fd = unsafe { OwnedFd::from_raw_fd(fd) };
     fcntl_setfd(&fd, FdFlags::CLOEXEC)?;
     Ok(fd)
@@ -120,17 +117,17 @@ pub fn before_exec(
 
 /// Sets these variables to the id of this process, for the program that it executes next.
 ///
-/// Runs between fork and exec of a process with one thread. So no lock is held that this needs.
+/// Must run between fork and exec of a single-threaded process, where no needed lock is held.
 pub fn set_to_own_pid(variables: &[&CStr]) {
     if variables.is_empty() {
         return;
     }
-    let pid = CString::new(std::process::id().to_string()).expect("digits have no zero byte");
+    let pid = CString::new(std::process::id().to_string()).expect("digits have no NUL byte");
     for name in variables {
         // SAFETY: both are C strings, and no other thread reads the environment.
         unsafe { libc::setenv(name.as_ptr(), pid.as_ptr(), 1) };
     }
-    // It says the same as LISTEN_PID in another way, and is optional.
+    // This optional variable identifies the same process as LISTEN_PID.
     // SAFETY: as above.
     unsafe { libc::unsetenv(c"LISTEN_PIDFDID".as_ptr()) };
 }
@@ -144,16 +141,14 @@ pub fn raise_priority(pid: Option<Pid>) -> i32 {
     niceness
 }
 
-/// Restores the earlier niceness of this process. Makes a plain system call only, so it may run
-/// between fork and exec.
+/// Restores the earlier niceness of this process. Safe between fork and exec.
 pub fn restore_priority(niceness: i32) {
     // A lower priority is always allowed. The higher one was only set where that is allowed, too.
     let _ = setpriority_process(None, niceness);
 }
 
-/// Returns this process's group. `None` if the group is outside of our pid namespace, as for the
-/// first process of a container. Makes a plain system call only, so it may run between fork and
-/// exec.
+/// Returns this process's group; `None` if it is outside our pid namespace, as for the first
+/// process of a container. Safe between fork and exec.
 pub fn group() -> Option<Pid> {
     Pid::from_raw(nix::unistd::getpgrp().as_raw())
 }
@@ -163,7 +158,7 @@ pub fn shell_job() -> (i32, bool) {
     (group().map_or(0, |group| group.as_raw_nonzero().get()), group() == Some(own_pid()))
 }
 
-/// Makes the orphans below this process its children, where the system can do that.
+/// Makes this process a subreaper, which adopts orphaned descendants, where that is supported.
 ///
 /// # Errors
 /// Errors of the operating system.
@@ -178,25 +173,24 @@ pub fn adopt_orphans() -> io::Result<()> {
 
 /// Returns true if this process ignores a signal.
 pub fn ignores(signal: i32) -> bool {
-    // SAFETY: numbers and a set of signals, for which zero is a value.
+    // SAFETY: the fields are integers and a signal set, for which zero is valid.
     let mut action: libc::sigaction = unsafe { MaybeUninit::zeroed().assume_init() };
-    // SAFETY: the structure is valid for the call, which writes it. Without a new action, the call
-    // only asks.
+    // SAFETY: the structure is valid for writes. Without a new action, the call changes nothing.
     let asked = unsafe { libc::sigaction(signal, std::ptr::null(), &mut action) };
     asked == 0 && action.sa_sigaction == libc::SIG_IGN
 }
 
-/// Performs `work` while a signal has its default effect on this process, unless it is ignored.
+/// Runs `work` with the signal's default action installed, unless the signal is ignored.
 pub fn with_default_effect(signal: Signal, work: impl FnOnce()) {
     if ignores(signal as i32) {
         return work();
     }
     let default = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
-    // SAFETY: the default effect is no handler.
+    // SAFETY: the default action runs no handler.
     let before = unsafe { sigaction(signal, &default) };
     work();
     if let Ok(before) = before {
-        // SAFETY: this action was in force before.
+        // SAFETY: this restores the previous action.
         let _ = unsafe { sigaction(signal, &before) };
     }
 }
@@ -232,11 +226,10 @@ pub struct PollTimer {
 }
 
 impl PollTimer {
-    /// The longest wait without a timer of that clock. A `poll` is at most this much late after a
-    /// suspend.
+    /// Without a timer, this bounds how late a `poll` returns after a suspend.
     const SLICE: Duration = Duration::from_millis(250);
 
-    /// A timer that is not set.
+    /// Creates a disarmed timer.
     ///
     /// # Errors
     /// Errors of the operating system.
@@ -248,7 +241,7 @@ impl PollTimer {
         Ok(PollTimer { file: None })
     }
 
-    /// Sets the timer. Returns how long the `poll` may take at most, if the timer cannot wake it.
+    /// Arms the timer. Returns the timeout that `poll` needs if the timer cannot wake it.
     pub fn set(&self, at: Instant) -> Option<Duration> {
         #[cfg(target_os = "linux")]
         if let Some(file) = &self.file {
@@ -258,13 +251,13 @@ impl PollTimer {
         (at != Instant::FAR).then(|| at.since(now()).min(PollTimer::SLICE))
     }
 
-    /// The file to wait for, beside the others.
+    /// Returns the descriptor to poll.
     pub fn file(&self) -> Option<BorrowedFd<'_>> {
         self.file.as_ref().map(AsFd::as_fd)
     }
 }
 
-/// Gives this process another name in the lists of processes, where the system can do that.
+/// Sets the name of this process in process lists, where that is supported.
 pub fn rename(name: &str) {
     #[cfg(target_os = "linux")]
     linux::rename(name);

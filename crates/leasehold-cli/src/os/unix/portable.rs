@@ -1,4 +1,4 @@
-//! What Linux has calls of its own for, by the calls of every Unix. macOS uses it; on Linux, tests do.
+//! POSIX equivalents of the Linux-specific calls, for macOS and for tests on Linux.
 
 use super::SIGNAL_RECORD;
 use nix::errno::Errno;
@@ -11,10 +11,10 @@ use std::io::{self, PipeReader, PipeWriter};
 use std::os::fd::OwnedFd;
 use std::sync::OnceLock;
 
-/// The pipe from the signal handler. Both ends stay open until the process ends.
+/// The signal handler's self-pipe. Both ends stay open until the process exits.
 static SIGNALS: OnceLock<(PipeReader, PipeWriter)> = OnceLock::new();
 
-/// Opens a file with these signals, and those of earlier calls. A handler writes them down.
+/// Opens a pipe to which a handler writes these signals, and those of earlier calls.
 ///
 /// # Errors
 /// Errors of the operating system.
@@ -31,29 +31,29 @@ pub fn signal_file(signals: &SigSet) -> io::Result<File> {
     let action = SigAction::new(handler, SaFlags::SA_RESTART, SigSet::empty());
     // An ignored signal stays ignored, as `nohup` requires.
     for signal in signals.iter().filter(|signal| !super::ignores(*signal as i32)) {
-        // SAFETY: the handler only makes a system call, and keeps `errno`.
+        // SAFETY: the handler only makes a system call, and preserves `errno`.
         let handled = unsafe { sigaction(signal, &action) };
         handled?;
     }
-    // Blocked signals that have arrived are written down now.
+    // Unblocking delivers the pending signals to the handler.
     signals.thread_unblock()?;
     Ok(File::from(OwnedFd::from(reader.try_clone()?)))
 }
 
-/// Writes a signal down. It may interrupt any other code of this process.
+/// The signal handler. It may interrupt any other code of this process.
 extern "C" fn write_down(signal: libc::c_int) {
     let errno = Errno::last_raw();
     let mut record = [0; SIGNAL_RECORD];
     record[..4].copy_from_slice(&signal.to_ne_bytes());
     if let Some((_, writer)) = SIGNALS.get() {
-        // A full pipe has hundreds of unread signals, so this one may be left out.
+        // A full pipe has hundreds of unread signals, so this one may be dropped.
         let _ = rustix::io::write(writer, &record);
     }
     Errno::set_raw(errno);
 }
 
-/// Returns true if a key of the terminal probably sent this signal: it is one of those, and the
-/// keys reach the process group of this process. The system does not name the sender.
+/// Guesses whether the terminal sent this signal, since the system does not report the sender: the
+/// terminal can send it, and our process group is in the foreground.
 pub fn is_from_terminal(signal: i32) -> bool {
     let keys = [libc::SIGINT, libc::SIGQUIT, libc::SIGTSTP, libc::SIGWINCH];
     let flags = OFlags::RDWR | OFlags::CLOEXEC | OFlags::NOCTTY;

@@ -1,4 +1,4 @@
-//! What `agent` and `serve` need of Unix as processes.
+//! Process support for `agent` and `serve` on Unix.
 
 use crate::os::peer::{ClientConnection, ClientProcess, ProcessState};
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
@@ -17,7 +17,7 @@ pub fn file_limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// Raises that limit as far as this user may.
+/// Raises the limit of open files to the hard limit.
 pub fn raise_file_limit() {
     let files = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
@@ -43,7 +43,7 @@ pub fn end_signal() -> io::Result<impl Future<Output = bool>> {
     })
 }
 
-/// Does the same, also for SIGHUP, and keeps all other usual signals from ending the process.
+/// Like [`shutdown_signal`], but also waits for SIGHUP, and ignores SIGQUIT, SIGUSR1 and SIGUSR2.
 ///
 /// # Errors
 /// Errors of the operating system.
@@ -63,13 +63,13 @@ pub fn any_end_signal() -> io::Result<impl Future<Output = bool>> {
 
 /// The standard input and output, as a connection.
 pub struct StandardStreams {
-    // Dropped first: if both are one terminal, the input knows how it was.
+    // Dropped first: if both are one terminal, only the input has saved its original flags.
     output: Unblocked,
     input: Unblocked,
 }
 
 impl StandardStreams {
-    /// Prepares them for a runtime, until this is dropped.
+    /// Makes both streams non-blocking until this is dropped.
     ///
     /// # Errors
     /// Errors of the operating system.
@@ -81,7 +81,7 @@ impl StandardStreams {
     /// Returns the connection to the process that started this one.
     ///
     /// # Errors
-    /// Permission denied for a file: the operating system cannot wait for one.
+    /// Permission denied for a regular file, which cannot be polled.
     pub fn connection(&self) -> io::Result<ClientConnection<Receiver, Sender>> {
         let pid = getppid().map(|pid| pid.as_raw_nonzero().get());
         Ok(ClientConnection {
@@ -93,8 +93,7 @@ impl StandardStreams {
     }
 }
 
-/// An input or output that does not block while this exists. A terminal is shared, and the programs
-/// that use it afterwards would lose output.
+/// Restores the flags on drop: a terminal is shared, and later programs would lose output.
 struct Unblocked {
     copy: OwnedFd,
     flags: OFlags,

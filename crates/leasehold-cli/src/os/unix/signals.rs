@@ -10,7 +10,7 @@ use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd};
 use tokio::net::unix::pipe::Receiver;
 
-/// Signals that are passed on to the command.
+/// Signals that are forwarded to the command.
 pub const FORWARDED: [i32; 8] = [
     libc::SIGINT,
     libc::SIGTERM,
@@ -22,7 +22,7 @@ pub const FORWARDED: [i32; 8] = [
     libc::SIGTSTP,
 ];
 
-/// The number of Ctrl-C.
+/// The signal that Ctrl-C sends.
 pub const INTERRUPT: i32 = libc::SIGINT;
 
 /// Signals that would stop a process that writes to its terminal from the background.
@@ -47,7 +47,7 @@ impl ReceivedSignal {
         self.signal == libc::SIGINT && self.from_terminal
     }
 
-    /// True for signals that end a program, or a wait.
+    /// True for signals that terminate a program or cancel a wait.
     pub fn ends(self) -> bool {
         matches!(self.signal, libc::SIGINT | libc::SIGTERM | libc::SIGHUP | libc::SIGQUIT)
     }
@@ -78,8 +78,7 @@ impl ReceivedSignal {
 /// # Errors
 /// Errors of the operating system.
 pub fn block(signals: &[i32]) -> io::Result<Vec<i32>> {
-    // An ignored signal stays ignored, as `nohup` requires. If it were blocked, it would still be
-    // reported to us.
+    // An ignored signal stays ignored, as `nohup` requires. Blocked, it would be reported to us.
     let wanted = signals.iter().copied().filter(|signal| !os::ignores(*signal));
     let before = set_of(wanted).thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
     Ok(before.iter().map(|signal| signal as i32).collect())
@@ -93,7 +92,7 @@ pub fn block_all() -> io::Result<()> {
     Ok(SigSet::all().thread_block()?)
 }
 
-/// The set of these signals. Leaves out real-time signals, which have no names.
+/// Returns the set of these signals, except for real-time signals, which have no names.
 pub fn set_of(signals: impl IntoIterator<Item = i32>) -> SigSet {
     signals.into_iter().filter_map(|signal| Signal::try_from(signal).ok()).collect()
 }
@@ -129,8 +128,7 @@ impl AsFd for SignalFile {
 pub struct Signals(Receiver);
 
 impl Signals {
-    /// Begins to receive the forwarded signals, which must have been blocked before any thread was
-    /// started.
+    /// Starts to receive the forwarded signals, which must be blocked before any thread starts.
     ///
     /// # Errors
     /// Errors of the operating system.
@@ -138,7 +136,7 @@ impl Signals {
         Ok(Signals(Receiver::from_file_unchecked(SignalFile::open(&FORWARDED)?.0)?))
     }
 
-    /// Waits for the next signal. May be dropped at any await.
+    /// Waits for the next signal. Cancel safe.
     pub async fn next(&self) -> ReceivedSignal {
         let mut info = [0; SIGNAL_RECORD];
         loop {
@@ -152,7 +150,7 @@ impl Signals {
         }
     }
 
-    /// Waits for the next signal that ends a wait. May be dropped at any await.
+    /// Waits for the next signal that cancels a wait. Cancel safe.
     pub async fn end(&self) -> ReceivedSignal {
         loop {
             let received = self.next().await;
@@ -166,8 +164,7 @@ impl Signals {
     }
 }
 
-/// Returns a function that blocks until the next of these signals, which must be blocked in every
-/// thread.
+/// Returns a function that waits for one of these signals, which must be blocked in every thread.
 ///
 /// # Errors
 /// Errors of the operating system.
@@ -183,8 +180,8 @@ pub fn reader(signals: &[i32]) -> io::Result<impl Fn() -> ReceivedSignal + Send 
     })
 }
 
-/// Stops this process by SIGTSTP, with its whole process group if `group`. Returns when it is
-/// continued, or at once if no shell could continue it (an orphaned group).
+/// Stops this process, or its whole group, by SIGTSTP. Returns when it is continued, or at once if
+/// no shell could continue it (an orphaned group).
 pub fn stop(group: bool) {
     let stop = SigSet::from(Signal::SIGTSTP);
     let Ok(before) = stop.thread_swap_mask(SigmaskHow::SIG_UNBLOCK) else { return };
@@ -198,8 +195,7 @@ pub fn stop(group: bool) {
     }
 }
 
-/// Ends this process by SIGINT, as its caller expects of an interrupted program. With `group`,
-/// the whole process group gets the signal.
+/// Raises SIGINT in this process, or its whole group, as callers expect of an interrupted program.
 pub fn die_of_interrupt(group: bool) {
     let _ = SigSet::from(Signal::SIGINT).thread_unblock();
     os::with_default_effect(Signal::SIGINT, || {

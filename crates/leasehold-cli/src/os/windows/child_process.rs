@@ -1,5 +1,4 @@
-//! Starts processes that run a hidden command of this program.
-//! Two pipes connect both sides, on which each message is one line of JSON.
+//! Starts hidden subcommands of the CLI, connected by two pipes that carry lines of JSON.
 
 use super::{checked, owned};
 use crate::os::json_lines::line;
@@ -13,10 +12,10 @@ use windows_sys::Win32::Foundation::{HANDLE_FLAG_INHERIT, SetHandleInformation};
 use windows_sys::Win32::System::Console::GetConsoleProcessList;
 use windows_sys::Win32::System::Threading::{CREATE_NEW_PROCESS_GROUP, CREATE_NO_WINDOW};
 
-/// The connection between a process and its child. It blocks.
+/// The blocking connection between a process and its child.
 #[derive(Debug)]
 pub struct ProcessLink {
-    /// Ends when the other process does.
+    /// Reaches EOF when the other process exits.
     pub input: PipeReader,
     /// Leads to the other process.
     pub output: PipeWriter,
@@ -38,11 +37,10 @@ impl Write for ProcessLink {
     }
 }
 
-/// Starts the hidden command `name` in a process group of its own, and sends it `setup`. `complete`
-/// adds to the command.
+/// Starts the hidden subcommand `name` in a new process group, and sends it `setup`.
 ///
 /// # Errors
-/// Errors of the operating system, if it refuses a process or a pipe.
+/// Fails if the process or a pipe cannot be created.
 pub fn start_apart(
     name: &str,
     setup: &impl Serialize,
@@ -53,17 +51,16 @@ pub fn start_apart(
     Ok((process, link))
 }
 
-/// Does the same, and sends nothing yet.
+/// Like [`start_in_new_group`], but sends no setup.
 ///
 /// # Errors
-/// Errors of the operating system, if it refuses a process or a pipe.
+/// Fails if the process or a pipe cannot be created.
 pub fn spawn_apart(
     name: &str,
     complete: impl FnOnce(&mut Command),
 ) -> io::Result<(Child, ProcessLink)> {
     let ((input, its_output), (its_input, output)) = (io::pipe()?, io::pipe()?);
-    // No other process is started meanwhile that could inherit the handles. The new process closes
-    // them to its own children.
+    // No other process is spawned meanwhile that could inherit them. The child clears the flag.
     let its = [its_input.as_raw_handle(), its_output.as_raw_handle()];
     its.into_iter().try_for_each(|handle| set_inherited(handle, true))?;
     let mut command = Command::new(std::env::current_exe()?);
@@ -75,10 +72,10 @@ pub fn spawn_apart(
     Ok((command.spawn()?, ProcessLink { input, output }))
 }
 
-/// Returns the link to the parent process, from the first argument of the hidden command.
+/// Returns the link to the parent process, from the first argument of the hidden subcommand.
 ///
 /// # Errors
-/// Errors of the operating system, if there are no such pipes.
+/// Fails if there are no such pipes.
 pub fn parent(handles: &OsStr) -> io::Result<ProcessLink> {
     let pair = handles.to_str().and_then(|text| text.split_once(','));
     let (input, output) = pair.filter(|(a, b)| a != b).ok_or(ErrorKind::InvalidInput)?;
@@ -88,8 +85,8 @@ pub fn parent(handles: &OsStr) -> io::Result<ProcessLink> {
 fn inherited(number: &str) -> io::Result<OwnedHandle> {
     let handle = number.parse::<usize>().map_err(|_| ErrorKind::InvalidInput)? as RawHandle;
     set_inherited(handle, false)?;
-    // SAFETY: the handle is open, and by the protocol of the hidden command nothing else in this
-    // process has it.
+    // SAFETY: the handle is open, and by the protocol of the hidden subcommand nothing else in this
+    // process owns it.
     unsafe { owned(handle) }
 }
 

@@ -1,7 +1,7 @@
 //! Finds a user's command by `PATH` and `PATHEXT`.
 //!
 //! The standard library finds only `.exe` files. Given the path of a `.cmd` or `.bat` file, it
-//! escapes the arguments for `cmd.exe`, and refuses those with a line break.
+//! escapes the arguments for `cmd.exe`, and rejects those with a line break.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -9,7 +9,7 @@ use std::os::windows::process::CommandExt;
 use std::path::{self, Path, PathBuf};
 use std::process::Command;
 
-/// The extensions of what can be started without another interpreter, in the usual order.
+/// The extensions that can be started without an interpreter, in the usual order.
 const STARTABLE: [&str; 4] = [".com", ".exe", ".bat", ".cmd"];
 
 /// Returns the command for a program and its arguments.
@@ -19,7 +19,7 @@ pub fn command(words: &[OsString]) -> Command {
     let found = find(Path::new(&words[0]), &directories, &extensions);
     let mut command = Command::new(found.as_deref().map_or(&*words[0], Path::as_os_str));
     match words {
-        // `cmd.exe` knows no escaped quotes. It removes the outer ones, and reads the rest as typed.
+        // `cmd.exe` has no escaped quotes. It removes the outer ones, and reads the rest as typed.
         [_, options @ .., line] if is_quoted_line(words) => {
             command.args(options).raw_arg(format!("\"{}\"", line.display()))
         }

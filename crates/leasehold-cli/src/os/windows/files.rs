@@ -1,4 +1,4 @@
-//! The files that the program writes on Windows.
+//! Output files on Windows.
 
 use std::fs::File;
 use std::io;
@@ -6,8 +6,7 @@ use std::os::windows::io::{AsHandle, AsRawHandle};
 use std::path::Path;
 use windows_sys::Win32::Storage::FileSystem::{FILE_TYPE_PIPE, GetFileType};
 
-/// Opens a file that must be written to, not replaced: the output of this process, a pipe or a
-/// device. `None` for any other.
+/// Opens a target that must not be replaced: our stdout, a pipe or a device; else `None`.
 pub fn stream(file: &Path) -> Option<io::Result<File>> {
     if file == Path::new("-") {
         return Some(io::stdout().as_handle().try_clone_to_owned().map(File::from));

@@ -1,4 +1,4 @@
-//! Job objects, which contain a process and all its descendants, and what names them to others.
+//! Job objects, which contain a process and all its descendants, and named markers.
 
 use super::{Pid, checked, owned, wide};
 use std::io;
@@ -21,15 +21,14 @@ use windows_sys::Win32::System::Threading::{
     WaitForSingleObject,
 };
 
-/// The access right `JOB_OBJECT_QUERY`.
 const QUERY: u32 = 4;
 
-/// The exit code of a terminated process: what a shell reports after SIGKILL.
+/// What a Unix shell reports after SIGKILL.
 const TERMINATED: u32 = 137;
 
 #[link(name = "ntdll")]
 unsafe extern "system" {
-    // The standard library does not give the thread that `ResumeThread` would need.
+    // The standard library does not expose the thread that `ResumeThread` would need.
     fn NtResumeProcess(process: HANDLE) -> NTSTATUS;
 }
 
@@ -45,13 +44,13 @@ impl JobObject {
     pub fn create(name: Option<&str>) -> io::Result<JobObject> {
         let name = name.map(wide);
         let name = name.as_ref().map_or(null(), |name| name.as_ptr());
-        // SAFETY: the name ends with a zero, and the handle is new.
+        // SAFETY: the name is NUL-terminated, and the handle is new.
         unsafe { owned(CreateJobObjectW(null(), name)) }.map(JobObject)
     }
 
     /// Opens the job with this name, for [`JobObject::members`].
     pub fn open(name: &str) -> Option<JobObject> {
-        // SAFETY: the name ends with a zero, and the handle is new.
+        // SAFETY: the name is NUL-terminated, and the handle is new.
         unsafe { owned(OpenJobObjectW(QUERY, 0, wide(name).as_ptr())) }.ok().map(JobObject)
     }
 
@@ -66,7 +65,7 @@ impl JobObject {
         }
         let (class, size) = (JobObjectExtendedLimitInformation, size_of_val(&limits) as u32);
         let limits = (&raw const limits).cast();
-        // SAFETY: the structure is that of the class, and has this size.
+        // SAFETY: the structure matches the class, and has this size.
         checked(unsafe { SetInformationJobObject(self.0.as_raw_handle(), class, limits, size) })
     }
 
@@ -137,29 +136,29 @@ impl JobObject {
     }
 }
 
-/// A name that other processes of this user can see, while a process has it and none has revoked it.
+/// A name that this user's processes can see, while a handle to it is open and it is not revoked.
 #[derive(Debug)]
 pub struct Mark(OwnedHandle);
 
 impl Mark {
-    /// Creates the mark, or opens it.
+    /// Creates or opens the marker.
     ///
     /// # Errors
     /// Errors of the operating system.
     pub fn create(name: &str) -> io::Result<Mark> {
-        // SAFETY: the name ends with a zero, and the handle is new.
+        // SAFETY: the name is NUL-terminated, and the handle is new.
         unsafe { owned(CreateEventW(null(), 1, 0, wide(name).as_ptr())) }.map(Mark)
     }
 
-    /// Revokes the mark for good.
+    /// Revokes the marker permanently.
     pub fn revoke(&self) {
         // SAFETY: the handle is open.
         unsafe { SetEvent(self.0.as_raw_handle()) };
     }
 
-    /// Returns true if this mark exists, and was not revoked.
+    /// Returns true if this marker exists and was not revoked.
     pub fn stands(name: &str) -> bool {
-        // SAFETY: the name ends with a zero, and the handle is new.
+        // SAFETY: the name is NUL-terminated, and the handle is new.
         let event =
             unsafe { owned(OpenEventW(SYNCHRONIZATION_SYNCHRONIZE, 0, wide(name).as_ptr())) };
         // SAFETY: the handle is open.
@@ -177,7 +176,7 @@ pub fn processes() -> Vec<(Pid, String)> {
     let mut entry =
         PROCESSENTRY32W { dwSize: size_of::<PROCESSENTRY32W>() as u32, ..Default::default() };
     let mut found = Vec::new();
-    // SAFETY: the handle is open, and the structure has the size that it names.
+    // SAFETY: the handle is open, and `dwSize` is the size of the structure.
     let mut has_entry = unsafe { Process32FirstW(snapshot.as_raw_handle(), &mut entry) };
     while has_entry != 0 {
         let name = entry.szExeFile.split(|unit| *unit == 0).next().unwrap_or_default();

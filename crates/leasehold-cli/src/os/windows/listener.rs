@@ -21,13 +21,12 @@ use windows_sys::Win32::System::Threading::{GetCurrentProcess, OpenProcessToken}
 /// True if a client passes a listening socket to its own agent. Otherwise it names one in `--socket`.
 pub const IS_INHERITED: bool = false;
 
-/// The beginning of the path of each local pipe.
 const PIPES: &str = r"\\.\pipe\";
 
 /// The connection of a client.
 pub type Accepted = ClientConnection<ReadHalf<NamedPipeServer>, WriteHalf<NamedPipeServer>>;
 
-/// Where the clients of an agent connect.
+/// The listener that accepts the clients of an agent.
 pub struct AgentListener {
     path: PathBuf,
     /// Who may open the pipe, in the security descriptor definition language.
@@ -40,7 +39,7 @@ impl AgentListener {
     /// Returns the standard input as a listener, if it is one.
     ///
     /// # Errors
-    /// None. On Windows it never is.
+    /// Never fails: on Windows, the standard input is never a listener.
     pub fn inherited() -> io::Result<Option<AgentListener>> {
         Ok(None)
     }
@@ -48,7 +47,7 @@ impl AgentListener {
     /// Listens at `path`.
     ///
     /// # Errors
-    /// Errors of the operating system, and if the path is no pipe or is in use.
+    /// Errors of the operating system, and if the path is not a pipe or is in use.
     pub fn bind(path: &Path, mode: Option<u32>) -> io::Result<AgentListener> {
         if mode.is_some() {
             return Err(io::Error::other(
@@ -57,11 +56,11 @@ impl AgentListener {
         }
         let text = path.to_string_lossy().to_ascii_lowercase();
         if text.strip_prefix(PIPES).is_none_or(str::is_empty) {
-            return Err(io::Error::other(format!("on Windows, write a named pipe: {PIPES}NAME")));
+            return Err(io::Error::other(format!("on Windows, use a named pipe: {PIPES}NAME")));
         }
-        let taken = || io::Error::other("another process has this pipe");
+        let taken = || io::Error::other("the pipe is in use by another process");
         // Wine would create a second first instance.
-        // SAFETY: the name ends with a zero.
+        // SAFETY: the name is NUL-terminated.
         if unsafe { WaitNamedPipeW(wide(path).as_ptr(), 1) } != 0 {
             return Err(taken());
         }
@@ -74,7 +73,7 @@ impl AgentListener {
         Ok(AgentListener { path: path.into(), access, next })
     }
 
-    /// Waits for the next client. May be dropped at any await.
+    /// Waits for the next client. Cancel safe.
     ///
     /// # Errors
     /// Errors of the operating system.
@@ -91,22 +90,22 @@ impl AgentListener {
         Ok(ClientConnection { input, output, process, other_than: None })
     }
 
-    /// Removes what a client made for the listener of its own agent. A pipe leaves nothing behind.
+    /// Does nothing, since a pipe leaves no files behind.
     pub fn remove_private(self) {}
 }
 
-/// Continues in the background. Returns true if another process has taken over. On Windows this one
-/// goes on: its client has started it without a console, and nobody must wait for it.
+/// Returns false, so this process continues: its client has started it without a console, and no
+/// process has to reap it.
 ///
 /// # Errors
-/// None. Other systems may refuse a process.
+/// Never fails on Windows.
 pub fn detach() -> io::Result<bool> {
     Ok(false)
 }
 
 fn instance(path: &Path, access: &[u16], is_first: bool) -> io::Result<NamedPipeServer> {
     let mut descriptor = null_mut();
-    // SAFETY: the text ends with a zero, and the size is optional.
+    // SAFETY: the string is NUL-terminated, and the size is optional.
     checked(unsafe {
         ConvertStringSecurityDescriptorToSecurityDescriptorW(
             access.as_ptr(),
@@ -130,7 +129,6 @@ fn instance(path: &Path, access: &[u16], is_first: bool) -> io::Result<NamedPipe
     pipe
 }
 
-/// Returns the security identifier of this process's user, as text.
 fn own_user() -> io::Result<String> {
     let mut token = null_mut();
     // SAFETY: the handle of the current process is always valid, and that of the token is new.
@@ -146,7 +144,7 @@ fn own_user() -> io::Result<String> {
     let mut text = null_mut();
     // SAFETY: the identifier lies in the buffer.
     checked(unsafe { ConvertSidToStringSidW(buffer[0].User.Sid, &mut text) })?;
-    // SAFETY: the system allocated the text, which ends with a zero.
+    // SAFETY: the system allocated the string, which is NUL-terminated.
     unsafe {
         let units: Vec<u16> = (0..).map(|at| *text.add(at)).take_while(|unit| *unit != 0).collect();
         LocalFree(text.cast());

@@ -28,7 +28,7 @@ pub type Pid = u32;
 /// The error number for too many open files: `WSAEMFILE`.
 pub const TOO_MANY_FILES: i32 = 10024;
 
-/// Returns the current time on the clock of the deadlines, which is that of the library.
+/// Returns the current time on the deadline clock, which the library uses too.
 pub fn now() -> Instant {
     static TICKS_PER_SECOND: LazyLock<i64> = LazyLock::new(|| {
         let mut frequency = 0;
@@ -47,8 +47,7 @@ pub fn own_pid() -> Pid {
     std::process::id()
 }
 
-/// Returns the shell's process group for this job, and whether this process leads it. Windows has no
-/// job control.
+/// Returns no process group, since Windows has no job control.
 pub fn shell_job() -> (i32, bool) {
     (0, false)
 }
@@ -59,12 +58,11 @@ pub fn raise_priority() {
     unsafe { SetThreadPriority(GetCurrentThread(), THREAD_PRIORITY_TIME_CRITICAL) };
 }
 
-/// Returns the error of a call that has returned false.
 fn checked(result: BOOL) -> io::Result<()> {
     if result == 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Takes over the handle that a call has returned, or returns its error.
+/// Takes ownership of the handle that a call has returned, or returns the call's error.
 ///
 /// # Safety
 /// Nothing else may close the handle.
@@ -76,7 +74,7 @@ unsafe fn owned(handle: HANDLE) -> io::Result<OwnedHandle> {
     Ok(unsafe { OwnedHandle::from_raw_handle(handle) })
 }
 
-/// Returns a text as the system takes it, with a zero at its end.
+/// Encodes a string as NUL-terminated UTF-16.
 fn wide(text: impl AsRef<OsStr>) -> Vec<u16> {
     text.as_ref().encode_wide().chain([0]).collect()
 }

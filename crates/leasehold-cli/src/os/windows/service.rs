@@ -1,4 +1,4 @@
-//! What `agent` and `serve` need of Windows as processes.
+//! Process support for `agent` and `serve` on Windows.
 
 use super::owned;
 use super::signals::Signals;
@@ -16,13 +16,13 @@ pub fn file_limit() -> Option<u64> {
     None
 }
 
-/// Raises that limit as far as this user may.
+/// Does nothing, since Windows has no such limit.
 pub fn raise_file_limit() {}
 
-/// Leaves the caller's process group. On Windows, only the caller can choose that.
+/// Does nothing: on Windows, only the parent can choose the process group.
 pub fn leave_group() {}
 
-/// Waits for the first signal to end from now on. Returns true if it is Ctrl-C.
+/// Waits for the next terminating signal. Returns true if it is Ctrl-C.
 ///
 /// # Errors
 /// Errors of the operating system.
@@ -31,7 +31,7 @@ pub fn end_signal() -> io::Result<impl Future<Output = bool>> {
     Ok(async move { signals.end().await.is_ctrl_c() })
 }
 
-/// Does the same, and keeps all other usual signals from ending the process.
+/// The same as [`shutdown_signal`], which handles every console event.
 ///
 /// # Errors
 /// Errors of the operating system.
@@ -43,10 +43,10 @@ pub fn any_end_signal() -> io::Result<impl Future<Output = bool>> {
 pub struct StandardStreams(());
 
 impl StandardStreams {
-    /// Prepares them for a runtime.
+    /// Does nothing, since the streams need no setup on Windows.
     ///
     /// # Errors
-    /// None. Other systems may refuse.
+    /// Never fails on Windows.
     pub fn new() -> io::Result<StandardStreams> {
         Ok(StandardStreams(()))
     }
@@ -54,7 +54,7 @@ impl StandardStreams {
     /// Returns the connection to the process that started this one, which names itself in `hello`.
     ///
     /// # Errors
-    /// None. Other systems cannot wait for a file.
+    /// Never fails on Windows.
     pub fn connection(&self) -> io::Result<ClientConnection<Stdin, Stdout>> {
         let (input, output) = (tokio::io::stdin(), tokio::io::stdout());
         let process = ClientProcess { pid: None, is_client: false };

@@ -1,9 +1,9 @@
 //! The usual shell of Windows, for hints.
 
-/// The command that runs a line of shell.
+/// The command that runs a shell line.
 pub const RUN_LINE: &str = "cmd /c";
 
-/// The shell does these itself, and there are no programs for them.
+/// Shell builtins, which have no executable.
 pub const BUILTINS: &[&str] = &[
     "call", "cd", "copy", "del", "dir", "echo", "erase", "exit", "for", "if", "md", "mkdir",
     "mklink", "move", "rd", "ren", "rename", "rmdir", "set", "start", "type",
@@ -13,10 +13,10 @@ pub const BUILTINS: &[&str] = &[
 pub const INTERPRETERS: &[(&str, &str)] =
     &[(".js", "node"), (".ps1", "powershell -File"), (".py", "python")];
 
-/// The variable that leads to the default lock file.
+/// The environment variable that locates the default lock file.
 pub const STATE_VARIABLE: &str = "LOCALAPPDATA";
 
-/// Returns a text as one word of a command line.
+/// Quotes a string as one argument of a command line.
 pub fn quoted(word: &str) -> String {
     let is_plain = !word.is_empty() && !word.contains([' ', '"', '|', '&', '<', '>', '^']);
     if is_plain { word.into() } else { format!("\"{}\"", word.replace('"', "\\\"")) }

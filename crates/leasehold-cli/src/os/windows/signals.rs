@@ -11,13 +11,13 @@ use windows_sys::Win32::System::Console::{
 };
 use windows_sys::core::BOOL;
 
-// The numbers of the nearest signals of Unix, so that exit codes are the same.
+// The numbers of the closest Unix signals, so that exit codes are the same.
 const CLOSE: i32 = 1;
-/// The number of Ctrl-C.
+/// The signal that Ctrl-C sends.
 pub const INTERRUPT: i32 = 2;
 const BREAK: i32 = 3;
 
-/// Signals that are passed on to the command.
+/// Signals that are forwarded to the command.
 pub const FORWARDED: [i32; 3] = [CLOSE, INTERRUPT, BREAK];
 
 /// Signals that would stop a process that writes to its terminal from the background.
@@ -26,7 +26,6 @@ pub const BACKGROUND_OUTPUT: [i32; 0] = [];
 /// Signals after which a program must restore its terminal.
 pub const OF_SCREEN: [i32; 3] = FORWARDED;
 
-/// Signals that have arrived, and were not read yet.
 static PENDING: Mutex<VecDeque<i32>> = Mutex::new(VecDeque::new());
 static ARRIVED: Notify = Notify::const_new();
 
@@ -45,7 +44,7 @@ impl ReceivedSignal {
         self.signal == INTERRUPT
     }
 
-    /// True for signals that end a program, or a wait.
+    /// True for signals that terminate a program or cancel a wait.
     pub fn ends(self) -> bool {
         true
     }
@@ -61,11 +60,11 @@ impl ReceivedSignal {
     }
 }
 
-/// Keeps all events of the console from ending this process. Returns the signals that were blocked
+/// Keeps console events from terminating this process. Returns the signals that were blocked
 /// before: none, since no process inherits a handler.
 ///
 /// # Errors
-/// None. Other systems may refuse.
+/// Never fails on Windows.
 pub fn block(_signals: &[i32]) -> io::Result<Vec<i32>> {
     static INSTALLED: Once = Once::new();
     // SAFETY: the handler is a function, which lasts as long as the process.
@@ -73,15 +72,15 @@ pub fn block(_signals: &[i32]) -> io::Result<Vec<i32>> {
     Ok(Vec::new())
 }
 
-/// Does the same, in a process that reads no signal.
+/// Like [`block`], for a process that reads no signal.
 ///
 /// # Errors
-/// None. Other systems may refuse.
+/// Never fails on Windows.
 pub fn block_all() -> io::Result<()> {
     block(&FORWARDED).map(drop)
 }
 
-/// Writes an event down. The system calls it on a new thread.
+/// The console event handler. The system calls it on a new thread.
 extern "system" fn write_down(event: u32) -> BOOL {
     let signal = match event {
         CTRL_C_EVENT => INTERRUPT,
@@ -95,7 +94,7 @@ extern "system" fn write_down(event: u32) -> BOOL {
     if signal != CLOSE {
         return 1;
     }
-    // The process would end when this returns. Until then it has some seconds to release its locks.
+    // Returning would terminate the process. Until then it has a few seconds to release its locks.
     loop {
         thread::park();
     }
@@ -113,12 +112,12 @@ impl Signals {
     /// Begins to receive signals.
     ///
     /// # Errors
-    /// None. Other systems may refuse.
+    /// Never fails on Windows.
     pub fn open() -> io::Result<Signals> {
         block_all().map(Signals)
     }
 
-    /// Waits for the next signal. May be dropped at any await.
+    /// Waits for the next signal. Cancel safe.
     pub async fn next(&self) -> ReceivedSignal {
         loop {
             if let Some(signal) = pending().pop_front() {
@@ -129,7 +128,7 @@ impl Signals {
         }
     }
 
-    /// Waits for the next signal that ends a wait. May be dropped at any await.
+    /// Waits for the next signal that cancels a wait. Cancel safe.
     pub async fn end(&self) -> ReceivedSignal {
         self.next().await
     }
@@ -156,10 +155,10 @@ pub fn break_own_group() {
     unsafe { GenerateConsoleCtrlEvent(CTRL_BREAK_EVENT, std::process::id()) };
 }
 
-/// Stops this process as a job of a shell. Windows has no job control, so it returns at once.
+/// Does nothing, since Windows has no job control.
 pub fn stop(_group: bool) {}
 
-/// Tells the caller that Ctrl-C has ended this process. On Windows it has seen the key itself.
+/// Does nothing: on Windows, the caller receives Ctrl-C itself.
 pub fn die_of_interrupt(_group: bool) {}
 
 /// Returns the name of a signal.

@@ -269,7 +269,7 @@ fn a_lock_is_taken_away_with_the_token_and_the_log_says_by_which_person() {
 
     force_release(&mut browser);
 
-    browser.expect(&["revoked; free when its holder lets go"]);
+    browser.expect(&["revoked; free when its holder releases it"]);
     assert_eq!(holder.end().code(), Some(70));
     let log = site.place.read("serve.err");
     assert!(log.contains("\"Ann\" at 127.0.0.1:"), "{log}");
