@@ -1,7 +1,6 @@
-//! Takes and gives back permits with 16 tasks, for the comparison in `rivals/permits.py`.
+//! Acquires and releases permits with 16 tasks, for the comparison in `rivals/permits.py`.
 //!
-//! `permits URL semaphore|read-write SECONDS` prints the grants per second and the p99 of the waits in
-//! milliseconds.
+//! `permits URL semaphore|read-write SECONDS` prints the grants per second and the p99 wait in ms.
 
 use leasehold::{Client, Mutex};
 use std::time::{Duration, Instant};
@@ -10,10 +9,10 @@ use std::time::{Duration, Instant};
 async fn main() {
     let [url, kind, seconds]: [String; 3] =
         std::env::args().skip(1).collect::<Vec<_>>().try_into().expect("URL KIND SECONDS");
-    let client = Client::connect(&url).await.expect("a Redis server");
-    let both = client.rw_lock("read-write").expect("a name");
+    let client = Client::connect(&url).await.expect("failed to connect");
+    let both = client.rw_lock("read-write").expect("the name is valid");
     let locks = match &*kind {
-        "semaphore" => vec![client.semaphore("semaphore", 5).expect("a name")],
+        "semaphore" => vec![client.semaphore("semaphore", 5).expect("the name is valid")],
         // One writer, nine readers.
         _ => [vec![both.write()], vec![both.read(); 9]].concat(),
     };
@@ -21,7 +20,7 @@ async fn main() {
     run(&locks, Duration::from_secs_f64(seconds.parse().expect("seconds"))).await;
 }
 
-/// Each task takes the locks in turn.
+/// Each task cycles through `locks`.
 async fn run(locks: &[Mutex], span: Duration) {
     let end = Instant::now() + span;
     let tasks: Vec<_> = (0..16)
@@ -34,8 +33,8 @@ async fn run(locks: &[Mutex], span: Duration) {
                     if begun >= end {
                         break;
                     }
-                    let guard = locks[number % locks.len()].acquire().await.expect("a grant");
-                    guard.release().await.expect("a release");
+                    let guard = locks[number % locks.len()].acquire().await.expect("acquire");
+                    guard.release().await.expect("release");
                     waits.push(begun.elapsed());
                 }
                 waits

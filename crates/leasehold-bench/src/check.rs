@@ -1,18 +1,15 @@
-//! Judges every run: holds of one lock must not overlap, and their tokens must rise in that order.
+//! The safety check of every run: holds of one lock must not overlap, and tokens must increase.
 
 use crate::record::Record;
 
-/// Returns every broken promise among the holds of one lock by all processes. `holds` is sorted by
-/// start.
+/// Checks the holds of one lock by all processes. `holds` must be sorted by start time.
 pub fn violations(holds: &[Record]) -> Vec<String> {
     let mut found = Vec::new();
     let mut until = 0;
     for hold in holds {
         if hold.start < until {
-            found.push(format!(
-                "two held at once, for {} µs at least",
-                (until - hold.start).div_ceil(1_000)
-            ));
+            let overlap_us = (until - hold.start).div_ceil(1_000);
+            found.push(format!("two holds overlapped for at least {overlap_us} µs"));
         }
         until = until.max(hold.end);
     }
@@ -55,7 +52,6 @@ mod tests {
         assert_eq!(violations(&[hold(1, 2, 7), hold(3, 4, 6)]).len(), 1);
     }
 
-    /// Threads hold without any lock, then under a lock. Only the first must be reported.
     #[test]
     fn threads_without_a_lock_are_caught_and_with_one_are_not() {
         let held = |locked: bool| {

@@ -1,24 +1,24 @@
-//! The one clock of all processes of a run: `CLOCK_BOOTTIME`, in nanoseconds.
+//! The clock that all processes of a run share: `CLOCK_BOOTTIME`, in nanoseconds.
 
 use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
 
-/// Nanoseconds since the host started.
+/// Nanoseconds since boot.
 pub fn now() -> u64 {
     nanoseconds(ClockId::Boottime)
 }
 
-/// Nanoseconds of processor time that this process has used so far.
+/// The CPU time of this process, in nanoseconds.
 pub fn cpu_used() -> u64 {
     nanoseconds(ClockId::ProcessCPUTime)
 }
 
-/// Nanoseconds of processor time that this thread has used so far.
+/// The CPU time of this thread, in nanoseconds.
 pub fn thread_cpu_used() -> u64 {
     nanoseconds(ClockId::ThreadCPUTime)
 }
 
-/// Blocks the thread until `at`.
+/// Blocks the thread until `deadline`.
 pub fn sleep_until(at: u64) {
     std::thread::sleep(Duration::from_nanos(at.saturating_sub(now())));
 }

@@ -1,4 +1,4 @@
-//! The groups of the benchmark: a workload, its contenders, and the reference of the ratios.
+//! The benchmark groups: a workload, its contenders, and the baseline for their ratios.
 
 use crate::contenders::Kind;
 use crate::placement::Placement::{self, Cross, Same};
@@ -7,14 +7,14 @@ use crate::run::{Outcome, Shape};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The figure that a group compares.
+/// The value by which a group compares its contenders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Figure {
     /// Cycles per second.
     Cycles,
     /// Hand-offs per second.
     HandOffs,
-    /// The median time from a release to the grant.
+    /// The median time from a release to the next grant.
     Gap,
 }
 
@@ -36,17 +36,17 @@ impl Figure {
     }
 }
 
-/// One workload and its contenders, which run in turns.
+/// One workload and its contenders, whose runs alternate.
 #[derive(Clone, Debug)]
 pub struct Group {
     /// `WORKLOAD/PLACEMENT/SIZE`
     pub name: String,
     pub figure: Figure,
     pub shape: Shape,
-    /// The contenders in the order in which they run. Ratios refer to the first.
+    /// In the order in which they run. The first is the baseline.
     pub members: Vec<Kind>,
-    /// The number of repetitions, in turns with other groups. Many short runs in turns show
-    /// differences of a few percent. For a single task, two identical processes differ by a fifth.
+    /// Multiplies the number of repetitions. Many short alternating runs reveal differences of a
+    /// few percent, although two identical single-task processes can differ by 20 %.
     pub rounds: usize,
 }
 
@@ -109,7 +109,6 @@ fn uncontended(placement: Placement, tasks: usize, quick: bool) -> Group {
     }
 }
 
-/// Measures the cost of metrics.
 fn observed(tasks: usize, quick: bool) -> Group {
     let (time, rounds) = if quick { (ms(200), 1) } else { (ms(500), 4) };
     Group {
@@ -131,7 +130,8 @@ fn one_key(tasks: usize, quick: bool) -> Group {
         members.extend([Kind::Bare, Kind::Poll10, Kind::Rslock]);
     }
     let name = format!("one-key/cross/{tasks}-tasks");
-    Group { name, figure: Figure::HandOffs, shape: shape(Cross, tasks, time), members, rounds: 1 }
+    let shape = shape(Cross, tasks, time);
+    Group { name, figure: Figure::HandOffs, shape, members, rounds: 1 }
 }
 
 fn processes(quick: bool) -> Group {
@@ -150,7 +150,7 @@ fn processes(quick: bool) -> Group {
 }
 
 fn latency(placement: Placement, quick: bool) -> Group {
-    let time = if quick { ms(300) } else { ms(1_500) };
+    let (time, hold) = (if quick { ms(300) } else { ms(1_500) }, Hold::ms(1, 20));
     let mut members = vec![Kind::Blpop, Kind::OursAlone, Kind::Fifo];
     if placement == Cross && !quick {
         members.extend([Kind::Poll1, Kind::Rslock1]);
@@ -158,14 +158,13 @@ fn latency(placement: Placement, quick: bool) -> Group {
     Group {
         name: format!("latency/{placement}/2x1-tasks"),
         figure: Figure::Gap,
-        shape: Shape { processes: 2, hold: Hold::ms(1, 20), ..shape(placement, 1, time) },
+        shape: Shape { processes: 2, hold, ..shape(placement, 1, time) },
         members,
         rounds: 1,
     }
 }
 
-/// The outcomes of one group: for each contender one per repetition, and one more for the base at
-/// the end.
+/// The outcomes of one group: one per contender and repetition, plus a final run of the baseline.
 #[derive(Clone, Debug)]
 pub struct Measured {
     pub group: Group,
@@ -173,13 +172,13 @@ pub struct Measured {
 }
 
 impl Measured {
-    /// The figure of each repetition of `kind`.
+    /// Returns the metric of each repetition of `kind`.
     pub fn figures(&self, kind: Kind, figure: impl Fn(&Outcome) -> f64) -> Vec<f64> {
         let repeats = if kind == self.group.base() { self.repeats() } else { usize::MAX };
         self.outcomes.get(&kind).into_iter().flatten().take(repeats).map(figure).collect()
     }
 
-    /// The ratio of each repetition of `kind` to its neighbours of `base`.
+    /// Returns the ratio of each repetition of `kind` to the adjacent runs of `base`.
     pub fn ratios(
         &self,
         kind: Kind,
@@ -190,7 +189,7 @@ impl Measured {
         crate::stats::ratios(&self.figures(kind, figure), &base)
     }
 
-    /// All values of all repetitions of `kind`, sorted.
+    /// Returns the samples of all repetitions of `kind`, sorted.
     pub fn pooled(&self, kind: Kind, of: impl Fn(&Outcome) -> &Vec<u64>) -> Vec<u64> {
         let mut all: Vec<u64> = self
             .outcomes
@@ -203,7 +202,7 @@ impl Measured {
         all
     }
 
-    /// Returns how often each contender ran, without the base's last run.
+    /// Returns how often each contender ran, not counting the baseline's final run.
     pub fn repeats(&self) -> usize {
         let others = self.outcomes.iter().filter(|(kind, _)| **kind != self.group.base());
         others.map(|(_, outcomes)| outcomes.len()).max().unwrap_or(usize::MAX)

@@ -1,4 +1,4 @@
-//! A client process that does the steps its parent sends: acquires many locks, waits, releases.
+//! A client process that executes its parent's steps: acquire many locks, wait, report, release.
 
 use crate::contenders::{Kind, Seat, blpop, fifo, ours, poll};
 use crate::worker::{Spec, runtime};
@@ -11,31 +11,26 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
-/// How many locks are acquired at a time.
 const AT_ONCE: usize = 64;
 
-/// How often all guards are checked. A guard with at least a third of its lease and a second left
-/// at each check was never in doubt.
+/// A guard that had a third of its lease plus this interval left at every check was never in doubt.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The answer to each step.
+/// The response to each step.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Status {
-    /// Processor time of the process so far, in nanoseconds, without that of the checks.
+    /// The CPU time of the process in nanoseconds, excluding that of the guard checks.
     pub cpu: u64,
     pub held: usize,
-    /// How often a guard was in doubt: with less than a third of its lease left.
+    /// How often a check found a guard with less than a third of its lease left.
     pub doubts: u64,
-    /// How many guards do not hold.
+    /// How many guards have lost their lock.
     pub lost: u64,
-    /// The shortest lease that was seen, in milliseconds.
+    /// The shortest remaining lease at any check.
     pub least_left_ms: u64,
 }
 
-/// Runs the process. Each input line is a step, answered by a [`Status`].
-///
-/// # Errors
-/// Errors of the locks, and unknown steps.
+/// Reads one step per input line, and responds to each with a [`Status`].
 pub fn run(spec: &Spec) -> Result<(), Fault> {
     placement::pin(std::process::id(), 0)?;
     let runtime = runtime(spec.workers)?;
@@ -50,11 +45,11 @@ pub fn run(spec: &Spec) -> Result<(), Fault> {
         Kind::Fifo => wait(&runtime, runtime.block_on(fifo::seats(url, keys))?),
         #[cfg(feature = "rivals")]
         Kind::Rslock => wait(&runtime, crate::contenders::rslock::seats(url, keys, None)),
-        other => Err(format!("{other} keeps nothing").into()),
+        other => Err(format!("{other} does not support steps").into()),
     }
 }
 
-/// Returns the next step, or `None` if the parent has closed the input.
+/// Returns `None` once the parent has closed stdin.
 fn step() -> Result<Option<String>, Fault> {
     let mut line = String::new();
     let read = io::stdin().lock().read_line(&mut line)?;
@@ -69,7 +64,7 @@ fn say(status: Status) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Only waits for the lock. The process ends by being killed.
+/// Runs a contender that only waits for the lock. At the end the process exits without cleanup.
 fn wait<S: Seat>(runtime: &Runtime, seats: Vec<S>) -> Result<(), Fault> {
     let mut seats = Some(seats);
     say(Status::default())?;
@@ -83,7 +78,7 @@ fn wait<S: Seat>(runtime: &Runtime, seats: Vec<S>) -> Result<(), Fault> {
 }
 
 fn start_waiting<S: Seat>(runtime: &Runtime, mut seat: S) -> Option<tokio::task::JoinHandle<()>> {
-    // The last task that gets the lock releases it. An error then is not part of the measurement.
+    // A task that gets the lock releases it. Errors at that point are not part of the measurement.
     let waiting = async move {
         if seat.acquire().await.is_ok() {
             let _ = seat.release().await;
@@ -121,7 +116,7 @@ fn keep(spec: &Spec, runtime: &Runtime) -> Result<(), Fault> {
                 waiting.drain(..).for_each(|task| task.abort());
                 runtime.block_on(release(watched.take()))?;
             }
-            other => return Err(format!("an unknown step {other:?}").into()),
+            other => return Err(format!("unknown step {other:?}").into()),
         }
         say(watched.status())?;
     }
@@ -167,14 +162,13 @@ async fn release(mut guards: Vec<Guard>) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Guards, and counters of their states.
 #[derive(Default)]
 struct Watched {
     guards: Mutex<Vec<Guard>>,
     doubts: AtomicU64,
     lost: AtomicU64,
     least_left_ms: AtomicU64,
-    /// Processor time of the checks, in nanoseconds.
+    /// The CPU time of the checks, in nanoseconds.
     cpu: AtomicU64,
 }
 
@@ -206,7 +200,6 @@ impl Watched {
         self.cpu.fetch_add(clock::thread_cpu_used() - before, Ordering::Relaxed);
     }
 
-    /// Checks the guards until none is left.
     fn look_again_and_again(&self) {
         loop {
             std::thread::sleep(LOOK);

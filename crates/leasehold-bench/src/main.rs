@@ -28,7 +28,7 @@ fn main() -> ExitCode {
     let role = std::env::args().nth(1).unwrap_or_default();
     let done = match role.as_str() {
         "worker" => told().and_then(|spec| worker::run(&spec)).map(|()| true),
-        "keeper" => told().and_then(|spec| keeper::run(&spec)).map(|()| true),
+        "step-worker" => told().and_then(|spec| keeper::run(&spec)).map(|()| true),
         _ => suite::run(&Options::parse()),
     };
     match done {
@@ -41,7 +41,6 @@ fn main() -> ExitCode {
     }
 }
 
-/// Reads the specification that the parent sends to a client process at its start.
 fn told() -> Result<worker::Spec, Fault> {
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;

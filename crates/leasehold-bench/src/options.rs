@@ -2,7 +2,7 @@
 
 use clap::Parser;
 
-/// The reason why a figure could not be measured.
+/// The error of a failed measurement.
 pub type Fault = Box<dyn std::error::Error + Send + Sync>;
 
 /// Measures Leasehold against other locks on one private redis-server.
@@ -36,7 +36,7 @@ impl Options {
         self.repeat.unwrap_or(if self.quick { 1 } else { 5 })
     }
 
-    /// True if `name` is to be run.
+    /// Returns true if `--only` selects the benchmark `name`.
     pub fn wants(&self, name: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|pattern| name.contains(pattern.as_str()))
     }

@@ -1,4 +1,4 @@
-//! Binds processes to processors: a wake-up across processors costs seven times one on the same.
+//! Pins processes to CPUs: a wake-up across CPUs costs seven times as much as one on the same CPU.
 
 use rustix::process::Pid;
 use rustix::thread::{CpuSet, sched_setaffinity};
@@ -7,13 +7,12 @@ use std::fmt;
 use std::fs;
 use std::io;
 
-/// Which processors the clients and the server run on.
+/// Which CPUs the clients and the server run on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Placement {
-    /// Clients and server on the first processor: measures the cost of the code path.
+    /// Clients and server on the first CPU: measures the cost of the code path.
     Same,
-    /// Clients on the first processor, the server on the second. Each message costs a wake-up, as
-    /// in a local network.
+    /// Clients on the first CPU, the server on the second: a message costs a wake-up, as on a LAN.
     Cross,
 }
 
@@ -35,11 +34,7 @@ impl fmt::Display for Placement {
     }
 }
 
-/// Binds every thread of process `pid` to one processor; threads and processes that they start
-/// inherit it.
-///
-/// # Errors
-/// Errors of the operating system, for example if the processor does not exist.
+/// Pins every thread of process `pid` to one CPU. New threads and child processes inherit this.
 pub fn pin(pid: u32, cpu: usize) -> io::Result<()> {
     for thread in threads(pid)? {
         let mut set = CpuSet::new();
@@ -49,16 +44,13 @@ pub fn pin(pid: u32, cpu: usize) -> io::Result<()> {
     Ok(())
 }
 
-/// Nanoseconds of processor time that all threads of process `pid` have used so far.
-///
-/// # Errors
-/// Errors of reading `/proc`.
+/// Returns the CPU time of all threads of process `pid`, in nanoseconds.
 pub fn cpu_used(pid: u32) -> io::Result<u64> {
     let mut used = 0;
     for thread in threads(pid)? {
         let schedule = fs::read_to_string(format!("/proc/{pid}/task/{thread}/schedstat"))?;
         let first = schedule.split_whitespace().next().and_then(|text| text.parse::<u64>().ok());
-        used += first.ok_or_else(|| io::Error::other("an unknown form of schedstat"))?;
+        used += first.ok_or_else(|| io::Error::other("unexpected format of schedstat"))?;
     }
     Ok(used)
 }

@@ -1,4 +1,4 @@
-//! Draws the figures: bars for ratios, lines for the long waits.
+//! Draws the plots: bar charts for ratios, and percentile curves for tail latencies.
 
 use crate::Fault;
 use crate::contenders::Kind;
@@ -12,8 +12,7 @@ use std::path::Path;
 const SIZE: (u32, u32) = (1_000, 520);
 const GREY: RGBColor = RGBColor(110, 110, 110);
 
-/// Returns the colour of a contender, the same in all plots. All colours differ on white and on
-/// black.
+/// Returns a contender's colour in all plots. The colours are distinct on white and on black.
 fn colour(kind: Kind) -> RGBColor {
     match kind {
         Kind::Ours => RGBColor(0, 114, 178),
@@ -29,10 +28,7 @@ fn colour(kind: Kind) -> RGBColor {
     }
 }
 
-/// Draws all plots into `folder`. Returns the file name and the caption of each plot.
-///
-/// # Errors
-/// Errors of the file system.
+/// Draws all plots into `folder`. Returns the file name and the title of each.
 pub fn draw(results: &Results, folder: &Path) -> Result<Vec<(String, String)>, Fault> {
     std::fs::create_dir_all(folder)?;
     let of = |figure: Figure| {
@@ -47,7 +43,7 @@ pub fn draw(results: &Results, folder: &Path) -> Result<Vec<(String, String)>, F
         ("uncontended.svg", Figure::Cycles, "Uncontended cycles per second, × bare"),
         ("hand-offs.svg", Figure::HandOffs, "Hand-offs per second of one lock, × the BLPOP floor"),
     ] {
-        // The cost of metrics is shown as a table: a plot would not show a few percent.
+        // The cost of metrics is only shown as a table: a few percent would be invisible in a plot.
         let groups: Vec<_> = of(figure)
             .into_iter()
             .filter(|measured| !measured.group.name.starts_with("observed"))
@@ -91,8 +87,7 @@ pub fn draw(results: &Results, folder: &Path) -> Result<Vec<(String, String)>, F
     Ok(drawn)
 }
 
-/// The contenders in the plot on the front page, with names that need no explanation. The lower
-/// bounds are left out, since they are no locks.
+/// The contenders in the README's plot, with plain labels. The lower bounds are not real locks.
 const FRONT_PAGE: [(Kind, &str); 5] = [
     (Kind::Ours, "Leasehold"),
     (Kind::OursAlone, "Leasehold, via Redis"),
@@ -101,7 +96,6 @@ const FRONT_PAGE: [(Kind, &str); 5] = [
     (Kind::Rslock1, "rslock"),
 ];
 
-/// One contender's measured times, sorted.
 struct Line {
     name: &'static str,
     kind: Kind,
@@ -116,7 +110,6 @@ fn picture<'a>(path: &'a Path, title: &str) -> Result<Area<'a>, Fault> {
     Ok(area.titled(title, ("sans-serif", 22))?)
 }
 
-/// The names of contenders beside their colours, on the right of `area`.
 fn legend(area: &Area<'_>, names: impl Iterator<Item = (Kind, &'static str)>) -> Result<(), Fault> {
     for (at, (kind, name)) in names.enumerate() {
         let y = 20 + 24 * at as i32;
@@ -126,7 +119,6 @@ fn legend(area: &Area<'_>, names: impl Iterator<Item = (Kind, &'static str)>) ->
     Ok(())
 }
 
-/// Returns every contender of any of `groups`, in a fixed order.
 fn kinds(groups: &[&Measured]) -> Vec<Kind> {
     Kind::ALL
         .into_iter()
@@ -134,14 +126,14 @@ fn kinds(groups: &[&Measured]) -> Vec<Kind> {
         .collect()
 }
 
-/// Draws a cluster of bars for each group: the medians, with their spread as a line.
+/// Draws a cluster of bars for each group: the medians, with their range as an error bar.
 fn bars(path: &Path, title: &str, groups: &[&Measured]) -> Result<(), Fault> {
     let area = picture(path, title)?;
     let (left, right) = area.split_horizontally(SIZE.0 - 170);
     let kinds = kinds(groups);
     legend(&right, kinds.iter().map(|kind| (*kind, kind.name())))?;
     let figure = groups[0].group.figure;
-    // Rates of hand-offs differ by a factor of up to 1000.
+    // Hand-off rates differ by a factor of up to 1000.
     let (least, most) = if figure == Figure::Cycles { (0.1, 5.0) } else { (0.001, 100.0) };
     let mut chart = ChartBuilder::on(&left)
         .margin(10)
@@ -192,15 +184,14 @@ fn bars(path: &Path, title: &str, groups: &[&Measured]) -> Result<(), Fault> {
     Ok(())
 }
 
-/// `uncontended/cross/16-tasks` is `cross, 16 tasks`.
 fn short_name(name: &str) -> String {
     name.split('/').skip(1).collect::<Vec<_>>().join(", ").replace('-', " ")
 }
 
-/// The range of the plotted percentiles, as a number of nines: from the median to 99.99 %.
+/// The highest plotted percentile, as a number of nines: 99.99 %.
 const NINES: f64 = 4.0;
 
-/// Draws a line for each contender: percentiles and their times.
+/// Draws each contender's time by percentile, starting at the median.
 fn tails(path: &Path, title: &str, lines: &[Line]) -> Result<(), Fault> {
     let area = picture(path, title)?;
     let (left, right) = area.split_horizontally(SIZE.0 - 170);
@@ -224,7 +215,7 @@ fn tails(path: &Path, title: &str, lines: &[Line]) -> Result<(), Fault> {
         .label_style(("sans-serif", 14))
         .draw()?;
     for Line { kind, values, .. } in lines {
-        // Draws a line only up to the percentile that its number of values supports.
+        // A curve ends at the highest percentile that its number of samples supports.
         let last = (values.len() as f64).log10().min(NINES);
         let at = |nines: f64| (nines, percentile(values, 1.0 - 10f64.powf(-nines)) as f64 / 1e3);
         let line: Vec<(f64, f64)> =
@@ -237,7 +228,6 @@ fn tails(path: &Path, title: &str, lines: &[Line]) -> Result<(), Fault> {
     Ok(())
 }
 
-/// `2` nines are 99 %.
 fn part(nines: f64) -> String {
     let part = 100.0 - 10f64.powf(2.0 - nines);
     format!("{} %", (part * 1e4).round() / 1e4)

@@ -1,4 +1,4 @@
-//! The records of a process during a run, and the loop that acquires and releases the lock.
+//! The loop that acquires and releases a lock during a run, and its record of each hold.
 
 use crate::Fault;
 use crate::clock;
@@ -8,10 +8,10 @@ use std::io::{self, Read, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// One hold: instants in nanoseconds of the host's clock.
+/// One hold. Instants are nanoseconds of the host's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Which task of the process.
+    /// The index of the task in its process.
     pub task: u64,
     /// Before the request.
     pub asked: u64,
@@ -19,7 +19,7 @@ pub struct Record {
     pub start: u64,
     /// Before the release.
     pub end: u64,
-    /// Its token, 0 if there is none.
+    /// The fencing token, or 0 if there is none.
     pub token: u64,
 }
 
@@ -40,10 +40,7 @@ impl Record {
     }
 }
 
-/// Writes `records` so that [`read`] finds them again.
-///
-/// # Errors
-/// Errors of `to`.
+/// Writes `records` in the binary format that [`read`] expects.
 pub fn write(records: &[Record], to: &mut impl Write) -> io::Result<()> {
     let bytes: Vec<u8> =
         records.iter().flat_map(Record::fields).flat_map(u64::to_le_bytes).collect();
@@ -51,16 +48,13 @@ pub fn write(records: &[Record], to: &mut impl Write) -> io::Result<()> {
 }
 
 /// Reads `count` records.
-///
-/// # Errors
-/// Errors of `from`.
 pub fn read(count: usize, from: &mut impl Read) -> io::Result<Vec<Record>> {
     let mut bytes = vec![0; count * SIZE];
     from.read_exact(&mut bytes)?;
     Ok(bytes.chunks(SIZE).map(Record::read).collect())
 }
 
-/// How long a lock is held, in microseconds, drawn evenly between the two.
+/// How long a lock is held: uniformly distributed between the two bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hold {
     pub least_us: u64,
@@ -75,8 +69,7 @@ impl Hold {
     }
 
     fn draw(self, chance: &mut u64) -> Duration {
-        // xorshift: good enough to keep polls and holds out of step, and the same for every
-        // contender.
+        // xorshift, for every contender: good enough to keep polls and holds out of phase.
         *chance ^= *chance << 13;
         *chance ^= *chance >> 7;
         *chance ^= *chance << 17;
@@ -84,26 +77,22 @@ impl Hold {
     }
 }
 
-/// The times of a run, and how long a lock is held.
+/// The schedule of a run, and how long a lock is held.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Plan {
-    /// Tasks begin.
+    /// When the tasks start their warm-up.
     pub start: u64,
-    /// Counting begins.
+    /// When the measurement starts.
     pub from: u64,
-    /// Counting ends, and no task requests the lock again.
+    /// When the measurement ends. No task requests the lock after that.
     pub end: u64,
     pub hold: Hold,
 }
 
-/// The records of a task. They are kept outside of the task, so that the records of a task that
-/// hangs are not lost.
+/// The records of one task. They are shared, so that they are not lost if the task hangs.
 pub type Notes = Arc<Mutex<Vec<Record>>>;
 
 /// Acquires and releases one lock until the plan ends.
-///
-/// # Errors
-/// Errors of the lock.
 pub async fn turns<S: Seat>(task: u64, mut seat: S, plan: Plan, notes: Notes) -> Result<(), Fault> {
     let mut chance = 0x9e37_79b9_7f4a_7c15 ^ (task + 1) << 20 ^ u64::from(std::process::id());
     pause(S::BLOCKS, Duration::from_nanos(plan.start.saturating_sub(clock::now()))).await;
@@ -116,7 +105,7 @@ pub async fn turns<S: Seat>(task: u64, mut seat: S, plan: Plan, notes: Notes) ->
         let start = clock::now();
         pause(S::BLOCKS, plan.hold.draw(&mut chance)).await;
         let end = clock::now();
-        // Recorded before the release: a hold that is never released counts, too.
+        // Record before the release, so that a hold counts even if its release never completes.
         notes.lock().unwrap_or_else(PoisonError::into_inner).push(Record {
             task,
             asked,

@@ -1,4 +1,4 @@
-//! The document that a full run writes: all results, the test system, and the contenders.
+//! The benchmark page that a full run writes: all results, the test system, and the contenders.
 
 use crate::contenders::Kind;
 use crate::groups::{Figure, Measured};
@@ -10,10 +10,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// Writes `benchmarks.md` and its pictures into `folder`.
-///
-/// # Errors
-/// Errors of the file system.
+/// Writes `benchmarks.md` and its plots into `folder`.
 pub fn write(
     results: &Results,
     server: &mut Server,
@@ -136,14 +133,14 @@ fn machine(server: &mut Server, options: &Options) -> Result<String, Fault> {
         .fold(String::from("\n"), |text, [what, which]| text + &format!("- {what}: {which}\n")))
 }
 
-/// Returns the build profile: cargo names the folder of this program after it.
+/// Cargo names the directory of the binary after the build profile.
 fn profile() -> Result<String, Fault> {
     let program = std::env::current_exe()?;
-    let folder = program.parent().and_then(Path::file_name).ok_or("a program is in a folder")?;
+    let folder = program.parent().and_then(Path::file_name).ok_or("the binary has no directory")?;
     Ok(folder.to_string_lossy().into_owned())
 }
 
-/// The version of a crate that this program was built with, if it runs in its workspace.
+/// Reads a dependency's version from `Cargo.lock` in the working directory.
 fn version(name: &str) -> String {
     let lock = std::fs::read_to_string("Cargo.lock").unwrap_or_default();
     let entry = lock
@@ -162,7 +159,7 @@ fn contenders() -> String {
     Kind::ALL.iter().map(|kind| format!("- **{kind}**: {}.\n", kind.meaning())).collect()
 }
 
-/// Shows the cost of the client crate: `bare` and `raw` send the same commands.
+/// Shows the overhead of the `redis` crate: `bare` and `raw` send the same commands.
 fn client_cost(results: &Results) -> String {
     let mut parts = Vec::new();
     for measured in results.groups.iter().filter(|measured| measured.group.figure == Figure::Cycles)

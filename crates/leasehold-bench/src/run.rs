@@ -1,4 +1,4 @@
-//! One run: starts client processes, starts their measurement together, and checks their records.
+//! One run: starts the client processes, measures them together, and checks their records.
 
 use crate::check;
 use crate::clock;
@@ -19,11 +19,11 @@ use std::time::Duration;
 pub struct Shape {
     pub placement: Placement,
     pub processes: usize,
-    /// Tasks of each process.
+    /// Tasks per process.
     pub tasks: usize,
-    /// Tasks of every process but the first. `None` for as many as the first has.
+    /// Overrides `tasks` for every process but the first.
     pub rival_tasks: Option<usize>,
-    /// One key for all, or one for each task.
+    /// True if all tasks share one key; otherwise each has its own.
     pub one_key: bool,
     pub hold: Hold,
     pub warm: Duration,
@@ -35,30 +35,29 @@ pub struct Shape {
 pub struct Outcome {
     /// Cycles per second.
     pub cycles: f64,
-    /// Grants per second to another task than the one before.
+    /// Grants per second to a task other than the previous holder.
     pub hand_offs: f64,
     pub jain: f64,
-    /// The longest that a task was without the lock, in nanoseconds.
+    /// The longest time that any task went without the lock, in nanoseconds.
     pub starved: u64,
     /// The waits of all tasks, sorted, in nanoseconds.
     pub waits: Vec<u64>,
-    /// The waits of the processes behind the first.
+    /// The waits of every process but the first.
     pub rival_waits: Vec<u64>,
-    /// From each release to the grant of another process, sorted, in nanoseconds.
+    /// The times from a release to the grant in another process, sorted, in nanoseconds.
     pub gaps: Vec<u64>,
-    /// Seconds of processor time per 10 000 cycles: of all clients, and of the server.
+    /// Seconds of CPU time per 10 000 cycles: of all clients, and of the server.
     pub client_cpu: f64,
     pub server_cpu: f64,
     /// Requests per cycle.
     pub requests: f64,
-    /// How often the server read from a socket, per cycle. Less than `requests` if several requests
-    /// came in one write.
+    /// The server's socket reads per cycle. Fewer than `requests` if requests were pipelined.
     pub reads: f64,
     pub violations: Vec<String>,
 }
 
 impl Outcome {
-    /// Returns the percentile `part` of all waits, in nanoseconds.
+    /// Returns the `quantile` (0 to 1) of all waits, in nanoseconds.
     pub fn wait(&self, part: f64) -> f64 {
         percentile(&self.waits, part) as f64
     }
@@ -68,17 +67,14 @@ impl Outcome {
     }
 }
 
-/// A client process, killed when this is dropped.
+/// A client process, which is killed on drop.
 pub struct Process {
     child: Child,
     pub out: BufReader<ChildStdout>,
 }
 
 impl Process {
-    /// Starts this program again with `role` and its specification.
-    ///
-    /// # Errors
-    /// Errors of starting the process.
+    /// Starts this binary again in `role`, and sends it `spec`.
     pub fn start(role: &str, spec: &Spec) -> Result<Process, Fault> {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg(role).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -97,12 +93,12 @@ impl Process {
     pub fn hear(&mut self) -> Result<String, Fault> {
         let mut line = String::new();
         if self.out.read_line(&mut line)? == 0 {
-            return Err("a client process ended early; its stderr says why".into());
+            return Err("a client process exited early; see its stderr".into());
         }
         Ok(line.trim_end().to_owned())
     }
 
-    /// Lets the process disconnect from the server, and waits for its end.
+    /// Lets the process disconnect from the server, and waits for it to exit.
     pub fn end(mut self) -> Result<(), Fault> {
         drop(self.child.stdin.take());
         self.child.wait()?;
@@ -112,17 +108,14 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // After a normal end the process is gone already.
+        // Errors are expected if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Runs `kind` in `shape` on `server`, which is emptied first.
-///
-/// # Errors
-/// The reason why the run could not be measured. Promises that the contender broke are listed in
-/// the violations.
+/// Flushes `server`, and runs `workload` on it with the contender `kind`. A safety violation is not
+/// an error: it is listed in the outcome.
 pub fn run(
     server: &mut Server,
     kind: Kind,
@@ -182,13 +175,13 @@ fn start(
     }
     for process in &mut processes {
         if process.hear()? != "ready" {
-            return Err("a client process did not get ready".into());
+            return Err("a client process did not become ready".into());
         }
     }
     Ok(processes)
 }
 
-/// The keys are as long as those of a real system.
+/// Returns a key of realistic length.
 fn key(shape: &Shape, process: usize, task: usize) -> String {
     if shape.one_key {
         "order:123:pay".into()
@@ -204,7 +197,7 @@ fn plan(shape: &Shape) -> Plan {
     Plan { start, from, end: from + shape.time.as_nanos() as u64, hold: shape.hold }
 }
 
-/// A record, and the number of the process that made it.
+/// The index of a process, and one of its records.
 type Made = (usize, Record);
 
 fn judge(records: &[Vec<Record>], plan: &Plan, shape: &Shape) -> Outcome {
@@ -236,8 +229,7 @@ fn judge(records: &[Vec<Record>], plan: &Plan, shape: &Shape) -> Outcome {
     outcome
 }
 
-/// Returns the waits of all processes but the first. A wait that had not ended at the end of the
-/// run counts with its length so far.
+/// Returns the waits of every process but the first. An unfinished wait counts until the run's end.
 fn rival_waits(counted: &[Made], plan: &Plan, shape: &Shape) -> Vec<u64> {
     let rivals = counted.iter().filter(|(process, _)| *process > 0);
     let mut waits: Vec<u64> =
@@ -259,7 +251,6 @@ fn sorted(values: impl Iterator<Item = u64>) -> Vec<u64> {
     values
 }
 
-/// Returns the broken promises of every lock.
 fn broken(all: &[Made], shape: &Shape) -> Vec<String> {
     let mut locks: HashMap<(usize, u64), Vec<Record>> = HashMap::new();
     for (process, record) in all {
@@ -269,7 +260,7 @@ fn broken(all: &[Made], shape: &Shape) -> Vec<String> {
     locks.values().flat_map(|holds| check::violations(holds)).collect()
 }
 
-/// Returns Jain's index over all tasks, and the longest time that one of them was without the lock.
+/// Returns Jain's index over all tasks, and the longest time that any task went without the lock.
 fn shares(counted: &[Made], plan: &Plan, shape: &Shape) -> (f64, u64) {
     // Tasks that never got the lock count, too.
     let mut turns: BTreeMap<(usize, u64), (u64, u64, u64)> = BTreeMap::new();
@@ -343,8 +334,7 @@ mod tests {
         assert_eq!((outcome.cycles, outcome.hand_offs), (4.0, 2.0));
         assert_eq!(outcome.gaps, [90]);
         assert_eq!(outcome.waits.len(), 4);
-        // The wait of the first task, its wait since then, and the wait of the second task, which
-        // never got the lock.
+        // The first task's completed and unfinished waits, and the second task's unfinished wait.
         assert_eq!(outcome.rival_waits, [100, 999_999_590, 1_000_000_000]);
     }
 

@@ -1,4 +1,4 @@
-//! A private redis-server on a free loopback port, and its own counters. It ends with this program.
+//! A private redis-server on a free loopback port, and its statistics. It exits with this process.
 
 use crate::Fault;
 use crate::placement::{self, Placement};
@@ -6,17 +6,14 @@ use leasehold_testkit::redis::RedisServer;
 use redis::{Connection, FromRedisValue};
 use std::collections::HashMap;
 
-/// A redis-server that keeps nothing on disk, and is killed when this is dropped.
+/// A redis-server without persistence, which is killed on drop.
 pub struct Server {
     process: RedisServer,
     control: Connection,
 }
 
 impl Server {
-    /// Starts one and waits until it answers.
-    ///
-    /// # Errors
-    /// If it refuses the connection.
+    /// Starts a server, and waits until it responds.
     pub fn start() -> Result<Server, Fault> {
         let process = RedisServer::start();
         let control = redis::Client::open(process.url())?.get_connection()?;
@@ -36,17 +33,17 @@ impl Server {
         self.process.freeze();
     }
 
-    /// Binds the server to its processor in `placement`.
+    /// Pins the server to its CPU in `placement`.
     pub fn place(&self, placement: Placement) -> Result<(), Fault> {
         Ok(placement::pin(self.process.pid(), placement.server_cpu())?)
     }
 
-    /// Returns the processor time that the server has used so far, in nanoseconds.
+    /// Returns the server's CPU time, in nanoseconds.
     pub fn cpu_used(&self) -> Result<u64, Fault> {
         Ok(placement::cpu_used(self.process.pid())?)
     }
 
-    /// Sends one command on a connection that is kept for this.
+    /// Sends one command on the control connection.
     pub fn query<T: FromRedisValue>(&mut self, words: &[&str]) -> Result<T, Fault> {
         let mut command = redis::cmd(words[0]);
         for word in &words[1..] {
@@ -75,11 +72,11 @@ impl Server {
         Ok(stats.lines().filter_map(line).collect())
     }
 
-    /// A field of `INFO SECTION`.
+    /// Returns one field of `INFO section`.
     pub fn info(&mut self, section: &str, field: &str) -> Result<String, Fault> {
         let text: String = self.query(&["INFO", section])?;
         let mut lines = text.lines().filter_map(|line| line.trim().split_once(':'));
         let found = lines.find(|(name, _)| *name == field).map(|(_, value)| value.to_owned());
-        found.ok_or_else(|| format!("the server does not say {field}").into())
+        found.ok_or_else(|| format!("INFO {section} has no field {field}").into())
     }
 }

@@ -1,6 +1,6 @@
-//! Statistics: medians with their spread, percentiles, ratios between neighbours, fairness.
+//! Statistics: medians with their range, percentiles, ratios between adjacent runs, and fairness.
 
-/// A figure over repetitions.
+/// The median and the range of a value over all repetitions.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Spread {
     pub median: f64,
@@ -8,7 +8,7 @@ pub struct Spread {
     pub most: f64,
 }
 
-/// Median, least and most; `None` without values.
+/// Returns `None` if no value is finite.
 pub fn spread(values: &[f64]) -> Option<Spread> {
     let mut sorted: Vec<f64> = values.iter().copied().filter(|value| value.is_finite()).collect();
     sorted.sort_by(f64::total_cmp);
@@ -19,21 +19,21 @@ pub fn spread(values: &[f64]) -> Option<Spread> {
     Some(Spread { median, least, most })
 }
 
-/// Returns the percentile `part` of `sorted`; 0 without values.
+/// Returns the `quantile` (0 to 1) of `sorted`, or 0 if it is empty.
 pub fn percentile(sorted: &[u64], part: f64) -> u64 {
     let rank = (part * sorted.len() as f64).ceil() as usize;
     sorted.get(rank.clamp(1, sorted.len().max(1)) - 1).copied().unwrap_or(0)
 }
 
-/// Jain's index of fairness: 1 if all shares are equal, 1/n if one has all.
+/// Returns Jain's fairness index: 1 if all shares are equal, 1/n if one has everything.
 pub fn jain(shares: &[u64]) -> f64 {
     let sum: f64 = shares.iter().map(|share| *share as f64).sum();
     let squares: f64 = shares.iter().map(|share| (*share as f64).powi(2)).sum();
     if squares == 0.0 { 0.0 } else { sum * sum / (shares.len() as f64 * squares) }
 }
 
-/// Returns the ratio of each repetition to the mean of the base's runs just before and just after
-/// it. Runs alternate, and the base begins.
+/// Returns the ratio of each value to the mean of the baseline's runs just before and after it. The
+/// runs alternate, starting with the baseline.
 pub fn ratios(values: &[f64], base: &[f64]) -> Vec<f64> {
     let neighbours = |at: usize| match (base.get(at), base.get(at + 1)) {
         (Some(before), Some(after)) => (before + after) / 2.0,

@@ -1,4 +1,4 @@
-//! Runs the selected groups and sections in turns, and prints the results.
+//! Runs the selected groups and sections one after another, and prints the results.
 
 use crate::contenders::Kind;
 use crate::groups::{self, Group, Measured};
@@ -20,7 +20,6 @@ pub struct Results {
 }
 
 impl Results {
-    /// Returns all checks of the thresholds.
     pub fn checks(&self) -> Vec<Check> {
         let sections = self.sections.iter().flat_map(|section| section.checks.clone());
         self.groups.iter().flat_map(thresholds::of).chain(sections).collect()
@@ -32,7 +31,6 @@ impl Results {
     }
 }
 
-/// The duration of a part of a run.
 struct Took(Instant);
 
 impl Took {
@@ -48,10 +46,7 @@ impl fmt::Display for Took {
     }
 }
 
-/// Runs the benchmarks that `options` select. Returns true if no run broke a promise.
-///
-/// # Errors
-/// The reason why a measurement failed.
+/// Runs the benchmarks that `options` select. Returns true if no run had a safety violation.
 pub fn run(options: &Options) -> Result<bool, Fault> {
     let groups = wanted(options);
     let sections = sections::ALL.iter().filter(|(name, _)| options.wants(name));
@@ -81,7 +76,7 @@ pub fn run(options: &Options) -> Result<bool, Fault> {
         print!("\n{}", thresholds::render(&checks));
     }
     let violations = results.violations();
-    // Results are not worth keeping if a lock broke its promises.
+    // Results are not worth keeping if a lock violated its guarantees.
     if let Some(folder) = options.write.as_ref().filter(|_| violations.is_empty()) {
         crate::report::write(&results, &mut server, options, folder)?;
     }
@@ -89,7 +84,7 @@ pub fn run(options: &Options) -> Result<bool, Fault> {
     Ok(violations.is_empty())
 }
 
-/// Returns the groups with their selected contenders. The base is included if any contender is.
+/// Returns the groups with their selected contenders. A selected group always keeps its baseline.
 fn wanted(options: &Options) -> Vec<Group> {
     let mut groups = groups::all(options.quick);
     for group in &mut groups {
@@ -121,8 +116,7 @@ fn measure(server: &mut Server, group: Group, options: &Options) -> Result<Measu
     Ok(Measured { group, outcomes })
 }
 
-/// Returns one line for each contender with violations: its name, its first violation and their
-/// number.
+/// Returns one line per contender with violations: its name, the first violation, and the count.
 fn broken(measured: &Measured) -> Vec<String> {
     let mut found = Vec::new();
     for (kind, outcomes) in &measured.outcomes {

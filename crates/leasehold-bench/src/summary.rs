@@ -1,4 +1,4 @@
-//! The opening of the benchmark page: where Leasehold is faster than a peer, and where it is slower.
+//! The summary on the benchmark page: where Leasehold is faster than a peer, and where slower.
 
 use crate::contenders::Kind;
 use crate::stats::spread;
@@ -20,7 +20,6 @@ const ON_REDIS: [(&str, &str, Kind); 6] = [
     ("one-key/cross/4x16-tasks", "4 processes of 16 tasks, one lock", Kind::Bare),
 ];
 
-/// Leasehold against one peer.
 struct Comparison {
     workload: String,
     peer: String,
@@ -52,7 +51,6 @@ fn on_redis(results: &Results) -> impl Iterator<Item = Comparison> {
     })
 }
 
-/// Reads the store, its native lock and the median ratio from each row.
 fn on_other_stores(section: &Section) -> impl Iterator<Item = Comparison> {
     section.rows.iter().skip(1).filter_map(|row| {
         let [store, native, _, ratio, ..] = &row[..] else { return None };

@@ -1,11 +1,11 @@
-//! Tables, for the terminal and for the documents alike.
+//! Markdown tables, for both the terminal and the benchmark page.
 
 use crate::contenders::Kind;
 use crate::groups::{Figure, Measured};
 use crate::stats::{Spread, percentile, spread};
 use crate::thresholds::Check;
 
-/// A table in Markdown whose columns line up.
+/// Renders a table with aligned columns. The first row is the header.
 pub fn render(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
@@ -35,7 +35,7 @@ pub fn render(rows: &[Vec<String>]) -> String {
     text
 }
 
-/// `1.23 (0.98–1.40)`
+/// Formats the median and the range of `values`, as in `1.23 (0.98–1.40)`.
 pub fn ratio(values: &[f64]) -> String {
     match spread(values) {
         Some(Spread { median, least, most }) => format!("{median:.2} ({least:.2}–{most:.2})"),
@@ -48,7 +48,7 @@ pub fn median(values: &[f64]) -> String {
     spread(values).map_or("–".into(), |spread| short(spread.median))
 }
 
-/// Formats three significant digits, with separated thousands.
+/// Formats `value` with about three significant digits, and spaces between thousands.
 pub fn short(value: f64) -> String {
     match value.abs() {
         size if size >= 1_000.0 => {
@@ -67,7 +67,7 @@ pub fn short(value: f64) -> String {
     }
 }
 
-/// Nanoseconds as a time.
+/// Formats nanoseconds with a suitable unit.
 pub fn time(nanoseconds: f64) -> String {
     match nanoseconds {
         ns if !ns.is_finite() => "–".into(),
@@ -77,7 +77,7 @@ pub fn time(nanoseconds: f64) -> String {
     }
 }
 
-/// The name of a group and its table.
+/// Renders a group: its name and its table.
 pub fn group(measured: &Measured) -> String {
     let group = &measured.group;
     let mut header =
@@ -147,7 +147,7 @@ fn row(measured: &Measured, kind: Kind) -> Vec<String> {
 #[derive(Clone, Debug, Default)]
 pub struct Section {
     pub name: String,
-    /// One sentence about the measurement.
+    /// The description above the table.
     pub about: String,
     pub rows: Vec<Vec<String>>,
     pub checks: Vec<Check>,

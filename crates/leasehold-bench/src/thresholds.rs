@@ -1,4 +1,4 @@
-//! The thresholds that the library must reach, checked against the medians.
+//! The performance targets of the library, checked against the medians.
 
 use crate::contenders::Kind;
 use crate::groups::{Figure, Measured};
@@ -6,7 +6,7 @@ use crate::run::Outcome;
 use crate::stats::{percentile, spread};
 use crate::table;
 
-/// One thing that must hold.
+/// One target, and whether the run met it.
 #[derive(Clone, Debug)]
 pub struct Check {
     pub what: String,
@@ -21,7 +21,7 @@ impl Check {
     }
 }
 
-/// The table of all checks.
+/// Renders the table of all checks.
 pub fn render(checks: &[Check]) -> String {
     let mut rows = vec![["what", "needed", "seen", ""].map(str::to_owned).to_vec()];
     let verdict = |check: &Check| if check.passed { "PASS" } else { "MISS" };
@@ -36,15 +36,14 @@ pub fn render(checks: &[Check]) -> String {
     table::render(&rows)
 }
 
-/// The checks of one group, as far as their contenders ran.
+/// Checks the targets of one group whose contenders ran.
 pub fn of(measured: &Measured) -> Vec<Check> {
     let group = &measured.group;
     let parts: Vec<&str> = group.name.split('/').collect();
     let tasks = parts[2].trim_end_matches("-tasks");
     match parts[0] {
         "uncontended" => uncontended(measured),
-        // The cycle of one task. With many tasks the processor is busy, and 0.75 µs are a larger
-        // part of each cycle.
+        // With many tasks the CPU is saturated, so the 0.75 µs are a larger share of each cycle.
         "observed" => {
             at_least(measured, [Kind::Observed, Kind::Ours], if tasks == "1" { 0.97 } else { 0.9 })
                 .into_iter()

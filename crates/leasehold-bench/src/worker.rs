@@ -1,4 +1,4 @@
-//! A client process of a run: connects, reports that it is ready, runs the plan, and reports.
+//! A client process of a run: connects, signals readiness, runs the plan, and sends its report.
 
 use crate::contenders::{Kind, Seat, bare, blpop, fifo, nothing, ours, poll, raw};
 use crate::record::{self, Notes, Plan, Record, turns};
@@ -11,42 +11,36 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// How long tasks have, after the end of the plan, for one last acquire and release.
+/// How long tasks may take after the end of the plan for one last acquire and release.
 const DRAIN: Duration = Duration::from_millis(500);
 
-/// The specification that a client process gets at its start.
+/// The specification that a client process receives at startup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Spec {
     pub kind: Kind,
     pub url: String,
-    /// One lock for each task; equal names are one lock.
+    /// One key per task. Tasks with the same key contend.
     pub keys: Vec<String>,
     /// Threads of the process's tokio runtime.
     pub workers: usize,
 }
 
-/// The report of a client process. Its records follow.
+/// The report of a client process, which its records follow on stdout.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
-    /// Processor time while it was counted, in nanoseconds.
+    /// The CPU time during the measurement, in nanoseconds.
     pub cpu: u64,
     pub records: usize,
     /// The errors of the run.
     pub faults: Vec<String>,
 }
 
-/// The runtime of a client process.
-///
-/// # Errors
-/// If the operating system grants no threads.
+/// Builds the runtime of a client process.
 pub fn runtime(workers: usize) -> io::Result<Runtime> {
     Builder::new_multi_thread().worker_threads(workers).enable_all().build()
 }
 
 /// Runs a client process.
-///
-/// # Errors
-/// If it could not take part.
 pub fn run(spec: &Spec) -> Result<(), Fault> {
     placement::pin(std::process::id(), 0)?;
     let runtime = runtime(spec.workers)?;
@@ -91,10 +85,7 @@ fn rslock(_: &Spec, _: &Run) -> Result<(), Fault> {
     Err("built without the feature `rivals`".into())
 }
 
-/// Reports that the process is ready, and waits for the plan.
-///
-/// # Errors
-/// If the parent is gone.
+/// Signals readiness to the parent, and waits for the plan.
 pub fn ready() -> Result<Plan, Fault> {
     println!("ready");
     let mut line = String::new();
@@ -108,13 +99,12 @@ fn report(report: &Report, records: &[Record]) -> Result<(), Fault> {
     record::write(records, &mut out)?;
     out.flush()?;
     drop(out);
-    // The parent reads the server's counters before this process disconnects.
+    // Stay connected until the parent has read the server's statistics.
     io::stdin().lock().read_to_end(&mut Vec::new())?;
     Ok(())
 }
 
-/// Sleeps during the run. Returns the processor time that the process used while the run was
-/// counted.
+/// Sleeps until the plan ends. Returns the CPU time of the process during the measurement.
 fn cpu_while(plan: &Plan) -> u64 {
     clock::sleep_until(plan.from);
     let before = clock::cpu_used();
@@ -133,7 +123,7 @@ fn run_raw(url: &str, keys: &[String]) -> Result<(), Fault> {
 
 struct Run {
     handle: Handle,
-    /// Ends the waits of contenders that block.
+    /// Cancels the waits of blocking contenders.
     stop: Arc<AtomicBool>,
 }
 
@@ -145,7 +135,7 @@ impl Run {
         for (task, (seat, notes)) in seats.into_iter().zip(&notes).enumerate() {
             let turning = turns(task as u64, seat, plan, Arc::clone(notes));
             let done = done.clone();
-            // The parent may not wait for the last tasks.
+            // The receiver may be gone before the last tasks finish.
             let turning =
                 async move { drop(done.send(turning.await.map_err(|fault| fault.to_string()))) };
             if S::BLOCKS {

@@ -1,4 +1,4 @@
-//! The textbook lock on the `redis` crate: `SET NX PX`, compare and delete, one connection.
+//! The textbook lock on the `redis` crate: `SET NX PX` and compare-and-delete, on one connection.
 
 use super::{Seat, TTL};
 use crate::Fault;
@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-/// Deletes the lock if its value is still ours.
+/// Deletes the lock if it still has our id.
 pub const RELEASE: &str = include_str!("../lua/compare_and_delete.lua");
 
-/// Makes a fresh id for each attempt, as long as ours: 32 characters.
+/// Returns an id of 32 characters, the length of Leasehold's claim ids.
 pub fn fresh_id() -> String {
     static PROCESS: LazyLock<u32> = LazyLock::new(std::process::id);
     static NEXT: AtomicU64 = AtomicU64::new(0);
@@ -25,10 +25,7 @@ pub struct Bare {
     id: String,
 }
 
-/// One connection for all tasks of the process.
-///
-/// # Errors
-/// If the server cannot be reached.
+/// Opens one connection for all tasks of the process.
 pub async fn seats(url: &str, keys: &[String]) -> Result<Vec<Bare>, Fault> {
     let connection = redis::Client::open(url)?.get_multiplexed_async_connection().await?;
     let release = Arc::new(Script::new(RELEASE));
@@ -55,6 +52,6 @@ impl Seat for Bare {
     async fn release(&mut self) -> Result<(), Fault> {
         let deleted: u64 =
             self.release.key(&self.key).arg(&self.id).invoke_async(&mut self.connection).await?;
-        if deleted == 1 { Ok(()) } else { Err("the lock was not ours any more".into()) }
+        if deleted == 1 { Ok(()) } else { Err("the lock was lost before its release".into()) }
     }
 }

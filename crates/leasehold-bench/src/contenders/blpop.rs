@@ -1,4 +1,4 @@
-//! The lower bound of a hand-off: a list with one token. Waiters pop it, and holders push it back.
+//! The lower bound for a hand-off: a list with one token, which waiters pop and holders push back.
 
 use super::Seat;
 use crate::Fault;
@@ -10,10 +10,7 @@ pub struct Blpop {
     key: String,
 }
 
-/// A connection for each task, since a blocked `BLPOP` blocks its connection.
-///
-/// # Errors
-/// If the server cannot be reached.
+/// Opens one connection per task, because a waiting `BLPOP` blocks its connection.
 pub async fn seats(url: &str, keys: &[String]) -> Result<Vec<Blpop>, Fault> {
     let client = redis::Client::open(url)?;
     let patient = AsyncConnectionConfig::new().set_response_timeout(None);

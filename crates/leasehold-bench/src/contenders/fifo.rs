@@ -1,4 +1,4 @@
-//! The lower bound of a fair hand-off: a queue in a list, and a push to the next waiter's process.
+//! The lower bound for a fair hand-off: a list as the queue, and a push message to the next waiter.
 
 use super::bare::fresh_id;
 use super::{Seat, TTL};
@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::oneshot;
 
-/// The claims of this process that wait for the lock, by claim id.
+/// The waiting tasks of this process, by claim id.
 #[derive(Default)]
 struct Waiting(Mutex<HashMap<String, oneshot::Sender<()>>>);
 
@@ -24,7 +24,6 @@ impl Waiting {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(id)
     }
 
-    /// Wakes the waiter that a push names.
     fn heard(&self, push: &PushInfo) -> Result<(), ()> {
         if let (PushKind::Message, Some(Value::BulkString(id))) = (&push.kind, push.data.get(1))
             && let Some(granted) = std::str::from_utf8(id).ok().and_then(|id| self.leave(id))
@@ -50,10 +49,7 @@ pub struct Fifo {
     id: String,
 }
 
-/// One connection for all tasks of the process, pushes included.
-///
-/// # Errors
-/// If the server cannot be reached.
+/// Opens one connection for all tasks of the process, which also receives the push messages.
 pub async fn seats(url: &str, keys: &[String]) -> Result<Vec<Fifo>, Fault> {
     let waiting = Arc::new(Waiting::default());
     let hears = Arc::clone(&waiting);
@@ -83,7 +79,7 @@ pub async fn seats(url: &str, keys: &[String]) -> Result<Vec<Fifo>, Fault> {
 impl Seat for Fifo {
     async fn acquire(&mut self) -> Result<u64, Fault> {
         self.id = fresh_id();
-        // Registered before the request: a push may arrive before the answer.
+        // Register first: the push message may arrive before the reply.
         let grant = self.shared.waiting.enter(&self.id);
         let mut call = self.shared.acquire.key(&self.key);
         call.key(&self.queue).arg(&self.id).arg(TTL.as_millis() as u64);
@@ -99,6 +95,6 @@ impl Seat for Fifo {
         let mut call = self.shared.release.key(&self.key);
         call.key(&self.queue).arg(&self.id).arg(TTL.as_millis() as u64);
         let given: u64 = call.invoke_async(&mut self.connection).await?;
-        if given == 1 { Ok(()) } else { Err("the lock was not ours any more".into()) }
+        if given == 1 { Ok(()) } else { Err("the lock was lost before its release".into()) }
     }
 }

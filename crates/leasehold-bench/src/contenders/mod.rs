@@ -1,4 +1,4 @@
-//! The contenders of the benchmark. Each acquires and releases one lock, as a user of it would.
+//! The lock implementations under test. Each is used as an application would use it.
 
 pub mod bare;
 pub mod blpop;
@@ -17,7 +17,7 @@ use std::fmt;
 use std::future::Future;
 use std::time::Duration;
 
-/// How long a lock lives without a renewal, for all contenders.
+/// The TTL of every contender's lock.
 pub const TTL: Duration = Duration::from_secs(30);
 
 /// One task's handle to one lock.
@@ -25,10 +25,10 @@ pub trait Seat: Send + 'static {
     /// True if `acquire` blocks its thread, so that the task needs a thread of its own.
     const BLOCKS: bool = false;
 
-    /// Acquires the lock. Returns its token, or 0 if it has none.
+    /// Acquires the lock. Returns its fencing token, or 0 if the contender has no tokens.
     fn acquire(&mut self) -> impl Future<Output = Result<u64, Fault>> + Send;
 
-    /// Releases the lock, and waits for the answer.
+    /// Releases the lock and waits for the reply.
     fn release(&mut self) -> impl Future<Output = Result<(), Fault>> + Send;
 }
 
@@ -37,7 +37,7 @@ pub trait Seat: Send + 'static {
 pub enum Kind {
     Ours,
     OursAlone,
-    /// This library with metrics; compared with `Ours` only.
+    /// Leasehold with metrics; compared with `Ours` only.
     Observed,
     Bare,
     Poll10,
@@ -52,7 +52,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All contenders of the comparisons.
+    /// All contenders except the negative control.
     pub const ALL: [Kind; 11] = [
         Kind::Ours,
         Kind::OursAlone,
@@ -119,14 +119,13 @@ impl Kind {
         }
     }
 
-    /// Returns the number of requests among the server's `calls`: native claims of this library,
+    /// Counts the client requests in the server's command statistics: Leasehold's native claims,
     /// top-level script calls, or plain commands.
     pub fn requests(self, calls: &HashMap<String, u64>) -> u64 {
         let sum = |names: &[&str]| names.iter().filter_map(|name| calls.get(*name)).sum::<u64>();
         match self {
-            // A native claim is counted by its `INCR`, which no script calls. A write of a client's
-            // registry calls `ZADD` once, to extend the client's entry in the set of clients. No
-            // other request writes to that set.
+            // A native claim is counted by its `INCR`, which no script calls. Registry writes are
+            // subtracted: each calls `ZADD` once on the set of clients, and no other request does.
             Kind::Ours | Kind::OursAlone | Kind::Observed => {
                 sum(&["evalsha", "eval", "incr"]).saturating_sub(sum(&["zadd"]))
             }

@@ -1,4 +1,4 @@
-//! No lock at all: the negative control, which the judge must report in every run.
+//! The negative control: no lock at all, so the safety check must fail in every run.
 
 use super::Seat;
 use crate::Fault;

@@ -1,4 +1,4 @@
-//! This library, by its public API.
+//! Leasehold, through its public API.
 
 use super::{Seat, TTL};
 use crate::Fault;
@@ -8,14 +8,12 @@ use metrics_exporter_prometheus::PrometheusBuilder;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Returns the lock `name`. Only here is it decided whether tasks of one process pass it on among
-/// themselves.
+/// Returns the lock `name`. With `local_queue`, tasks of one process hand it off in memory.
 pub fn ours(client: &Client, name: &str, shared: bool) -> Result<Mutex, Fault> {
     Ok(client.mutex(name)?.ttl(TTL).local_queue(shared))
 }
 
-/// Counts all events of the client's locks as an application would: in the usual recorder, with its
-/// maintenance.
+/// Records lock metrics as an application would: in a Prometheus recorder with periodic upkeep.
 pub fn observed(builder: ClientBuilder) -> Result<ClientBuilder, Fault> {
     let recorder = PrometheusBuilder::new().set_buckets(&Metrics::BUCKETS)?.build_recorder();
     let upkeep = recorder.handle();
@@ -28,7 +26,6 @@ pub fn observed(builder: ClientBuilder) -> Result<ClientBuilder, Fault> {
     Ok(builder.observer(Arc::new(Metrics::on(Arc::new(recorder)))))
 }
 
-/// A task with a lock handle of its own.
 pub struct Ours {
     lock: Mutex,
     held: Option<Guard>,
@@ -49,10 +46,10 @@ impl Seat for Ours {
     }
 
     async fn release(&mut self) -> Result<(), Fault> {
-        let guard = self.held.take().ok_or("nothing is held")?;
+        let guard = self.held.take().ok_or("the lock is not held")?;
         match guard.release().await? {
             leasehold::Released::Released => Ok(()),
-            other => Err(format!("a release was answered {other:?}").into()),
+            other => Err(format!("unexpected result of a release: {other:?}").into()),
         }
     }
 }

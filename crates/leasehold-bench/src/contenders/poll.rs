@@ -1,4 +1,4 @@
-//! The textbook blocking client: a connection and a thread per task. It waits by sleeping.
+//! The textbook blocking client: a connection and a thread per task, polling while it waits.
 
 use super::bare::{RELEASE, fresh_id};
 use super::{Seat, TTL};
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The error message of a wait that ended because the run is over.
+/// The error of an acquire that was cancelled by the end of the run.
 pub const OVER: &str = "the run is over";
 
 pub struct Poll {
@@ -20,10 +20,7 @@ pub struct Poll {
     stop: Arc<AtomicBool>,
 }
 
-/// Opens a connection for each task. `stop` ends a wait, since a blocked thread cannot be dropped.
-///
-/// # Errors
-/// If the server cannot be reached.
+/// Opens one connection per task. `stop` cancels waits, because a blocked thread cannot be dropped.
 pub fn seats(
     url: &str,
     keys: &[String],
@@ -58,6 +55,6 @@ impl Seat for Poll {
     async fn release(&mut self) -> Result<(), Fault> {
         let deleted: u64 =
             self.release.key(&self.key).arg(&self.id).invoke(&mut self.connection)?;
-        if deleted == 1 { Ok(()) } else { Err("the lock was not ours any more".into()) }
+        if deleted == 1 { Ok(()) } else { Err("the lock was lost before its release".into()) }
     }
 }

@@ -1,4 +1,4 @@
-//! The lower bound of an uncontended cycle: the textbook's two commands on one blocking socket.
+//! The lower bound for an uncontended cycle: the two textbook commands on one blocking socket.
 
 use super::TTL;
 use super::bare::{RELEASE, fresh_id};
@@ -9,11 +9,7 @@ use redis::Script;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-/// Acquires and releases all of `keys` until the plan ends, with one write and one read for all of
-/// them.
-///
-/// # Errors
-/// If the server cannot be reached, or sends an unexpected answer.
+/// Acquires and releases all `keys` until the plan ends, pipelining the commands for all keys.
 pub fn run(url: &str, keys: &[String], plan: &Plan) -> Result<Vec<Record>, Fault> {
     let mut socket = TcpStream::connect(url.trim_start_matches("redis://"))?;
     socket.set_nodelay(true)?;
@@ -54,13 +50,13 @@ fn request(words: &[&str]) -> Vec<u8> {
     bytes
 }
 
-/// Sends `bytes` and takes `count` equal answers.
+/// Sends `bytes` and expects `count` copies of `reply`.
 fn expect(socket: &mut TcpStream, bytes: &[u8], answer: &str, count: usize) -> Result<(), Fault> {
     let answers = exchange(socket, bytes, answer.len() * count)?;
     if answers.chunks(answer.len()).all(|one| one == answer.as_bytes()) {
         return Ok(());
     }
-    Err(format!("the server answered {:?}", String::from_utf8_lossy(&answers)).into())
+    Err(format!("unexpected reply {:?}", String::from_utf8_lossy(&answers)).into())
 }
 
 fn exchange(socket: &mut TcpStream, bytes: &[u8], length: usize) -> Result<Vec<u8>, Fault> {

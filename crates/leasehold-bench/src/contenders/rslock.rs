@@ -1,4 +1,4 @@
-//! The crate `rslock`, with its own retry delay or with immediate retries.
+//! The `rslock` crate, with its default retry delay or with immediate retries.
 
 use super::{Seat, TTL};
 use crate::Fault;
@@ -11,8 +11,8 @@ pub struct Rslock {
     held: Option<Lock>,
 }
 
-/// Makes one manager for all tasks of the process, as its documentation shows. It waits for a
-/// random number of whole milliseconds below `retry`.
+/// Creates one manager for all tasks of the process, as the crate's documentation does. Between
+/// attempts it sleeps for a random number of whole milliseconds below `max_delay`.
 pub fn seats(url: &str, keys: &[String], retry: Option<Duration>) -> Vec<Rslock> {
     let mut manager = LockManager::new(vec![url]);
     if let Some(delay) = retry {
@@ -30,7 +30,7 @@ impl Seat for Rslock {
     }
 
     async fn release(&mut self) -> Result<(), Fault> {
-        let lock = self.held.take().ok_or("nothing is held")?;
+        let lock = self.held.take().ok_or("the lock is not held")?;
         self.manager.unlock(&lock).await;
         Ok(())
     }

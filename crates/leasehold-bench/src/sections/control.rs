@@ -1,4 +1,4 @@
-//! The negative control: a run without any lock, which must be reported.
+//! The negative control: a run without any lock, which the safety check must detect.
 
 use super::{Section, row};
 use crate::contenders::Kind;
@@ -9,10 +9,7 @@ use crate::server::Server;
 use crate::{Fault, Options};
 use std::time::Duration;
 
-/// Runs without a lock. An error that the benchmark does not detect is a violation.
-///
-/// # Errors
-/// The reason why the control could not run.
+/// Runs without a lock. Each kind of error that goes undetected is reported as a violation.
 pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault> {
     let shape = Shape {
         placement: Placement::Cross,
@@ -27,8 +24,8 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault>
     let outcome = run(server, Kind::Nothing, &shape, options)?;
     let caught =
         |what: &str| outcome.violations.iter().filter(|violation| violation.contains(what)).count();
-    let [overlaps, tokens] = ["held at once", "was granted after"].map(caught);
-    let missed = [(overlaps, "overlapping holds"), (tokens, "tokens that do not rise")]
+    let [overlaps, tokens] = ["holds overlapped", "was granted after"].map(caught);
+    let missed = [(overlaps, "overlapping holds"), (tokens, "non-increasing tokens")]
         .into_iter()
         .filter(|(count, _)| *count == 0);
     Ok(Section {

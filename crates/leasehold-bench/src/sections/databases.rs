@@ -1,4 +1,4 @@
-//! Throughput on SQL databases with durable commits, against the locks that their users have today.
+//! Throughput on SQL databases with durable commits, compared with the usual database locks.
 
 use super::{Section, row};
 use crate::server::Server;
@@ -12,16 +12,12 @@ use mysql_async::prelude::Queryable;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// The name of this section.
 pub const NAME: &str = "databases/cross";
 
 const DURABLE: [&str; 3] = ["fsync=on", "synchronous_commit=on", "full_page_writes=on"];
 const SLOW_COMMITS: [&str; 2] = ["commit_delay=2000", "commit_siblings=0"];
 
-/// Measures each database on a server of its own.
-///
-/// # Errors
-/// The reason why the measurement failed.
+/// Measures each database on a dedicated server.
 pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Fault> {
     let about = "Tasks of one client acquire and release locks of their own, or four clients contend for one lock. Every commit is \
                  flushed to the local disk; `commit_delay` adds the 2 ms. Advisory locks and `GET_LOCK` are not durable and have no \
@@ -70,7 +66,6 @@ enum Work {
 }
 
 impl Work {
-    /// The lock of each task.
     fn keys(self) -> Vec<usize> {
         match self {
             Work::OwnLocks(tasks) => (0..tasks).collect(),
@@ -87,7 +82,7 @@ impl Work {
     }
 }
 
-/// Another way to lock. Each of its tasks has a connection.
+/// A lock that Leasehold is compared with. Each of its tasks has a connection.
 #[derive(Clone, Copy)]
 enum Peer {
     Advisory,
@@ -104,7 +99,6 @@ impl Peer {
         }
     }
 
-    /// The statements that acquire and release a lock.
     fn statements(self, key: usize) -> [String; 2] {
         match self {
             Peer::Advisory => {
@@ -134,7 +128,7 @@ fn lock_table(index: usize) -> &'static str {
     include_str!("sql/lock_table.sql").split(';').nth(index).expect("the file has three statements")
 }
 
-/// Leasehold and a peer, measured in turns.
+/// Leasehold against one peer, in alternating runs.
 struct Contest {
     work: Work,
     peer: Peer,
@@ -143,7 +137,7 @@ struct Contest {
 }
 
 impl Contest {
-    /// The contests with a database's own lock. `min_ratio` applies to many tasks.
+    /// Returns the matchups with a database's native lock. `min_ratio` applies only to 64 tasks.
     fn all(peer: Peer, min_ratio: Option<f64>) -> [Contest; 3] {
         let alike = |work| Contest { work, peer, peer_work: work, min_ratio: None };
         let many = Contest { work: Work::OwnLocks(64), min_ratio, ..alike(Work::OwnLocks(16)) };
@@ -204,7 +198,6 @@ async fn our_tasks(url: &str, work: Work) -> Result<Vec<Task>, Fault> {
     Ok(tasks)
 }
 
-/// Runs all tasks for `duration`, and returns their cycles per second.
 async fn rate(tasks: &mut Vec<Task>, duration: Duration) -> Result<f64, Fault> {
     let (start, mut running) = (Instant::now(), JoinSet::new());
     for mut task in tasks.drain(..) {

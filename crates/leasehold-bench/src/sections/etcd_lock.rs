@@ -1,4 +1,4 @@
-//! The lock service of etcd, by its messages.
+//! A minimal gRPC client for etcd's native lock service.
 
 use crate::Fault;
 use prost::Message;
@@ -42,7 +42,7 @@ struct UnlockRequest {
 #[derive(Clone, PartialEq, Message)]
 struct UnlockResponse {}
 
-/// A client of the service, with a lease for all its locks.
+/// A client of the lock service, with one lease for all its locks.
 pub struct EtcdLock {
     channel: Channel,
     lease: i64,

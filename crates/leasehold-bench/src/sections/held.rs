@@ -10,10 +10,7 @@ use std::time::{Duration, Instant};
 
 const LOCKS: usize = 100_000;
 
-/// Measures 100 000 locks with a TTL of 30 s, for 60 s.
-///
-/// # Errors
-/// The reason why the measurement failed.
+/// Holds 100 000 locks with a TTL of 30 s for 60 s.
 pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault> {
     let seconds = if options.quick { 10 } else { 60 };
     fresh(server)?;

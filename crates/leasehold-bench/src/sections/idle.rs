@@ -1,4 +1,4 @@
-//! The cost of waiters while nothing happens.
+//! The cost of idle waiters.
 
 use super::{Keeper, Section, fresh, row};
 use crate::contenders::Kind;
@@ -11,10 +11,7 @@ use std::time::{Duration, Instant};
 const WAITERS: usize = 128;
 const KEY: &str = "order:123:pay";
 
-/// Measures 128 waiters of one process for a lock that another holds.
-///
-/// # Errors
-/// The reason why the measurement failed.
+/// Measures 128 waiters in one process while another process holds the lock.
 pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault> {
     let mut section = Section {
         name: "idle/cross".into(),
@@ -55,8 +52,7 @@ pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault>
     Ok(section)
 }
 
-/// Returns the requests per waiter and second, the processor use of the clients, and that of the
-/// server.
+/// Returns the requests per waiter and second, the client's CPU usage, and the server's.
 fn idle(
     server: &mut Server,
     options: &Options,
@@ -88,7 +84,7 @@ fn idle(
     ])
 }
 
-/// Acquires the lock with the same contender.
+/// Holds the lock in a way that blocks the waiters of `kind`.
 fn hold(server: &mut Server, options: &Options, kind: Kind) -> Result<Option<Keeper>, Fault> {
     if matches!(kind, Kind::Ours | Kind::OursAlone) {
         let mut holder = Keeper::start(server, kind, vec![KEY.into()], options)?;

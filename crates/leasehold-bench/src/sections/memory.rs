@@ -1,4 +1,4 @@
-//! The server's memory for a held lock and for a waiter, and the memory that remains afterwards.
+//! The server's memory per held lock and per waiter, and the memory that remains after release.
 
 use super::{Keeper, Section, fresh, row};
 use crate::contenders::{Kind, TTL};
@@ -8,14 +8,14 @@ use crate::{Fault, Options, table};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// The key pattern of the data that the library writes about its clients.
+/// Matches the keys in which Leasehold describes its clients.
 const REGISTRIES: &str = "leasehold:\u{1}client*";
 
-/// How many bytes may change while no client is connected, and while waiters send their heartbeats.
+/// How many bytes count as noise: without clients, and while waiters send heartbeats.
 const STILL: f64 = 1_000.0;
 const LIVELY: f64 = 30_000.0;
 
-/// How long the memory must not change. A registry is written once a second at most.
+/// How long memory usage must be stable. A registry is written at most once a second.
 const QUIET: Duration = Duration::from_millis(500);
 const WRITTEN: Duration = Duration::from_millis(1_200);
 
@@ -23,21 +23,17 @@ fn key(n: usize) -> String {
     format!("order:{n}:pay")
 }
 
-/// Measures held locks against a bare `SET` of the same name and id, and waiters, on a server of
-/// its own.
-///
-/// # Errors
-/// The reason why the measurement failed.
+/// Measures waiters, and held locks against a bare `SET` of the same name and id.
 pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Fault> {
     let (count, waiters) = if options.quick { (10_000, 1_000) } else { (100_000, 10_000) };
-    // Each measurement has a server of its own, and the number of bytes does not depend on time.
+    // These can run in parallel: each has its own server, and byte counts do not depend on timing.
     let (bare, held, waiting) = std::thread::scope(|scope| {
         let bare = scope.spawn(|| bare(count));
         let held = scope.spawn(|| held(count, options));
         let waiting = waiting(waiters, options);
         (bare.join(), held.join(), waiting)
     });
-    let panicked = |_| "a measurement of memory panicked";
+    let panicked = |_| "a memory measurement panicked";
     let (bare, held, waiting) = (bare.map_err(panicked)??, held.map_err(panicked)??, waiting?);
     let about = format!(
         "`used_memory` without connection buffers and Lua garbage, on a dedicated server, in the last of several rounds: {count} held locks of one client, {waiters} waiters of one \
@@ -85,7 +81,7 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Fault> {
     Ok(Section { name: "memory/cross".into(), about, rows, checks, violations: Vec::new() })
 }
 
-/// Bytes for each lock or waiter, and the bytes that remained.
+/// Bytes per lock or waiter. `residue` and `keys_left` are what remains after the release.
 struct Seen {
     own: f64,
     registry: f64,
@@ -93,8 +89,7 @@ struct Seen {
     keys_left: Vec<String>,
 }
 
-/// Returns the memory that the data use. Leaves out the buffers of connections, which come and go,
-/// and the garbage of scripts, which Lua has yet to collect.
+/// Returns the memory used by data, excluding transient connection buffers and Lua garbage.
 fn used(server: &mut Server) -> Result<f64, Fault> {
     server.query::<()>(&["EVAL", "collectgarbage()", "0"])?;
     let number = |server: &mut Server, field: &str| -> Result<f64, Fault> {
@@ -103,7 +98,6 @@ fn used(server: &mut Server) -> Result<f64, Fault> {
     Ok(number(server, "used_memory")? - number(server, "mem_clients_normal")?)
 }
 
-/// Returns the bytes of all data about clients.
 fn registry(server: &mut Server) -> Result<f64, Fault> {
     let keys: Vec<String> = server.query(&["KEYS", REGISTRIES])?;
     let mut bytes = 0.0;
@@ -114,7 +108,7 @@ fn registry(server: &mut Server) -> Result<f64, Fault> {
     Ok(bytes)
 }
 
-/// Waits until background writes have ended, and hash tables that grew or shrank have been moved.
+/// Waits until background writes and the rehashing of resized hash tables have finished.
 fn settle(server: &mut Server, slack: f64, quiet: Duration) -> Result<(), Fault> {
     let patience = Instant::now() + Duration::from_secs(8);
     let mut last = (0.0, 0.0);
@@ -177,7 +171,7 @@ fn waiting(count: usize, options: &Options) -> Result<Seen, Fault> {
     })
 }
 
-/// Returns the bytes that a step of `keeper` adds to the data and to the registries.
+/// Runs a step. Returns the bytes that it adds in total, and to the registries alone.
 fn with(server: &mut Server, keeper: &mut Keeper, step: &str) -> Result<(f64, f64), Fault> {
     settle(server, LIVELY, QUIET)?;
     let before = (used(server)?, registry(server)?);
@@ -186,8 +180,8 @@ fn with(server: &mut Server, keeper: &mut Keeper, step: &str) -> Result<(f64, f6
     Ok((used(server)? - before.0, registry(server)? - before.1))
 }
 
-/// Repeats `once` until a fresh server has grown its own buffers. Then repeats it once more and
-/// measures the cost of `count` items and the memory that remains.
+/// Runs `round` until a new server has grown its own buffers. Then runs it once more to measure the
+/// cost of `count` items and the memory that remains.
 fn repeated(
     count: usize,
     options: &Options,

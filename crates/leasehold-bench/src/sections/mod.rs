@@ -1,4 +1,4 @@
-//! Measurements besides the cycles: waits of rivals, idle waiters, long queues, many locks, memory.
+//! Measurements other than cycles: competing processes, idle waiters, long queues, memory and more.
 
 pub mod control;
 #[cfg(feature = "rivals")]
@@ -25,10 +25,10 @@ use crate::table::Section;
 use crate::worker::Spec;
 use crate::{Fault, Options};
 
-/// How a section is measured.
+/// The function that measures a section.
 pub type Measure = fn(&mut Server, &Options) -> Result<Section, Fault>;
 
-/// Every section, by the name that `--only` is matched with.
+/// All sections, with the names that `--only` is matched against.
 pub const ALL: &[(&str, Measure)] = &[
     ("control/cross", control::measure),
     ("rival/cross", rival::measure),
@@ -44,7 +44,7 @@ pub const ALL: &[(&str, Measure)] = &[
     (databases::NAME, databases::measure),
 ];
 
-/// A client process that does one step at a time.
+/// A client process that executes one step at a time.
 pub struct Keeper(Process);
 
 impl Keeper {
@@ -56,12 +56,12 @@ impl Keeper {
         options: &Options,
     ) -> Result<Keeper, Fault> {
         let spec = Spec { kind, url: server.url(), keys, workers: options.workers };
-        let mut keeper = Keeper(Process::start("keeper", &spec)?);
+        let mut keeper = Keeper(Process::start("step-worker", &spec)?);
         keeper.hear()?;
         Ok(keeper)
     }
 
-    /// Sends one step to the process, and waits for its answer.
+    /// Sends one step to the process, and waits for its status.
     pub fn step(&mut self, step: &str) -> Result<Status, Fault> {
         self.0.tell(step)?;
         self.hear()
@@ -76,7 +76,7 @@ impl Keeper {
     }
 }
 
-/// Empties the server, and binds it to its own processor.
+/// Flushes the server, and pins it to its own CPU.
 pub fn fresh(server: &mut Server) -> Result<(), Fault> {
     server.place(Placement::Cross)?;
     server.reset()

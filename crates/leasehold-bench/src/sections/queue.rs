@@ -1,4 +1,4 @@
-//! The server's cost of a hand-off with a short queue and with a long queue.
+//! The server's cost per hand-off with a short queue and with a long queue.
 
 use super::{Section, row};
 use crate::contenders::Kind;
@@ -14,10 +14,7 @@ use std::time::Duration;
 const SHORT: usize = 10;
 const LONG: usize = 10_000;
 
-/// Measures both queues in turns.
-///
-/// # Errors
-/// The reason why the measurement failed.
+/// Measures both queue lengths in alternating runs.
 pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault> {
     let mut section = Section {
         name: "queue/cross".into(),

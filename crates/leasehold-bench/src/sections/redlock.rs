@@ -1,4 +1,4 @@
-//! One lock on several servers: far away, with failed servers, and against the published algorithm.
+//! Redlock with distant servers, with failed servers, and against the published algorithm.
 
 use super::{Section, row};
 use crate::server::Server;
@@ -10,18 +10,15 @@ use leasehold_testkit::crowd::{self, Cycle, contend, textbook};
 use leasehold_testkit::proxy::Proxy;
 use std::time::{Duration, Instant};
 
-/// The delay of a message to a server, and of one back.
 const AWAY: Duration = Duration::from_millis(5);
 
-/// The failure of some of the servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
     Frozen,
     Killed,
 }
 
-/// For each case: its name, the number of servers, the failure of a minority of them, and the index
-/// of the case that it is compared with.
+/// Each case: name, number of servers, failure of a minority, and index of its baseline case.
 const CASES: [(&str, usize, Option<Fate>, usize); 6] = [
     ("one, by `redis://`", 1, None, 0),
     ("three", 3, None, 0),
@@ -31,10 +28,7 @@ const CASES: [(&str, usize, Option<Fate>, usize); 6] = [
     ("five, two of them frozen", 5, Some(Fate::Frozen), 2),
 ];
 
-/// Measures one lock and its release on distant servers.
-///
-/// # Errors
-/// The reason why the measurement failed.
+/// Measures an uncontended acquire and release on distant servers.
 pub fn distance(_: &mut Server, options: &Options) -> Result<Section, Fault> {
     let mut section = Section {
         name: "redlock-distance/cross".into(),
@@ -65,8 +59,7 @@ pub fn distance(_: &mut Server, options: &Options) -> Result<Section, Fault> {
     Ok(section)
 }
 
-/// Returns the median time of a lock and its release in nanoseconds, on `count` servers of which a
-/// minority has failed.
+/// Returns the median nanoseconds per cycle on `count` servers. `failure` affects a minority.
 fn cycle(count: usize, fate: Option<Fate>, options: &Options) -> Result<f64, Fault> {
     let mut servers =
         (0..count).map(|_| Server::start()).collect::<Result<Vec<Server>, Fault>>()?;
@@ -100,10 +93,7 @@ fn cycle(count: usize, fate: Option<Fate>, options: &Options) -> Result<f64, Fau
     })
 }
 
-/// Measures many clients that want one lock, in turns with the published algorithm.
-///
-/// # Errors
-/// The reason why the measurement failed.
+/// Measures many clients that contend for one lock, alternating with the published algorithm.
 pub fn crowd(_: &mut Server, options: &Options) -> Result<Section, Fault> {
     let mut section = Section {
         name: "redlock-crowd/cross".into(),
@@ -153,14 +143,13 @@ pub fn crowd(_: &mut Server, options: &Options) -> Result<Section, Fault> {
     Ok(section)
 }
 
-/// A client of this library.
 fn ours(url: &str) -> Cycle {
-    let client = leasehold::blocking::Client::connect(url).expect("the private servers answer");
+    let client = leasehold::blocking::Client::connect(url).expect("the test servers are up");
     let lock = client.mutex("ours").expect("the name is valid");
     crowd::client(
-        move || lock.acquire().expect("the private servers answer"),
+        move || lock.acquire().expect("the test servers are up"),
         |guard| {
-            guard.release().expect("the private servers answer");
+            guard.release().expect("the test servers are up");
         },
     )
 }

@@ -1,4 +1,4 @@
-//! The wait of another process for a lock that sixteen tasks of one process hand on.
+//! How long another process waits for a lock that 16 tasks of one process hand off to each other.
 
 use super::{Section, row};
 use crate::contenders::Kind;
@@ -11,14 +11,10 @@ use crate::thresholds::Check;
 use crate::{Fault, Options, table};
 use std::time::Duration;
 
-/// The longest time that a process hands a lock on between its own tasks before other processes
-/// have their turn.
+/// How long a process may hand a lock off between its own tasks before it yields to others.
 const TENURE: Duration = Duration::from_millis(50);
 
-/// Measures the waits for holds of 0, 1 and 100 ms.
-///
-/// # Errors
-/// The reason why the measurement failed.
+/// Measures the waits for hold times of 0, 1 and 100 ms.
 pub fn measure(server: &mut Server, options: &Options) -> Result<Section, Fault> {
     let mut section = Section {
         name: "rival/cross".into(),
@@ -56,7 +52,6 @@ fn shape(hold: u64, time: Duration) -> Shape {
     }
 }
 
-/// Measures a round trip of the bare client.
 fn round_trip(server: &mut Server, options: &Options) -> Result<Duration, Fault> {
     let shape =
         Shape { processes: 1, tasks: 1, rival_tasks: None, ..shape(0, Duration::from_millis(200)) };
@@ -64,7 +59,6 @@ fn round_trip(server: &mut Server, options: &Options) -> Result<Duration, Fault>
     Ok(Duration::from_nanos(percentile(&outcome.waits, 0.5)))
 }
 
-/// Returns the waits of the other process over all repetitions.
 fn waits(
     server: &mut Server,
     options: &Options,

@@ -1,4 +1,4 @@
-//! The lock on other stores, against the store's own lock.
+//! Leasehold on other stores, compared with each store's native lock.
 
 use super::etcd_lock::EtcdLock;
 use super::zookeeper_lock::ZookeeperLock;
@@ -11,13 +11,9 @@ use leasehold::Client;
 use mysql_async::prelude::Queryable;
 use std::time::{Duration, Instant};
 
-/// How many clients compete for one lock.
 const CROWD: usize = 16;
 
-/// Measures each store on a server of its own.
-///
-/// # Errors
-/// The reason why the measurement failed.
+/// Measures each store on a dedicated server.
 pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Fault> {
     let head = [
         "store",
@@ -66,7 +62,6 @@ pub fn measure(_: &mut Server, options: &Options) -> Result<Section, Fault> {
     })
 }
 
-/// A lock that a store itself offers.
 enum OwnLock {
     Postgres(tokio_postgres::Client, [tokio_postgres::Statement; 2]),
     Mysql(mysql_async::Conn),
@@ -83,7 +78,7 @@ impl OwnLock {
         Ok(OwnLock::Postgres(client, statements))
     }
 
-    /// The store, and the name of this lock in the store's documentation.
+    /// Returns the name of the store, and that of this lock in the store's documentation.
     fn names(&self) -> [&'static str; 2] {
         match self {
             OwnLock::Postgres(..) => ["PostgreSQL", "pg_advisory_lock"],
@@ -93,8 +88,7 @@ impl OwnLock {
         }
     }
 
-    /// Returns the least ratio of our cycles to those of this lock. `None` if their promises differ
-    /// too much.
+    /// Returns the target throughput ratio, or `None` if this lock's guarantees differ too much.
     fn least(&self) -> Option<f64> {
         matches!(self, OwnLock::Etcd(_) | OwnLock::Zookeeper(_)).then_some(0.8)
     }
@@ -116,10 +110,8 @@ impl OwnLock {
     }
 }
 
-/// The figures of one store.
 struct Figures {
-    /// Cycles per second, and their ratios to those of the store's own lock; one of each per
-    /// repetition.
+    /// For each repetition: cycles per second, and their ratio to those of the native lock.
     cycles: Vec<f64>,
     ratios: Vec<f64>,
     /// The time from a release to the next grant.
@@ -189,7 +181,7 @@ fn add(section: &mut Section, own: &OwnLock, figures: &Figures) {
     }
 }
 
-/// Returns the median time from a release to the grant of a waiting claim of another client.
+/// Returns the median time from a release to the grant for a waiter of another client.
 async fn hand_off(url: &str, span: Duration) -> Result<Duration, Fault> {
     let clients = [Client::connect(url).await?, Client::connect(url).await?];
     let (begun, mut gaps) = (Instant::now(), Vec::new());
@@ -210,9 +202,9 @@ async fn hand_off(url: &str, span: Duration) -> Result<Duration, Fault> {
     Ok(Duration::from_nanos(percentile(&gaps, 0.5)))
 }
 
-/// Returns the ratio of the longest wait of several clients for one lock to the mean.
+/// Returns the ratio of the longest wait to the mean wait while several clients contend.
 async fn longest_wait(url: &str, span: Duration) -> Result<f64, Fault> {
-    // Servers are slow at first, and all clients begin at once.
+    // Servers are slow at first, and all clients start at once.
     let (counts_from, end) = (Instant::now() + span / 4, Instant::now() + span);
     let mut tasks = Vec::new();
     for _ in 0..CROWD {
@@ -233,7 +225,7 @@ async fn longest_wait(url: &str, span: Duration) -> Result<f64, Fault> {
     let (mut waits, mut locks) = (Vec::new(), Vec::new());
     for task in tasks {
         let (waited, lock) = task.await??;
-        // A client that closes would disturb those that still wait.
+        // Keep the client open: its shutdown would disturb those that still wait.
         locks.push(lock);
         waits.extend(waited);
     }

@@ -1,10 +1,9 @@
-//! The lock of ZooKeeper's documentation: each client makes a numbered node, and the lowest holds.
+//! ZooKeeper's lock recipe: each client creates a sequential node, and the lowest holds the lock.
 
 use crate::Fault;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// One session.
 pub struct ZookeeperLock {
     stream: TcpStream,
 }
@@ -13,7 +12,7 @@ const CREATE: i32 = 1;
 const DELETE: i32 = 2;
 const CHILDREN: i32 = 8;
 
-/// The access list of a node: all permissions for everyone.
+/// Grants all permissions to everyone.
 const RIGHTS: &[u8] = b"\0\0\0\x01\0\0\0\x1f\0\0\0\x05world\0\0\0\x06anyone";
 
 impl ZookeeperLock {
@@ -21,7 +20,7 @@ impl ZookeeperLock {
         let stream = TcpStream::connect(("127.0.0.1", port)).await?;
         stream.set_nodelay(true)?;
         let mut lock = ZookeeperLock { stream };
-        // A new session that ends after 10 s of silence.
+        // Open a session with a timeout of 10 s.
         lock.exchange(
             &[&[0; 12][..], &10_000_i32.to_be_bytes(), &[0; 8], &16_i32.to_be_bytes(), &[0; 17]]
                 .concat(),
@@ -32,7 +31,7 @@ impl ZookeeperLock {
     }
 
     pub async fn lock_and_release(&mut self) -> Result<(), Fault> {
-        // A numbered node that ends with the session.
+        // Create an ephemeral sequential node.
         let node = self
             .request(
                 CREATE,
@@ -47,13 +46,13 @@ impl ZookeeperLock {
         Ok(())
     }
 
-    /// Returns the reply without its header: number, write, error.
+    /// Returns the reply without its header: xid, zxid and error code.
     async fn request(&mut self, kind: i32, body: &[u8]) -> Result<Vec<u8>, Fault> {
         let reply =
             self.exchange(&[&1_i32.to_be_bytes()[..], &kind.to_be_bytes(), body].concat()).await?;
         match reply.get(12..16) {
             Some([0, 0, 0, 0]) => Ok(reply[16..].to_vec()),
-            _ => Err("ZooKeeper refuses a request".into()),
+            _ => Err("ZooKeeper rejected a request".into()),
         }
     }
 
@@ -65,7 +64,7 @@ impl ZookeeperLock {
     }
 }
 
-/// Bytes behind their length.
+/// Prefixes `bytes` with their length.
 fn text(bytes: impl AsRef<[u8]>) -> Vec<u8> {
     let bytes = bytes.as_ref();
     [&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes(), bytes].concat()

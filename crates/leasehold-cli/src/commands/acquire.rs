@@ -1,4 +1,4 @@
-//! `leasehold acquire`: a lock that outlives this process, for steps in different processes.
+//! `leasehold acquire`: a lock that outlives this process, for steps that run in other processes.
 
 use crate::args::{Acquire, claim};
 use crate::lease::acquire::{LockClient, LockRequest, unless_signalled};
@@ -16,7 +16,7 @@ use serde::Serialize;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long after `--wait` the store may confirm that the lock outlives this process.
+/// How long past `--wait` the store may take to confirm that the lock is detached.
 const CONFIRMED: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Serialize)]
@@ -29,7 +29,7 @@ struct AcquireOutput {
     store: Store,
 }
 
-/// Acquires, detaches and prints the claim.
+/// Acquires and detaches the lock, and prints its claim id.
 pub fn acquire(args: Acquire) -> Result<Code, Fault> {
     let (granted, waiting) = (grant(&args), args.waiting.options());
     let is_busy = matches!(&granted, Err(fault) if fault.code == exit::BUSY);
@@ -48,14 +48,10 @@ pub fn acquire(args: Acquire) -> Result<Code, Fault> {
     } else {
         format!("claim={}\ntoken={}\n", answer.claim, answer.token)
     };
-    // This includes a reader that went away: without the claim, the lock could not be released.
+    // A closed pipe is an error too: without the claim id, the lock could not be released.
     if let Err(error) = write_all(&text) {
         let ended = on_runtime(give_back(&answer)).is_ok();
-        let so = if ended {
-            "so the lock was released"
-        } else {
-            "and the lock is held until its TTL is over"
-        };
+        let so = if ended { "so the lock was released" } else { "and the lock is held until its TTL expires" };
         let message = format!("the claim could not be printed ({error}), {so}");
         return Err(Fault::new(exit::UNAVAILABLE, message));
     }
@@ -69,14 +65,14 @@ async fn give_back(answer: &AcquireOutput) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Makes `eval $(leasehold acquire …)` fail. Without any output `eval` succeeds, and a script goes
-/// on without the lock.
+/// Makes `eval $(leasehold acquire …)` fail. With empty output `eval` would succeed, and the script
+/// would continue without the lock.
 pub fn fail_eval(code: Code) -> Result<(), Fault> {
-    // A shell reads the output through a pipe. A terminal and a file get nothing.
+    // Command substitution reads through a pipe. Print nothing to a terminal or a file.
     if !os::files::is_output_piped() {
         return Ok(());
     }
-    // With `--busy-exit 0` the script itself must end, without a failure.
+    // With `--busy-exit 0` the script itself must exit, successfully.
     print(&if code == exit::OK { "exit 0\n".into() } else { format!("(exit {code})\n") })
 }
 
@@ -117,8 +113,7 @@ async fn detach(args: &Acquire, store: &Store) -> Result<Detached, Fault> {
         }
     };
     let limit = client.time_left().unwrap_or(Duration::MAX).saturating_add(CONFIRMED);
-    // If the store falls silent now, `detach` takes as long as the TTL. Dropping it releases the
-    // lock.
+    // If the store stops responding, `detach` takes a whole TTL. Dropping it releases the lock.
     let detaching = async {
         let detached = timeout(limit, guard.detach()).await;
         Ok(detached.map_err(|_| client.silent(&args.name))??)

@@ -1,4 +1,4 @@
-//! `leasehold doctor`: finds dangers for locks in a store and on this host, and proposes remedies.
+//! `leasehold doctor`: finds risks to locks in a store and on this host, and suggests fixes.
 
 use crate::args::Doctor;
 use crate::checkup::checks;
@@ -13,8 +13,7 @@ pub fn doctor(args: Doctor) -> Result<Code, Fault> {
     let store = Store::choose_any(&args.store.options())?;
     let report = match checks(&store, false) {
         Ok(checks) => Report::new(&store, checks),
-        // A program that asked for JSON gets JSON. The error message goes to stderr, as without
-        // `--json`.
+        // With `--json`, print a report even on failure. The error still goes to stderr.
         Err(fault) if args.json => {
             print_json(&Report::of_fault(&store, &fault))?;
             return Err(fault);

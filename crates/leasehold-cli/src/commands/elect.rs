@@ -1,4 +1,4 @@
-//! `leasehold elect`: runs a command whenever this process leads, until the command ends.
+//! `leasehold elect`: runs a command whenever this process is the leader, until the command exits.
 
 use crate::args::Elect;
 use crate::args::options::{Share, Wait, WaitOptions};
@@ -6,7 +6,7 @@ use crate::lease::acquire::LockRequest;
 use crate::lease::run::{self, Leftovers, RunPlan};
 use crate::output::exit::Code;
 
-/// Runs the command under the election's lock, again after each lost one.
+/// Runs the command under the election's lock, and campaigns again after each loss.
 pub fn elect(args: Elect) -> Code {
     run::run(&RunPlan {
         names: vec![args.name],

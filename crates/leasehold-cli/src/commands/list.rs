@@ -1,4 +1,4 @@
-//! `leasehold list`: shows the locks that are held or waited for.
+//! `leasehold list`: shows the locks that have a holder or a waiter.
 
 use crate::args::List;
 use crate::monitor::matches;

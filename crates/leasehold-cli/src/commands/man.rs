@@ -1,4 +1,4 @@
-//! `leasehold man`: the manual pages.
+//! `leasehold man`: generates the man pages.
 
 use crate::args::{self, Cli};
 use crate::output::exit::{self, Code};
@@ -7,7 +7,7 @@ use crate::output::stdout::print;
 use clap::CommandFactory;
 use clap_mangen::Man;
 
-/// Prints the page of the program, or writes one for it and each command.
+/// Prints the main man page, or writes it and one per subcommand into a directory.
 pub fn man(args: args::Man) -> Result<Code, Fault> {
     if let Some(dir) = args.dir {
         let wrong = |error| Fault::usage(format!("{}: {error}", dir.display()));

@@ -1,4 +1,4 @@
-//! The commands, one file each.
+//! The subcommands, one module each.
 
 pub mod acquire;
 pub mod agent;
@@ -22,7 +22,7 @@ use crate::args::Command;
 use crate::output::exit::Code;
 use crate::output::stderr::print_message;
 
-/// Performs the command, and returns the exit code.
+/// Executes the subcommand, and returns the exit code.
 pub fn perform(command: Command) -> Code {
     let answer = match command {
         Command::Run(args) => Ok(run::run(args)),

@@ -1,4 +1,4 @@
-//! `leasehold release`: releases a lock by its claim, or revokes it.
+//! `leasehold release`: releases a lock by its claim id, or revokes it.
 
 use crate::args::{Release, claim};
 use crate::output::exit::{self, Code};
@@ -21,7 +21,7 @@ struct ReleaseOutput<'a> {
     holds: Option<usize>,
 }
 
-/// Releases or revokes.
+/// Releases the given claim, or without one revokes the lock.
 pub fn release(args: Release) -> Result<Code, Fault> {
     match &args.claim {
         Some(text) => own(&args, text),
@@ -58,7 +58,7 @@ fn force(args: &Release) -> Result<Code, Fault> {
     Ok(exit::OK)
 }
 
-/// Describes the result of a release: a word for scripts, then a sentence for people.
+/// Describes the result of a release: a keyword for scripts, then a human-readable explanation.
 fn answer(released: &Released) -> String {
     match released {
         Released::Released => "released".into(),

@@ -1,4 +1,4 @@
-//! `leasehold renew`: extends a lock from `acquire`.
+//! `leasehold renew`: extends the lease of a lock from `leasehold acquire`.
 
 use crate::args::{Renew, claim};
 use crate::lease::detached::{latest_hold, ttl_of};
@@ -21,7 +21,7 @@ struct RenewOutput {
     lease_left_ms: Option<u64>,
 }
 
-/// Renews, and prints how long the lock lasts.
+/// Renews the lease, and prints the time left on it.
 pub fn renew(args: Renew) -> Result<Code, Fault> {
     let claim = claim(&args.claim)?;
     let left =
@@ -36,7 +36,7 @@ pub fn renew(args: Renew) -> Result<Code, Fault> {
     Ok(if left.is_some() { exit::OK } else { exit::LOST })
 }
 
-/// Renews the lock. Returns how long it lasts then; `None` if the claim does not hold it.
+/// Renews the lease. Returns the time left on it, or `None` if the claim does not hold the lock.
 async fn lengthen(
     client: &Client,
     args: &Renew,
@@ -46,7 +46,7 @@ async fn lengthen(
     let holder = latest_hold(&before, claim);
     let ttl = args.ttl.unwrap_or_else(|| ttl_of(holder));
     let renewed = client.claimed(&args.name, claim)?.renew(ttl).await?;
-    // The store keeps the remaining time of a longer lease.
+    // The store never shortens a lease.
     let left = holder.and_then(|holder| holder.lease_left).unwrap_or_default();
     Ok(renewed.map(|_| left.max(ttl)))
 }

@@ -14,7 +14,7 @@ struct ResizeOutput {
     before: Option<u32>,
 }
 
-/// Changes the number, and prints the one before.
+/// Changes the number of permits, and prints the previous number.
 pub fn resize(args: Resize) -> Result<Code, Fault> {
     let (name, permits) = (&args.name, args.permits);
     let (before, waiters) = with_client(&args.store.options(), async |client| {
@@ -26,7 +26,7 @@ pub fn resize(args: Resize) -> Result<Code, Fault> {
     if args.json {
         print_json(&ResizeOutput { name: args.name.clone(), permits, before })?;
     }
-    // They may wait for permits, and will bring their own number. Not every store can tell.
+    // The waiters may want permits, with their own capacity. Not every store reports that.
     if waiters > 0 {
         let message = format!(
             "{name} was not resized: it is in use as a mutex or a read-write lock, with {waiters} waiting; try again once a command with --permits holds it"

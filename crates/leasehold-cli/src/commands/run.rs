@@ -1,4 +1,4 @@
-//! `leasehold run`: runs a command under a lock, and ends it before the lock ends.
+//! `leasehold run`: runs a command under a lock, and terminates it before the lease expires.
 
 use crate::args::options::LockOptions;
 use crate::args::{OnLost, Run};
@@ -7,7 +7,7 @@ use crate::lease::run::{self, Leftovers, RunPlan};
 use crate::output::exit::Code;
 use leasehold::Renewal;
 
-/// Runs the command, and exits with its code.
+/// Runs the command, and returns its exit code.
 pub fn run(args: Run) -> Code {
     let renew = if args.no_renew { Renewal::Off } else { Renewal::Auto };
     run::run(&RunPlan {

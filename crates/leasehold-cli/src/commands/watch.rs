@@ -14,10 +14,10 @@ use std::io;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How much later than its grant a store may learn the holder's client and token.
+/// How long after a grant a store may take to learn the holder's client info and token.
 const MOMENT: Duration = Duration::from_millis(500);
 
-/// The pause between two looks at whether the store still answers.
+/// The time between checks of whether the store responds.
 const PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Serialize)]
@@ -27,7 +27,7 @@ struct HolderChange<'a> {
     holder: Option<ClaimView>,
 }
 
-/// Prints the holder, and each later one, until the reader of the output is gone.
+/// Prints the current holder and each later one, until stdout is closed.
 pub fn watch(args: Watch) -> Result<Code, Fault> {
     let store = choose_store(&args.store.options())?;
     on_runtime(async {
@@ -41,7 +41,7 @@ pub fn watch(args: Watch) -> Result<Code, Fault> {
     })
 }
 
-/// Connects. Tries again while the store does not answer.
+/// Connects, and retries while the store is unavailable.
 async fn connect(store: &Store, is_quiet: bool) -> Result<Client, Error> {
     let outages = Outages::new(store, is_quiet);
     loop {
@@ -66,7 +66,7 @@ async fn follow(args: &Watch, client: &Client) -> Result<Code, Fault> {
     }
 }
 
-/// Tells the user while the last line may be out of date, since the store does not answer.
+/// Warns the user while the store is unavailable, since the last line may then be out of date.
 async fn report_outages<T>(args: &Watch, store: &Store, client: &Client) -> T {
     let outages = Outages::new(store, args.store.quiet);
     loop {
@@ -78,7 +78,7 @@ async fn report_outages<T>(args: &Watch, store: &Store, client: &Client) -> T {
     }
 }
 
-/// Returns the next holder, with its client and its token if the store learns them within a moment.
+/// Returns the next holder, waiting up to [`METADATA_DELAY`] for its client info and token.
 async fn next_holder(changes: &mut LeaderChanges) -> Result<Option<ClaimInfo>, Error> {
     let mut holder = changes.next().await?;
     let is_unknown = |holder: &ClaimInfo| {
@@ -90,7 +90,7 @@ async fn next_holder(changes: &mut LeaderChanges) -> Result<Option<ClaimInfo>, E
         }
         Ok::<(), Error>(())
     };
-    // What comes later is a change of its own.
+    // Metadata that arrives later is reported as a separate change.
     timeout(MOMENT, learned).await.unwrap_or(Ok(()))?;
     Ok(holder)
 }
@@ -99,7 +99,7 @@ fn line(args: &Watch, holder: Option<&ClaimInfo>) -> String {
     let at = timestamp();
     if args.json {
         let change = HolderChange { at, name: &args.name, holder: holder.map(ClaimView::from) };
-        return serde_json::to_string(&change).expect("texts and numbers always serialise") + "\n";
+        return serde_json::to_string(&change).expect("strings and numbers serialize") + "\n";
     }
     let token = holder.and_then(|holder| holder.token);
     let token = token.map_or(String::new(), |token| format!("  token {token}"));

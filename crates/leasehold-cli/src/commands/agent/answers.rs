@@ -1,4 +1,4 @@
-//! The answers and notifications of the agent's protocol (`docs/internals/protocol.md`).
+//! The responses and notifications of the agent protocol (`docs/internals/protocol.md`).
 
 use super::requests::AcquireOrder;
 use crate::output::view::{LockView, millis};
@@ -7,7 +7,7 @@ use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// An answer: the id of its request, and the fields of `body`.
+/// A response: the id of its request, and the fields of `body`.
 #[derive(Debug, Serialize)]
 pub struct AgentAnswer<T> {
     /// Missing only if the request had none.
@@ -18,7 +18,7 @@ pub struct AgentAnswer<T> {
     pub body: T,
 }
 
-/// The answer to `hello`.
+/// The response to `hello`.
 #[derive(Debug, Serialize)]
 pub struct Greeting {
     /// The protocol version of this connection.
@@ -28,7 +28,7 @@ pub struct Greeting {
     /// The agent's process id.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pid: Option<u32>,
-    /// True if no URL was given, so that the locks are those of this user on this host.
+    /// True if no URL was given, so that the locks only exclude this user's processes on this host.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub default_store: bool,
     /// Identifies the agent's process, for a later `free`.
@@ -39,26 +39,26 @@ pub struct Greeting {
     pub detach: bool,
 }
 
-/// The answer to `credentials`.
+/// The response to `credentials`.
 #[derive(Debug, Serialize)]
 pub struct CredentialsAnswer {
-    /// True if the agent is about to connect, and wants fresh ones.
+    /// True if the agent is about to connect, and needs fresh credentials.
     pub wanted: bool,
 }
 
-/// The answer to an `acquire` that was granted, and to a `resume`.
+/// The response to a granted `acquire` or `resume`.
 #[derive(Debug, Serialize)]
 pub struct GrantAnswer<'a> {
     /// The fencing token of the lock, or of the first of several.
     pub token: AsText<Token>,
-    /// The claim of that lock.
+    /// The claim id of that lock.
     pub claim: AsText<ClaimId>,
-    /// How long the lock is held for sure, from when the request was sent.
+    /// How long the lock is guaranteed, counted from when the request was sent.
     pub for_ms: u64,
     /// For several locks, the token of each.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tokens: BTreeMap<&'a str, AsText<Token>>,
-    /// For several locks, the claim of each.
+    /// For several locks, the claim id of each.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub claims: BTreeMap<&'a str, AsText<ClaimId>>,
     /// Set for a `resume`.
@@ -67,12 +67,12 @@ pub struct GrantAnswer<'a> {
     /// Locks whose number of permits differs from the client's.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub capacities: Vec<OtherCapacity>,
-    /// Surprising effects that the names have in this store, for people.
+    /// Human-readable warnings about the store, or about the effect of a lock name in it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
 
-/// What the client of a `resume` would know if it had sent the `acquire`.
+/// The options of the original `acquire`, for the client that resumes it.
 #[derive(Debug, Serialize)]
 pub struct ResumedLock<'a> {
     name: &'a str,
@@ -101,14 +101,14 @@ impl<'a> From<&'a AcquireOrder> for ResumedLock<'a> {
     }
 }
 
-/// The answer to `detach`.
+/// The response to `detach`.
 #[derive(Debug, Serialize)]
 pub struct DetachAnswer {
-    /// The string for `resume`.
+    /// The string to pass to `resume`.
     pub ticket: String,
 }
 
-/// The answer to an `acquire` that was not granted in time.
+/// The response to an `acquire` that timed out or was cancelled.
 #[derive(Debug, Serialize)]
 pub struct BusyAnswer {
     busy: bool,
@@ -117,24 +117,24 @@ pub struct BusyAnswer {
 }
 
 impl BusyAnswer {
-    /// An answer that also reports these capacities.
+    /// Creates a response that also reports these mismatches.
     pub fn new(capacities: Vec<OtherCapacity>) -> BusyAnswer {
         BusyAnswer { busy: true, capacities }
     }
 }
 
-/// A lock that is in use with another number of permits than the client asks for.
+/// A lock that is in use with a different number of permits than the client requested.
 #[derive(Debug, Serialize)]
 pub struct OtherCapacity {
-    /// The lock.
+    /// The name of the lock.
     pub name: String,
-    /// The number that counts.
+    /// The number in use, which applies.
     pub in_use: u32,
-    /// The client's number.
+    /// The number that the client requested.
     pub wanted: u32,
 }
 
-/// The answer to `check`, `downgrade` and `release`.
+/// The response to `check`, `downgrade` and `release`: the time left on the lease.
 #[derive(Debug, Serialize)]
 pub struct TimeLeft {
     for_ms: u64,
@@ -155,23 +155,23 @@ impl From<Duration> for TimeLeft {
     }
 }
 
-/// The answers to requests that concern no hold. Each is one field, named as its variant.
+/// The response to a request that concerns no hold: one field, named after the variant.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StoreAnswer {
-    /// To `list`.
+    /// For `list`.
     Locks(Vec<LockView>),
-    /// To `inspect` and `watch`.
+    /// For `inspect` and `watch`.
     Lock(LockView),
-    /// To `revoke`: the number of holders.
+    /// For `revoke`: the number of holders that lost the lock.
     Revoked(usize),
-    /// To `resize`: the earlier number of permits.
+    /// For `resize`: the previous number of permits.
     Before(Option<u32>),
-    /// To `free`: whether the locks were released.
+    /// For `free`: whether the locks were released.
     Freed(bool),
 }
 
-/// The answer to a request that failed.
+/// The response to a failed request.
 #[derive(Debug, Serialize)]
 pub struct ErrorAnswer {
     error: &'static str,
@@ -179,7 +179,7 @@ pub struct ErrorAnswer {
 }
 
 impl ErrorAnswer {
-    /// The answer to a line that is no valid request.
+    /// Returns the response to a line that is not a valid request.
     pub fn invalid(message: String) -> ErrorAnswer {
         ErrorAnswer { error: "config", message }
     }
@@ -194,7 +194,7 @@ impl From<Error> for ErrorAnswer {
             ErrorKind::Unsupported => "unsupported",
             _ => "unavailable",
         };
-        // The debug text has the causes too.
+        // The `Debug` format includes the causes.
         ErrorAnswer { error: kind, message: format!("{error:?}") }
     }
 }
@@ -204,9 +204,9 @@ impl From<Error> for ErrorAnswer {
 pub struct LossNotice {
     /// The id of its `acquire`.
     pub lost: u64,
-    /// The reason, for people.
+    /// The reason, human-readable.
     pub why: String,
-    /// The reason, for programs; since version 2.
+    /// The reason, machine-readable; since version 2.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<&'static str>,
 }
@@ -216,11 +216,11 @@ pub struct LossNotice {
 pub struct ChangeNotice {
     /// The id of the `watch`.
     pub watch: u64,
-    /// The lock as it is now.
+    /// The current state of the lock.
     pub lock: LockView,
 }
 
-/// A value that is sent as a string: a token may be larger than a JavaScript number.
+/// Serializes a value as a string, because a token may not fit into a JavaScript number.
 #[derive(Debug)]
 pub struct AsText<T>(pub T);
 

@@ -1,25 +1,24 @@
-//! Collects the locks that are in use with another number of permits than a client asks for.
+//! Collects the locks that are in use with a different number of permits than a client requested.
 
 use super::answers::OtherCapacity;
 use leasehold::{ClientBuilder, Observed, Observer, What};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-/// The differences that no answer has reported yet.
+/// The mismatches that no response has reported yet.
 pub struct CapacityNews(Receiver<OtherCapacity>);
 
-/// Collects the news, also on the thread that drives the locks.
 struct CapacityObserver(Sender<OtherCapacity>);
 
 impl CapacityNews {
-    /// Lets a client that is about to connect collect them.
+    /// Adds an observer to `builder` that fills the returned queue.
     pub fn of(client: ClientBuilder) -> (ClientBuilder, CapacityNews) {
         let (sender, news) = channel();
         (client.observer(Arc::new(CapacityObserver(sender))), CapacityNews(news))
     }
 
-    /// Takes them for the answer to an `acquire`. An older client ignores the field, but closes its
-    /// connection at a message that it does not know.
+    /// Takes the mismatches for the response to an `acquire`. They are not notifications, because
+    /// an older client ignores an unknown field but closes its connection on an unknown message.
     pub fn take(&self) -> Vec<OtherCapacity> {
         self.0.try_iter().collect()
     }
@@ -33,7 +32,7 @@ impl Observer for CapacityObserver {
         }
     }
 
-    /// The store's reply to the `acquire` follows at once, and its answer must have the news.
+    /// The store's reply follows at once, and the response to the `acquire` must include the event.
     fn is_prompt(&self) -> bool {
         true
     }

@@ -1,25 +1,25 @@
-//! The holds, waits and watches of one connection, and when each hold reaches its `max_hold_ms`.
+//! The holds, waits and watches of one connection, with the holds indexed by their `max_hold_ms`.
 
 use super::hold::{AgentHold, LossReason};
 use leasehold::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::task::AbortHandle;
 
-/// What a request has begun.
+/// The state of a long-running request.
 pub enum SessionClaim {
-    /// An `acquire` that waits.
+    /// An `acquire` or `resume` in progress.
     Waits(AbortHandle),
-    /// An `acquire` that was granted.
+    /// An `acquire` or `resume` that was granted.
     Holds(Box<AgentHold>),
     /// A `watch`.
     Watches(AbortHandle),
 }
 
-/// The claims of a connection, by the id of the request that began each.
+/// The claims of a connection, by the id of the request that started each.
 #[derive(Default)]
 pub struct SessionClaims {
     by_id: BTreeMap<u64, SessionClaim>,
-    /// The holds with a `max_hold_ms`, by [`AgentHold::due`].
+    /// The holds that have a `max_hold_ms`, by [`AgentHold::max_hold_deadline`].
     by_end: BTreeSet<(Instant, u64)>,
 }
 
@@ -29,17 +29,17 @@ impl SessionClaims {
         self.by_id.is_empty()
     }
 
-    /// True if `id` names a hold, a wait or a watch.
+    /// True if `id` is a hold, a wait or a watch.
     pub fn contains(&self, id: u64) -> bool {
         self.by_id.contains_key(&id)
     }
 
-    /// True if `id` names a wait.
+    /// True if `id` is a wait.
     pub fn is_waiting(&self, id: u64) -> bool {
         matches!(self.by_id.get(&id), Some(SessionClaim::Waits(_)))
     }
 
-    /// Adds a claim, or replaces a wait by its hold.
+    /// Adds a claim, or replaces a wait with its hold.
     pub fn insert(&mut self, id: u64, claim: SessionClaim) {
         if let SessionClaim::Holds(hold) = &claim {
             self.by_end.extend(end_of(id, hold));
@@ -47,7 +47,7 @@ impl SessionClaims {
         self.by_id.insert(id, claim);
     }
 
-    /// Takes a claim out.
+    /// Removes a claim of any kind.
     pub fn remove(&mut self, id: u64) -> Option<SessionClaim> {
         let claim = self.by_id.remove(&id)?;
         if let SessionClaim::Holds(hold) = &claim
@@ -58,14 +58,14 @@ impl SessionClaims {
         Some(claim)
     }
 
-    /// Takes a hold out; `None` if `id` names none.
+    /// Removes the claim `id` only if it is a hold.
     pub fn remove_hold(&mut self, id: u64) -> Option<Box<AgentHold>> {
         self.with_hold(id, |_| ())?;
         let Some(SessionClaim::Holds(hold)) = self.remove(id) else { return None };
         Some(hold)
     }
 
-    /// Applies `change` to a hold; `None` if `id` names none.
+    /// Applies `update` to the hold `id`, and reindexes it. Returns `None` if `id` is not a hold.
     pub fn with_hold<T>(&mut self, id: u64, change: impl FnOnce(&mut AgentHold) -> T) -> Option<T> {
         let Some(SessionClaim::Holds(hold)) = self.by_id.get_mut(&id) else { return None };
         let before = end_of(id, hold);
@@ -78,17 +78,17 @@ impl SessionClaims {
         Some(result)
     }
 
-    /// Returns when the first hold reaches its `max_hold_ms`.
+    /// Returns the earliest time at which a hold reaches its `max_hold_ms`.
     pub fn next_end(&self) -> Instant {
         self.by_end.first().map_or(Instant::FAR, |(end, _)| *end)
     }
 
-    /// Returns the holds whose `max_hold_ms` is over, without looking at the others.
+    /// Returns the holds that have reached their `max_hold_ms`, without scanning the others.
     pub fn ended(&self, now: Instant) -> Vec<(u64, LossReason)> {
         self.by_end.range(..=(now, u64::MAX)).map(|(_, id)| (*id, LossReason::MaxHold)).collect()
     }
 
-    /// Returns the holds that must be given up for any reason; see [`AgentHold::why_over`].
+    /// Returns the holds that must be abandoned for any reason; see [`AgentHold::overdue_reason`].
     pub fn overdue(&self, now: Instant, ran_at: Instant) -> Vec<(u64, LossReason)> {
         let overdue = self.by_id.iter().filter_map(|(id, claim)| match claim {
             SessionClaim::Holds(hold) => Some((*id, hold.why_over(now, ran_at)?)),
@@ -97,7 +97,7 @@ impl SessionClaims {
         overdue.collect()
     }
 
-    /// Takes all claims out.
+    /// Returns all claims.
     pub fn into_claims(self) -> impl Iterator<Item = SessionClaim> {
         self.by_id.into_values()
     }

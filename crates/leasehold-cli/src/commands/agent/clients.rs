@@ -1,4 +1,4 @@
-//! The library's clients: one for each process that uses the agent, so that `list` names that process.
+//! One library client per process that uses the agent, so that `list` shows that process.
 
 use super::link::{ClientKey, StoreLink};
 use super::requests::Hello;
@@ -13,8 +13,8 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-/// How long a client stays connected after its last session: a short-lived process soon has a
-/// successor with the same id, as in a pool of workers.
+/// How long a client stays connected after its last session. A short-lived process soon has a
+/// successor with the same id, as in a worker pool.
 const LINGER: Duration = Duration::from_secs(10);
 
 struct PooledClient {
@@ -22,24 +22,23 @@ struct PooledClient {
     sessions: usize,
 }
 
-/// The clients of all processes.
+/// The library clients of all processes.
 pub struct StoreClients {
-    /// The agent's own store, for processes that name none.
+    /// The agent's own store, for processes that specify none.
     store: StoreOptions,
     clients: RefCell<HashMap<ClientKey, PooledClient>>,
 }
 
 impl StoreClients {
-    /// No clients yet.
+    /// Creates an empty pool.
     pub fn new(store: StoreOptions) -> StoreClients {
         StoreClients { store, clients: RefCell::default() }
     }
 
-    /// Returns the process and the store that a client has named. `pid` is the process as this host
-    /// sees it.
+    /// Returns the pool key for a `hello`. `pid` is the peer's process id as seen by the agent.
     ///
     /// # Errors
-    /// A wrong URL.
+    /// The URL is invalid.
     pub fn key(&self, hello: &Hello, pid: Option<i32>) -> Result<ClientKey, Error> {
         let mut store = StoreOptions { quiet: true, ..self.store.clone() };
         if let Some(url) = &hello.url {
@@ -52,24 +51,23 @@ impl StoreClients {
         }
         store.fallback = hello.fallback.clone().or(store.fallback);
         let store = Store::choose_any(&store).map_err(|fault| Error::config(fault.message))?;
-        // The processes of one agent share its memory, also if the URL is the agent's own.
+        // All processes of one agent share one in-memory store, even if the URL is the agent's own.
         let store = if store.url() == "memory:" { store.moved_to("memory:agent") } else { store };
         let store = if hello.no_fallback { store.without_fallback() } else { store };
-        // The agent does not see the processes of some containers. Their own number is better than
-        // none.
+        // Processes in some containers are invisible to the agent: use the id that they report.
         let visible = pid.and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0);
         let (program, label) = (hello.program.clone(), hello.label.clone());
         let credentials = hello.credentials.clone();
         Ok(ClientKey { store, pid: visible.or(hello.pid), program, label, credentials })
     }
 
-    /// True if neither the client nor the agent's options or environment name a store.
+    /// Returns true if neither the client nor the agent's options or environment specify a store.
     pub fn is_default(&self, hello: &Hello) -> bool {
         let is_named = hello.url.is_some() || self.store.url.is_some();
         !is_named && self.store.url_file.is_none() && std::env::var_os("LEASEHOLD_URL").is_none()
     }
 
-    /// Returns the link of a process to its store, for one more session.
+    /// Returns a process's link to its store, and counts one more session on it.
     pub fn join(&self, key: ClientKey) -> Rc<StoreLink> {
         let mut clients = self.clients.borrow_mut();
         let new = |key: &ClientKey| PooledClient {
@@ -81,7 +79,7 @@ impl StoreClients {
         Rc::clone(&pooled.link)
     }
 
-    /// Ends a session. The client is disconnected if no other session follows.
+    /// Ends one session. The client is disconnected if it is unused after [`IDLE_TIMEOUT`].
     pub fn leave(self: &Rc<StoreClients>, key: &ClientKey) {
         let mut clients = self.clients.borrow_mut();
         let Some(pooled) = clients.get_mut(key) else { return };
@@ -102,7 +100,7 @@ impl StoreClients {
         if clients.get(key)?.sessions == 0 { clients.remove(key) } else { None }
     }
 
-    /// Disconnects all clients, once the store has answered the last releases.
+    /// Disconnects all clients, after the store has replied to their last releases.
     pub async fn close(&self) {
         for pooled in self.clients.take().into_values() {
             disconnect(pooled).await;

@@ -1,4 +1,4 @@
-//! The credentials that a client supplies for its store, and the agent's wish for fresh ones.
+//! The store credentials that a client supplies, and the agent's requests for fresh ones.
 
 use leasehold::Credentials;
 use std::error::Error as StdError;
@@ -6,26 +6,25 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// How long the agent waits for a client's credentials: a little less than the library waits for
-/// the agent.
+/// How long the agent waits for credentials: slightly less than the library waits for the agent.
 const PATIENCE: Duration = Duration::from_secs(8);
 
-/// Credentials that a client has just supplied are not asked for again.
+/// Credentials up to this age are used without a refresh.
 const FRESH: Duration = Duration::from_millis(250);
 
-/// Passes credentials from the sessions of one process to the library's thread that asks for them.
+/// Passes credentials from the sessions of one process to the library thread that needs them.
 #[derive(Default)]
 pub struct SuppliedCredentials {
     state: Mutex<Supply>,
     supplied: Condvar,
-    /// Each `credentials` request that waits has a receiver.
+    /// Each pending `credentials` request has a receiver.
     wanted: watch::Sender<()>,
 }
 
 #[derive(Default)]
 struct Supply {
     last: Option<Credentials>,
-    /// When the client has last sent a request, with credentials or without.
+    /// When the client last sent a `credentials` request, even one without new credentials.
     at: Option<Instant>,
 }
 
@@ -34,20 +33,20 @@ impl SuppliedCredentials {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps a client's credentials. `None` says that it has no new ones.
+    /// Stores a client's credentials. `None` keeps the previous ones.
     pub fn supply(&self, credentials: Option<Credentials>) {
         let mut state = self.state();
         *state = Supply { last: credentials.or(state.last.take()), at: Some(Instant::now()) };
         self.supplied.notify_all();
     }
 
-    /// Returns a receiver that changes when fresh credentials are next wanted.
+    /// Returns a receiver that is notified when the agent next needs fresh credentials.
     pub fn wanted(&self) -> watch::Receiver<()> {
         self.wanted.subscribe()
     }
 
-    /// Returns the newest credentials. Blocks while a waiting client fetches fresh ones, and until
-    /// the first ones come.
+    /// Returns the latest credentials. Blocks until the first ones arrive, or while a client with a
+    /// pending request fetches fresh ones.
     ///
     /// # Errors
     /// The client has supplied none.

@@ -1,4 +1,4 @@
-//! The locks of one `acquire`, which the agent holds for a client, and the reasons to lose them.
+//! The locks that the agent holds for one `acquire` of a client, and the ways to lose them.
 
 use super::requests::AcquireOrder;
 use super::stored::StoredLocks;
@@ -16,39 +16,35 @@ use std::fmt;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long the store may take to confirm a `detach`.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// What one `acquire` of a client has brought: a lock, or several at once.
+/// The lock or the set of locks that one `acquire` was granted.
 pub struct AgentHold {
     guards: GuardSet,
     order: Box<AcquireOrder>,
-    /// The end of `min_hold_ms`.
     cools_until: Instant,
-    /// The end of `max_hold_ms`.
     ends: Instant,
-    /// The last deadline that the client was given. Until then it may believe that it holds.
+    /// The last deadline that was reported to the client, which may rely on the lock until then.
     told: Instant,
-    /// The client's last question about this lock.
+    /// When the client was last sent the time left on this hold.
     asked: Instant,
-    /// True once the client was notified of the loss.
     is_reported: bool,
 }
 
 /// The result of a client's release.
 pub struct ReleaseResult {
-    /// False if the store no longer had one of the locks.
+    /// False if the store had already lost one of the locks.
     pub was_held: bool,
     /// Set if the cooldown may be missing, or if the lock may still be held.
     pub warning: Option<String>,
 }
 
-/// Why a client has lost a lock.
+/// The reason why a client lost a lock.
 #[derive(Clone, Copy, Debug)]
 pub enum LossReason {
-    /// The agent itself has lost it.
+    /// The agent itself lost the lease.
     Lease(LostWhy),
-    /// Its `max_hold_ms` is over.
+    /// The hold reached its `max_hold_ms`.
     MaxHold,
     /// The client's process was stopped for longer than the TTL.
     Stopped,
@@ -57,7 +53,7 @@ pub enum LossReason {
 }
 
 impl LossReason {
-    /// Returns the word for programs.
+    /// Returns the value of the protocol's `reason` field.
     pub fn word(self) -> &'static str {
         match self {
             LossReason::Lease(LostWhy::Ended) => "ended",
@@ -84,7 +80,7 @@ impl fmt::Display for LossReason {
 }
 
 impl AgentHold {
-    /// Keeps locks that were granted just now.
+    /// Creates the hold for locks that were granted just now.
     pub fn new(guards: GuardSet, order: Box<AcquireOrder>) -> AgentHold {
         let granted = now();
         AgentHold {
@@ -100,22 +96,22 @@ impl AgentHold {
         }
     }
 
-    /// Returns what the client has asked for.
+    /// Returns the request that acquired the locks.
     pub fn order(&self) -> &AcquireOrder {
         &self.order
     }
 
-    /// Returns the guards, in the order of their names.
+    /// Returns the guards, sorted by lock name.
     pub fn guards(&self) -> &[Guard] {
         self.guards.guards()
     }
 
-    /// Returns when `max_hold_ms` lets the agent give the lock up; [`Instant::FAR`] without one.
+    /// Returns when the agent may enforce `max_hold_ms`, or [`Instant::FAR`] if there is none.
     pub fn due(&self) -> Instant {
         self.ends.max(self.told)
     }
 
-    /// Replaces `max_hold_ms`, counted from now, unless it is over: a loss is final.
+    /// Replaces `max_hold_ms`, counted from now, unless it has expired: a loss is final.
     pub fn set_max_hold(&mut self, span: Duration) {
         let now = now();
         if now < self.ends {
@@ -126,18 +122,17 @@ impl AgentHold {
     /// Replaces `min_hold_ms`, counted from now.
     ///
     /// # Errors
-    /// A span beyond the limit, which changes nothing.
+    /// `duration` exceeds the limit. Nothing is changed then.
     pub fn set_min_hold(&mut self, span: Duration) -> Result<(), Error> {
         self.guards().iter().try_for_each(|guard| guard.set_min_hold(span))?;
         self.cools_until = now() + span;
         Ok(())
     }
 
-    /// Returns how long the lock lasts for sure, counted from when the agent read the request. The
-    /// client counts it from when it sent the request, which was earlier: so its deadline is never
-    /// too late.
+    /// Returns how long the lock is guaranteed, counted from when the agent read the request. The
+    /// client counts from when it sent it, which is earlier, so its deadline is never too late.
     pub fn tell(&mut self, read_at: Instant) -> Duration {
-        // Read before the guards read the clock, so that the sum is never after their deadline.
+        // Read the clock before the guards do, so that the sum never exceeds their deadline.
         self.asked = now();
         let remaining = self.guards().iter().map(Guard::remaining).min().unwrap_or_default();
         let left = remaining.min(self.ends.since(self.asked));
@@ -148,22 +143,21 @@ impl AgentHold {
         self.told.since(read_at)
     }
 
-    /// Returns why the lock is not held any more, if [`AgentHold::tell`] has answered zero.
+    /// Returns why the lock was lost, after [`AgentHold::report_lease`] has returned zero.
     pub fn loss(&self) -> Option<LossReason> {
         let lost = self.guards().iter().find_map(|guard| guard.lost().now_or_never());
         lost.map(LossReason::Lease).or((self.asked >= self.ends).then_some(LossReason::MaxHold))
     }
 
-    /// Notes that the client is notified of the loss. False if it was notified before.
+    /// Records that the client is notified of the loss. Returns false if it already was.
     pub fn report(&mut self) -> bool {
         !std::mem::replace(&mut self.is_reported, true)
     }
 
-    /// Returns why the agent must give the lock up now. `ran_at` is when the client was last seen
-    /// running.
+    /// Returns why the agent must abandon the hold now, if it must. `last_running` is when the
+    /// client's process was last seen running.
     ///
-    /// Until the deadline that it was given, the client may work without asking. So the lock is
-    /// never given up before that.
+    /// This is never before the reported deadline, since the client may work until then.
     pub fn why_over(&self, now: Instant, ran_at: Instant) -> Option<LossReason> {
         if now < self.told {
             return None;
@@ -178,11 +172,10 @@ impl AgentHold {
         (now.since(self.asked) > silence).then_some(LossReason::Silence)
     }
 
-    /// Releases the locks for their client. If the store does not answer, they were held until now by
-    /// our clock.
+    /// Releases the locks. If the store does not reply, they count as held until now, by our clock.
     pub async fn release(self) -> ReleaseResult {
         let (name, starts_cooldown) = (self.guards()[0].resource().clone(), self.starts_cooldown());
-        // A downgrade that is under way keeps the lock, and releases it at its end.
+        // A downgrade in progress keeps the lock, and releases it when it completes.
         let was_held =
             |released: &Released| matches!(released, Released::Released | Released::StillHeld(_));
         let was_held = self.guards.release().await.ok().map(|all| all.iter().all(was_held));
@@ -200,20 +193,18 @@ impl AgentHold {
         ReleaseResult { was_held: was_held.unwrap_or(true), warning }
     }
 
-    /// Returns what releases the locks once this hold is gone.
+    /// Returns a handle that can release the locks after this hold is gone.
     ///
     /// # Errors
-    /// Those of [`StoredLocks::new`].
+    /// See [`DetachedLocks::new`].
     pub fn stored_locks(&self, client: &Client) -> Result<StoredLocks, Error> {
         StoredLocks::new(client, self.guards(), self.cools_until)
     }
 
-    /// Leaves the locks in the store for at least `ttl`, and returns their ticket. `store` is the
-    /// store's fingerprint.
+    /// Leaves the locks in the store for at least `ttl`, and returns their ticket.
     ///
     /// # Errors
-    /// A TTL beyond its limits, too many locks, a loss, and errors of the store. The caller must then
-    /// release `stored`.
+    /// An invalid TTL, too many locks, a loss, or a store error. The caller then releases `locks`.
     pub async fn detach(
         self,
         stored: &StoredLocks,
@@ -240,14 +231,13 @@ impl AgentHold {
         now() < self.cools_until && self.guards().iter().all(|guard| !guard.remaining().is_zero())
     }
 
-    /// Gives the locks up as lost ones: `lock_delay` keeps others out, since the client may have left
-    /// work behind.
+    /// Releases the locks with `lock_delay`, because the client may have left work behind.
     async fn abandon(self, client: &Client) {
-        // The client may still `free` these claim ids, so no later hold may have them.
+        // The client may still `free` these claim ids, so no later hold may reuse them.
         self.guards().iter().for_each(Guard::forbid_hand_off);
         let lock_delay = Duration::from_millis(self.order.lock_delay_ms);
         if lock_delay.is_zero() {
-            // Otherwise the drop of the guards releases the locks.
+            // Without a cooldown, dropping the guards releases the locks.
             if self.starts_cooldown() {
                 self.release().await;
             }
@@ -256,7 +246,7 @@ impl AgentHold {
         let keep = lock_delay.max(self.cools_until.since(now()));
         let end = async |guard: &Guard| {
             let Ok(claimed) = client.claimed(guard.resource(), guard.claim()) else { return };
-            // Until the store answers, the guard keeps the lock.
+            // The guard keeps the lock until the store replies.
             let is_held = || !guard.remaining().is_zero();
             if is_held() {
                 let _ = claimed.release_abandoned_retrying(keep, |_| is_held()).await;
@@ -266,13 +256,13 @@ impl AgentHold {
     }
 }
 
-/// Gives up the holds of a client that did not release them, and tells monitors so.
+/// Abandons the holds that a client did not release, and notifies monitors.
 pub async fn abandon_all(holds: Vec<AgentHold>, client: Client) {
-    // A hold that has reached its `max_hold_ms` was reported as lost.
+    // A hold that reached its `max_hold_ms` was already reported as lost.
     let in_time = holds.iter().filter(|hold| now() < hold.ends);
     let held = in_time.flat_map(AgentHold::guards).filter(|guard| !guard.remaining().is_zero());
     let abandoned = held.map(|guard| Notice::Abandoned(guard.claim())).collect();
-    // All at once: a lock that the store cannot release now would delay the others.
+    // Concurrently, so that a lock that the store cannot release now does not delay the others.
     join_all(holds.into_iter().map(|hold| hold.abandon(&client))).await;
     notices::post(&client, abandoned).await;
 }

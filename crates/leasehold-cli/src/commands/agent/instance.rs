@@ -1,4 +1,4 @@
-//! Identifies an agent's process, so that its successor can tell that it has certainly exited.
+//! Identifies an agent process, so that its successor can verify that it has exited.
 
 use crate::os::peer::ProcessState;
 use crate::os::service::state_of;
@@ -15,13 +15,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 static OWN: LazyLock<Option<String>> =
     LazyLock::new(|| Some(format!("{}:{}", std::process::id(), pid_scope()?)));
 
-/// Returns this process's id and the scope of that id. `None` if the scope is unknown.
+/// Returns this process's id and the scope of that id, or `None` if the scope is unknown.
 pub fn own() -> Option<&'static str> {
     OWN.as_deref()
 }
 
-/// True if that agent has certainly exited. False if it runs, if its id belongs to a new process,
-/// or if it ran in another container or on another host.
+/// Returns true if that agent has certainly exited. Returns false if it is running, if its process
+/// id was reused, or if it ran in another container or on another host.
 pub async fn has_exited(instance: &str) -> bool {
     let Some(pid) = visible_pid(instance).filter(|_| own() != Some(instance)) else { return false };
     let exited = async {
@@ -32,13 +32,13 @@ pub async fn has_exited(instance: &str) -> bool {
     timeout(EXIT_TIMEOUT, exited).await.is_ok()
 }
 
-/// Returns the id of an agent if it means the same process here.
+/// Returns an agent's process id, if it has the same scope as ours.
 fn visible_pid(instance: &str) -> Option<i32> {
     let (pid, scope) = instance.split_once(':')?;
     pid.parse().ok().filter(|_| own().and_then(|own| own.split_once(':')).unzip().1 == Some(scope))
 }
 
-/// Returns a text that differs between the PID namespaces of Linux, and between its boots.
+/// Returns a string that differs between PID namespaces and between boots on Linux.
 fn pid_scope() -> Option<String> {
     if !cfg!(target_os = "linux") {
         return Some(String::new());

@@ -1,4 +1,4 @@
-//! The lines of one connection: reads requests within the size limit, and buffers answers.
+//! Line framing for one connection: reads requests up to a size limit, and buffers responses.
 
 use super::answers::{AgentAnswer, ErrorAnswer};
 use super::requests::{self, AgentRequest, Unreadable};
@@ -8,20 +8,20 @@ use std::rc::Rc;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::Notify;
 
-/// The longest request, with its newline.
+/// The size limit of a request, including its newline.
 const LONGEST_LINE: usize = 1 << 20;
 
-/// How many bytes of answers may wait for a client that reads none.
+/// How many bytes of responses are buffered for a client that does not read them.
 const MOST_UNREAD: usize = 8 << 20;
 
-/// How much memory a buffer keeps after a long line.
+/// The capacity that a buffer keeps after a long line.
 const KEPT: usize = 64 << 10;
 
-/// The requests of a connection.
+/// Reads the requests of a connection.
 pub struct RequestReader<R> {
     input: BufReader<R>,
     line: Vec<u8>,
-    /// True while the rest of a line that was too long is still to come.
+    /// True while the rest of an oversized line is being discarded.
     skips: bool,
 }
 
@@ -31,7 +31,7 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
         RequestReader { input: BufReader::new(input), line: Vec::new(), skips: false }
     }
 
-    /// Returns the next request with its id; `None` once the client has closed the connection.
+    /// Returns the next request and its id, or `None` once the client has closed the connection.
     pub async fn next(&mut self, version: u64) -> Option<Result<(u64, AgentRequest), Unreadable>> {
         loop {
             self.line.clear();
@@ -56,7 +56,7 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
     }
 }
 
-/// The answers and notifications of a connection that are not written yet.
+/// Buffers the responses and notifications of a connection until they are written.
 pub struct Outbox(Rc<UnwrittenLines>);
 
 #[derive(Default)]
@@ -68,28 +68,28 @@ struct UnwrittenLines {
 }
 
 impl Outbox {
-    /// Returns an outbox, and the future that writes its lines until it is dropped.
+    /// Returns an outbox, and a future that writes its lines until the outbox is dropped.
     pub fn new(output: impl AsyncWrite + Unpin) -> (Outbox, impl Future<Output = ()>) {
         let unwritten = Rc::<UnwrittenLines>::default();
         (Outbox(Rc::clone(&unwritten)), unwritten.write(output))
     }
 
-    /// Sends the answer to a request.
+    /// Sends the response to a request.
     pub fn answer(&self, id: u64, body: impl Serialize) {
         self.send(&AgentAnswer { id: Some(id), body });
     }
 
-    /// Sends the answer to a request that failed.
+    /// Sends the response to a failed request.
     pub fn fail(&self, id: u64, error: leasehold::Error) {
         self.answer(id, ErrorAnswer::from(error));
     }
 
-    /// Sends the answer to a line that is no valid request.
+    /// Sends the response to a line that is not a valid request.
     pub fn refuse(&self, Unreadable { id, message }: Unreadable) {
         self.send(&AgentAnswer { id, body: ErrorAnswer::invalid(message) });
     }
 
-    /// Sends a message as a line.
+    /// Sends a message as one line of JSON.
     pub fn send(&self, message: &impl Serialize) {
         let mut lines = self.0.lines.borrow_mut();
         if lines.is_empty() {
@@ -99,7 +99,7 @@ impl Outbox {
         lines.push(b'\n');
     }
 
-    /// Waits until the client has read enough of its answers.
+    /// Waits until at most [`MAX_UNREAD_BYTES`] are buffered.
     pub async fn room(&self) {
         while self.0.lines.borrow().len() > MOST_UNREAD {
             self.0.has_room.notified().await;
@@ -115,7 +115,7 @@ impl Drop for Outbox {
 }
 
 impl UnwrittenLines {
-    /// Writes the lines until the outbox is dropped. Discards them once the client has gone.
+    /// Writes lines until the outbox is dropped. Discards them once the client has disconnected.
     async fn write(self: Rc<Self>, mut output: impl AsyncWrite + Unpin) {
         let mut lines = Vec::new();
         loop {

@@ -1,4 +1,4 @@
-//! One process's connection to its store, which is opened when the store first answers.
+//! The connection of one client process to its store, which is opened once the store responds.
 
 use super::capacities::CapacityNews;
 use super::credentials::SuppliedCredentials;
@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The time between two attempts to connect, however many requests wait.
+/// The time between connection attempts, regardless of how many requests are waiting.
 const RETRY: Duration = Duration::from_millis(250);
 
 /// A process that uses the agent, and its store.
@@ -23,29 +23,27 @@ pub struct ClientKey {
     pub store: Store,
     /// The process id that `leasehold list` shows.
     pub pid: Option<u32>,
-    /// The program that it shows.
+    /// The program name that `leasehold list` shows.
     pub program: Option<String>,
-    /// The label that it shows.
+    /// The label that `leasehold list` shows.
     pub label: Option<String>,
-    /// The id under which the process supplies credentials, if it does.
+    /// The id under which the process supplies credentials, if any.
     pub credentials: Option<String>,
 }
 
-/// A library client. It reconnects by itself.
+/// A library client that has connected. It reconnects by itself.
 pub struct Connected {
     /// The client.
     pub client: Client,
-    /// The differences in permits that it has met.
+    /// The capacity mismatches that the client has seen.
     pub capacities: CapacityNews,
-    /// True once the process was warned about the name of a lock.
     is_warned: Cell<bool>,
-    /// The warnings about the store, until the process has got them.
+    /// The warnings about the store that the process has not received yet.
     of_store: RefCell<Vec<String>>,
 }
 
 impl Connected {
-    /// Returns the warnings about the store, and the first one about the name of a lock, once for
-    /// each process.
+    /// Returns the warnings about the store and the first about a lock name, each once per process.
     pub fn warnings(&self, guards: &[Guard]) -> Vec<String> {
         let of_name = guards.iter().find_map(|guard| self.client.lock_warning(guard.resource()));
         let mut warnings = self.of_store.take();
@@ -54,12 +52,11 @@ impl Connected {
     }
 }
 
-/// The library client of one process, or the attempts to get one.
+/// The library client of one process, or the attempts to connect it.
 pub struct StoreLink {
     key: ClientKey,
     credentials: Arc<SuppliedCredentials>,
     connected: OnceCell<Connected>,
-    /// The error of the last attempt.
     failure: RefCell<Option<Error>>,
     is_connecting: Cell<bool>,
     attempt_ended: Notify,
@@ -67,7 +64,7 @@ pub struct StoreLink {
 }
 
 impl StoreLink {
-    /// A link that has made no attempt yet.
+    /// Creates a link without connecting.
     pub fn new(key: ClientKey) -> StoreLink {
         StoreLink {
             key,
@@ -88,7 +85,7 @@ impl StoreLink {
     /// Returns the credentials that the process supplies.
     ///
     /// # Errors
-    /// Config, if its `hello` has not announced any.
+    /// `Config` if the process's `hello` did not announce credentials.
     pub fn credentials(&self) -> Result<&SuppliedCredentials, Error> {
         let unannounced = || Error::config("hello must have the field credentials first");
         self.key.credentials.as_ref().map(|_| &*self.credentials).ok_or_else(unannounced)
@@ -99,11 +96,11 @@ impl StoreLink {
         self.connected.get()
     }
 
-    /// Returns the client, after one attempt to connect if necessary. All callers share an attempt,
-    /// which goes on if they are cancelled.
+    /// Returns the client, after one connection attempt if necessary. All callers share the
+    /// attempt, which continues if they are cancelled.
     ///
     /// # Errors
-    /// Errors of the connection to the store.
+    /// The error of that attempt.
     pub async fn attempt(self: &Rc<StoreLink>) -> Result<&Connected, Error> {
         if self.connected().is_none() {
             let ended = self.attempt_ended.notified();
@@ -115,16 +112,16 @@ impl StoreLink {
         self.connected().ok_or_else(|| self.failure())
     }
 
-    /// Returns the client, once the store answers within `limit`.
+    /// Returns the client, retrying the connection for up to `limit`.
     ///
     /// # Errors
-    /// Errors that waiting cannot fix, and the last error at the end of the wait.
+    /// An error that retries cannot fix, or the last error once `limit` has passed.
     pub async fn wait(self: &Rc<StoreLink>, limit: Duration) -> Result<&Connected, Error> {
         let begun = Instant::now();
-        // A healthy store may need longer for its first answer than a short wait lasts.
+        // Even a healthy store may take longer for its first reply than a short wait allows.
         let is_first = self.failure.borrow().is_none();
         let first_limit = if is_first { limit.max(self.answer_limit()) } else { limit };
-        // A wait of zero is one attempt, as it is for a lock. The attempt has its own timeouts.
+        // A zero wait means one attempt, as it does for a lock. The attempt has its own timeouts.
         let first_limit = if limit.is_zero() { Duration::MAX } else { first_limit };
         let first = timeout(first_limit, self.attempt()).await;
         let mut result = first.unwrap_or_else(|_| Err(self.failure()));
@@ -166,13 +163,13 @@ impl StoreLink {
         self.failure.borrow().clone().unwrap_or_else(silent)
     }
 
-    /// Returns how long this store may take for one answer, as in a non-blocking acquire.
+    /// Returns how long this store may take for one reply, as in a non-blocking acquire.
     fn answer_limit(&self) -> Duration {
         let is_http = matches!(self.key.store.scheme(), Some(Scheme::Objects | Scheme::Kubernetes));
         Duration::from_secs(if is_http { 10 } else { 2 })
     }
 
-    /// Returns the time until the next attempt. It is the same instant for all waiting requests.
+    /// Returns the time until the next attempt, which is at the same instant for all requests.
     fn until_retry(&self) -> Duration {
         let passed = self.created.elapsed().as_nanos() % RETRY.as_nanos();
         RETRY - Duration::from_nanos(passed.try_into().unwrap_or_default())

@@ -32,10 +32,10 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long the agent looks for a mistake in the URL before it serves clients.
+/// How long the agent tries the store at startup, to detect an invalid URL.
 const FIRST_LOOK: Duration = Duration::from_secs(1);
 
-/// Holds locks until the last client has left.
+/// Holds locks until the last client has disconnected.
 pub fn agent(args: Agent) -> Result<Code, Fault> {
     if args.detach && args.socket.is_none() && !listener::IS_INHERITED {
         return Err(Fault::usage(r"on Windows, --detach needs --socket \\.\pipe\NAME"));
@@ -44,18 +44,18 @@ pub fn agent(args: Agent) -> Result<Code, Fault> {
         return Ok(exit::OK);
     }
     if args.socket.is_none() && !io::stdin().is_terminal() && !io::stdout().is_terminal() {
-        // Signals to the client's process group, SIGKILL and SIGSTOP too, then reach the client alone,
-        // and the agent is left to release its locks.
+        // Signals to the client's process group, including SIGKILL and SIGSTOP, then reach only the
+        // client, and the agent survives to release its locks.
         service::leave_group();
     }
-    // Each client needs a file, and its connections to the store need some more.
+    // Each client needs a file descriptor, and its connections to the store need several more.
     service::raise_file_limit();
     on_runtime(serve(args))
 }
 
 async fn serve(args: Agent) -> Result<Code, Fault> {
-    // No signal ends the process: one to a whole group of processes also reaches the agent, while its
-    // clients still need their locks.
+    // No signal may terminate the process: a signal to a whole process group also reaches the
+    // agent, while its clients still need their locks.
     let end = service::any_end_signal().map_err(refused)?;
     if args.store.url.is_some() || args.store.url_file.is_some() {
         check(&Store::choose_any(&args.store.options())?).await?;
@@ -67,8 +67,7 @@ async fn serve(args: Agent) -> Result<Code, Fault> {
         let wrong = |error| Fault::usage(format!("--socket {}: {error}", path.display()));
         AgentListener::bind(path, args.mode).map_err(wrong)
     };
-    // A service manager may have made the socket. Then new clients wait in it while the agent is
-    // replaced.
+    // A service manager may own the socket, so that new clients queue up during an agent restart.
     let listener = match AgentListener::inherited().map_err(refused)? {
         None => args.socket.as_deref().map(bind).transpose()?,
         inherited => inherited,
@@ -87,7 +86,7 @@ async fn serve(args: Agent) -> Result<Code, Fault> {
     Ok(code.get())
 }
 
-/// Finds a mistake in the URL now, not with the first client. A store that is down may come back.
+/// Reports an invalid URL at startup. A store that is down is accepted, since it may recover.
 async fn check(store: &Store) -> Result<(), Fault> {
     match timeout(FIRST_LOOK, store.connect_read_only()).await {
         Ok(Err(error)) if error.kind() == leasehold::ErrorKind::Config => Err(error.into()),
@@ -95,7 +94,7 @@ async fn check(store: &Store) -> Result<(), Fault> {
     }
 }
 
-/// Serves all clients until `end`, and those with locks until they have none.
+/// Serves all clients until `shutdown`, and then those with locks until they have released them.
 async fn serve_host(
     server: &Rc<AgentServer>,
     mut listener: AgentListener,
@@ -115,7 +114,7 @@ async fn serve_host(
     server.left_alone().await;
 }
 
-/// Serves the process that started this one, on standard input and output.
+/// Serves the parent process on stdin and stdout.
 async fn serve_pipes(server: &Rc<AgentServer>) -> Result<(), Fault> {
     if io::stdin().is_terminal() {
         print_message(
@@ -128,7 +127,7 @@ async fn serve_pipes(server: &Rc<AgentServer>) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Names the cause if the input or the output is a file: the operating system cannot wait for one.
+/// Explains the error if stdin or stdout is a regular file, which the OS cannot poll.
 fn no_pipe(error: io::Error) -> Fault {
     if error.kind() == ErrorKind::PermissionDenied {
         return Fault::usage(

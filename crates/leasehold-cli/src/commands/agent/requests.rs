@@ -1,4 +1,4 @@
-//! The requests of the agent's protocol, which `docs/internals/protocol.md` describes.
+//! The requests of the agent protocol (`docs/internals/protocol.md`).
 
 use crate::args::options::{DEFAULT_TTL, LockOptions, Permits, Share};
 use crate::lease::lock::lock;
@@ -14,20 +14,20 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// The newest version of the protocol that this agent speaks. It speaks all earlier ones too.
+/// The newest protocol version that this agent supports. It supports all earlier ones too.
 pub const VERSION: u64 = 2;
 
-/// How many locks one `acquire` may name, since version 2.
+/// How many locks one `acquire` may request, since version 2.
 const MOST_NAMES: usize = 10_000;
 
 /// A request of a client.
 #[derive(Debug)]
 pub enum AgentRequest {
-    /// Begins the connection.
+    /// Opens the session.
     Hello(Hello),
     /// Acquires a lock.
     Acquire(Box<AcquireOrder>),
-    /// Asks how long a lock is held for sure.
+    /// Returns how long a lock is guaranteed.
     Check(CheckOrder),
     /// Keeps one permit of a lock, so that a writer becomes a reader.
     Downgrade(OfHold),
@@ -57,26 +57,25 @@ pub enum AgentRequest {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Hello {
-    /// The newest version of the protocol that the client speaks.
+    /// The newest protocol version that the client supports.
     pub version: u64,
-    /// The store; without it, the agent's own.
+    /// The store; by default the agent's own.
     pub url: Option<String>,
-    /// The database that serves while the store is down.
+    /// The database that serves locks while the store is down.
     pub fallback: Option<String>,
-    /// True if no database is to serve, also if the agent has one. Agents of earlier versions ignore
-    /// this.
+    /// True to use no fallback, even if the agent has one. Older agents ignore this.
     pub no_fallback: bool,
     /// The client's label for `leasehold list`.
     pub label: Option<String>,
-    /// The client's program.
+    /// The name of the client's program.
     pub program: Option<String>,
-    /// The client's process, as it sees itself.
+    /// The client's process id, as seen by the client.
     pub pid: Option<u32>,
-    /// A random id, if the client supplies credentials. Its connections with one id share them.
+    /// A random id, if the client supplies credentials. Connections with the same id share them.
     pub credentials: Option<String>,
 }
 
-/// The lock that a client wants.
+/// An `acquire` request.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct AcquireOrder {
@@ -84,62 +83,62 @@ pub struct AcquireOrder {
     pub name: String,
     /// Several locks at once, instead of `name`.
     pub names: Vec<String>,
-    /// How many permits of how many, for a semaphore.
+    /// For a semaphore: the permits to acquire, and its capacity.
     pub permits: Option<(u32, u32)>,
     /// For a read-write lock: true for a reader, false for a writer.
     pub shared: Option<bool>,
     /// How long the store keeps the lock without a renewal.
     pub ttl_ms: Option<u64>,
-    /// How long to wait; `None` waits without a limit.
+    /// The timeout; `None` waits forever.
     pub wait_ms: Option<u64>,
-    /// How long the lock lasts at most.
+    /// The lock is lost this long after the grant.
     pub max_hold_ms: Option<u64>,
-    /// After a release, others wait until so long after the grant.
+    /// After a release, the lock stays in cooldown until this long after the grant.
     pub min_hold_ms: u64,
-    /// After a loss, others wait for so much longer.
+    /// After a loss, the lock stays in cooldown for this long.
     pub lock_delay_ms: u64,
-    /// The lock is lost if the client does not check it for so long.
+    /// The lock is lost if the client sends no `check` for this long.
     pub silence_ms: Option<u64>,
-    /// How many replicas must have the lock.
+    /// How many replicas must confirm the grant.
     pub replicas: u8,
-    /// Whether the server's disk must have the lock.
+    /// Whether the grant must reach the server's disk.
     pub fsync: bool,
     /// Shown by `leasehold list` instead of the client's label.
     pub label: Option<String>,
-    /// True if this comes from the ticket of a `resume`.
+    /// True if this request was built from the ticket of a `resume`.
     #[serde(skip)]
     pub is_resumed: bool,
 }
 
-/// A `detach`.
+/// A `detach` request.
 #[derive(Debug, Deserialize)]
 pub struct DetachOrder {
     /// The id of the `acquire` or `resume`.
     pub hold: u64,
-    /// How long the store keeps the lock at least.
+    /// The minimum time for which the store keeps the lock.
     pub ttl_ms: u64,
 }
 
-/// A `resume`.
+/// A `resume` request.
 #[derive(Debug, Deserialize)]
 pub struct ResumeOrder {
-    /// The answer of a `detach`, as the user has passed it.
+    /// The ticket from a `detach`, exactly as the user passed it.
     pub ticket: String,
 }
 
-/// A `free`.
+/// A `free` request.
 #[derive(Debug, Deserialize)]
 pub struct FreeOrder {
     /// The agent that held the locks.
     pub instance: String,
-    /// The claim of each lock, by name.
+    /// The claim id of each lock, by name.
     pub claims: BTreeMap<String, String>,
     /// How long the locks stay in cooldown.
     #[serde(default)]
     pub min_hold_ms: u64,
 }
 
-/// A `check`, which may also change the limits of its hold.
+/// A `check` request, which may also change the limits of its hold.
 #[derive(Debug, Deserialize)]
 pub struct CheckOrder {
     /// The id of the `acquire`.
@@ -150,7 +149,7 @@ pub struct CheckOrder {
     pub min_hold_ms: Option<u64>,
 }
 
-/// A `check` of version 1, which ignores `min_hold_ms` like any other unknown field.
+/// Version 1 ignores `min_hold_ms`, like any other unknown field.
 #[derive(Deserialize)]
 struct FirstCheckOrder {
     hold: u64,
@@ -160,27 +159,27 @@ struct FirstCheckOrder {
 /// A request about a hold, a wait or a watch.
 #[derive(Debug, Deserialize)]
 pub struct OfHold {
-    /// The id of the request that began it.
+    /// The id of the request that started it.
     pub hold: u64,
 }
 
 /// A request about a lock.
 #[derive(Debug, Deserialize)]
 pub struct OfName {
-    /// The lock.
+    /// The name of the lock.
     pub name: String,
 }
 
-/// A `resize`.
+/// A `resize` request.
 #[derive(Debug, Deserialize)]
 pub struct ResizeOrder {
-    /// The semaphore.
+    /// The name of the semaphore.
     pub name: String,
-    /// How many permits it has from now on.
+    /// The semaphore's new capacity.
     pub permits: u32,
 }
 
-/// A `credentials`. Its `Debug` shows no secret.
+/// A `credentials` request. Its `Debug` output contains no secrets.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct CredentialsOrder {
@@ -188,15 +187,15 @@ pub struct CredentialsOrder {
     password: Option<String>,
     /// The store's URL with new credentials, instead of `user` and `password`.
     url: Option<String>,
-    /// True if the answer is to wait until the agent wants fresh credentials.
+    /// True to delay the response until the agent needs fresh credentials.
     pub wait: bool,
 }
 
 impl CredentialsOrder {
-    /// Returns the credentials for `store`; `None` if the client has no new ones.
+    /// Returns the credentials for `store`, or `None` if the client has no new ones.
     ///
     /// # Errors
-    /// Fields that contradict each other, and the URL of another store.
+    /// The fields contradict each other, or the URL is that of another store.
     pub fn credentials(self, store: &Store) -> Result<Option<Credentials>, Error> {
         match (self.url, self.user, self.password) {
             (None, Some(user), Some(password)) => {
@@ -214,26 +213,26 @@ impl CredentialsOrder {
 
 impl fmt::Debug for CredentialsOrder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CredentialsOrder").finish_non_exhaustive()
+        f.debug_struct("CredentialsRequest").finish_non_exhaustive()
     }
 }
 
-/// A line that is no valid request.
+/// The error for a line that is not a valid request.
 #[derive(Debug)]
 pub struct Unreadable {
     /// The id, if the line has one.
     pub id: Option<u64>,
-    /// What is wrong, for people.
+    /// A human-readable description.
     pub message: String,
 }
 
-/// Parses a line by the rules of a protocol version. Returns the request and its id.
+/// Parses a line according to protocol `version`. Returns the id and the request.
 ///
-/// The line is read twice, first for its field names: a tagged enum would copy it into a tree,
-/// which takes several times as long.
+/// The line is parsed twice, first only for its field names: a tagged enum would copy it into a
+/// tree, which takes several times as long.
 ///
 /// # Errors
-/// Invalid JSON, an unknown request, and a field that is missing, unknown or of the wrong type.
+/// Invalid JSON, an unknown request, or a field that is missing, unknown or of the wrong type.
 pub fn parse(line: &[u8], version: u64) -> Result<(u64, AgentRequest), Unreadable> {
     let mut head = RequestHead::default();
     let read = head.read(line).and_then(|()| {
@@ -243,14 +242,14 @@ pub fn parse(line: &[u8], version: u64) -> Result<(u64, AgentRequest), Unreadabl
     read.map_err(|error| Unreadable { id: head.id, message: error.to_string() })
 }
 
-/// Returns the id of a request that was cut off, if it came before the cut.
+/// Returns the id of a truncated request, if `prefix` contains it.
 pub fn id_in(start: &[u8]) -> Option<u64> {
     let mut head = RequestHead::default();
     let _ = head.read(start);
     head.id
 }
 
-/// The value of the field `do`.
+/// The value of the `do` field.
 #[derive(Clone, Copy, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum AgentVerb {
@@ -278,7 +277,7 @@ const OF_ACQUIRE: [&str; 13] = [
 ];
 
 impl AgentVerb {
-    /// Returns the fields that a request may have beside `id` and `do`; `None` if any will do.
+    /// Returns the fields that a request may have besides `id` and `do`; `None` allows any.
     fn fields(self, version: u64) -> Option<&'static [&'static str]> {
         Some(match (self, version) {
             (AgentVerb::Acquire, 1) => &OF_ACQUIRE[..OF_ACQUIRE.len() - 1],
@@ -301,7 +300,7 @@ impl AgentVerb {
 #[derive(Deserialize)]
 struct JsonText<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// What all requests have, as far as the line could be read.
+/// The fields that all requests have, as far as the line could be parsed.
 #[derive(Default)]
 struct RequestHead<'a> {
     id: Option<u64>,
@@ -383,10 +382,10 @@ impl AcquireOrder {
         self.names.first().unwrap_or(&self.name)
     }
 
-    /// Refuses what no store can grant, so that the client need not wait for the store.
+    /// Rejects a request that no store can grant, so that the client need not wait for the store.
     ///
     /// # Errors
-    /// Options that contradict each other, and too many names.
+    /// The options contradict each other, or there are too many names.
     pub fn check(&self, version: u64) -> Result<(), Error> {
         let (is_set, has_permits) = (!self.names.is_empty(), self.permits.is_some());
         let why = match version {
@@ -409,11 +408,11 @@ impl AcquireOrder {
         Err(Error::config(why))
     }
 
-    /// Returns the locks with their terms. The agent itself enforces `max_hold_ms`, so that a client
-    /// can change it.
+    /// Returns the locks with their options. The agent itself enforces `max_hold_ms`, so that a
+    /// client can change it.
     ///
     /// # Errors
-    /// An illegal name, and a store without this kind of lock.
+    /// A name is invalid, or the store does not support this kind of lock.
     pub fn locks(&self, client: &Client) -> Result<LockSet, Error> {
         if self.names.is_empty() {
             return Ok(self.lock(client, &self.name)?.into());
@@ -439,7 +438,7 @@ impl AcquireOrder {
             replicas: self.replicas,
             fsync: self.fsync,
         };
-        // After a loss, the delay must keep the tasks of this client out too.
+        // After a loss, `lock_delay` must also apply to this client's own tasks.
         let lock = lock(client, name, &options)?.local_queue(self.lock_delay_ms == 0);
         Ok(match &self.label {
             Some(label) => lock.label(label),

@@ -1,4 +1,4 @@
-//! Accepts the clients of an agent, and knows when the last one has left.
+//! Accepts the clients of an agent, and detects when the last one has disconnected.
 
 use super::clients::StoreClients;
 use super::lines::Outbox;
@@ -14,24 +14,23 @@ use tokio::sync::{Notify, watch};
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
-/// How long an agent that a client started waits for its first connection.
+/// How long an agent that was started by a client waits for its first connection.
 const FIRST_CONNECTION: Duration = Duration::from_secs(10);
 
-/// The pause after a connection that the operating system refused.
 const RETRY: Duration = Duration::from_millis(50);
 
 /// The state that all connections share.
 pub struct AgentServer {
-    /// The library's clients.
+    /// The pool of library clients.
     pub clients: Rc<StoreClients>,
     sessions: Cell<usize>,
     session_ended: Notify,
-    /// True once the agent is to end: connections without a lock are closed.
+    /// True once the agent is shutting down: connections without a lock are then closed.
     closes: watch::Sender<bool>,
 }
 
 impl AgentServer {
-    /// A server whose clients use this store, unless they name another.
+    /// Creates a server whose clients use `store` unless they specify another.
     pub fn new(store: StoreOptions) -> AgentServer {
         AgentServer {
             clients: Rc::new(StoreClients::new(store)),
@@ -41,7 +40,7 @@ impl AgentServer {
         }
     }
 
-    /// Accepts connections until `end`. With `own_user`, refuses those of other users.
+    /// Accepts connections until `shutdown` completes.
     pub async fn accept(
         self: &Rc<AgentServer>,
         listener: &mut AgentListener,
@@ -54,7 +53,7 @@ impl AgentServer {
                 () = &mut end => return,
                 accepted = listener.accept() => match accepted {
                     Ok(client) => self.serve(client, own_user),
-                    // Too many open files. Another client's end makes room.
+                    // Too many open files. Another client's disconnect frees some.
                     Err(_) => sleep(RETRY).await,
                 },
             }
@@ -89,14 +88,14 @@ impl AgentServer {
         SessionContext { clients: &self.clients, closes: self.closes.subscribe() }
     }
 
-    /// Returns once no connection is left.
+    /// Waits until no connection is left.
     pub async fn left_alone(&self) {
         while self.sessions.get() > 0 {
             self.session_ended.notified().await;
         }
     }
 
-    /// Returns once the last connection has ended, or if none comes.
+    /// Waits until the last connection has closed, or until the first one fails to arrive in time.
     pub async fn abandoned(&self) {
         let first_ended = timeout(FIRST_CONNECTION, self.session_ended.notified()).await.is_ok();
         if first_ended || self.sessions.get() > 0 {

@@ -1,4 +1,4 @@
-//! Locks whose lease may last for a day, so that their release must not be given up early.
+//! Releases detached locks. Their lease may last a day, so a release must not give up early.
 
 use crate::os::now;
 use futures_util::future::join_all;
@@ -7,15 +7,14 @@ use leasehold::{Claimed, Client, Error, ErrorKind, Guard, HoldPolicy, Instant};
 /// The locks of a hold that is or was detached, by their claim ids.
 pub struct StoredLocks {
     claims: Vec<Claimed>,
-    /// The end of `min_hold_ms`.
     cools_until: Instant,
 }
 
 impl StoredLocks {
-    /// Also keeps the claim ids from passing to another hold, which a late release would harm.
+    /// Also forbids handing the claim ids off to another hold, which a late release would harm.
     ///
     /// # Errors
-    /// Those of [`Client::claimed`].
+    /// See [`Client::claimed`].
     pub fn new(client: &Client, guards: &[Guard], cools_until: Instant) -> Result<Self, Error> {
         guards.iter().for_each(Guard::forbid_hand_off);
         let claims = guards.iter().map(|guard| client.claimed(guard.resource(), guard.claim()));
@@ -27,8 +26,8 @@ impl StoredLocks {
         &self.claims
     }
 
-    /// Releases the locks. While the store is unavailable and `is_wanted` returns true, retries until
-    /// even the longest lease has expired.
+    /// Releases the locks. While the store is unavailable and `may_retry` returns true, retries
+    /// until even the longest possible lease has expired.
     pub async fn release(&self, is_wanted: impl Fn() -> bool) {
         let (keep, end) = (self.cools_until.since(now()), now() + HoldPolicy::MAX_TTL);
         let retry_if =

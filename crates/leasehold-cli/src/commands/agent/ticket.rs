@@ -1,6 +1,6 @@
-//! The string with which a detached lock is resumed: `lh1.`, JSON in base64, and a checksum.
+//! The string that resumes a detached lock: `lh1.`, JSON in base64, and a checksum.
 //!
-//! Tickets wait in queues and databases during an upgrade, so this format must stay readable.
+//! Tickets stay in queues and databases across an upgrade, so this format must remain readable.
 
 use super::requests::AcquireOrder;
 use crate::output::view::millis;
@@ -14,10 +14,8 @@ use std::time::Duration;
 
 const PREFIX: &str = "lh1.";
 
-/// How many locks one ticket may have.
 const MAX_LOCKS: usize = 100;
 
-/// How many digits of a hash a ticket keeps.
 const HASH_DIGITS: usize = 8;
 
 /// Detached locks, and the options with which they are resumed.
@@ -28,14 +26,14 @@ pub struct Ticket {
     options: TicketOptions,
 }
 
-/// The JSON form: the name, claim and token of each lock, and the options.
+/// The JSON form: the name, claim id and token of each lock, and the options.
 type TicketJson<Options> = (Vec<(String, String, u64)>, Options);
 
 /// The keys are short, so that a ticket fits into a column of 255 characters.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct TicketOptions {
-    /// A part of the store's fingerprint.
+    /// The last digits of the store's fingerprint.
     #[serde(rename = "u")]
     store: String,
     /// True if the `acquire` had `names`.
@@ -47,7 +45,7 @@ struct TicketOptions {
     shared: Option<bool>,
     #[serde(rename = "t", skip_serializing_if = "is_default")]
     ttl_ms: Option<u64>,
-    /// What was left of it at the `detach`.
+    /// The time that remained at the `detach`.
     #[serde(rename = "m", skip_serializing_if = "is_default")]
     min_hold_ms: u64,
     #[serde(rename = "d", skip_serializing_if = "is_default")]
@@ -59,10 +57,10 @@ struct TicketOptions {
 }
 
 impl Ticket {
-    /// Describes held locks. `min_hold` is what is left of it, and `store` the store's fingerprint.
+    /// Creates the ticket for held locks. `min_hold` is the time that remains of `min_hold_ms`.
     ///
     /// # Errors
-    /// Too many locks.
+    /// There are more than [`MAX_LOCKS`] locks.
     pub fn new(
         guards: &[Guard],
         order: &AcquireOrder,
@@ -99,10 +97,10 @@ impl Ticket {
         format!("{PREFIX}{body}.{}", short(&hashed(&body)))
     }
 
-    /// Reads a ticket, which may have white space anywhere and quotes around it.
+    /// Parses a ticket, ignoring all whitespace and any surrounding quotes.
     ///
     /// # Errors
-    /// Any other text. The message does not repeat it, since a ticket gives access to its lock.
+    /// `text` is not a valid ticket. The message omits it, since a ticket gives access to its lock.
     pub fn decode(text: &str) -> Result<Ticket, Error> {
         let text = text.replace(|it: char| it.is_whitespace() || it == '\u{feff}', "");
         let text = text.trim_matches(['"', '\'', '`', '“', '”', '‘', '’']);
@@ -137,7 +135,7 @@ impl Ticket {
         (1..=max_locks).contains(&locks.len()).then_some(Ticket { locks, options })
     }
 
-    /// Returns the `acquire` that a `resume` of this ticket stands for.
+    /// Returns the `acquire` request that a `resume` of this ticket is equivalent to.
     pub fn order(&self) -> AcquireOrder {
         let (options, mut names) = (&self.options, self.locks.iter().map(|(name, _)| name.clone()));
         AcquireOrder {
@@ -155,13 +153,13 @@ impl Ticket {
         }
     }
 
-    /// Returns the claim and the token of one of the locks of [`Ticket::order`].
+    /// Returns the claim id and the token of one of the locks of [`Ticket::to_request`].
     pub fn hold_of(&self, name: &ResourceName) -> Fence {
         let lock = self.locks.iter().find(|(known, _)| known == name.as_str());
-        lock.expect("the order has only the names of its ticket").1
+        lock.expect("the request has only the names of its ticket").1
     }
 
-    /// True if the locks were detached in the store with this fingerprint.
+    /// Returns true if the locks were detached in the store with this fingerprint.
     pub fn is_from(&self, store: &str) -> bool {
         self.options.store == short(store)
     }

@@ -1,4 +1,4 @@
-//! A process of buyers. They acquire, read the stock, wait, sell and release until the sale ends.
+//! A buyer process. Its buyers acquire, read the stock, wait, sell and release until the sale ends.
 
 use super::measure::all;
 use super::messages::{BuyerHold, BuyerMessage, BuyerSetup, ShopMessage, ShopReply};
@@ -20,13 +20,12 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// The hidden command that makes this program a process of buyers: `leasehold __buyers FD`.
+/// The hidden subcommand that starts a buyer process: `leasehold __buyers FD`.
 pub const HIDDEN: &str = "__buyers";
 
-/// How long a buyer waits between reading the stock and selling.
 const THOUGHT: Duration = Duration::from_millis(2);
 
-/// Runs as a process of buyers until the parent closes the socket, or dies.
+/// Runs a buyer process until the parent closes the socket or dies.
 pub fn main(args: &[OsString]) -> ExitCode {
     match socket(args) {
         Ok(socket) => {
@@ -65,8 +64,7 @@ async fn serve(socket: StdStream) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Runs the buyers until the parent closes the socket, which ends every wait, or until an error
-/// stops them.
+/// Runs the buyers until one fails or the parent closes the socket, which cancels every wait.
 async fn buy_all(
     setup: &BuyerSetup,
     lines: &mut MessageLines,
@@ -93,7 +91,6 @@ async fn buy_all(
     answer
 }
 
-/// One buyer, until the stock is sold out.
 async fn buy(lock: BenchLock, mut shop: ShopConnection) -> Result<(), Fault> {
     loop {
         let asked = os::now();
@@ -119,7 +116,6 @@ async fn buy(lock: BenchLock, mut shop: ShopConnection) -> Result<(), Fault> {
     }
 }
 
-/// One buyer's connection to the shop.
 struct ShopConnection {
     buyer: u32,
     to_parent: UnboundedSender<BuyerMessage>,
@@ -131,8 +127,7 @@ impl ShopConnection {
         let _ = self.to_parent.send(message);
     }
 
-    /// Reads the stock, waits, checks the lock for the last time, and sells. Returns false if the
-    /// stock is sold out.
+    /// Reads the stock, waits, checks the lock one last time, and sells. Returns false if sold out.
     async fn visit(&mut self, entry: BuyerHold, hold: &BenchHold) -> bool {
         let buyer = self.buyer;
         self.send(BuyerMessage::Entered { buyer, hold: entry });
@@ -148,8 +143,8 @@ impl ShopConnection {
         if !hold.is_held() {
             return true;
         }
-        // Between this check and the sale lies the gap that no lock can close. Here the parent
-        // stops and kills processes.
+        // No lock can close the gap between this check and the sale. The parent injects faults
+        // here.
         self.send(BuyerMessage::Ready { buyer });
         if self.replies.recv().await == Some(ShopReply::Go) {
             self.send(BuyerMessage::Sell { buyer, item: left });
@@ -159,7 +154,6 @@ impl ShopConnection {
     }
 }
 
-/// Sends the buyers' messages to the parent.
 async fn write_messages(
     mut writing: OwnedWriteHalf,
     mut messages: UnboundedReceiver<BuyerMessage>,
@@ -171,7 +165,7 @@ async fn write_messages(
     }
 }
 
-/// Passes the parent's messages to the buyers, until the parent closes the socket.
+/// Dispatches the parent's replies to the buyers, until the parent closes the socket.
 async fn read_replies(lines: &mut MessageLines, inboxes: &[UnboundedSender<ShopReply>]) {
     while let Some(message) = next(lines).await {
         if let ShopMessage::To(buyer, reply) = message {

@@ -1,4 +1,4 @@
-//! The processes of buyers, as their parent sees them: starts, messages, kills, stops, and ends.
+//! The parent's side of the buyer processes: starts, messages, pauses and kills them.
 
 use super::buyer::HIDDEN;
 use super::messages::{BuyerMessage, BuyerSetup, ShopMessage, ShopReply};
@@ -15,10 +15,10 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{sleep, timeout};
 
-/// How long the processes have to disconnect from the store.
+/// How long the processes may take to disconnect from the store and exit.
 const FAREWELL: Duration = Duration::from_secs(5);
 
-/// All processes of one run. Dropping it kills those that are left.
+/// All buyer processes of one run. Those that are left are killed on drop.
 #[derive(Debug)]
 pub struct BuyerProcesses {
     members: Vec<BuyerProcess>,
@@ -28,7 +28,7 @@ pub struct BuyerProcesses {
 #[derive(Debug)]
 struct BuyerProcess {
     process: Child,
-    /// `None` once no more messages are sent to it.
+    /// `None` once the socket is closed for writing.
     writer: Option<OwnedWriteHalf>,
     ended: bool,
 }
@@ -37,7 +37,7 @@ impl BuyerProcesses {
     /// Starts `count` processes. Must run inside a `LocalSet`.
     ///
     /// # Errors
-    /// Errors of the operating system, if it refuses a process or a socket.
+    /// The operating system cannot create a process or a socket.
     pub fn start(count: u32, setup: &BuyerSetup) -> io::Result<BuyerProcesses> {
         let (sender, messages) = unbounded_channel();
         let mut children = BuyerProcesses { members: Vec::new(), messages };
@@ -50,13 +50,12 @@ impl BuyerProcesses {
         Ok(children)
     }
 
-    /// Returns the next message of a process; `None` once it has ended. May be dropped at any
-    /// await.
+    /// Returns a process's index and its next message, or `None` once it has exited. Cancel safe.
     pub async fn next_message(&mut self) -> (usize, Option<BuyerMessage>) {
-        self.messages.recv().await.expect("each process's listener says its end last")
+        self.messages.recv().await.expect("each reader task sends `None` before it exits")
     }
 
-    /// Tells all processes that the shop is open.
+    /// Notifies all processes that the shop is open.
     pub fn open(&self) {
         self.members.iter().for_each(|member| member.send(ShopMessage::Open));
     }
@@ -66,28 +65,28 @@ impl BuyerProcesses {
         self.members[process].send(ShopMessage::To(buyer, reply));
     }
 
-    /// Kills a process, and returns when it is dead.
+    /// Kills a process, and waits until it is dead.
     pub fn kill(&mut self, number: usize) {
         self.members[number].kill();
     }
 
-    /// Stops a process by a signal.
+    /// Pauses a process with SIGSTOP.
     pub fn stop(&self, number: usize) {
         self.members[number].signal(Signal::STOP);
     }
 
-    /// Continues a stopped process.
+    /// Resumes a paused process.
     pub fn go_on(&self, number: usize) {
         self.members[number].signal(Signal::CONT);
     }
 
-    /// True if this process was killed, or has ended.
+    /// Returns true if the process was killed or is known to have exited.
     pub fn is_gone(&self, number: usize) -> bool {
         self.members[number].ended
     }
 
-    /// Closes every socket, so that the processes release their locks, and waits until they end.
-    /// Kills processes that take too long. May be dropped at any await: then all are killed.
+    /// Closes every socket, so that the processes release their locks, and waits until they exit.
+    /// Kills those that take too long, or all of them if this future is dropped.
     pub async fn see_out(mut self) {
         for member in &mut self.members {
             member.writer = None;
@@ -103,7 +102,7 @@ impl BuyerProcesses {
 }
 
 impl BuyerProcess {
-    /// If this fails, the process is dead, which the parent finds out separately.
+    /// Ignores errors: they mean that the process is dead, which its reader task reports.
     fn send(&self, message: ShopMessage) {
         if let Some(writer) = &self.writer {
             let _ = writer.try_write(&json_lines::line(&message));
@@ -140,7 +139,7 @@ fn spawn(setup: &BuyerSetup) -> io::Result<(Child, UnixStream)> {
     let mask = SigSet::thread_get_mask()?;
     let (input, output) = (os::null()?, os::null()?);
     child_process::start(HIDDEN, setup, |command| {
-        // The buyers end with this program, even if it is killed.
+        // The buyers exit with this process, even if it is killed.
         os::before_exec(command, mask, || {});
         command.stdin(input).stdout(output);
     })

@@ -1,4 +1,4 @@
-//! All tasks share one lock: measures how often it changes hands, the waits, and the fairness.
+//! Measures the hand-off rate, the waits and the fairness when all tasks share one lock.
 
 use super::figures::{Durations, jain, rate};
 use super::measure::{FaultCounts, SharedOverlapCheck, all};
@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 /// Runs the measurement.
 ///
 /// # Errors
-/// Errors of the store, or the signal that ended it.
+/// A store error, or the signal that aborted the measurement.
 pub async fn measure(
     context: BenchContext<'_>,
     faults: &Arc<FaultCounts>,
@@ -56,7 +56,7 @@ struct ContendedTask {
 }
 
 impl ContendedTask {
-    /// Acquires and releases the lock repeatedly. Returns how often.
+    /// Acquires and releases the lock until the measurement ends. Returns the number of grants.
     async fn repeat(mut self, lock: Mutex) -> Result<u64, Fault> {
         let mut turns = 0;
         while !self.phase.is_over() {
@@ -65,7 +65,7 @@ impl ContendedTask {
                 guard = lock.acquire() => guard?,
                 () = self.phase.long_over() => break,
             };
-            // Tasks that still wait at the end get the lock as well, but are not counted.
+            // Tasks that are still waiting at the end get the lock too, but are not counted.
             let counts = u64::from(!self.phase.is_over());
             if counts > 0 {
                 self.waits.borrow_mut().record(os::now().since(asked));
@@ -74,7 +74,7 @@ impl ContendedTask {
                 turns += counts;
                 self.check.leave(ticket, &guard);
             }
-            // A release without an answer goes on in the background.
+            // An unconfirmed release is retried in the background.
             let _ = guard.release().await;
         }
         Ok(turns)

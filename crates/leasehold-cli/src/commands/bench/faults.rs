@@ -1,4 +1,4 @@
-//! The faults of a sale and their times: first kills, then pauses, at even distances.
+//! The schedule of the faults in a sale: first kills, then pauses, evenly spaced.
 
 use super::shop::Buyer;
 use leasehold::Instant;
@@ -10,32 +10,32 @@ use std::time::Duration;
 pub enum InjectedFault {
     /// The process is killed.
     Kill,
-    /// The process is stopped, and continued later.
+    /// The process is paused, and resumed later.
     PausedProcess,
 }
 
-/// The faults that are still to come, and the current pauses.
+/// The pending faults, and the current pauses.
 #[derive(Debug)]
 pub struct FaultPlan {
-    /// Each fault with the number of sales after which the next holder suffers it.
+    /// Each fault, with the number of sales after which it hits the next holder.
     to_come: VecDeque<(u64, InjectedFault)>,
     paused: Vec<PausedProcess>,
     ttl: Duration,
 }
 
-/// A process that is stopped.
+/// A process that was paused with SIGSTOP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PausedProcess {
     /// The buyer that holds the lock.
     pub buyer: Buyer,
-    /// The begin of the pause.
+    /// When the pause started.
     pub since: Instant,
-    /// The number of sales before it.
+    /// The number of sales before the pause.
     pub sold: u64,
 }
 
 impl FaultPlan {
-    /// Plans this number of kills and pauses, spread evenly over the sale of `stock`.
+    /// Spreads `kills` and `pauses` evenly over the sale of `stock` items.
     pub fn new(kills: u32, pauses: u32, stock: u64, ttl: Duration) -> FaultPlan {
         let count = u64::from(kills + pauses);
         let kinds = (0..kills)
@@ -46,7 +46,7 @@ impl FaultPlan {
         FaultPlan { to_come, paused: Vec::new(), ttl }
     }
 
-    /// Returns the fault for the buyer that is about to make the next sale.
+    /// Returns the fault, if one is due, for the buyer that is about to make the next sale.
     pub fn next(&mut self, sold: u64) -> Option<InjectedFault> {
         let (after, fault) = *self.to_come.front()?;
         (sold >= after).then(|| {
@@ -55,14 +55,13 @@ impl FaultPlan {
         })
     }
 
-    /// Records that a process was stopped.
+    /// Records that a process was paused.
     pub fn pause(&mut self, pause: PausedProcess) {
         self.paused.push(pause);
     }
 
-    /// Returns a buyer whose pause should end: it was longer than the TTL, and others have sold
-    /// meanwhile. If no buyer can sell because the lock never expires, the pause ends after
-    /// `at_most`.
+    /// Returns a buyer whose pause has outlasted the TTL and a sale by another buyer. If no buyer
+    /// can sell because the lock never expires, the pause ends after `limit`.
     pub fn next_to_go_on(&mut self, now: Instant, sold: u64, at_most: Duration) -> Option<Buyer> {
         let is_due = |pause: &PausedProcess| {
             let lasted = now.since(pause.since);

@@ -1,13 +1,13 @@
-//! Statistics of many measurements: percentiles, and the fairness of turns.
+//! Statistics for the benchmark: percentiles, rates and fairness.
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use std::time::Duration;
 
-/// An hour, in nanoseconds: nothing here takes longer.
+/// One hour. Nothing that is measured here takes longer.
 const LONGEST: u64 = 3_600_000_000_000;
 
-/// Many spans of time.
+/// A histogram of durations.
 #[derive(Clone, Debug)]
 pub struct Durations(Histogram<u64>);
 
@@ -15,28 +15,28 @@ impl Default for Durations {
     fn default() -> Durations {
         Durations(
             Histogram::new_with_bounds(1, LONGEST, 3)
-                .expect("the bounds are in order and three digits are allowed"),
+                .expect("the bounds and the precision are valid"),
         )
     }
 }
 
 impl Durations {
-    /// Adds one span.
+    /// Records one duration.
     pub fn record(&mut self, span: Duration) {
         self.0.saturating_record(u64::try_from(span.as_nanos()).unwrap_or(LONGEST));
     }
 
-    /// Adds all spans of `other`.
+    /// Adds all durations of `other`.
     pub fn add(&mut self, other: &Durations) {
-        self.0.add(&other.0).expect("all have the same bounds");
+        self.0.add(&other.0).expect("all histograms have the same bounds");
     }
 
-    /// How many there are.
+    /// Returns the number of recorded durations.
     pub fn count(&self) -> u64 {
         self.0.len()
     }
 
-    /// Their spread.
+    /// Returns the percentiles, rounded to 0.1 µs.
     pub fn spread(&self) -> Percentiles {
         let micros = |nanos: u64| (nanos as f64 / 100.0).round() / 10.0;
         let at = |quantile| micros(self.0.value_at_quantile(quantile));
@@ -53,19 +53,19 @@ impl Durations {
 /// Percentiles, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Percentiles {
-    /// Half of them took no longer.
+    /// The median.
     pub p50: f64,
-    /// Nine in ten took no longer.
+    /// The 90th percentile.
     pub p90: f64,
-    /// 99 in a hundred took no longer.
+    /// The 99th percentile.
     pub p99: f64,
-    /// 999 in a thousand took no longer.
+    /// The 99.9th percentile.
     pub p99_9: f64,
-    /// None took longer.
+    /// The maximum.
     pub max: f64,
 }
 
-/// Jain's index of fairness: 1 if all had the same, 1/n if one had all.
+/// Returns Jain's fairness index: 1 if all shares are equal, 1/n if one has everything.
 pub fn jain(shares: &[u64]) -> f64 {
     let sum: f64 = shares.iter().map(|&share| share as f64).sum();
     let squares: f64 = shares.iter().map(|&share| (share as f64).powi(2)).sum();
@@ -73,13 +73,13 @@ pub fn jain(shares: &[u64]) -> f64 {
     (index * 1e4).round() / 1e4
 }
 
-/// How many a second.
+/// Returns the rate per second, rounded to one decimal.
 pub fn rate(count: u64, elapsed: Duration) -> f64 {
     let seconds = elapsed.as_secs_f64();
     if seconds > 0.0 { (count as f64 / seconds * 10.0).round() / 10.0 } else { 0.0 }
 }
 
-/// Formats microseconds for people.
+/// Formats microseconds with a suitable unit.
 pub fn humane(micros: f64) -> String {
     match micros {
         ..10.0 => format!("{micros:.1}µs"),

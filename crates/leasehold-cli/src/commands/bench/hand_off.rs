@@ -1,4 +1,4 @@
-//! Two clients hand one lock on: measures from the call of the release to the other client's grant.
+//! Measures the hand-off latency between two clients: from the call of `release` to the next grant.
 
 use super::figures::Durations;
 use super::measure::{FaultCounts, SharedOverlapCheck};
@@ -14,13 +14,13 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-/// How long the lock is held after the other client waits. Like a real wait, this is not a race.
+/// How long the lock stays held after the other client has queued, so that it really waits.
 const HOLD: Duration = Duration::from_millis(3);
 
 /// Runs the measurement.
 ///
 /// # Errors
-/// Errors of the store, or the signal that ended it.
+/// A store error, or the signal that aborted the measurement.
 pub async fn measure(
     context: BenchContext<'_>,
     faults: &Arc<FaultCounts>,
@@ -41,7 +41,7 @@ pub async fn measure(
             () = phase.long_over() => Ok(()),
         }
     };
-    side_by_side(context, "two clients that pass one lock on", 2, work).await?;
+    side_by_side(context, "hand-offs between two clients", 2, work).await?;
     pass.check.close();
     let spans = pass.spans.lock().unwrap_or_else(PoisonError::into_inner);
     Ok(HandOff { count: spans.count(), latency_us: spans.spread() })
@@ -49,18 +49,17 @@ pub async fn measure(
 
 struct HandOffTest {
     check: SharedOverlapCheck,
-    /// A permit for the taker to request the lock.
+    /// Lets the taker request the lock.
     turn: Semaphore,
-    /// A permit for the giver: the taker has released the lock.
+    /// Lets the giver start the next round.
     done: Semaphore,
-    /// The time when the giver called release; 0 before.
+    /// When the giver called `release`, or 0 if it has not yet.
     released_ns: AtomicU64,
     spans: StdMutex<Durations>,
 }
 
 impl HandOffTest {
-    /// Acquires, waits until the other client is in the queue, and releases. Repeats this until the
-    /// end.
+    /// Repeatedly acquires, waits until the other client is in the queue, and releases.
     async fn give(&self, client: &Client, lock: &Mutex, until: &PhaseSignal) -> Result<(), Fault> {
         while !until.is_over() {
             let guard = lock.acquire().await?;
@@ -82,14 +81,13 @@ impl HandOffTest {
         Ok(())
     }
 
-    /// Acquires when it is its turn, records the time, and releases.
+    /// Repeatedly acquires when the giver allows it, records the latency, and releases.
     async fn take(&self, lock: &Mutex) -> Result<(), Fault> {
         while await_one(&self.turn).await {
             let guard = lock.acquire().await?;
             let granted = os::now();
             let released = self.released_ns.load(Ordering::SeqCst);
-            // Before that release the lock becomes free only if it is lost. Lost leases are counted
-            // elsewhere.
+            // A grant before the release means that the lease was lost, which is counted elsewhere.
             if released > 0 {
                 let span = granted.since(Instant::from_nanos(released));
                 self.spans.lock().unwrap_or_else(PoisonError::into_inner).record(span);
@@ -104,7 +102,7 @@ impl HandOffTest {
     }
 }
 
-/// Waits for a permit. Returns false once there will be no more.
+/// Returns false once the semaphore is closed.
 async fn await_one(semaphore: &Semaphore) -> bool {
     semaphore.acquire().await.map(|permit| permit.forget()).is_ok()
 }

@@ -1,4 +1,4 @@
-//! `leasehold bench`: throughput, latencies and hand-offs of a store, through the public API.
+//! `leasehold bench`: a store's throughput, latencies and hand-offs, through the public API.
 
 use super::overlap::OverlapCheck;
 use super::report::MeasureReport;
@@ -14,14 +14,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// The default TTL.
+/// The TTL without `--ttl`.
 pub const TTL: Duration = Duration::from_secs(10);
 
-/// Runs the three measurements one after the other: a lock for each task; one lock for all tasks;
-/// two clients that hand one lock on.
+/// Runs three measurements: a lock per task, one lock for all, and hand-offs between two clients.
 pub async fn measure(context: BenchContext<'_>) -> Result<MeasureReport, Fault> {
     let BenchContext { args, store, ttl, .. } = context;
-    // Without a name, every client would have a store of its own in memory.
+    // Without a name, every client would have its own in-memory store.
     let shared = if store.url() == "memory:" {
         Store::at(format!("memory:{}", fresh_name("")))
     } else {
@@ -45,7 +44,7 @@ pub async fn measure(context: BenchContext<'_>) -> Result<MeasureReport, Fault> 
     })
 }
 
-/// Counts broken promises of the lock, and lost leases.
+/// Counts safety violations and lost leases.
 #[derive(Debug, Default)]
 pub struct FaultCounts {
     overlaps: AtomicU64,
@@ -54,18 +53,18 @@ pub struct FaultCounts {
 }
 
 impl FaultCounts {
-    /// A lease ended without a release.
+    /// Counts a lease that ended without a release.
     pub fn lost(&self) {
         self.lost.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A token was not larger than one before it.
+    /// Counts a token that was not greater than an earlier one.
     pub fn disorder(&self) {
         self.disorder.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-/// The record of one lock's holds. All tasks of all threads share it.
+/// The overlap check of one lock, shared by the tasks of all threads.
 #[derive(Clone, Debug)]
 pub struct SharedOverlapCheck {
     door: Arc<Mutex<OverlapCheck>>,
@@ -73,16 +72,16 @@ pub struct SharedOverlapCheck {
 }
 
 impl SharedOverlapCheck {
-    /// A record without any hold.
+    /// Creates a check that reports to `anomalies`.
     pub fn new(faults: &Arc<FaultCounts>) -> SharedOverlapCheck {
         SharedOverlapCheck { door: Arc::default(), faults: Arc::clone(faults) }
     }
 
-    /// Records that a hold begins, unless its lease is over already.
+    /// Records the start of a hold and returns its id, unless its lease has already expired.
     pub fn enter(&self, guard: &Guard) -> Option<u64> {
         let mut door = self.door();
         let now = os::now();
-        // Checked after the clock was read: a guard that holds now also held then.
+        // Check after reading the clock: a guard that holds now also held then.
         if guard.check(Duration::ZERO).is_err() {
             self.faults.lost();
             return None;
@@ -90,7 +89,7 @@ impl SharedOverlapCheck {
         Some(door.enter(now, Some(guard.token().as_u64())))
     }
 
-    /// Records that the hold ends, before its release.
+    /// Records the end of a hold. Call this before the release.
     pub fn leave(&self, ticket: u64, guard: &Guard) {
         let until = os::now().min(guard.deadline());
         self.door().leave(ticket, until);
@@ -115,7 +114,7 @@ impl SharedOverlapCheck {
 pub async fn all<T: 'static>(mut tasks: JoinSet<Result<T, Fault>>) -> Result<Vec<T>, Fault> {
     let mut results = Vec::with_capacity(tasks.len());
     while let Some(ended) = tasks.join_next().await {
-        let broke_down = |error| Fault::new(exit::LOST, format!("a task broke down: {error}"));
+        let broke_down = |error| Fault::new(exit::LOST, format!("a task failed: {error}"));
         results.push(ended.map_err(broke_down)??);
     }
     Ok(results)

@@ -1,17 +1,16 @@
-//! The messages between a process of buyers and its parent: one line of JSON each.
+//! The messages between a buyer process and its parent: one line of JSON each.
 
 use super::shop::Proof;
 use crate::args::Protocol;
 use crate::output::exit::Code;
 use serde::{Deserialize, Serialize};
 
-/// The setup of a process: the first line to it. It goes over the socket because a URL may hold a
-/// password.
+/// The first message to a process. It goes over the socket because the URL may hold a password.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BuyerSetup {
     /// The store.
     pub url: String,
-    /// The protocol of its buyers.
+    /// The lock protocol of the buyers.
     pub protocol: Protocol,
     /// The name of the lock.
     pub name: String,
@@ -21,21 +20,21 @@ pub struct BuyerSetup {
     pub buyers: u32,
 }
 
-/// A message from a process. Instants are nanoseconds of the clock of deadlines.
+/// A message from a process. Instants are nanoseconds on the clock that deadlines use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BuyerMessage {
     /// The process is connected to the store.
     Up,
-    /// The process cannot go on.
+    /// The process cannot continue.
     Failed { code: Code, message: String },
     /// A buyer holds the lock and reads the stock.
     Entered { buyer: u32, hold: BuyerHold },
-    /// The buyer has waited, has checked its lock for the last time, and is about to sell.
+    /// The buyer has waited, has checked its lock one last time, and is about to sell.
     Ready { buyer: u32 },
     /// The buyer sells the last item of the stock that it read.
     Sell { buyer: u32, item: u64 },
-    /// The buyer believed to hold until then, and releases now.
+    /// The buyer believed that it held the lock until `until_ns`, and is about to release it.
     Left { buyer: u32, until_ns: u64 },
 }
 
@@ -54,7 +53,7 @@ pub struct BuyerHold {
 pub enum ShopMessage {
     /// The shop is open: all processes are up.
     Open,
-    /// A reply to the buyer with this number.
+    /// A reply to the buyer with this index.
     To(u32, ShopReply),
 }
 
@@ -66,8 +65,8 @@ pub enum ShopReply {
     Stock(u64),
     /// The buyer may sell.
     Go,
-    /// The sale is done.
+    /// The item is sold.
     Sold,
-    /// The token is older than one that was seen.
+    /// The shop has seen a newer token.
     TokenRefused,
 }

@@ -1,4 +1,4 @@
-//! `leasehold bench`: measures a store, or verifies its promises while holders fail.
+//! `leasehold bench`: measures a store, or verifies its guarantees while holders fail.
 
 mod buyer;
 mod children;
@@ -34,7 +34,7 @@ pub fn bench(args: Bench) -> Result<Code, Fault> {
     signals::block(&signals::FORWARDED).map_err(refused)?;
     let store = Store::choose_any(&args.store.options())?;
     if store.fallback().is_some() {
-        return Err(Fault::usage("bench measures one store: leave the fallback out"));
+        return Err(Fault::usage("bench measures a single store: remove the fallback"));
     }
     let ttl = args.ttl.unwrap_or(if args.verify { verify::TTL } else { measure::TTL });
     HoldPolicy::with_ttl(ttl).check().map_err(|error| Fault::usage(format!("--ttl: {error}")))?;
@@ -54,29 +54,27 @@ pub fn bench(args: Bench) -> Result<Code, Fault> {
     })
 }
 
-/// The terms of a measurement or a sale.
+/// The settings of a measurement or a sale.
 #[derive(Clone, Copy, Debug)]
 struct BenchContext<'a> {
     args: &'a Bench,
     store: &'a Store,
-    /// The signals that end it early.
+    /// The signals that abort it.
     signals: &'a Signals,
-    /// The locks' TTL.
     ttl: Duration,
 }
 
-/// Runs the hidden command of `bench`, if the words name it.
+/// Runs the hidden subcommand of `bench`, if `argv` names it.
 pub fn hidden(words: &[std::ffi::OsString]) -> Option<std::process::ExitCode> {
     (words.get(1)? == buyer::HIDDEN).then(|| buyer::main(&words[2..]))
 }
 
-/// A name that no other run uses.
+/// Returns a lock name that no other run uses.
 fn fresh_name(purpose: &str) -> String {
     format!("leasehold-bench:{}{purpose}", random())
 }
 
-/// Returns 64 random bits as text. The standard library's hashers are seeded by the operating
-/// system.
+/// Returns 64 random bits. The standard library seeds its hashers from the operating system.
 fn random() -> String {
     format!("{:016x}", RandomState::new().build_hasher().finish())
 }

@@ -1,29 +1,28 @@
-//! Tracks the holders by their own belief: detects two at once, and tokens that do not rise.
+//! Detects holders that believe they hold a lock at the same time, and non-increasing tokens.
 
 use leasehold::Instant;
 
-/// The record of all holds of one lock, in the order in which they began.
+/// Checks all holds of one lock, in the order in which they started.
 #[derive(Debug, Default)]
 pub struct OverlapCheck {
     inside: Vec<OpenHold>,
     greatest: Option<u64>,
     tickets: u64,
-    /// How often a hold began while another holder still believed to hold.
+    /// How often a hold started while another holder still believed that it held the lock.
     pub overlaps: u64,
-    /// How often a token was not larger than one before it.
+    /// How often a token was not greater than all earlier ones.
     pub disorder: u64,
 }
 
 #[derive(Debug)]
 struct OpenHold {
     ticket: u64,
-    /// When later holds began. If that was too early, it shows when this holder's belief has ended.
+    /// When later holds started. Whether they overlap is only known once this hold ends.
     later: Vec<Instant>,
 }
 
 impl OverlapCheck {
-    /// Records that a hold begins, with its token if the lock has any. The returned ticket is for
-    /// [`OverlapCheck::leave`].
+    /// Records the start of a hold and its token. Returns an id for [`OverlapCheck::leave`].
     pub fn enter(&mut self, at: Instant, token: Option<u64>) -> u64 {
         for other in &mut self.inside {
             other.later.push(at);
@@ -37,7 +36,7 @@ impl OverlapCheck {
         self.tickets
     }
 
-    /// Records that a hold ends. Its holder believed to hold until `until`.
+    /// Records the end of a hold whose holder believed that it held the lock until `until`.
     pub fn leave(&mut self, ticket: u64, until: Instant) {
         let Some(at) = self.inside.iter().position(|inside| inside.ticket == ticket) else {
             return;
@@ -50,11 +49,11 @@ impl OverlapCheck {
 /// A hold as its holder saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BelievedHold {
-    /// The begin.
+    /// When the hold started.
     pub from: Instant,
-    /// The end.
+    /// When the hold ended.
     pub until: Instant,
-    /// The token, if the lock has any.
+    /// The fencing token, if the lock has any.
     pub token: Option<u64>,
 }
 

@@ -1,10 +1,10 @@
-//! The progress bar: on stderr, and only on a terminal.
+//! The progress bar, which is drawn on stderr if that is a terminal.
 
 use crate::args::Bench;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 
-/// A bar of `length` steps; it shows nothing with --quiet or --json, or if stderr is no terminal.
+/// Returns a bar of `length` steps. It is hidden with `--quiet` or `--json`, or without a terminal.
 pub fn bar(args: &Bench, length: u64, what: &str) -> ProgressBar {
     let is_shown = std::io::stderr().is_terminal() && !args.store.quiet && !args.json;
     let target = if is_shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };

@@ -1,4 +1,4 @@
-//! The locks that buyers use: this library's, and the published protocols for comparison.
+//! The locks that buyers use: Leasehold, and the textbook protocols for comparison.
 
 use super::shop::Proof;
 use crate::args::Protocol;
@@ -15,18 +15,16 @@ use redis::{AsyncConnectionConfig, Cmd, ErrorKind, RedisError, ServerErrorKind, 
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How often a textbook protocol polls for a lock that another client holds.
 const RETRY: Duration = Duration::from_millis(5);
 
-/// How long a textbook protocol waits for an answer.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// One lock, with its connection to the store.
 #[derive(Clone, Debug)]
 pub enum BenchLock {
-    /// This library's.
+    /// A Leasehold mutex, and its client.
     Leasehold(Client, Mutex),
-    /// A textbook's.
+    /// A lock that follows a textbook protocol.
     Textbook(Textbook),
 }
 
@@ -34,7 +32,7 @@ impl BenchLock {
     /// Connects, and returns the lock `name`.
     ///
     /// # Errors
-    /// Errors of the store; bad usage for a textbook protocol on anything but a `redis://` URL.
+    /// A store error, or a usage error if the URL's scheme does not suit a textbook protocol.
     pub async fn open(
         store: &Store,
         protocol: Protocol,
@@ -51,7 +49,7 @@ impl BenchLock {
             _ => ("redis://", "a Redis server"),
         };
         if !store.url().starts_with(scheme) {
-            let needs = format!("{servers}: a URL that begins with {scheme}");
+            let needs = format!("{servers}: a URL that starts with {scheme}");
             return Err(Fault::usage(format!("--protocol {} needs {needs}", protocol.name())));
         }
         let urls = match protocol {
@@ -73,10 +71,10 @@ impl BenchLock {
         }
     }
 
-    /// Acquires the lock, without a limit on the wait.
+    /// Acquires the lock, without a timeout.
     ///
     /// # Errors
-    /// Errors of the store that waiting cannot resolve.
+    /// A store error that waiting cannot fix.
     pub async fn acquire(&self) -> Result<BenchHold, Fault> {
         match self {
             BenchLock::Leasehold(_, lock) => Ok(BenchHold::Leasehold(lock.acquire().await?)),
@@ -87,18 +85,17 @@ impl BenchLock {
     }
 }
 
-/// A lock that was acquired.
+/// An acquired lock.
 #[derive(Debug)]
 pub enum BenchHold {
-    /// This library's guard.
+    /// The guard of a Leasehold mutex.
     Leasehold(Guard),
-    /// A textbook's lock, and the value that was set.
+    /// A textbook lock, and the value that its key was set to.
     Textbook(Textbook, String),
 }
 
 impl BenchHold {
-    /// Returns true if the holder still believes to hold. The textbook protocols have no such
-    /// check.
+    /// Returns true if the holder believes that it holds the lock. A textbook holder always does.
     pub fn is_held(&self) -> bool {
         match self {
             BenchHold::Leasehold(guard) => guard.check(Duration::ZERO).is_ok(),
@@ -106,7 +103,7 @@ impl BenchHold {
         }
     }
 
-    /// Returns until when the holder believes to hold.
+    /// Returns until when the holder believes that it holds the lock.
     pub fn deadline(&self) -> Instant {
         match self {
             BenchHold::Leasehold(guard) => guard.deadline(),
@@ -114,7 +111,7 @@ impl BenchHold {
         }
     }
 
-    /// Returns the proof that a shop can check.
+    /// Returns the fencing token and the claim id for the shop to check.
     pub fn proof(&self) -> Option<Proof> {
         match self {
             BenchHold::Leasehold(guard) => {
@@ -127,8 +124,7 @@ impl BenchHold {
     /// Releases the lock.
     ///
     /// # Errors
-    /// Errors of the store, for a textbook's lock. The library continues a failed release in the
-    /// background.
+    /// A store error, for a textbook lock only. Leasehold retries a release in the background.
     pub async fn release(self) -> Result<(), Fault> {
         match self {
             BenchHold::Leasehold(guard) => {
@@ -141,7 +137,7 @@ impl BenchHold {
 }
 
 async fn connect(url: &str) -> Result<MultiplexedConnection, RedisError> {
-    // The Redis driver does not know our own options, such as the prefix.
+    // The `redis` crate does not know Leasehold's URL options, such as the prefix.
     let bare = url.split(['?', '#']).next().unwrap_or_default();
     let config = AsyncConnectionConfig::new()
         .set_connection_timeout(Some(PATIENCE))
@@ -149,7 +145,7 @@ async fn connect(url: &str) -> Result<MultiplexedConnection, RedisError> {
     redis::Client::open(bare)?.get_multiplexed_async_connection_with_config(&config).await
 }
 
-/// A textbook's lock.
+/// A Redis lock that follows a textbook protocol.
 #[derive(Clone, Debug)]
 pub struct Textbook {
     /// One connection, except for Redlock.
@@ -174,9 +170,10 @@ impl Textbook {
             if votes > 0 {
                 self.release(&value).await?;
             }
-            // Clients that request several servers must not poll at the same moments.
+            // Add jitter: clients that need a majority of servers must not poll in lockstep.
             let spread = value.bytes().next().map_or(1, |digit| u32::from(digit % 16) + 1);
-            sleep(if self.protocol == Protocol::Redlock { RETRY * spread } else { RETRY }).await;
+            let factor = if self.protocol == Protocol::Redlock { spread } else { 1 };
+            sleep(RETRY * factor).await;
         }
     }
 
@@ -212,7 +209,7 @@ impl Textbook {
     /// Deletes the lock, even if another client holds it.
     ///
     /// # Errors
-    /// Errors of the store.
+    /// A store error.
     pub async fn delete(&self) -> Result<(), Fault> {
         self.on_each_server(cmd("DEL").arg(&self.key)).await
     }
@@ -225,19 +222,18 @@ impl Textbook {
     }
 }
 
-/// Translates an error of a bare connection for the user. Leaves out its text where that may
-/// contain a secret.
+/// Converts an error of the `redis` crate, omitting its text where that may contain a secret.
 fn fault(error: RedisError) -> Fault {
-    let refuses = |what| Fault::new(exit::PERMISSION, format!("the server refuses {what}"));
+    let refuses = |what| Fault::new(exit::PERMISSION, format!("the server rejected {what}"));
     let unavailable = |why| Fault::new(exit::UNAVAILABLE, why);
     match (error.kind(), error.code()) {
-        (ErrorKind::InvalidClientConfig, _) => Fault::usage("the URL cannot be read"),
-        (ErrorKind::Server(ServerErrorKind::NoPerm), _) => refuses("this user a command"),
+        (ErrorKind::InvalidClientConfig, _) => Fault::usage("invalid URL"),
+        (ErrorKind::Server(ServerErrorKind::NoPerm), _) => refuses("a command for this user"),
         (ErrorKind::Io, _) => unavailable(format!("the server cannot be reached: {error}")),
         (ErrorKind::AuthenticationFailed, _) | (_, Some("NOAUTH" | "WRONGPASS")) => {
             refuses("this user or password")
         }
-        (_, Some(code)) => unavailable(format!("the server answers {code}")),
-        (_, None) => unavailable("the server's answer makes no sense".into()),
+        (_, Some(code)) => unavailable(format!("the server replied with {code}")),
+        (_, None) => unavailable("unexpected reply from the server".into()),
     }
 }

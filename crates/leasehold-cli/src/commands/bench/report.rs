@@ -1,4 +1,4 @@
-//! The reports of the benchmark, for people and for programs.
+//! The reports of the benchmark, as text and as JSON.
 
 use super::figures::{Percentiles, humane};
 use super::shop::DoubleSale;
@@ -14,21 +14,21 @@ use std::time::Duration;
 pub struct MeasureReport {
     /// The store, without its password.
     pub store: String,
-    /// How many tasks.
+    /// The number of tasks.
     pub tasks: u32,
-    /// How many clients they shared.
+    /// The number of clients that the tasks shared.
     pub clients: u32,
     /// The locks' TTL.
     pub ttl_ms: u64,
-    /// Each task has a lock of its own.
+    /// Each task has its own lock.
     pub uncontended: Uncontended,
     /// All tasks share one lock.
     pub contended: Contended,
-    /// Two clients hand one lock on.
+    /// Two clients hand one lock off to each other.
     pub hand_off: HandOff,
-    /// How often two holders believed to hold at once.
+    /// How often two holders believed that they held the lock at the same time.
     pub overlaps: u64,
-    /// How often a token was not larger than all before it.
+    /// How often a token was not greater than all earlier ones.
     pub tokens_out_of_order: u64,
     /// How many leases ended without a release, because the store or this host was too slow.
     pub lost: u64,
@@ -52,7 +52,7 @@ pub struct Contended {
     pub jain: f64,
 }
 
-/// The results of two clients that hand one lock on.
+/// The results of two clients that hand one lock off to each other.
 #[derive(Clone, Debug, Serialize)]
 pub struct HandOff {
     pub count: u64,
@@ -60,12 +60,12 @@ pub struct HandOff {
 }
 
 impl MeasureReport {
-    /// Returns true if no promise was broken.
+    /// Returns true if there was no safety violation.
     pub fn is_ok(&self) -> bool {
         self.overlaps == 0 && self.tokens_out_of_order == 0
     }
 
-    /// Formats the results for people.
+    /// Formats the results as human-readable text.
     pub fn text(&self) -> String {
         let row = |what: &str, spread: &Percentiles| {
             let figures =
@@ -85,12 +85,10 @@ impl MeasureReport {
                 "VIOLATED: {} overlaps, {} tokens out of order",
                 self.overlaps, self.tokens_out_of_order
             ),
-            (true, 0) => "no two held at once, every token was larger than all before it".into(),
-            (true, lost) => {
-                format!(
-                    "no two held at once, every token rose; {lost} leases were lost: store or host were too slow"
-                )
-            }
+            (true, 0) => "no two held at once, every token increased".into(),
+            (true, lost) => format!(
+            "no two held at once, every token increased; {lost} leases were lost because the store or this host was too slow"
+            ),
         };
         format!(
             "{}, {} tasks, {} clients, ttl {}\n\n\
@@ -108,12 +106,12 @@ impl MeasureReport {
     }
 }
 
-/// The lock and the token check of a sale.
+/// The lock protocol and the token check of a sale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct SaleMode {
-    /// The lock.
+    /// The lock protocol.
     pub protocol: Protocol,
-    /// True if the shop compares tokens.
+    /// True if the shop checks fencing tokens.
     pub token_check: bool,
 }
 
@@ -144,34 +142,34 @@ pub struct VerifyReport {
 /// The result of one sale.
 #[derive(Clone, Debug, Serialize)]
 pub struct SaleReport {
-    /// The lock and the token check.
+    /// The lock protocol and the token check.
     #[serde(flatten)]
     pub mode: SaleMode,
-    /// How many sales there were.
+    /// The number of sales.
     pub sold: u64,
-    /// How many sales were of an item that had been sold before.
+    /// The number of sales of an item that was already sold.
     pub oversold: u64,
     /// The first such item.
     pub first_oversold: Option<DoubleSale>,
-    /// How often a hold began while another holder still believed to hold.
+    /// How often a hold started while another holder still believed that it held the lock.
     pub overlaps: u64,
-    /// How often a token was not larger than all before it; `None` if there are no tokens.
+    /// How often a token was not greater than all earlier ones; `None` if there are no tokens.
     pub tokens_out_of_order: Option<u64>,
-    /// How often an older token was refused; `None` if tokens are not compared.
+    /// How often a stale token was rejected; `None` if tokens are not checked.
     pub fenced: Option<u64>,
     /// How many processes were killed.
     pub killed: u32,
-    /// How many processes were stopped, and continued.
+    /// How many processes were paused and resumed.
     pub paused: u32,
     /// True if no buyer made progress.
     pub stuck: bool,
-    /// The time from the opening to the end.
+    /// The time from the opening of the shop to the end of the sale.
     pub elapsed_ms: u64,
-    /// Sales a second.
+    /// Sales per second.
     pub sales_per_s: f64,
     /// The time from the request for the lock to its grant.
     pub wait_us: Percentiles,
-    /// True if exactly the stock was sold, and no two holders held at once.
+    /// True if exactly the stock was sold, no holds overlapped, and all tokens increased.
     pub ok: bool,
 }
 
@@ -207,7 +205,7 @@ impl SaleReport {
 }
 
 impl VerifyReport {
-    /// Formats the results for people.
+    /// Formats the results as human-readable text.
     pub fn text(&self) -> String {
         let ttl = text::humane(Duration::from_millis(self.ttl_ms));
         let mut others = self.runs.get(1).into_iter().flat_map(|run| run.figures(self.stock));
@@ -217,8 +215,8 @@ impl VerifyReport {
         let rows: Vec<_> = self.runs[0].figures(self.stock).into_iter().map(row).collect();
         let more = match self.runs.get(1) {
             Some(run) if run.oversold > 0 => {
-                "\nWithout the check, the holder that was paused between its last look at the lock and its sale\n\
-                 sold again what others had sold. No lock can prevent that: only who checks the token can.\n"
+                "\nWithout the token check, a holder that was paused between its last check of the lock and its sale\n\
+                sold an item that was already sold. No lock can prevent that: only checking the fencing token can.\n"
             }
             _ => "",
         };

@@ -1,4 +1,4 @@
-//! One sale: answers the buyers, causes the faults at their time, and ends the sale.
+//! One sale: replies to the buyers, injects the faults on schedule, and detects the end.
 
 use super::children::BuyerProcesses;
 use super::faults::{FaultPlan, InjectedFault, PausedProcess};
@@ -16,10 +16,9 @@ use leasehold::Instant;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// How long no item may be sold, unless the TTL requires longer.
 const STANDSTILL: Duration = Duration::from_secs(10);
 
-/// How often the clock is checked while no buyer sends a message.
+/// How often timeouts are checked while no buyer sends a message.
 const LOOK: Duration = Duration::from_millis(20);
 
 /// A sale in progress.
@@ -33,16 +32,14 @@ pub struct Sale {
     ttl: Duration,
     up: usize,
     processes: usize,
-    /// The buyers that hold the lock now.
     inside: HashMap<Buyer, BuyerHold>,
-    /// The past holds, as their holders believed them.
     beliefs: Vec<BelievedHold>,
     waits: Durations,
     killed: u32,
     last_death: Option<Instant>,
     paused: u32,
     opened: Option<Instant>,
-    /// How long no item has been sold, and when that was checked.
+    /// The time since the last sale, as of `checked_at`.
     idle: Duration,
     checked_at: Instant,
 }
@@ -50,7 +47,7 @@ pub struct Sale {
 /// How a sale ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SaleEnd {
-    /// The stock is sold.
+    /// The whole stock is sold.
     SoldOut,
     /// An item was sold twice.
     Oversold,
@@ -59,7 +56,7 @@ pub enum SaleEnd {
 }
 
 impl Sale {
-    /// A sale by `children`. It opens once all processes are up.
+    /// Creates a sale to the buyers of `children`. It opens once all processes are connected.
     pub fn new(children: BuyerProcesses, args: &SaleArgs, mode: SaleMode, ttl: Duration) -> Sale {
         Sale {
             children,
@@ -87,12 +84,12 @@ impl Sale {
         self.shop.sold
     }
 
-    /// When a process was killed last.
+    /// When a process was last killed.
     pub fn last_death(&self) -> Option<Instant> {
         self.last_death
     }
 
-    /// Continues the sale until an event ends it. May be dropped at any await, and called again.
+    /// Handles one message or one tick. Returns the outcome once the sale has ended. Cancel safe.
     ///
     /// # Errors
     /// The error that stopped a process.
@@ -102,7 +99,7 @@ impl Sale {
             () = tokio::time::sleep(LOOK) => {}
         }
         let now = os::now();
-        // A longer gap is our own: this process was stopped, or the host slept.
+        // A longer gap is not the buyers' fault: this process was stopped, or the host slept.
         self.idle += now.since(self.checked_at).min(LOOK * 5);
         self.checked_at = now;
         self.end_pauses(now);
@@ -111,10 +108,10 @@ impl Sale {
 
     fn handle(&mut self, process: usize, message: Option<BuyerMessage>) -> Result<(), Fault> {
         match message {
-            // A message that a process sent before it was killed comes too late.
+            // Ignore what a process sent before it was killed.
             _ if self.children.is_gone(process) => {}
             None => {
-                let message = format!("process {} of the buyers ended by itself", process + 1);
+                let message = format!("buyer process {} exited unexpectedly", process + 1);
                 return Err(Fault::new(exit::LOST, message));
             }
             Some(BuyerMessage::Failed { code, message }) => return Err(Fault { code, message }),
@@ -145,8 +142,7 @@ impl Sale {
         self.children.reply(buyer, stock.map_or(ShopReply::TokenRefused, ShopReply::Stock));
     }
 
-    /// Faults happen at this moment: the buyer has checked its lock for the last time, and has not
-    /// sold yet.
+    /// Injects any fault that is due, between the buyer's last check of the lock and its sale.
     fn ready(&mut self, buyer: Buyer) {
         match self.plan.next(self.shop.sold) {
             Some(InjectedFault::Kill) => self.kill(buyer.0),
@@ -167,7 +163,6 @@ impl Sale {
         self.end_holds(now, |buyer| buyer.0 == process);
     }
 
-    /// Ends the holds of buyers that report no more.
     fn end_holds(&mut self, now: Instant, is_over: impl Fn(&Buyer) -> bool) {
         // A holder may have renewed since it entered, but it did not report the new deadline.
         let over = self.inside.iter().filter(|(buyer, _)| is_over(buyer));
@@ -216,13 +211,13 @@ impl Sale {
         (self.idle > self.standstill()).then_some(SaleEnd::Stuck)
     }
 
-    /// Returns how long no item may be sold: first a dead holder's lease must end, then the places
-    /// of dead waiters.
+    /// Returns how long the sale may stall: a dead holder's lease must expire first, and then the
+    /// queue entries of dead waiters.
     fn standstill(&self) -> Duration {
         STANDSTILL.max(self.ttl * 5)
     }
 
-    /// Ends the processes, and returns the results.
+    /// Shuts the processes down, and returns the results.
     pub async fn close(mut self, end: SaleEnd) -> SaleReport {
         let now = os::now();
         let elapsed = now.since(self.opened.unwrap_or(now));

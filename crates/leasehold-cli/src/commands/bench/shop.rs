@@ -1,33 +1,32 @@
-//! The shop: a stock outside of the lock's store. It can compare tokens, and detects double sales.
+//! A stock outside the lock's store, which can check fencing tokens and detects double sales.
 
 use serde::{Deserialize, Serialize};
 
-/// The proof of a hold for the shop: the fencing token, and the claim that it was given to.
+/// A fencing token, and the id of the claim that it was granted to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proof {
     /// The fencing token.
     pub token: u64,
-    /// The claim.
+    /// The claim id.
     pub claim: String,
 }
 
-/// A buyer: the number of its process, and its number there.
+/// A buyer: the index of its process, and its index in that process.
 pub type Buyer = (usize, u32);
 
 /// The stock and its ledger.
 #[derive(Debug, Default)]
 pub struct Shop {
     stock: u64,
-    /// True if the shop compares tokens.
     checks: bool,
     greatest: Option<Proof>,
     /// The first buyer of each item.
     ledger: Vec<Option<Buyer>>,
-    /// How many sales there were.
+    /// The number of sales.
     pub sold: u64,
-    /// How many sales were of an item that had been sold before.
+    /// The number of sales of an item that was already sold.
     pub oversold: u64,
-    /// How many visits and sales were refused for an older token.
+    /// The number of reads and sales that were rejected for a stale token.
     pub fenced: u64,
     /// The first item that was sold twice, and its two buyers.
     pub first_oversold: Option<DoubleSale>,
@@ -36,7 +35,7 @@ pub struct Shop {
 /// An item that was sold twice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct DoubleSale {
-    /// Its number.
+    /// The number of the item.
     pub item: u64,
     /// The two buyers.
     pub buyers: [String; 2],
@@ -47,33 +46,32 @@ pub struct DoubleSale {
 pub struct TokenRefused;
 
 impl Shop {
-    /// A shop with this stock.
+    /// Creates a shop with `stock` items.
     pub fn new(stock: u64, checks: bool) -> Shop {
         let items = usize::try_from(stock).unwrap_or(0);
         Shop { stock, checks, ledger: vec![None; items], ..Shop::default() }
     }
 
-    /// The number of items left, according to the shelf.
+    /// Returns the stock as last written, which a double sale can set back.
     pub fn left(&self) -> u64 {
         self.stock
     }
 
-    /// A buyer reads the stock. With the token check the shop also keeps the token of a read.
-    /// Otherwise an older holder could sell between this read and the sale that relies on it.
+    /// Returns the stock to a buyer. With the token check, the shop records the token of a read
+    /// too. Otherwise an older holder could sell between this read and the sale that relies on it.
     ///
     /// # Errors
-    /// [`TokenRefused`], if the shop compares tokens and has seen a newer one.
+    /// [`StaleToken`] if the shop checks tokens and has seen a newer one.
     pub fn read(&mut self, proof: Option<&Proof>) -> Result<u64, TokenRefused> {
         self.check(proof)?;
         Ok(self.stock)
     }
 
-    /// Sells `item`, which was the last one when the buyer read the stock, and writes the rest of
-    /// the stock. If the shop compares tokens, it does so in the same step. Otherwise it believes
-    /// the buyer.
+    /// Sells `item`, the last one when the buyer read the stock, and writes the remaining stock.
+    /// Any token check happens in the same step. Without one, the shop trusts the buyer.
     ///
     /// # Errors
-    /// [`TokenRefused`], if the shop compares tokens and has seen a newer one.
+    /// [`StaleToken`] if the shop checks tokens and has seen a newer one, or has no such item.
     pub fn sell(
         &mut self,
         buyer: Buyer,

@@ -1,4 +1,4 @@
-//! Measures a cycle without contention: every task has a lock of its own.
+//! Measures an uncontended cycle: every task has its own lock.
 
 use super::figures::{Durations, rate};
 use super::measure::{FaultCounts, all};
@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 /// Runs the measurement.
 ///
 /// # Errors
-/// Errors of the store, or the signal that ended it.
+/// A store error, or the signal that aborted the measurement.
 pub async fn measure(
     context: BenchContext<'_>,
     faults: &Arc<FaultCounts>,
@@ -48,18 +48,16 @@ pub async fn measure(
     })
 }
 
-/// The times of all acquires and releases.
 #[derive(Debug, Default)]
 struct CycleTimes {
     acquire: Durations,
     release: Durations,
 }
 
-/// The cycle that one task repeats.
 #[derive(Clone)]
 struct CycleTask {
     phase: PhaseSignal,
-    /// The last token of this task's lock. In some stores, tokens of different locks have no order.
+    /// Kept per task, because in some stores the tokens of different locks are not ordered.
     greatest: u64,
     faults: Arc<FaultCounts>,
     tally: Rc<RefCell<CycleTimes>>,

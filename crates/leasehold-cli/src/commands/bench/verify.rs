@@ -1,4 +1,4 @@
-//! `leasehold bench --verify`: a stock is sold under the lock while holders are killed and paused.
+//! `leasehold bench --verify`: sells a stock under the lock while holders are killed and paused.
 
 use super::children::BuyerProcesses;
 use super::messages::BuyerSetup;
@@ -17,7 +17,7 @@ use leasehold::{Client, Instant, Mutex};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The default TTL. It is short, since buyers wait that long for a killed holder's lock.
+/// Short, because buyers wait this long for the lock of a killed holder.
 pub const TTL: Duration = Duration::from_secs(1);
 
 /// Runs the sale. With Leasehold, runs it once more without the token check.
@@ -36,7 +36,7 @@ pub async fn verify(context: BenchContext<'_>) -> Result<VerifyReport, Fault> {
         buyers: args.sale.buyers,
         stock: args.sale.stock,
         ttl_ms: millis(ttl),
-        // The second run, without the token check, is for comparison only. It promises nothing.
+        // The second run, without the token check, is only for comparison and may oversell.
         ok: runs[0].ok,
         runs,
     })
@@ -61,14 +61,13 @@ fn check(sale: &SaleArgs, store: &Store) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Runs one sale.
 async fn run(context: BenchContext<'_>, mode: SaleMode) -> Result<SaleReport, Fault> {
     let name = fresh_name("");
-    // Detects an unreachable store before any process is started.
+    // Detect an unreachable store before any process is started.
     let lock = BenchLock::open(context.store, mode.protocol, &name, context.ttl).await?;
     let (answer, last_death) = sell(context, mode, &name).await;
     let answer = match (answer, &lock) {
-        // A store that does not answer is not a fault of the lock.
+        // If the store is down, report that instead of blaming the lock for the stall.
         (Ok(run), BenchLock::Leasehold(client, _)) if run.stuck => {
             client.inspect(&name).await.map(|_| run).map_err(Fault::from)
         }
@@ -82,7 +81,6 @@ async fn run(context: BenchContext<'_>, mode: SaleMode) -> Result<SaleReport, Fa
     answer
 }
 
-/// Returns the result of the sale, and the time of the last kill.
 async fn sell(
     BenchContext { args, store, signals, ttl }: BenchContext<'_>,
     mode: SaleMode,
@@ -118,7 +116,7 @@ async fn sell(
     (answer.map(|_| run), last_death)
 }
 
-/// Waits until the holds and claims of killed buyers have ended, and removes the remaining data.
+/// Waits until the claims of killed buyers have expired, and removes the remaining data.
 async fn tidy_up(lock: &BenchLock, ttl: Duration, last_death: Option<Instant>) {
     let at_most = ttl * 3 + Duration::from_secs(5);
     match lock {
@@ -133,8 +131,8 @@ async fn tidy_up(lock: &BenchLock, ttl: Duration, last_death: Option<Instant>) {
     }
 }
 
-/// Holds the lock once more, until other clients can see this holder. With that entry, a store
-/// drops the entries of dead clients.
+/// Holds the lock once more, until other clients can see this holder's client info. When a store
+/// writes that entry, it drops the entries of dead clients.
 async fn hold_once_more(client: &Client, lock: &Mutex) -> Result<(), leasehold::Error> {
     let guard = lock.acquire().await?;
     while client.inspect(lock.resource()).await?.holders.iter().all(|it| it.about.is_none()) {

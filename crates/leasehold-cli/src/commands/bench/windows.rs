@@ -1,15 +1,15 @@
-//! `leasehold bench` is left out on Windows: it stops and continues processes by signals.
+//! `leasehold bench` is unsupported on Windows, because it pauses and resumes processes by signals.
 
 use crate::args::Bench;
 use crate::output::exit::Code;
 use crate::output::fault::Fault;
 
-/// Refuses.
+/// Fails with a usage error.
 pub fn bench(_: Bench) -> Result<Code, Fault> {
     Err(Fault::usage("bench is not supported on Windows: run it on Linux or macOS"))
 }
 
-/// Runs the hidden command of `bench`, if the words name it.
+/// Returns `None`: `bench` has no hidden subcommand on Windows.
 pub fn hidden(_: &[std::ffi::OsString]) -> Option<std::process::ExitCode> {
     None
 }

@@ -1,4 +1,4 @@
-//! Several clients side by side, each with its own thread and runtime. They begin and end together.
+//! Runs several clients in parallel, each on its own thread and runtime, with one start and end.
 
 use super::measure::all;
 use super::progress::bar;
@@ -14,14 +14,13 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// How often the progress is shown.
 const STEP: Duration = Duration::from_millis(100);
 
-/// How long requests in progress may take at the end. A dropped request is withdrawn in the
+/// How long requests in flight may take at the end. A dropped request is withdrawn in the
 /// background, which is slower.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// Signals the begin and the end to a client.
+/// Signals the start and the end of the measurement to a client.
 #[derive(Clone, Debug)]
 pub struct PhaseSignal(watch::Receiver<Phase>);
 
@@ -33,15 +32,14 @@ enum Phase {
 }
 
 impl PhaseSignal {
-    /// Waits until `GRACE` after the end. Requests still in progress may be dropped then. May be
-    /// dropped at any await.
+    /// Waits until `GRACE_PERIOD` after the end, when pending requests may be dropped. Cancel safe.
     pub async fn long_over(&mut self) {
-        // If the sender is gone, the measurement is over, too.
+        // If the sender is gone, the measurement has finished too.
         let _ = self.0.wait_for(|phase| *phase == Phase::Over).await;
         sleep(GRACE).await;
     }
 
-    /// True once the measurement is over.
+    /// True once the measurement has finished.
     pub fn is_over(&self) -> bool {
         *self.0.borrow() == Phase::Over
     }
@@ -54,19 +52,18 @@ impl PhaseSignal {
 /// One of the clients.
 #[derive(Debug)]
 pub struct Worker {
-    /// Its number.
+    /// The index of the client.
     pub number: u32,
     /// The client.
     pub client: Client,
-    /// Signals when to end.
+    /// Signals when to stop.
     pub phase: PhaseSignal,
 }
 
-/// Runs `work` on `count` clients for the time that the options give. Returns the result of each
-/// client, and the time that they took.
+/// Runs `work` on `count` clients for `--seconds`. Returns their results and the elapsed time.
 ///
 /// # Errors
-/// The first error of any client, or the signal that ended the measurement.
+/// The first error of any client, or the signal that aborted the measurement.
 pub async fn side_by_side<T: Send + 'static>(
     context: BenchContext<'_>,
     what: &str,
@@ -85,8 +82,8 @@ pub async fn side_by_side<T: Send + 'static>(
             ready.add_permits(1);
             phase.begins().await;
             let answer = work(Worker { number, client: client.clone(), phase }).await;
-            // A client that waits while the store is down gets no error. Its figures are worthless,
-            // so check that the store answers.
+            // A client that waits while the store is down gets no error, but its results are
+            // worthless. So check that the store responds.
             let is_there = client.inspect("leasehold-bench:end").await;
             disconnect(client).await;
             is_there?;
@@ -103,7 +100,7 @@ pub async fn side_by_side<T: Send + 'static>(
         lasted = measuring => Ok(lasted),
         Some(ended) = workers.join_next() => Err(match ended {
             Ok(Err(fault)) => fault,
-            _ => Fault::new(exit::LOST, "a client broke down"),
+            _ => Fault::new(exit::LOST, "a client stopped unexpectedly"),
         }),
         signal = context.signals.end() => Err(interrupted(signal)),
     };
@@ -112,7 +109,7 @@ pub async fn side_by_side<T: Send + 'static>(
     Ok((all(workers).await?, elapsed))
 }
 
-/// Waits for the time that the options give. Returns how long it took.
+/// Shows a progress bar for `--seconds`. Returns the elapsed time.
 async fn measure(context: BenchContext<'_>, what: &str) -> Duration {
     let begun = os::now();
     let whole = context.args.load.seconds;

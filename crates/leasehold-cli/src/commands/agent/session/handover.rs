@@ -1,4 +1,4 @@
-//! Locks that change hands between agents: `detach`, `resume` and `free`.
+//! The requests that pass locks between agents: `detach`, `resume` and `free`.
 
 use super::Session;
 use crate::commands::agent::answers::DetachAnswer;
@@ -14,10 +14,10 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::spawn_local;
 
-/// For how long after a `detach` a `release` of its hold still releases the locks.
+/// How long after a `detach` a `release` of its hold still releases the locks.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A `detach` whose client may yet stop waiting for the ticket.
+/// A `detach` whose client may still stop waiting for the ticket.
 pub(super) struct RecentDetach {
     hold: u64,
     began: Instant,
@@ -25,8 +25,8 @@ pub(super) struct RecentDetach {
 }
 
 impl Session {
-    /// Ends a hold, and leaves its locks in the store. After an error they are released. Cancels a
-    /// `resume` that is under way, whose ticket stays valid.
+    /// Ends a hold, but leaves its locks in the store. After an error they are released. For a
+    /// `resume` in progress, cancels it instead, and its ticket stays valid.
     pub(super) fn detach(self: &Rc<Session>, id: u64, order: &DetachOrder, read_at: Instant) {
         let lost = || Error::lost("the lock is no longer held");
         let Some(mut hold) = self.claims.borrow_mut().remove_hold(order.hold) else {
@@ -59,7 +59,7 @@ impl Session {
             match hold.detach(&locks, ttl, &store).await {
                 Ok(ticket) => session.outbox.answer(id, DetachAnswer { ticket: ticket.encode() }),
                 Err(error) => {
-                    // The first attempt comes before the answer, after which the client may exit.
+                    // Try once before responding, because the client may exit after the response.
                     locks.release(|| false).await;
                     session.outbox.fail(id, error);
                     session.release_in_background(locks);
@@ -68,7 +68,7 @@ impl Session {
         });
     }
 
-    /// Releases the locks of a recent `detach`, whose client has not got the ticket.
+    /// Releases the locks of a recent `detach` whose client did not receive the ticket.
     pub(super) fn undo_detach(self: &Rc<Session>, hold: u64, read_at: Instant) {
         let recent = self.recent_detaches.borrow();
         let mut in_time =
@@ -92,7 +92,7 @@ impl Session {
         };
         let session = Rc::clone(self);
         let task = spawn_local(async move {
-            // No await follows the grant: a release finds either the wait or the lock.
+            // No await follows the grant, so a `release` finds either the wait or the hold.
             match session.take_over(&ticket).await {
                 Ok(hold) => return session.hold(id, hold, read_at),
                 Err(error) => session.outbox.fail(id, error),
@@ -114,7 +114,7 @@ impl Session {
         if let Some(guards) = locks.resume(|name| ticket.hold_of(name)).await? {
             return Ok(AgentHold::new(guards, order));
         }
-        // One store may have several URLs, so another fingerprint is only a hint.
+        // One store may have several URLs, so a different fingerprint is only a hint.
         let hint = if ticket.is_from(&store.fingerprint()) {
             ""
         } else {
@@ -124,11 +124,11 @@ impl Session {
     }
 }
 
-/// Releases the locks of an agent that has exited. Returns false if it may still run, or if the
-/// store no longer had one of the locks.
+/// Releases the locks of an agent that has exited. Returns false if it may still be running, or if
+/// the store had already lost one of the locks.
 ///
 /// # Errors
-/// An invalid name or claim, and errors of the store.
+/// An invalid name or claim id, or a store error.
 pub(super) async fn free(client: &Client, order: &FreeOrder) -> Result<bool, Error> {
     let claimed = |(name, claim): (&String, &String)| {
         client.claimed(name, claim.parse().map_err(|error| Error::config(format!("{error}")))?)

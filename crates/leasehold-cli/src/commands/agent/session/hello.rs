@@ -1,4 +1,4 @@
-//! The first request of a connection, which chooses the protocol version and the store.
+//! The first request of a connection, which selects the protocol version and the store.
 
 use crate::commands::agent::answers::Greeting;
 use crate::commands::agent::clients::StoreClients;
@@ -12,10 +12,10 @@ use std::time::Duration;
 use tokio::io::AsyncRead;
 use tokio::time::timeout;
 
-/// How long `hello` waits for the store since version 2, so that it can report a wrong URL.
+/// Since version 2, how long `hello` waits for the store so that it can report an invalid URL.
 const FIRST_LOOK: Duration = Duration::from_millis(100);
 
-/// Reads and answers the first request. Returns the protocol version and the store that it names.
+/// Handles the first request. Returns the protocol version and the link to the client's store.
 pub async fn begin(
     clients: &Rc<StoreClients>,
     input: &mut RequestReader<impl AsyncRead + Unpin>,

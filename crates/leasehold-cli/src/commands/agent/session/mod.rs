@@ -1,4 +1,4 @@
-//! One connection of a client: its requests, its waits and its locks, which all end with it.
+//! One client connection: its requests, waits and holds, all of which end when it closes.
 
 mod handover;
 mod hello;
@@ -35,20 +35,18 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinHandle, spawn_local};
 use tokio::time::sleep;
 
-/// How much of a wait is left at least once the store answers, so that its first request can too.
+/// After connecting, a wait keeps at least this much time, so that its first request can complete.
 const LAST_CHANCE: Duration = Duration::from_millis(250);
 
-/// The pause of a watch after the store has refused it.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(5);
 
-/// The locks of one connection.
+/// The state of one connection.
 pub struct Session {
-    /// The protocol version of this connection.
     version: u64,
     /// Shared with the other sessions of the same process.
     store: Rc<StoreLink>,
     claims: RefCell<SessionClaims>,
-    /// The oldest comes first.
+    /// Oldest first.
     recent_detaches: RefCell<VecDeque<handover::RecentDetach>>,
     outbox: Outbox,
     /// Carries the losses that the library reports on its own thread.
@@ -56,17 +54,17 @@ pub struct Session {
     /// When [`Session::supervise`] runs next, unless it is woken.
     wakes_at: Cell<Instant>,
     wake: Notify,
-    /// The task that posts the latest notices.
+    /// The task that publishes the latest notices.
     poster: Cell<Option<JoinHandle<()>>>,
-    /// The task of the `credentials` request that waits. A later one replaces it.
+    /// The task of the pending `credentials` request. A later request replaces it.
     supplier: Cell<Option<AbortHandle>>,
 }
 
-/// What a session needs of its agent.
+/// What a session needs from its agent.
 pub struct SessionContext<'a> {
-    /// The library's clients.
+    /// The pool of library clients.
     pub clients: &'a Rc<StoreClients>,
-    /// True once the agent is to exit.
+    /// True once the agent is shutting down.
     pub closes: watch::Receiver<bool>,
 }
 
@@ -119,14 +117,13 @@ impl Session {
         }
     }
 
-    /// Performs the client's requests until it closes the connection.
     async fn read(self: &Rc<Session>, input: &mut RequestReader<impl AsyncRead + Unpin>) {
         while let Some(request) = input.next(self.version).await {
             match request {
                 Ok((id, request)) => self.perform(id, request, now()),
                 Err(unreadable) => self.outbox.refuse(unreadable),
             }
-            // A client that reads no answers may ask no more. It keeps its locks.
+            // Backpressure for a client that does not read its responses. It keeps its locks.
             self.outbox.room().await;
         }
     }
@@ -172,7 +169,7 @@ impl Session {
         }
     }
 
-    /// Takes a client's credentials. With `wait`, answers only once fresh ones are wanted.
+    /// Stores a client's credentials. With `wait`, responds only once fresh ones are needed.
     fn supply(self: &Rc<Session>, id: u64, order: CredentialsOrder) {
         let waits = order.wait;
         let wanted = self.store.credentials().and_then(|supplied| {
@@ -203,7 +200,7 @@ impl Session {
         let session = Rc::clone(self);
         let task = spawn_local(async move {
             let granted = session.wait_for_grant(&order, read_at).await;
-            // No await follows: a release finds either the wait or the lock.
+            // No await follows, so a `release` finds either the wait or the hold.
             match granted {
                 Ok(Some(guards)) => {
                     return session.hold(id, AgentHold::new(guards, order), read_at);
@@ -243,9 +240,9 @@ impl Session {
         self.store.connected().map(|store| store.capacities.take()).unwrap_or_default()
     }
 
-    /// Keeps granted locks, and answers their client.
-    fn hold(&self, id: u64, hold: AgentHold, read_at: Instant) {
-        let mut hold = Box::new(hold);
+    /// Registers a new hold, and sends the grant to the client.
+    fn hold(&self, id: u64, new_hold: AgentHold, read_at: Instant) {
+    let mut hold = Box::new(new_hold);
         let for_ms = millis(hold.tell(read_at));
         let (guards, order) = (hold.guards(), hold.order());
         for guard in guards {
@@ -289,7 +286,7 @@ impl Session {
         self.wake_if_late();
     }
 
-    /// Returns the time left of a hold. Since version 2, the reason of a loss goes ahead of a zero.
+    /// Returns the time left on a hold. Since version 2, a loss notification precedes a zero.
     fn time_left(&self, id: u64, hold: &mut AgentHold, read_at: Instant) -> Duration {
         let left = hold.tell(read_at);
         if left.is_zero()
@@ -305,7 +302,7 @@ impl Session {
         if hold.report() {
             let word = (self.version > 1).then(|| reason.word());
             self.outbox.send(&LossNotice { lost: id, why: reason.to_string(), reason: word });
-            // Monitors see an expiry by themselves, and the other reasons have their own notices.
+            // Monitors detect an expiry themselves, and the other reasons have their own notices.
             if let LossReason::MaxHold | LossReason::Lease(LostWhy::Ended | LostWhy::Store) = reason
             {
                 self.post(notices::of_loss(hold.guards()));
@@ -328,7 +325,7 @@ impl Session {
         let session = Rc::clone(self);
         spawn_local(async move {
             let done = join_all(guards.iter().map(|guard| guard.downgrade())).await;
-            // Before the answer: a release that follows it must release the lock.
+            // Drop before responding: a `release` that follows must really release the lock.
             drop(guards);
             match done.into_iter().find_map(Result::err) {
                 Some(error) => session.outbox.fail(id, error),
@@ -340,7 +337,6 @@ impl Session {
         });
     }
 
-    /// Releases a lock, or cancels a wait or a watch.
     fn release(self: &Rc<Session>, id: u64, claim: u64, read_at: Instant) {
         let ended = self.claims.borrow_mut().remove(claim);
         let Some(SessionClaim::Holds(mut hold)) = ended else {
@@ -361,14 +357,14 @@ impl Session {
             }
             let told = if was_held { left } else { Duration::ZERO };
             session.outbox.answer(id, TimeLeft::from(told).with_warning(warning));
-            // Only the release has revealed this loss.
+            // Only the release revealed this loss, so monitors do not know of it yet.
             if let Some(claim) = only.filter(|_| !was_held && !left.is_zero()) {
                 session.post(vec![Notice::Lost(claim)]);
             }
         });
     }
 
-    /// Stops the wait or the watch that the request `id` has begun.
+    /// Cancels the wait or the watch that the request `id` started.
     fn cancel(&self, id: u64, claim: Option<SessionClaim>) {
         match claim {
             Some(SessionClaim::Waits(task)) => {
@@ -409,7 +405,7 @@ impl Session {
         }
     }
 
-    /// Answers with the result of a call to the store.
+    /// Runs `call` in the background, and responds with its result.
     fn call(
         self: &Rc<Session>,
         id: u64,
@@ -425,7 +421,7 @@ impl Session {
         });
     }
 
-    /// Cancels the waits and watches of a client that has gone, and gives up its holds.
+    /// Cancels the waits and watches of a disconnected client, and abandons its holds.
     async fn end(&self) {
         let mut holds = Vec::new();
         for claim in self.claims.take().into_claims() {
@@ -444,7 +440,7 @@ impl Session {
     }
 }
 
-/// Returns the part of a lock whose change a watch reports.
+/// Returns the part of a lock's state whose changes a watch reports.
 fn holders(lock: &Inspection) -> Vec<(Option<ClaimId>, ClaimState, Option<ClientInfo>)> {
     let holders = lock.holders.iter();
     holders.map(|holder| (holder.claim, holder.state, holder.about.clone())).collect()

@@ -1,4 +1,4 @@
-//! Watches over the holds of a connection between its requests: losses, timeouts, and its process.
+//! Supervises the holds of a connection between requests: losses, timeouts, and the client process.
 
 use super::Session;
 use crate::commands::agent::claims::SessionClaim;
@@ -14,12 +14,12 @@ use tokio::sync::watch;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-/// How often the agent looks whether a client with locks is stopped or silent.
+/// How often the agent checks whether a client with locks is stopped or silent.
 const LOOK: Duration = Duration::from_millis(500);
 
 impl Session {
-    /// Reports losses, and gives up the holds whose time is over. Returns once the client's process
-    /// has exited, or once the agent is to exit and no claim is left.
+    /// Reports losses, and abandons overdue holds. Returns once the client's process has exited, or
+    /// once the agent is shutting down and no claim is left.
     pub(super) async fn supervise(
         self: Rc<Session>,
         mut closes: watch::Receiver<bool>,
@@ -36,8 +36,8 @@ impl Session {
             if looks {
                 let was_idle = self.wakes_at.get() == Instant::FAR;
                 match peer.pid.filter(|_| !is_idle).map(state_of) {
-                    // A child that it forked keeps the connection open. A client of version 1 may
-                    // have passed it on deliberately.
+                    // Only a forked child keeps the connection open. A client of version 1 may have
+                    // passed it on deliberately.
                     Some(ProcessState::Exited) if peer.is_client && self.version > 1 => return,
                     Some(ProcessState::Stopped) if !was_idle => {}
                     _ => ran_at = now,
@@ -45,7 +45,7 @@ impl Session {
                 look_at = now + LOOK;
             }
             self.give_up_overdue(now, looks.then_some(ran_at));
-            // An idle connection costs no wake-ups, and a busy one two a second.
+            // An idle connection costs no wake-ups, and a busy one two per second.
             let next = self.claims.borrow().next_end().min(look_at);
             self.wakes_at.set(if is_idle && looks { Instant::FAR } else { next });
             tokio::select! {
@@ -60,7 +60,7 @@ impl Session {
         }
     }
 
-    /// Wakes [`Session::supervise`] if it would sleep past the next thing that it has to do.
+    /// Wakes [`Session::supervise`] if it would sleep past its next deadline.
     pub(super) fn wake_if_late(&self) {
         let wakes_at = self.wakes_at.get();
         if wakes_at == Instant::FAR || self.claims.borrow().next_end() < wakes_at {
@@ -68,7 +68,7 @@ impl Session {
         }
     }
 
-    /// Gives up the holds whose `max_hold_ms` is over. With `ran_at`, looks at all holds.
+    /// Abandons the holds past their `max_hold_ms`. With `last_running`, checks all reasons.
     fn give_up_overdue(&self, now: Instant, ran_at: Option<Instant>) {
         let mut claims = self.claims.borrow_mut();
         let over = ran_at.map_or_else(|| claims.ended(now), |ran_at| claims.overdue(now, ran_at));
