@@ -1,4 +1,4 @@
-//! Shares a counter with any program: `cargo run -p leasehold --example counter URL FILE SECONDS`.
+//! A counter shared by processes: `cargo run -p leasehold --example counter URL FILE SECONDS`.
 
 use leasehold::blocking::Client;
 use std::error::Error;
@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
-/// Adds to the number in the file for some time. Returns how often.
+/// Increments the number in the file repeatedly for `time`. Returns the number of increments.
 pub(crate) fn count(url: &str, file: &Path, time: Duration) -> Result<u32, Box<dyn Error>> {
     let client = Client::connect(url)?;
     let lock = client.mutex("counter")?;
@@ -23,7 +23,7 @@ pub(crate) fn count(url: &str, file: &Path, time: Duration) -> Result<u32, Box<d
 
 fn main() -> Result<(), Box<dyn Error>> {
     let words: Vec<String> = env::args().skip(1).collect();
-    let [url, file, seconds] = &words[..] else { return Err("write URL FILE SECONDS".into()) };
+    let [url, file, seconds] = &words[..] else { return Err("usage: URL FILE SECONDS".into()) };
     println!("{}", count(url, Path::new(file), Duration::from_secs_f64(seconds.parse()?))?);
     Ok(())
 }

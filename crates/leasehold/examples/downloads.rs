@@ -1,5 +1,5 @@
-//! At most three downloads at a time, over all processes:
-//! `cargo run -p leasehold --example downloads [URL]`.
+//! Limits downloads to three at a time, across all processes.
+//! Run it with `cargo run -p leasehold --example downloads [URL]`.
 
 use leasehold::{Client, Error};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::{task::JoinSet, time::sleep};
 const AT_ONCE: u32 = 3;
 const FILES: u32 = 12;
 
-/// What the server sees of its clients.
+/// A file server that counts its concurrent downloads.
 #[derive(Default)]
 struct Server {
     busy_with: AtomicU32,
@@ -25,7 +25,7 @@ impl Server {
     }
 }
 
-/// Each file is wanted by a process of its own. Returns how many were sent, and the most at a time.
+/// Downloads each file with its own client. Returns the number of files and the peak concurrency.
 pub(crate) async fn download(url: &str) -> Result<(usize, u32), Error> {
     let server = Arc::new(Server::default());
     let mut files = JoinSet::new();
@@ -33,7 +33,7 @@ pub(crate) async fn download(url: &str) -> Result<(usize, u32), Error> {
         let (client, server) = (Client::connect(url).await?, Arc::clone(&server));
         files.spawn(async move {
             let permit = client.semaphore("downloads", AT_ONCE)?.acquire().await?;
-            permit.run(server.send_file()).await?; // ended, should the permit be lost
+            permit.run(server.send_file()).await?; // cancelled if the permit is lost
             permit.release().await
         });
     }
@@ -45,6 +45,6 @@ pub(crate) async fn download(url: &str) -> Result<(usize, u32), Error> {
 async fn main() -> Result<(), Error> {
     let url = std::env::args().nth(1).unwrap_or_else(|| "memory:downloads".into());
     let (sent, most) = download(&url).await?;
-    println!("{sent} files were sent, {most} at a time at most");
+    println!("{sent} files were sent, at most {most} at a time");
     Ok(())
 }

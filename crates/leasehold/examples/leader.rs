@@ -1,26 +1,26 @@
-//! One of several servers leads, and its clients follow it to the next:
-//! `cargo run -p leasehold --example leader [URL]`.
+//! Elects a leader among several servers, and follows each change of leader.
+//! Run it with `cargo run -p leasehold --example leader [URL]`.
 
 use leasehold::{Client, Error, Guard};
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// A server that stands until it is stopped. Its label tells clients where it is.
+/// A server that campaigns until it is stopped. Its label gives clients its address.
 async fn serve(url: String, address: String) -> Result<(), Error> {
     let client = Client::builder().label(address).connect(&url).await?;
     client.election("scheduler")?.run(schedule).await
 }
 
-/// The leader's work, which is dropped if the lead is lost.
+/// The leader's work, which is cancelled if leadership is lost.
 async fn schedule(term: Guard) {
-    // Before each step that two leaders must not do at once.
+    // Check the lease before each step that two leaders must not run concurrently.
     while term.check(Duration::from_secs(1)).is_ok() {
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Follows the leader, and stops each one that is found. Returns their addresses.
+/// Watches the election, and stops each leader in turn. Returns their addresses.
 pub(crate) async fn follow(url: &str) -> Result<Vec<String>, Error> {
     let mut servers = HashMap::new();
     for number in 1..=3 {

@@ -1,5 +1,5 @@
-//! Many readers of a price list, and a writer that they never see half-way:
-//! `cargo run -p leasehold --example price_list [URL]`.
+//! A read-write lock that keeps readers of a price list from seeing a partial update.
+//! Run it with `cargo run -p leasehold --example price_list [URL]`.
 
 use leasehold::{Client, Error};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use tokio::{task::JoinSet, time::sleep};
 
 const READERS: usize = 12;
 
-/// The prices with and without tax. The two must always fit.
+/// The prices with and without tax, which must always change together.
 #[derive(Default)]
 struct Prices(AtomicU32, AtomicU32);
 
@@ -27,7 +27,7 @@ impl Prices {
     }
 }
 
-/// Each of three writers raises the prices while others read. Returns how often prices did not fit.
+/// Three writers raise the prices while others read. Returns the number of inconsistent reads.
 pub(crate) async fn read_and_write(url: &str) -> Result<usize, Error> {
     let lock = Client::connect(url).await?.rw_lock("prices")?;
     let prices = Arc::new(Prices::default());
@@ -36,12 +36,12 @@ pub(crate) async fn read_and_write(url: &str) -> Result<usize, Error> {
         let (lock, prices) = (lock.clone(), Arc::clone(&prices));
         tasks.spawn(async move {
             if number % 5 > 0 {
-                let _reader = lock.read().acquire().await?; // together with other readers
+                let _reader = lock.read().acquire().await?; // shared with other readers
                 return Ok(prices.fit().await);
             }
-            let writer = lock.write().acquire().await?; // alone
+            let writer = lock.write().acquire().await?; // exclusive
             prices.raise().await;
-            writer.downgrade().await?; // lets readers in, and no other writer
+            writer.downgrade().await?; // admits readers, but no other writer
             Ok::<_, Error>(prices.fit().await)
         });
     }
@@ -52,6 +52,6 @@ pub(crate) async fn read_and_write(url: &str) -> Result<usize, Error> {
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let url = std::env::args().nth(1).unwrap_or_else(|| "memory:".into());
-    println!("prices did not fit in {} of {} looks", read_and_write(&url).await?, READERS + 3);
+    println!("{} of {} reads were inconsistent", read_and_write(&url).await?, READERS + 3);
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Money moves between accounts in all directions, and no transfer waits for ever:
-//! `cargo run -p leasehold --example transfers [URL]`.
+//! Transfers money between accounts in all directions, without deadlocks.
+//! Run it with `cargo run -p leasehold --example transfers [URL]`.
 
 use leasehold::{Client, Error};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use tokio::{task::JoinSet, time::sleep};
 
 const ACCOUNTS: usize = 3;
 
-/// Balances as in files or foreign systems: reading and writing are two steps.
+/// Balances as in files or external systems: reading and writing are two steps.
 type Bank = [AtomicI64; ACCOUNTS];
 
 async fn add(bank: &Bank, account: usize, amount: i64) {
@@ -19,7 +19,7 @@ async fn add(bank: &Bank, account: usize, amount: i64) {
 }
 
 async fn transfer(client: &Client, bank: &Bank, from: usize, to: usize) -> Result<(), Error> {
-    // Both locks, in the order of their names, as does a transfer the other way.
+    // The locks are acquired in name order, so an opposite transfer cannot cause a deadlock.
     let locks = client.lock_all([from, to].map(|account| format!("account:{account}")))?;
     let both = locks.acquire().await?;
     add(bank, from, -1).await;
@@ -45,6 +45,6 @@ pub(crate) async fn settle(url: &str) -> Result<Vec<i64>, Error> {
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let url = std::env::args().nth(1).unwrap_or_else(|| "memory:".into());
-    println!("balances after as many coins in as out: {:?}", settle(&url).await?);
+    println!("balances after equal transfers in and out: {:?}", settle(&url).await?);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! One holder or waiter, as a series of inspections shows it. Pure.
+//! One holder or waiter, tracked across polls.
 
 use super::ending::{ClaimEnd, EndCause, Ending, Interval};
 use super::look::SnapshotTime;
@@ -6,28 +6,25 @@ use leasehold::{ClaimInfo, ClaimState, ResourceName};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The begin of one hold, or the end of one lease, as two inspections show it, differs by less than
-/// this.
+/// Two polls report the start of one hold, or the expiry of one lease, within this margin.
 const JITTER: Duration = Duration::from_millis(300);
 
-/// A holder or a waiter in the last inspection.
+/// A holder or a waiter as of the last poll.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SeenClaim {
-    /// The store's data about it.
     pub info: ClaimInfo,
     /// When it began to hold or to wait.
     pub began: Duration,
-    /// When its lease ends, unless it is renewed.
+    /// When its lease expires, unless it is renewed.
     pub lease_end: Option<Duration>,
     /// Its lease cannot expire before this.
     pub(super) valid_until: Option<Duration>,
-    /// How it ends, if that is known while the store still shows it.
+    /// Its ending, if that is known while the store still lists it.
     pub(super) ending: Option<Ending>,
-    /// The end of the last inspection that showed it.
+    /// The end of the last poll that showed it.
     pub(super) answered: Duration,
-    /// The longest remaining lease that any inspection showed.
+    /// The longest remaining lease that any poll showed: an estimate of the TTL.
     most: Duration,
-    /// True once an inspection has shown that its lease was extended.
     was_renewed: bool,
 }
 
@@ -41,7 +38,7 @@ pub enum ClaimRole {
     Waits,
 }
 
-/// A hold or a wait that an inspection does not show any more.
+/// A hold or a wait that has disappeared from the store.
 #[derive(Clone, Debug, PartialEq)]
 pub struct EndedClaim {
     /// The lock.
@@ -63,13 +60,13 @@ impl SeenClaim {
         self.info.state == ClaimState::Live && self.was_renewed && is_overdue
     }
 
-    /// Returns true if its lease was running out. A holder renews when two thirds are left.
+    /// Returns true if a renewal was overdue. A holder renews when two thirds of its TTL are left.
     pub(super) fn has_missed_renewal(&self) -> bool {
         let least = self.most / if self.was_renewed { 2 } else { 3 };
         self.info.lease_left.is_some_and(|left| left < least)
     }
 
-    /// Takes the data of an inspection. `before` is the same claim in the inspection before.
+    /// Applies the data of a poll. `previous` is the same claim in the previous poll.
     pub(super) fn new(
         when: SnapshotTime,
         info: &ClaimInfo,
@@ -121,7 +118,7 @@ impl SeenClaim {
         self.info.token.is_none() || holder.token.is_none() || self.info.token == holder.token
     }
 
-    /// Makes this hold the next one of the same claim.
+    /// Marks this hold as the successor of an earlier hold of the same claim.
     pub(super) fn follow(&mut self, earlier: &SeenClaim) {
         self.most = self.most.max(earlier.most);
         self.began = self.began.max(earlier.answered).min(self.answered);
@@ -130,8 +127,8 @@ impl SeenClaim {
     /// Returns how this hold ended, now that the store shows it in cooldown.
     pub(super) fn cools_down(&self, cooldown: &ClaimInfo, interval: Interval) -> Ending {
         let end = cooldown.lease_left.map(|left| interval.when.answered + left);
-        // On Redis, a lease includes its lock delay, so an expiry leaves the end where it was. A
-        // `min_hold` that is as long as the TTL does so too.
+        // On Redis, a lease includes its lock delay, so an expiry does not move the reported end.
+        // Nor does a release with a `min_hold` that is as long as the TTL.
         let has_same_end = self.info.state != ClaimState::Cooldown && is_near(self.lease_end, end);
         match has_same_end {
             true if self.was_renewed => ClaimEnd::Lost.by(EndCause::Expired),

@@ -1,4 +1,4 @@
-//! Decides how a hold has ended. Pure.
+//! Infers how a hold ended.
 //!
 //! No store records a release. So a hold counts as released only if everything else is ruled out:
 //! its lease was valid, the store was up and kept its data, and no notice says otherwise.
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// In a busy store, a younger hold was probably released right after it was seen.
 const YOUNG: Duration = Duration::from_secs(1);
 
-/// For this long after an outage, a holder may be letting go of a lock that it has lost.
+/// For this long after an outage, a holder may still be releasing a lock that it has lost.
 const AFTERMATH: Duration = Duration::from_secs(3);
 
 /// How a hold or a wait ended.
@@ -29,7 +29,7 @@ pub enum ClaimEnd {
     Unknown,
     /// The wait ended with a grant.
     Granted,
-    /// The waiter gave up, or held the lock only between two inspections.
+    /// The waiter gave up, or held the lock only between two polls.
     Gone,
 }
 
@@ -58,16 +58,16 @@ pub struct Ending {
     pub cause: Option<EndCause>,
 }
 
-/// What happened to the store between two inspections.
+/// What happened to the store between two polls.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Interval {
-    /// The later inspection.
+    /// The time of the later poll.
     pub when: SnapshotTime,
     /// When the last outage ended.
     pub recovered: Option<Duration>,
     /// [`ClaimEnd::Lost`] if the store has lost its data, [`ClaimEnd::Unknown`] if it may have.
     pub wiped: Option<ClaimEnd>,
-    /// True if locks change hands all the time.
+    /// True if holders change frequently.
     pub is_busy: bool,
 }
 
@@ -78,7 +78,7 @@ impl From<ClaimEnd> for Ending {
 }
 
 impl ClaimEnd {
-    /// Returns true if the holder did not give the lock up by itself.
+    /// Returns true if the hold was lost or revoked.
     pub fn is_loss(self) -> bool {
         matches!(self, ClaimEnd::Lost | ClaimEnd::Revoked)
     }
@@ -100,7 +100,7 @@ impl Ending {
         }
     }
 
-    /// Returns how a hold ended that the inspection after `interval` does not show.
+    /// Returns the ending of a hold that disappeared during `window`.
     pub(super) fn of(hold: &SeenClaim, interval: Interval) -> Ending {
         let inferred = Ending::inferred(hold, interval);
         // A holder's report does not say why it lost the lock.
@@ -140,15 +140,14 @@ mod tests {
     use crate::monitor::{History, Snapshot};
     use leasehold::{ClaimId, ClaimInfo};
 
-    /// Returns a snapshot at this second. Each hold has a lock and a client of its own, and a lease
-    /// with `left` seconds.
+    /// Returns a snapshot with one lock and one client per hold. Times are in seconds.
     fn look(second: u64, holds: impl IntoIterator<Item = u64>, left: u64) -> Snapshot {
         let lock = |at: u64| lock_of(&at.to_string(), vec![claim(at, 1, [0, left * 1000])], vec![]);
         let all = holds.into_iter().map(lock).collect();
         Snapshot { generation: Some("first".into()), ..snapshot(second * 1000, all) }
     }
 
-    /// Returns the endings that the last snapshot shows. `None` is a failed inspection.
+    /// Returns the endings that the last snapshot shows. `None` is a failed poll.
     fn endings<const N: usize>(looks: [Option<Snapshot>; N]) -> Vec<Ending> {
         let (mut history, mut ended) = (History::new(Duration::from_secs(1)), Vec::new());
         for look in looks {

@@ -1,16 +1,16 @@
-//! The text by which people search for locks.
+//! The search filter of `top` and the dashboard.
 
 use crate::output::view;
 use leasehold::ClaimInfo;
 
-/// A filter: with `*` or `?` a pattern as in `list`, else a part of the name or of the holder.
+/// A glob as in `list` if it has `*` or `?`, otherwise a substring of the name or of a holder.
 pub struct Filter<'f> {
     pattern: Option<&'f str>,
     text: String,
 }
 
 impl Filter<'_> {
-    /// Reads the text that a user typed.
+    /// Parses the text that a user typed.
     pub fn new(filter: &str) -> Filter<'_> {
         Filter {
             pattern: filter.contains(['*', '?']).then_some(filter),
@@ -18,7 +18,7 @@ impl Filter<'_> {
         }
     }
 
-    /// Returns true if the lock of this name, with these holders, is to be shown.
+    /// Returns true if the lock with this name and these holders passes the filter.
     pub fn matches<'a>(
         &self,
         name: &str,
@@ -39,7 +39,7 @@ pub fn matches(pattern: &str, name: &str) -> bool {
     let (pattern, name): (Vec<char>, Vec<char>) =
         (pattern.chars().collect(), name.chars().collect());
     let (mut at, mut seen) = (0, 0);
-    // The last star, and how much it matched so far. Only this star ever needs another attempt.
+    // The last star, and where its match ends. Only this star ever needs backtracking.
     let mut star = None;
     while seen < name.len() {
         match pattern.get(at) {

@@ -1,16 +1,16 @@
-//! Inspections for tests.
+//! Snapshots for tests.
 
 use super::look::{Snapshot, SnapshotTime};
 use leasehold::{ClaimId, ClaimInfo, Inspection, ResourceName, Usage};
 use std::time::Duration;
 
-/// Returns an inspection that took no time, at this millisecond.
+/// Returns a snapshot that took no time, at this millisecond.
 pub fn snapshot(ms: u64, all: Vec<Inspection>) -> Snapshot {
     let [requested, answered] = [Duration::from_millis(ms); 2];
     Snapshot { when: SnapshotTime { requested, answered }, all, ..Snapshot::default() }
 }
 
-/// Returns a claim whose age and remaining lease are known if they are not zero, in milliseconds.
+/// Returns a claim with this age and remaining lease, in milliseconds. Zero means unknown.
 pub fn claim(client: u64, serial: u64, [age, left]: [u64; 2]) -> ClaimInfo {
     let mut info = ClaimInfo::default();
     info.claim = Some(ClaimId::new(client, serial));

@@ -1,4 +1,4 @@
-//! Finds events between two inspections: changed holders, lost locks, ended claims. Pure.
+//! Compares consecutive snapshots to find changed holders, lost locks and ended claims.
 
 use super::claims::EndedClaim;
 use super::ending::{ClaimEnd, Ending, Interval};
@@ -9,22 +9,20 @@ use leasehold::{Inspection, ResourceName, Usage};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
-/// How long the history of a free lock is kept.
 const REMEMBERED: Duration = Duration::from_secs(600);
 
-/// How many locks keep their history besides those of the last inspection.
 const MOST_GONE: usize = 20_000;
 
-/// The time over which rates are averaged, unless inspections are rare.
+/// Rates are averaged over this time, or over three poll intervals if that is longer.
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// A store is busy if more holders than this have changed within the window.
+/// A store is busy if more holders than this have changed within the rate period.
 const BUSY: u32 = 20;
 
-/// If the locks of this many clients vanish at once, and no lock stays, the store may have lost them.
+/// If long holds of this many clients vanish at once and none survives, data may have been lost.
 const WIPED_CLIENTS: usize = 3;
 
-/// The history of all locks.
+/// Tracks all locks across polls.
 #[derive(Debug, Default)]
 pub struct History {
     window: Duration,
@@ -32,28 +30,24 @@ pub struct History {
     traces: HashMap<ResourceName, LockHistory>,
     changes: VecDeque<(Duration, u32)>,
     reports: HashMap<u64, Reports>,
-    /// The holds that inspections have seen, and those that clients have reported.
+    /// The number of holds that polls have seen, and the number that clients have reported.
     holds: [u64; 2],
     /// A lower bound of the holds per second: a short-lived client is neither seen nor reports.
     pub rate: f64,
-    /// How many holds were lost or revoked.
     pub ran_out: u64,
-    /// The end of the last inspection of all locks.
     answered: Duration,
     generation: Option<String>,
-    /// True if an inspection has failed since the last successful one.
     is_down: bool,
     interval: Interval,
 }
 
 impl History {
-    /// An empty history, for inspections at this interval.
+    /// Returns an empty tracker, for polls at this interval.
     pub fn new(every: Duration) -> History {
         History { window: WINDOW.max(every * 3), ..History::default() }
     }
 
-    /// Compares an inspection with the one before, and returns the claims that have ended. The first
-    /// inspection counts nothing.
+    /// Applies a snapshot and returns the claims that have ended. The first one counts no changes.
     pub fn absorb(&mut self, snapshot: &Snapshot) -> Vec<EndedClaim> {
         let (when, all, before) = (snapshot.when, &snapshot.all, self.answered);
         self.take_notices(snapshot);
@@ -94,8 +88,7 @@ impl History {
         ended
     }
 
-    /// Takes an inspection of one lock, made between two of all locks. Returns its claims that have
-    /// ended.
+    /// Applies an inspection of one lock between two polls, and returns its ended claims.
     pub fn absorb_one(&mut self, when: SnapshotTime, lock: &Inspection) -> Vec<EndedClaim> {
         let (interval, mut ended) = (self.interval_until(when), Vec::new());
         let trace = self.traces.entry(lock.resource.clone()).or_default();
@@ -107,12 +100,12 @@ impl History {
         ended
     }
 
-    /// Notes that an inspection has failed.
+    /// Records that a poll has failed.
     pub fn fail(&mut self) {
         self.is_down = true;
     }
 
-    /// Returns true if the last inspection of all locks showed that the store has lost its data.
+    /// Returns true if the last poll showed that the store has lost its data.
     pub fn was_wiped(&self) -> bool {
         self.interval.wiped == Some(ClaimEnd::Lost)
     }
@@ -128,13 +121,13 @@ impl History {
         self.holds[0].max(self.holds[1])
     }
 
-    /// Returns the lock with the most holds, if it has at least one a second.
+    /// Returns the lock with the highest rate, if that is at least one hold per second.
     pub fn hottest(&self) -> Option<&ResourceName> {
         let busy = self.locks().filter(|(_, lock)| lock.rate >= 1.0);
         Some(busy.max_by_key(|(name, lock)| ((lock.rate * 10.0) as u64, *name))?.0)
     }
 
-    /// Returns the locks that are held or waited for, or busy between inspections.
+    /// Returns the locks that have holders or waiters, or are busy between polls.
     pub fn locks(&self) -> impl Iterator<Item = (&ResourceName, &LockHistory)> {
         self.traces.iter().filter(|(_, trace)| trace.is_shown())
     }
@@ -145,7 +138,7 @@ impl History {
         (held, self.locks().map(|(_, lock)| lock.waits.len()).sum())
     }
 
-    /// Returns one lock, unless it is unknown or forgotten.
+    /// Returns one lock, if it is tracked.
     pub fn lock(&self, resource: &ResourceName) -> Option<&LockHistory> {
         self.traces.get(resource)
     }
@@ -156,7 +149,6 @@ impl History {
         self.ran_out += ended.iter().filter(|claim| claim.ending.end.is_loss()).count() as u64;
     }
 
-    /// Returns what is known about the time up to this successful inspection.
     fn interval_until(&mut self, when: SnapshotTime) -> Interval {
         if std::mem::take(&mut self.is_down) {
             self.interval.recovered = Some(when.answered);
@@ -165,7 +157,6 @@ impl History {
         Interval { when, is_busy, wiped: None, recovered: self.interval.recovered }
     }
 
-    /// Marks the holds whose ending a notice reports.
     fn take_notices(&mut self, snapshot: &Snapshot) {
         let noticed = snapshot.notices.iter().filter_map(|(notice, _)| Ending::noticed(*notice));
         for (claim, ending) in noticed {
@@ -179,7 +170,8 @@ impl History {
         }
     }
 
-    /// Returns how the holds ended if the store has lost its data since the last inspection.
+    /// Returns how the holds ended if the store has, or may have, lost its data since the last
+    /// poll.
     fn wiped(&self, snapshot: &Snapshot) -> Option<ClaimEnd> {
         let generations = self.generation.as_ref().zip(snapshot.generation.as_ref());
         if generations.is_some_and(|(before, now)| before == now) {
@@ -206,7 +198,7 @@ impl History {
         (clients.len() >= WIPED_CLIENTS).then_some(ClaimEnd::Unknown)
     }
 
-    /// Takes the clients' reports, and returns their holds within the window.
+    /// Applies the clients' reports, and returns their number of holds within the rate period.
     fn take_reports(&mut self, usage: &Usage, is_first: bool, before: Duration) -> f64 {
         let (now, window, locks) = (self.answered, self.window, &mut self.traces);
         for (client, report) in &usage.clients {
@@ -233,8 +225,8 @@ impl History {
     }
 }
 
-/// Returns true if a new generation proves a data loss. After a restart or a failover of Redis, only
-/// a missing token counter does. A generation starts with 1 if that exists, and names the `run_id`.
+/// Returns true if a new generation proves a data loss. After a Redis restart or failover, only a
+/// missing token counter does. A generation starts with 1 if the counter exists, and has `run_id`.
 fn is_data_loss(before: &str, now: &str) -> bool {
     let [old_run, new_run] =
         [before, now].map(|it| it.split_once("run_id:")?.1.split("cmdstat_").next());

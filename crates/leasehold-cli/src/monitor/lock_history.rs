@@ -1,4 +1,4 @@
-//! Compares two inspections of one lock: which holders changed, and which claims have ended. Pure.
+//! Compares two inspections of one lock: which holders changed, and which claims have ended.
 
 use super::claims::{ClaimRole, EndedClaim, SeenClaim};
 use super::ending::{ClaimEnd, Ending, Interval};
@@ -7,14 +7,14 @@ use leasehold::{ClaimId, ClaimState, Inspection, LockUsage};
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-/// The history of one lock.
+/// Tracks one lock across polls.
 #[derive(Debug, Default)]
 pub struct LockHistory {
-    /// The holders in the last inspection.
+    /// The holders in the last poll.
     pub holds: Vec<SeenClaim>,
-    /// The waiters in the last inspection, in queue order.
+    /// The waiters in the last poll, in queue order.
     pub waits: Vec<SeenClaim>,
-    /// Since when claims wait, though none holds.
+    /// Since when the lock has had waiters but no holder.
     pub idle: Option<Duration>,
     /// How many permits its holders share; `None` for a mutex.
     pub permits: Option<u32>,
@@ -22,26 +22,25 @@ pub struct LockHistory {
     pub rate: f64,
     /// The sums of the holds that clients have reported.
     pub reported: LockUsage,
-    /// How many of those were within the time of a rate.
+    /// How many reported holds fall within the rate period.
     pub(super) recent: f64,
     /// How often the holder or its token was seen to change.
     polled: u64,
-    /// How often it was lost or revoked.
     pub ran_out: u32,
     pub(super) changes: VecDeque<(Duration, u32)>,
-    /// The last inspection of all locks that showed this one.
+    /// The last poll of all locks that showed this one.
     pub(super) seen: Duration,
-    /// The last inspection of this lock alone.
+    /// The last individual inspection of this lock.
     pub(super) alone: Option<Duration>,
 }
 
 impl LockHistory {
-    /// Returns true if no claim held it or waited for it in the last inspection.
+    /// Returns true if it had no holders and no waiters in the last poll.
     pub fn is_free(&self) -> bool {
         self.holds.is_empty() && self.waits.is_empty()
     }
 
-    /// Returns true if it is in use, also if only between inspections.
+    /// Returns true if it is in use, even if only between polls.
     pub fn is_shown(&self) -> bool {
         !self.is_free() || (self.recent > 0.0 && self.rate >= 1.0)
     }
@@ -51,8 +50,7 @@ impl LockHistory {
         self.polled.max(self.reported.holds)
     }
 
-    /// Returns true if this lock was inspected alone, after the store may have read its data for an
-    /// inspection of all locks.
+    /// Returns true if this lock was inspected individually after the poll at `when` was sent.
     pub(super) fn is_newer_than(&self, when: SnapshotTime) -> bool {
         self.alone.is_some_and(|alone| alone > when.requested)
     }
@@ -91,11 +89,11 @@ impl LockHistory {
             let mut hold = SeenClaim::new(when, holder, same);
             hold.ending = hold.ending.or(ending);
             if let Some(wait) = self.waits.iter().find(|wait| wait.is_of(holder)) {
-                // Some stores tell only since when it waited, and correct that a moment later.
+                // Some stores first report the start of the wait, and correct it a moment later.
                 hold.began = hold.began.max(wait.answered);
             }
             if let Some(earlier) = earlier {
-                // The claim passed the lock on inside its client, or acquired it again.
+                // The claim handed the lock off within its client, or acquired it again.
                 hold.follow(&earlier);
                 let released = ClaimEnd::Released.into();
                 ended.push(earlier.ended(resource, ClaimRole::Holds, hold.began, released));
@@ -139,7 +137,7 @@ impl LockHistory {
         }
     }
 
-    /// Returns when a hold ended: at the latest when the only next holder began.
+    /// Returns when a hold ended: at the start of the next hold if there is just one, else now.
     fn end_of(&self, hold: &SeenClaim, when: SnapshotTime) -> Duration {
         match &self.holds[..] {
             [next] => next.began.clamp(hold.answered.min(when.answered), when.answered),

@@ -1,47 +1,46 @@
-//! One inspection of a store: all its locks, and the time that the store took.
+//! One poll of a store: a snapshot of all its locks, and how long the store took.
 
 use leasehold::{ClaimInfo, Client, Error, ErrorKind, Inspection, Notice, Survey, Usage};
 use std::pin::pin;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The name that is inspected to measure the time of an answer. No data is written.
+/// The name that is inspected to measure the round trip. No data is written.
 const PROBE: &str = "leasehold:top";
 
-/// The round trips to the store for a list of any length. Its generation takes two more.
+/// The round trips for a listing of any length. Reading the generation takes two more.
 const ROUND_TRIPS: u32 = 3;
 
-/// After an inspection, the pause is this many times as long as the inspection.
+/// The delay after a poll, as a multiple of the time that the store spent on it.
 const REST: u32 = 9;
 
-/// The time between two reports of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A silent store fails an inspection sooner than this.
+/// A poll of an unresponsive store fails sooner than this.
 const SLOW_LISTING_DELAY: Duration = Duration::from_secs(5);
 
-/// How many locks a slow inspection has read, and of how many. Zero if that is unknown.
+/// How many locks a slow listing has read, and their total. Both are zero if unknown.
 pub type Progress = (usize, usize);
 
-/// The time of an inspection, on the caller's clock.
+/// The time of a poll, on the caller's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotTime {
     /// The request was sent: the store read its data after this time.
     pub requested: Duration,
-    /// The answer arrived: the store read its data before this time.
+    /// The reply arrived: the store read its data before this time.
     pub answered: Duration,
 }
 
-/// The result of a successful inspection.
+/// The result of a successful poll.
 #[derive(Debug, Default)]
 pub struct Snapshot {
-    /// The time of the inspection.
+    /// The time of the poll.
     pub when: SnapshotTime,
-    /// How long the store took to answer one small request.
+    /// The latency of one small request.
     pub round_trip: Duration,
-    /// The locks that it showed.
+    /// The locks in use.
     pub all: Vec<Inspection>,
-    /// The notices that it showed, each with the claim that posted it.
+    /// The notices, each with the claim that published it.
     pub notices: Vec<(Notice, ClaimInfo)>,
     /// Changes when the store may have lost its data.
     pub generation: Option<String>,
@@ -50,8 +49,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Returns the pause after this inspection. Inspections take at most a tenth of the store's
-    /// time, without the network's part.
+    /// Returns the delay that limits polls to a tenth of the store's time, excluding the network.
     pub fn rest(&self) -> Duration {
         let round_trips = ROUND_TRIPS + if self.generation.is_some() { 2 } else { 0 };
         (self.when.answered - self.when.requested).saturating_sub(self.round_trip * round_trips)
@@ -59,7 +57,7 @@ impl Snapshot {
     }
 }
 
-/// Inspects all locks. `clock` gives the times of the result.
+/// Takes a snapshot of all locks, with times from `clock`.
 ///
 /// # Errors
 /// Errors of [`Client::survey`].

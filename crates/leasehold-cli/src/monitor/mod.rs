@@ -1,4 +1,4 @@
-//! The figures that repeated inspections of a store give, for `top`, the page and the metrics.
+//! Tracks the locks of a store across polls, for `top`, the dashboard and the metrics.
 
 mod claims;
 mod ending;

@@ -1,4 +1,4 @@
-//! Turns the cumulative counts that clients report into the holds of the last seconds. Pure.
+//! Turns the cumulative counts that clients report into the number of recent holds.
 
 use super::lock_history::LockHistory;
 use leasehold::{ClientUsage, LockUsage, ResourceName};
@@ -8,7 +8,6 @@ use std::time::Duration;
 /// A busy client reports within this time. After it, the client counts as idle.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The reports of one client.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     last: ClientUsage,
@@ -29,7 +28,7 @@ struct Step {
 type Locks = HashMap<ResourceName, LockHistory>;
 
 impl Reports {
-    /// Starts without the holds up to this report.
+    /// Starts from this report, whose holds are not counted.
     pub fn after(last: ClientUsage, seen: Duration) -> Reports {
         Reports { last, seen, steps: VecDeque::new() }
     }
@@ -64,7 +63,7 @@ impl Reports {
         holds
     }
 
-    /// Adds the holds of the last `window` to the recent ones of `locks`, and returns their number.
+    /// Adds the holds of the last `period` to `recent_holds` in `locks`, and returns their total.
     pub fn add_recent(&mut self, now: Duration, window: Duration, locks: &mut Locks) -> f64 {
         let end =
             Duration::from_millis(self.last.at_ms) + now.saturating_sub(self.seen + IDLE_TIMEOUT);

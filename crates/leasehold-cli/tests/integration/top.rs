@@ -625,8 +625,8 @@ fn a_store_that_never_answers_does_not_keep_anybody_from_quitting() {
     command
         .env("LEASEHOLD_URL", format!("redis://127.0.0.1:{}", silent.local_addr().unwrap().port()));
     let mut terminal = Terminal::start(command);
-    let text = terminal.shows("asking the store for the first time");
-    assert!(text.contains("nothing was seen yet"), "{text}");
+    let text = terminal.shows("waiting for the store");
+    assert!(text.contains("no data yet"), "{text}");
     terminal.press("q");
     assert_eq!(terminal.end().code(), Some(0));
 }

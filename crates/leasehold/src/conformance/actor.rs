@@ -1,4 +1,4 @@
-//! The clients that act in the suites, and the attempts that they make.
+//! The test clients of the suites, and their attempts to acquire a lock.
 
 use super::Requester;
 use super::Store;
@@ -14,13 +14,11 @@ use leasehold_core::{
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 
-/// How often a suite looks again.
 pub(super) const GLANCE: Duration = Duration::from_millis(20);
 
-/// The TTL of [`brief`].
 pub(super) const BRIEF: Duration = Duration::from_millis(600);
 
-/// Terms under which nothing ends while a suite runs, on however slow a machine.
+/// Terms under which nothing expires while a suite runs, even on a slow machine.
 pub(super) fn lasting() -> LeaseTerms {
     let second = Duration::from_secs(1);
     LeaseTerms {
@@ -31,7 +29,7 @@ pub(super) fn lasting() -> LeaseTerms {
     }
 }
 
-/// Terms under which a lease and a place end soon.
+/// Terms under which a lease and a queue entry expire soon.
 pub(super) fn brief() -> LeaseTerms {
     LeaseTerms {
         ttl: BRIEF,
@@ -41,7 +39,6 @@ pub(super) fn brief() -> LeaseTerms {
     }
 }
 
-/// True if claims can wait in a queue for permits.
 pub(super) fn permits_and_queue(can: Capabilities) -> bool {
     can.permits && can.queue
 }
@@ -52,12 +49,11 @@ pub(super) struct Actor {
     pub(super) engine: Requester,
     pace: Pace,
     inbox: UnboundedReceiver<Event>,
-    /// Events that came while another was waited for.
+    /// Events that arrived during the wait for another one.
     heard: Vec<Event>,
 }
 
 impl Actor {
-    /// A fresh client.
     pub(super) async fn join(store: &dyn Store) -> Actor {
         let pace = Pace { world: store.world().clone(), patience: store.patience() };
         let client = pace.world.random();
@@ -67,7 +63,7 @@ impl Actor {
         Actor { client, engine, pace, inbox, heard: Vec::new() }
     }
 
-    /// A fresh client, or `None` if the engine lacks what the suite `needs`.
+    /// Returns a new client, or `None` if the engine lacks what the suite `needs`.
     pub(super) async fn join_if(
         store: &dyn Store,
         needs: fn(Capabilities) -> bool,
@@ -79,7 +75,7 @@ impl Actor {
         self.engine.capabilities()
     }
 
-    /// A fresh attempt at all of `resource`, under [`lasting`] terms unless changed.
+    /// Returns a new, unsent attempt to acquire `resource` as a mutex, with [`long_terms`].
     pub(super) fn attempt(&self, resource: &ResourceName) -> Attempt {
         Attempt {
             engine: self.engine.clone(),
@@ -92,7 +88,6 @@ impl Actor {
         }
     }
 
-    /// A fresh attempt that was granted `resource` at once.
     pub(super) async fn holder(&self, resource: &ResourceName) -> Attempt {
         self.attempt(resource).holding().await
     }
@@ -115,14 +110,13 @@ impl Actor {
         expect(self.pace.within(answer).await)
     }
 
-    /// Changes the number of permits. Returns the number before.
+    /// Changes the number of permits. Returns the previous number.
     pub(super) async fn resized(&self, resource: &ResourceName, permits: u32) -> Option<u32> {
         let answer = self.engine.resize(resource.clone(), permits, self.pace.io_deadline());
         expect(self.pace.within(answer).await)
     }
 
-    /// Waits until a hand-off to `attempt` is told: by a push if the engine pushes, else by asking
-    /// again.
+    /// Waits for a hand-off to `attempt`: for a push if the engine pushes, otherwise by polling.
     pub(super) async fn handed(&mut self, attempt: &mut Attempt) -> Grant {
         if !self.capabilities().push {
             return attempt.until_granted().await;
@@ -131,29 +125,26 @@ impl Actor {
         assert_eq!(
             grant.bound,
             LeaseSpan::FromClaim(attempt.last_ask()),
-            "a pushed grant names the last ask that reached the place"
+            "a pushed grant must name the last request that reached the queue entry"
         );
         grant
     }
 
-    /// Waits for the push of a grant.
     pub(super) async fn hear_grant(&mut self, claim: ClaimId) -> Grant {
         let pick = |notice: &Event| match notice {
             Event::Granted(grant) if grant.claim == claim => Some(*grant),
             _ => None,
         };
-        self.hear("the push of a grant", pick).await
+        self.hear("a pushed grant", pick).await
     }
 
-    /// Waits for the news that an operator took the claim away.
     pub(super) async fn hear_revoked(&mut self, claim: ClaimId) {
         let pick = |notice: &Event| {
             matches!(notice, Event::Revoked(revoked) if *revoked == claim).then_some(())
         };
-        self.hear("the notice that the claim is revoked", pick).await;
+        self.hear("a revocation event", pick).await;
     }
 
-    /// The notices that no call waited for.
     pub(super) fn left_over(&mut self) -> Vec<Event> {
         while let Ok(notice) = self.inbox.try_recv() {
             self.heard.push(notice);
@@ -162,25 +153,20 @@ impl Actor {
     }
 
     async fn hear<T>(&mut self, what: &str, pick: impl Fn(&Event) -> Option<T>) -> T {
-        let (patience, deadline) = (self.pace.patience, self.pace.world.now() + self.pace.patience);
+        let (patience, deadline) = (self.pace.patience, self.pace.io_deadline());
         loop {
             if let Some(at) = self.heard.iter().position(|notice| pick(notice).is_some()) {
-                return pick(&self.heard.remove(at)).expect("it was picked a line above");
+                return pick(&self.heard.remove(at)).expect("the event has just matched");
             }
             match self.pace.world.until(deadline, self.inbox.recv()).await {
                 Some(Some(notice)) => self.heard.push(notice),
-                Some(None) => {
-                    panic!("the stream of notices ended while the suite waited for {what}")
-                }
-                None => {
-                    panic!("{what} did not come within {patience:?}; what came: {:?}", self.heard)
-                }
+                Some(None) => panic!("the event stream closed before {what}"),
+                None => panic!("{what} did not arrive within {patience:?}; got {:?}", self.heard),
             }
         }
     }
 }
 
-/// The clock, and how long to wait by it.
 #[derive(Clone)]
 struct Pace {
     world: World,
@@ -195,11 +181,10 @@ impl Pace {
     async fn within<T>(&self, answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let limit = self.patience * 2;
         let answer = self.world.until(self.world.now() + limit, answer).await;
-        answer.unwrap_or_else(|| panic!("a verb did not end within {limit:?}"))
+        answer.unwrap_or_else(|| panic!("a request did not complete within {limit:?}"))
     }
 }
 
-/// The description of the client `client` that other clients see.
 pub(super) fn about(client: u64) -> ClientInfo {
     ClientInfo {
         host: "host of the suite".to_owned(),
@@ -209,7 +194,7 @@ pub(super) fn about(client: u64) -> ClientInfo {
     }
 }
 
-/// One attempt of a client at a resource.
+/// One claim of a client, with methods that send its requests and check the replies.
 pub(super) struct Attempt {
     engine: Requester,
     pace: Pace,
@@ -221,19 +206,17 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
-    /// The same with other terms.
     pub(super) fn with(mut self, terms: LeaseTerms) -> Attempt {
         self.terms = terms;
         self
     }
 
-    /// The same for `permits` of `capacity`.
+    /// Requests `permits` of `capacity`.
     pub(super) fn wanting(mut self, permits: u32, capacity: u32) -> Attempt {
-        self.want = Want::new(permits, capacity).expect("a suite wants what can be had");
+        self.want = Want::new(permits, capacity).expect("suites request valid permits");
         self
     }
 
-    /// The number of the last ask.
     pub(super) fn last_ask(&self) -> ReqNo {
         ReqNo(self.asked)
     }
@@ -243,12 +226,10 @@ impl Attempt {
         Request { want: self.want, deadline: self.pace.io_deadline(), ..request }
     }
 
-    /// Asks once.
     pub(super) async fn ask(&mut self, wait: bool) -> ClaimReply {
         expect(self.ask_or_error(wait).await)
     }
 
-    /// Asks once, where an error may be right.
     pub(super) async fn ask_or_error(&mut self, wait: bool) -> Result<ClaimReply, Error> {
         let first = self.asked == 0;
         self.asked += 1;
@@ -257,7 +238,6 @@ impl Attempt {
         self.pace.within(self.engine.claim(call)).await
     }
 
-    /// Asks, and must be granted at once.
     pub(super) async fn granted(&mut self) -> Token {
         match self.ask(true).await {
             ClaimReply::Granted(grant) => self.check(grant),
@@ -267,13 +247,11 @@ impl Attempt {
         }
     }
 
-    /// The same, once it was [`granted`](Attempt::granted).
     pub(super) async fn holding(mut self) -> Attempt {
         self.granted().await;
         self
     }
 
-    /// Asks, and must get a place.
     pub(super) async fn queued(&mut self) -> Blocker {
         match self.queued_or_granted().await {
             ClaimReply::Queued(contention) => contention,
@@ -283,7 +261,6 @@ impl Attempt {
         }
     }
 
-    /// Asks, and must get a place or hold.
     pub(super) async fn queued_or_granted(&mut self) -> ClaimReply {
         let reply = self.ask(true).await;
         let fine = matches!(reply, ClaimReply::Queued(_) | ClaimReply::Granted(_));
@@ -295,7 +272,7 @@ impl Attempt {
         reply
     }
 
-    /// Asks without waiting, and must be busy.
+    /// Sends a non-blocking claim, whose reply must be busy.
     pub(super) async fn busy(&mut self) -> Blocker {
         match self.ask(false).await {
             ClaimReply::Busy(contention) => contention,
@@ -303,19 +280,15 @@ impl Attempt {
         }
     }
 
-    /// Asks again, as a waiter does, until it holds.
     pub(super) async fn until_granted(&mut self) -> Grant {
-        let (patience, deadline) = (self.pace.patience, self.pace.world.now() + self.pace.patience);
+        let (patience, deadline) = (self.pace.patience, self.pace.io_deadline());
         loop {
             match self.ask(true).await {
                 ClaimReply::Granted(grant) => {
                     self.check(grant);
                     return grant;
                 }
-                ClaimReply::Stale => panic!(
-                    "{:?} of {:?} is stale, though nobody released it",
-                    self.claim, self.resource
-                ),
+                ClaimReply::Stale => panic!("{:?} is stale, but was not released", self.claim),
                 ClaimReply::Queued(_) | ClaimReply::Busy(_) => {}
             }
             assert!(
@@ -328,13 +301,12 @@ impl Attempt {
         }
     }
 
-    /// An answered grant is of this claim and lasts the full TTL from its sending.
     fn check(&self, grant: Grant) -> Token {
-        assert_eq!(grant.claim, self.claim, "the answer is about the claim that asked");
+        assert_eq!(grant.claim, self.claim, "the grant must be for the requesting claim");
         assert_eq!(
             grant.bound,
             LeaseSpan::FromSend(self.terms.ttl),
-            "an answered grant lasts the full TTL from its sending"
+            "a grant in a reply must last the full TTL from when the request was sent"
         );
         grant.token
     }
@@ -347,11 +319,10 @@ impl Attempt {
         self.renew_for(detached, 0).await
     }
 
-    /// Renews and asks for `tokens` spare tokens. Panics if the renewal fails.
     pub(super) async fn renewed_with(&self, tokens: u32) -> Renewed {
         match self.renew_for(false, tokens).await {
             RenewReply::Renewed(renewed) => renewed,
-            RenewReply::Lost => panic!("a holder's renewal succeeds"),
+            RenewReply::Lost => panic!("a holder's renewal must succeed"),
         }
     }
 
@@ -360,42 +331,36 @@ impl Attempt {
         expect(self.pace.within(self.engine.renew(call)).await)
     }
 
-    /// Renews, and must succeed.
     pub(super) async fn renewed(&self) {
         assert_eq!(
             self.renew().await.bound(),
             Some(LeaseSpan::FromSend(self.terms.ttl)),
-            "a holder's renewal succeeds"
+            "a holder's renewal must succeed"
         );
     }
 
-    /// Renews, and must be lost.
+    /// Sends a renewal, which must report that the claim does not hold the lock.
     pub(super) async fn lost(&self) {
         assert_eq!(
             self.renew().await,
             RenewReply::Lost,
-            "{:?} does not hold {:?}",
+            "{:?} must not hold {:?}",
             self.claim,
             self.resource
         );
     }
 
     pub(super) async fn release(&self, manner: ReleaseMode) -> ReleaseReply {
-        // Its requests were answered, so a release may go either way.
+        // All earlier requests have their replies, so the release may take either path.
         let call = Request { awaited: self.asked <= 2, ..self.request(Operation::Release(manner)) };
         expect(self.pace.within(self.engine.release(call)).await)
     }
 
-    /// Gives its hold or its place back, and must have had it.
+    /// Releases the hold or the queue entry, which must exist.
     pub(super) async fn released(&self) {
         let reply = self.release(ReleaseMode::Own { keep: Duration::ZERO }).await;
-        assert_eq!(
-            reply,
-            ReleaseReply::Released,
-            "{:?} gives {:?} back",
-            self.claim,
-            self.resource
-        );
+        let Attempt { claim, resource, .. } = self;
+        assert_eq!(reply, ReleaseReply::Released, "release of {claim:?} on {resource:?}");
     }
 
     /// Revokes this claim as `operator`, which must find it.
@@ -403,17 +368,17 @@ impl Attempt {
         assert_eq!(self.seen_by(operator).release(manner).await, ReleaseReply::Released);
     }
 
-    /// Releases a claim that has lost the lock to another claim, and expects that reply.
+    /// Sends a release, which must report that another claim holds the lock.
     pub(super) async fn taken(&self) {
         let reply = self.release(ReleaseMode::Own { keep: Duration::ZERO }).await;
         assert!(
             matches!(reply, ReleaseReply::Taken(_)),
-            "another holds {:?} by now, got {reply:?}",
+            "another claim must hold {:?}, got {reply:?}",
             self.resource
         );
     }
 
-    /// This attempt as another client would name it: an operator's view.
+    /// Returns the same claim, with its requests sent by another client, such as an operator.
     pub(super) fn seen_by(&self, actor: &Actor) -> Attempt {
         Attempt {
             claim: self.claim,
@@ -425,35 +390,29 @@ impl Attempt {
     }
 }
 
-/// A resource's name that no other suite or run uses.
 pub(super) fn fresh_name(store: &dyn Store) -> ResourceName {
     name(&format!("conformance:{:016x}:run", store.world().random()))
 }
 
-/// A legal name.
 pub(super) fn name(text: &str) -> ResourceName {
-    ResourceName::new(text).expect("the names of the suites are legal")
+    ResourceName::new(text).expect("suites use valid names")
 }
 
-/// Waits until `resource` has no holders and no waiters and the store keeps nothing of it.
+/// Asserts that `resource` has no holders or waiters, and that the store keeps nothing of it.
 pub(super) async fn no_residue(store: &dyn Store, actor: &Actor, resource: &ResourceName) {
     let shown = actor.inspect(resource).await;
     assert!(
         shown.holders.is_empty() && shown.waiters.is_empty(),
-        "nobody is left on {resource:?}: {shown:?}"
+        "{resource:?} must have no holders or waiters: {shown:?}"
     );
     // An engine may write the entries for `list` in the background.
     let gone =
         async || !actor.list().await.iter().any(|inspection| inspection.resource == *resource);
-    eventually(store, "a resource that nobody uses leaves the list", gone).await;
+    eventually(store, "an unused resource leaves the list", gone).await;
     let residue = store.residue(resource).await;
-    assert!(
-        residue.is_empty(),
-        "the store keeps nothing of a resource that nobody uses: {residue:?}"
-    );
+    assert!(residue.is_empty(), "the store must keep nothing of an unused resource: {residue:?}");
 }
 
-/// Looks until `condition` holds.
 pub(super) async fn eventually(store: &dyn Store, what: &str, condition: impl AsyncFn() -> bool) {
     let (patience, deadline) = (store.patience(), store.world().now() + store.patience());
     while !condition().await {
@@ -462,23 +421,21 @@ pub(super) async fn eventually(store: &dyn Store, what: &str, condition: impl As
     }
 }
 
-/// Checks the time of a grant that came just now: at least `span` after a request that was sent at
-/// `sent` or later.
+/// Asserts that at least `duration` has passed since `sent`. Call it right after a grant.
 pub(super) fn not_before(store: &dyn Store, sent: Instant, span: Duration) {
-    // Sound on any machine: the store began to count after `sent`, and stopped before now. Stores
-    // count in milliseconds.
+    // Sound on any machine: the store's timer started after `sent` and fired before now. The margin
+    // is for stores that count in milliseconds.
     let waited = store.world().now().since(sent);
     assert!(
         waited + Duration::from_millis(20) >= span,
-        "others are kept out for {span:?}, one was let in after {waited:?}"
+        "others must wait for {span:?}, but one was granted after {waited:?}"
     );
 }
 
-/// The claims and states of the holders or waiters shown.
 pub(super) fn claims(parties: &[ClaimInfo]) -> Vec<(Option<ClaimId>, ClaimState)> {
     parties.iter().map(|party| (party.claim, party.state)).collect()
 }
 
 fn expect<T>(answer: Result<T, Error>) -> T {
-    answer.unwrap_or_else(|error| panic!("the store must answer, got: {error}"))
+    answer.unwrap_or_else(|error| panic!("the request failed: {error}"))
 }

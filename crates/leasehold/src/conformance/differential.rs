@@ -1,4 +1,4 @@
-//! Random commands put to the engine and to [`leasehold_core::Table`], with equal answers.
+//! Sends random commands to the engine and to [`leasehold_core::Table`], and compares the replies.
 
 use super::Store;
 use super::actor::{Actor, Attempt, claims, fresh_name, no_residue};
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::time::Duration;
 
-/// Three random walks of 300 commands; the environment variable `LEASEHOLD_SEED` sets the first
+/// Three random walks of 300 commands. The environment variable `LEASEHOLD_SEED` sets the first
 /// one's seed.
 pub async fn random_commands_are_answered_as_by_the_reference(store: &dyn Store) {
     let asked_for = std::env::var("LEASEHOLD_SEED").ok().map(|seed| read_seed(&seed));
@@ -25,19 +25,17 @@ pub async fn random_commands_are_answered_as_by_the_reference(store: &dyn Store)
 fn read_seed(text: &str) -> u64 {
     let digits = text.strip_prefix("0x").unwrap_or(text);
     u64::from_str_radix(digits, 16)
-        .unwrap_or_else(|_| panic!("LEASEHOLD_SEED is hexadecimal, got {text:?}"))
+        .unwrap_or_else(|_| panic!("LEASEHOLD_SEED must be hexadecimal, got {text:?}"))
 }
 
-/// Puts `steps` random commands of several clients to the engine and to the reference, one after
-/// another, and compares the answers: tokens by their order, spans not at all. Nothing ends by
-/// time.
+/// Sends `steps` random commands from several clients to the engine and to the reference, one at a
+/// time, and compares the replies. Tokens are compared only by order, and remaining times not at
+/// all. Nothing expires during a run.
 ///
 /// # Panics
 /// If a reply differs from the reference. The seed is on stderr, to repeat the same commands.
 pub async fn differential(store: &dyn Store, seed: u64, steps: usize) {
-    eprintln!(
-        "differential: {steps} steps of seed {seed:#x}; LEASEHOLD_SEED={seed:#x} begins with the same"
-    );
+    eprintln!("differential: {steps} steps; reproduce with LEASEHOLD_SEED={seed:#x}");
     let mut twin = Twin::new(store, seed).await;
     for _ in 0..steps {
         twin.step().await;
@@ -57,7 +55,7 @@ struct Twin {
     /// The engine's last token of each claim.
     tokens: BTreeMap<ClaimId, Token>,
     granted: BTreeSet<(ClaimId, Token)>,
-    /// The last token of each resource; of all together if the engine has one order for them.
+    /// The last token per resource, or under `None` if the engine has one order for all resources.
     last: BTreeMap<Option<ResourceName>, Token>,
 }
 
@@ -77,7 +75,8 @@ impl Twin {
         let permits = actors[0].capabilities().permits;
         let resources =
             vec![(fresh_name(store), 1), (fresh_name(store), if permits { 4 } else { 1 })];
-        Twin { dice: Dice(seed), actors, resources, table: Table::new(0), ..Twin::default() }
+        let (dice, table) = (Dice(seed), Table::new(0));
+        Twin { dice, actors, resources, table, ..Twin::default() }
     }
 
     async fn step(&mut self) {
@@ -140,7 +139,7 @@ impl Twin {
         };
         let wish =
             ClaimRequest { claim: attempt.claim, want: attempt.want, terms: attempt.terms, ask };
-        self.table.claim(now, &attempt.resource, &wish).expect("no claim is refused")
+        self.table.claim(now, &attempt.resource, &wish).expect("the reference rejects no claim")
     }
 
     async fn renew(&mut self) {
@@ -157,7 +156,7 @@ impl Twin {
         let reply = attempt.renew().await;
         let told = self.table.renew(now, &attempt.resource, &upkeep);
         match (reply, told.reply) {
-            // A store that is not sure says that others may wait.
+            // A store that is not sure may report waiters where there are none.
             (RenewReply::Renewed(renewed), RenewReply::Renewed(reference))
                 if renewed.bound == reference.bound
                     && renewed.others_wait >= reference.others_wait => {}
@@ -197,7 +196,7 @@ impl Twin {
             (reply, reference) if reply == reference => {}
             (reply, reference) => self.differ(at, "release", &reply, &reference),
         }
-        // A hold that an operator revoked is still its client's to ask for, in vain.
+        // The client of a revoked hold may still repeat its claim, which is then not granted.
         self.attempts[at].over |= by_owner || matches!(manner, ReleaseMode::RevokeNow) || waited;
         if held && !by_owner {
             let claim = self.attempts[at].attempt.claim;
@@ -238,15 +237,15 @@ impl Twin {
             let is_own = party.claim.zip(party.token).is_some_and(|it| self.granted.contains(&it));
             assert!(
                 same || lags && is_own,
-                "step {step}: the token shown is the last one, {known:?}: {party:?}"
+                "step {step}: the token shown must be the last one, {known:?}: {party:?}"
             );
         }
     }
 
-    /// Expects each grant that the reference made to another claim also from the engine.
+    /// Expects the engine to make each grant that the reference made to another claim.
     async fn hear<R>(&mut self, told: Outcome<R>) {
         for reference in told.grants {
-            // Without a push the token stays unknown until the claim's next ask.
+            // Without a push, the token stays unknown until the claim's next request.
             self.tokens.remove(&reference.claim);
             if self.actors[0].capabilities().push {
                 let actor = self.known(reference.claim).actor;
@@ -265,7 +264,7 @@ impl Twin {
 
     fn same_grant(&mut self, grant: Grant, reference: Grant) {
         let step = self.step;
-        assert_eq!(grant.claim, reference.claim, "step {step}: whom the grant is for");
+        assert_eq!(grant.claim, reference.claim, "step {step}: the granted claim");
         assert_eq!(
             grant.bound, reference.bound,
             "step {step}: how long the grant to {:?} lasts",
@@ -284,10 +283,10 @@ impl Twin {
     }
 
     fn same_rival(&self, at: usize, engine: Blocker, reference: Blocker) {
-        // Of several holders any may be named, and a store need not know any.
+        // The engine may name any of several holders, or none.
         let alone = self.attempts[at].attempt.want.capacity() == 1;
         if alone && engine.by.is_some() && engine.by != reference.by {
-            self.differ(at, "rival", &engine.by, &reference.by);
+            self.differ(at, "blocker", &engine.by, &reference.by);
         }
     }
 
@@ -304,7 +303,7 @@ impl Twin {
         known.expect("only attempts of the walk are granted")
     }
 
-    /// An attempt that holds or waits, more often than not; else one of the latest.
+    /// Usually picks an attempt that holds or waits, otherwise one of the latest.
     fn pick(&mut self) -> Option<usize> {
         let views =
             self.resources.iter().map(|(resource, _)| self.table.inspect(self.now(), resource));
@@ -320,7 +319,7 @@ impl Twin {
         (recent > 0).then(|| self.attempts.len() - 1 - self.dice.below(recent))
     }
 
-    /// The reference's clock all but stands still.
+    /// The reference's clock advances by only 1 ns per step.
     fn now(&self) -> Instant {
         Instant::from_nanos(1 + u64::from(self.step))
     }
@@ -334,7 +333,7 @@ impl Twin {
             self.step += 1;
             self.release_of(at, ReleaseMode::RevokeNow).await;
         }
-        assert!(self.table.is_empty(), "the reference ends empty");
+        assert!(self.table.is_empty(), "the reference must end up empty");
         for (resource, _) in &self.resources {
             no_residue(store, &self.actors[0], resource).await;
         }
@@ -343,7 +342,7 @@ impl Twin {
                 if let Event::Granted(Grant { claim, token, .. }) = notice {
                     assert!(
                         self.granted.contains(&(claim, token)),
-                        "a grant was pushed that nobody made: {claim} {token}"
+                        "the engine pushed an unexpected grant: {claim} {token}"
                     );
                 }
             }
@@ -351,7 +350,7 @@ impl Twin {
     }
 }
 
-/// Nothing ends by time in a walk.
+/// Terms under which nothing expires during a walk.
 fn terms() -> LeaseTerms {
     let hour = Duration::from_secs(3600);
     LeaseTerms {
@@ -372,7 +371,7 @@ fn standings(seats: &[ClaimView]) -> Vec<(Option<ClaimId>, ClaimState)> {
     seats.iter().map(|seat| (Some(seat.claim), state(seat.standing))).collect()
 }
 
-/// SplitMix64: the same numbers for the same seed, everywhere and always.
+/// SplitMix64: the same numbers for the same seed, on every platform and in every version.
 #[derive(Default)]
 struct Dice(u64);
 

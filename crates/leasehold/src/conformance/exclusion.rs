@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// A claim of a free resource holds at once and leaves nothing after its release.
+/// A claim for a free resource is granted at once, and leaves nothing behind after its release.
 pub async fn a_free_resource_is_granted(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
@@ -16,7 +16,7 @@ pub async fn a_free_resource_is_granted(store: &dyn Store) {
     no_residue(store, &actor, &resource).await;
 }
 
-/// `wait: false` on a held resource is busy, names the holder if it can, and takes no place.
+/// A claim with `wait: false` on a held resource is busy and is not queued. It may name the holder.
 pub async fn a_held_resource_is_busy_to_those_who_do_not_wait(store: &dyn Store) {
     let (first, second) = (Actor::join(store).await, Actor::join(store).await);
     let resource = fresh_name(store);
@@ -26,21 +26,21 @@ pub async fn a_held_resource_is_busy_to_those_who_do_not_wait(store: &dyn Store)
         let contention = tries.busy().await;
         assert!(
             contention.by.is_none_or(|by| by == holder.claim),
-            "busy by the holder, not by {:?}",
+            "the blocker must be the holder, got {:?}",
             contention.by
         );
         let left = contention.lease_left.unwrap_or_default();
-        assert!(left <= holder.terms.ttl, "no lease is longer than its TTL, got {left:?}");
+        assert!(left <= holder.terms.ttl, "the lease must not exceed its TTL: {left:?}");
     }
     let shown = first.inspect(&resource).await;
-    assert!(shown.waiters.is_empty(), "who does not wait has no place: {shown:?}");
+    assert!(shown.waiters.is_empty(), "a busy claim must not be queued: {shown:?}");
     holder.released().await;
     no_residue(store, &first, &resource).await;
     tries.granted().await;
     tries.released().await;
 }
 
-/// `wait: true` on a held resource takes a place, and is granted once the holder is gone.
+/// A claim with `wait: true` on a held resource is queued, and granted after the release.
 pub async fn a_held_resource_queues_those_who_wait(store: &dyn Store) {
     let Some(first) = Actor::join_if(store, |can| can.queue).await else { return };
     let second = Actor::join(store).await;
@@ -50,7 +50,7 @@ pub async fn a_held_resource_queues_those_who_wait(store: &dyn Store) {
     let contention = waiter.queued().await;
     assert!(
         contention.by.is_none_or(|by| by == holder.claim),
-        "queued behind the holder, not {:?}",
+        "the blocker must be the holder, got {:?}",
         contention.by
     );
     holder.renewed().await;
@@ -62,7 +62,7 @@ pub async fn a_held_resource_queues_those_who_wait(store: &dyn Store) {
     no_residue(store, &first, &resource).await;
 }
 
-/// Two attempts of one client are as much rivals as those of two clients.
+/// Two claims of one client exclude each other, like those of two clients.
 pub async fn claims_of_one_client_exclude_each_other(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
@@ -76,7 +76,7 @@ pub async fn claims_of_one_client_exclude_each_other(store: &dyn Store) {
     other.released().await;
 }
 
-/// Holding one resource says nothing about another.
+/// Holding one resource does not affect another.
 pub async fn resources_do_not_touch_each_other(store: &dyn Store) {
     let (first, second) = (Actor::join(store).await, Actor::join(store).await);
     let mut held = first.attempt(&fresh_name(store));
@@ -88,7 +88,7 @@ pub async fn resources_do_not_touch_each_other(store: &dyn Store) {
     free.released().await;
 }
 
-/// Six clients that take turns forty times never meet inside.
+/// Six clients acquire one lock forty times each, and never hold it at the same time.
 pub async fn never_two_hold_at_once_under_contention(store: &dyn Store) {
     let resource = &fresh_name(store);
     let inside = &AtomicBool::new(false);
@@ -110,6 +110,6 @@ pub async fn never_two_hold_at_once_under_contention(store: &dyn Store) {
     let grants = tokens.len();
     tokens.sort();
     tokens.dedup();
-    assert_eq!(tokens.len(), grants, "every grant has a token of its own");
+    assert_eq!(tokens.len(), grants, "every grant must have a unique token");
     no_residue(store, &Actor::join(store).await, resource).await;
 }

@@ -6,7 +6,7 @@ use crate::engine::ClaimState;
 use leasehold_core::{ClaimReply, LeaseTerms};
 use std::time::Duration;
 
-/// A release grants to the waiter within itself; the push names the waiter's last ask.
+/// A release itself grants the lock to the waiter. The push names the waiter's last request.
 pub async fn a_release_grants_the_waiter_and_names_its_last_ask(store: &dyn Store) {
     let Some(first) = Actor::join_if(store, |can| can.hand_off).await else { return };
     let mut second = Actor::join(store).await;
@@ -22,16 +22,16 @@ pub async fn a_release_grants_the_waiter_and_names_its_last_ask(store: &dyn Stor
     assert_eq!(
         claims(&shown.holders),
         [(Some(waiter.claim), ClaimState::Live)],
-        "the release itself grants"
+        "the release itself must grant the lock"
     );
     let grant = second.handed(&mut waiter).await;
-    assert!(grant.token > held, "a later grant has a larger token");
+    assert!(grant.token > held, "a later grant must have a larger token");
     waiter.renewed().await;
     waiter.released().await;
     no_residue(store, &first, &resource).await;
 }
 
-/// Eight waiters are served in the order in which they came, although others ask again in between.
+/// Eight waiters are served in order of arrival, even if they repeat their claims in another order.
 pub async fn waiters_are_served_in_order_of_arrival(store: &dyn Store) {
     let Some(first) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
@@ -56,7 +56,7 @@ pub async fn waiters_are_served_in_order_of_arrival(store: &dyn Store) {
     for (mut actor, mut waiter) in line {
         holder.released().await;
         let grant = actor.handed(&mut waiter).await;
-        assert!(grant.token > last, "tokens rise with the grants");
+        assert!(grant.token > last, "tokens must increase with each grant");
         last = grant.token;
         holder = waiter;
     }
@@ -64,7 +64,7 @@ pub async fn waiters_are_served_in_order_of_arrival(store: &dyn Store) {
     no_residue(store, &first, &resource).await;
 }
 
-/// A grant by hand-off ends when the place would have ended, however long the waiter's TTL is.
+/// An unrenewed hand-off expires when the queue entry would have, however long the waiter's TTL is.
 pub async fn a_hand_off_ends_with_the_place(store: &dyn Store) {
     let Some(actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
@@ -80,14 +80,13 @@ pub async fn a_hand_off_ends_with_the_place(store: &dyn Store) {
     no_residue(store, &actor, &resource).await;
 }
 
-/// A grant by hand-off is a hold like any other once its holder has renewed it: the full TTL from
-/// the renewal.
+/// Once renewed, a hand-off is a hold like any other: it lasts the full TTL from the renewal.
 pub async fn a_hand_off_lasts_the_full_ttl_once_renewed(store: &dyn Store) {
     let Some(mut actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
     let (mut holder, mut waiter) = (actor.attempt(&resource), actor.attempt(&resource));
     holder.granted().await;
-    // The place lives long enough for a slow machine, and ends before the second look below.
+    // Long enough for a slow machine, but the entry would expire before the second renewal below.
     waiter.terms.place_life = BRIEF * 5;
     waiter.queued().await;
     holder.released().await;
@@ -98,8 +97,7 @@ pub async fn a_hand_off_lasts_the_full_ttl_once_renewed(store: &dyn Store) {
     waiter.released().await;
 }
 
-/// A waiter that gave up is passed over, wherever it stood. Its renewal is refused, since it never
-/// held the lock.
+/// A withdrawn waiter is skipped at any position. Its renewal fails, since it never held the lock.
 pub async fn a_withdrawn_waiter_is_passed_over(store: &dyn Store) {
     let Some(mut actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
@@ -121,7 +119,7 @@ pub async fn a_withdrawn_waiter_is_passed_over(store: &dyn Store) {
     no_residue(store, &actor, &resource).await;
 }
 
-/// A waiter that died is passed over once its place has ended, and stands last if it comes back.
+/// A dead waiter is skipped once its queue entry has expired, and is queued last if it returns.
 pub async fn a_dead_waiter_is_passed_over(store: &dyn Store) {
     let Some(mut actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
@@ -144,7 +142,7 @@ pub async fn a_dead_waiter_is_passed_over(store: &dyn Store) {
     no_residue(store, &actor, &resource).await;
 }
 
-/// A waiter whose place has less than its margin left is passed over, and keeps its rank.
+/// A waiter whose queue entry has less than its margin left is skipped, but keeps its position.
 pub async fn a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank(store: &dyn Store) {
     let Some(mut actor) = Actor::join_if(store, |can| can.hand_off).await else { return };
     let resource = fresh_name(store);
@@ -165,7 +163,7 @@ pub async fn a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank(stor
     assert_eq!(
         claims(&shown.waiters),
         [live(short.claim), live(third.claim)],
-        "it stands where it stood"
+        "a skipped waiter must keep its position"
     );
     second.released().await;
     actor.handed(&mut short).await;
@@ -175,7 +173,7 @@ pub async fn a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank(stor
     no_residue(store, &actor, &resource).await;
 }
 
-/// A waiter alone in line that was short of its margin at the release is granted by its next ask.
+/// A sole waiter that a release skipped for lack of margin is granted by its next request.
 pub async fn a_waiter_that_was_passed_over_is_granted_by_its_next_ask(store: &dyn Store) {
     let Some(actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
@@ -191,8 +189,8 @@ pub async fn a_waiter_that_was_passed_over_is_granted_by_its_next_ask(store: &dy
     no_residue(store, &actor, &resource).await;
 }
 
-/// The reply to a renewal says whether another client waits. The holder's client decides by it how
-/// long it keeps the lock for its own tasks.
+/// The reply to a renewal says whether another client waits. The holder's client uses this to
+/// decide how long it keeps the lock for its own tasks.
 pub async fn a_renewal_says_whether_others_wait(store: &dyn Store) {
     let actors = [Actor::join(store).await, Actor::join(store).await];
     if !actors[0].capabilities().queue {
@@ -200,11 +198,11 @@ pub async fn a_renewal_says_whether_others_wait(store: &dyn Store) {
     }
     let resource = fresh_name(store);
     let holder = actors[0].holder(&resource).await;
-    assert!(!holder.renewed_with(0).await.others_wait, "nobody waits");
+    assert!(!holder.renewed_with(0).await.others_wait, "no claim waits");
     let mut waiter = actors[1].attempt(&resource);
     waiter.queued().await;
-    assert!(holder.renewed_with(16).await.others_wait, "somebody waits");
+    assert!(holder.renewed_with(16).await.others_wait, "a claim waits");
     waiter.released().await;
-    assert!(!holder.renewed_with(16).await.others_wait, "nobody waits any more");
+    assert!(!holder.renewed_with(16).await.others_wait, "the waiter has withdrawn");
     holder.released().await;
 }

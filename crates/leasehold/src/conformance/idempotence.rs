@@ -6,7 +6,7 @@ use crate::engine::ClaimState;
 use leasehold_core::{ReleaseMode, ReleaseReply};
 use std::time::Duration;
 
-/// An owner that asks again is granted again, with a larger token.
+/// A holder that repeats its claim is granted again, with a larger token.
 pub async fn an_owners_repeat_is_granted_again_with_a_new_token(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
@@ -14,18 +14,17 @@ pub async fn an_owners_repeat_is_granted_again_with_a_new_token(store: &dyn Stor
     let mut last = attempt.granted().await;
     for _ in 0..3 {
         let token = attempt.granted().await;
-        assert!(token > last, "a repeat takes a new token: {token} after {last}");
+        assert!(token > last, "a repeat must get a larger token: {token} after {last}");
         last = token;
     }
     let shown = actor.inspect(&resource).await;
     assert_eq!(claims(&shown.holders), [(Some(attempt.claim), ClaimState::Live)]);
-    assert_eq!(claims(&shown.waiters), [], "an owner that repeats does not wait behind itself");
+    assert_eq!(claims(&shown.waiters), [], "a holder must not queue behind itself");
     attempt.released().await;
     no_residue(store, &actor, &resource).await;
 }
 
-/// An owner that asks again is granted again also while others wait: the reply to its last request
-/// may have been lost.
+/// A holder's repeated claim is granted even while others wait, since a reply may have been lost.
 pub async fn an_owners_repeat_is_granted_while_others_wait(store: &dyn Store) {
     let Some(first) = Actor::join_if(store, |can| can.queue).await else { return };
     let mut second = Actor::join(store).await;
@@ -33,14 +32,14 @@ pub async fn an_owners_repeat_is_granted_while_others_wait(store: &dyn Store) {
     let (mut owner, mut waiter) = (first.attempt(&resource), second.attempt(&resource));
     let token = owner.granted().await;
     waiter.queued().await;
-    assert!(owner.granted().await > token, "a repeat takes a new token");
+    assert!(owner.granted().await > token, "a repeat must get a larger token");
     owner.released().await;
     second.handed(&mut waiter).await;
     waiter.released().await;
     no_residue(store, &first, &resource).await;
 }
 
-/// The repeat begins a full TTL from the repeat.
+/// A holder's repeated claim starts a full TTL.
 pub async fn an_owners_repeat_gets_the_full_ttl(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let mut attempt = actor.attempt(&fresh_name(store)).with(brief()).holding().await;
@@ -63,7 +62,7 @@ pub async fn an_owners_repeat_never_shortens_the_lease(store: &dyn Store) {
     attempt.released().await;
 }
 
-/// A waiter that asks again keeps its rank, and has one place only.
+/// A waiter that repeats its claim keeps its position, and has only one queue entry.
 pub async fn a_waiters_repeat_keeps_its_place(store: &dyn Store) {
     let Some(mut actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
@@ -85,7 +84,7 @@ pub async fn a_waiters_repeat_keeps_its_place(store: &dyn Store) {
     no_residue(store, &actor, &resource).await;
 }
 
-/// A repeat with a shorter life leaves the longer place in force.
+/// A repeat with a shorter lifetime does not shorten the queue entry's.
 pub async fn a_waiters_repeat_never_shortens_its_place(store: &dyn Store) {
     let Some(mut actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
@@ -100,7 +99,7 @@ pub async fn a_waiters_repeat_never_shortens_its_place(store: &dyn Store) {
     waiter.released().await;
 }
 
-/// A second release changes nothing, although another client may hold by then.
+/// A second release changes nothing, even if another claim holds the lock by then.
 pub async fn a_second_release_changes_nothing(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
@@ -110,30 +109,30 @@ pub async fn a_second_release_changes_nothing(store: &dyn Store) {
     let again = first.release(own).await;
     assert!(
         matches!(again, ReleaseReply::Absent | ReleaseReply::Released),
-        "nobody holds: {again:?}"
+        "the lock is free, got {again:?}"
     );
     let second = actor.holder(&resource).await;
     match first.release(own).await {
         ReleaseReply::Released => {}
-        ReleaseReply::Taken(by) => {
-            assert!(by.by.is_none_or(|by| by == second.claim), "taken by the holder: {by:?}")
+        ReleaseReply::Taken(blocker) => {
+        assert!(blocker.by.is_none_or(|id| id == second.claim), "wrong blocker: {blocker:?}")
         }
-        ReleaseReply::Absent => panic!("another holds, so the claim is not just absent"),
+        ReleaseReply::Absent => panic!("another claim holds the lock, got Absent"),
     }
     second.renewed().await;
     second.released().await;
 }
 
-/// A release of a claim that the store never saw takes the lock from no client.
+/// A release of a claim that the store never saw does not affect the holder.
 pub async fn a_strangers_release_takes_nothing(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
     let stranger = actor.attempt(&resource);
     let own = ReleaseMode::Own { keep: Duration::ZERO };
-    assert_eq!(stranger.release(own).await, ReleaseReply::Absent, "nobody holds");
+    assert_eq!(stranger.release(own).await, ReleaseReply::Absent, "the lock is free");
     let holder = actor.holder(&resource).await;
     let reply = stranger.release(own).await;
-    assert!(matches!(reply, ReleaseReply::Taken(_)), "another holds: {reply:?}");
+    assert!(matches!(reply, ReleaseReply::Taken(_)), "another claim holds the lock: {reply:?}");
     holder.renewed().await;
     holder.released().await;
     no_residue(store, &actor, &resource).await;

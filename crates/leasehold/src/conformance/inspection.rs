@@ -10,7 +10,7 @@ use futures_util::future::join;
 use leasehold_core::{ClaimId, ResourceName};
 use std::time::Duration;
 
-/// A resource that no client uses is shown free, and looking at it leaves nothing behind.
+/// An unused resource is shown as free, and inspecting it leaves nothing behind.
 pub async fn a_resource_that_nobody_uses_is_shown_free(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
@@ -18,8 +18,7 @@ pub async fn a_resource_that_nobody_uses_is_shown_free(store: &dyn Store) {
     no_residue(store, &actor, &resource).await;
 }
 
-/// Every client sees the holder and the waiters in order, with their clients, their ages and the
-/// time that they have left.
+/// Any client sees the holder and the waiters in order, with their clients, ages and time left.
 pub async fn holders_and_waiters_are_shown_with_their_clients(store: &dyn Store) {
     let (first, second, third) =
         (Actor::join(store).await, Actor::join(store).await, Actor::join(store).await);
@@ -40,7 +39,7 @@ pub async fn holders_and_waiters_are_shown_with_their_clients(store: &dyn Store)
         }
         inspection
     };
-    // An engine may write the client's description in the background.
+    // An engine may write the client info in the background.
     let complete = async || {
         let inspection = shown().await;
         inspection.holders.iter().chain(&inspection.waiters).all(|party| {
@@ -49,7 +48,7 @@ pub async fn holders_and_waiters_are_shown_with_their_clients(store: &dyn Store)
                 && party.since >= Some(Duration::from_millis(50))
         })
     };
-    eventually(store, "everybody is shown with client and age", complete).await;
+    eventually(store, "every claim is shown with its client and age", complete).await;
     let inspection = shown().await;
     let elapsed = store.world().now().since(begun);
     for party in inspection.holders.iter().chain(&inspection.waiters) {
@@ -71,7 +70,7 @@ pub async fn a_watch_reports_each_change_of_holder(store: &dyn Store) {
             return;
         }
         match follower.watched(&resource, lock.clone()).await {
-            Ok(changed) => assert!(!changed.has_holders_of(&lock), "nothing has changed"),
+            Ok(changed) => assert!(!changed.has_holders_of(&lock), "the holders must differ"),
             // An engine may leave some states, or all, to the polling of its caller.
             Err(error) if error.kind() == ErrorKind::Unsupported => {}
             Err(error) => panic!("{error:?}"),
@@ -100,13 +99,13 @@ fn is_plausible(party: &ClaimInfo, elapsed: Duration) {
     let since = party.since.expect("checked with the clients");
     assert!(
         since <= elapsed + Duration::from_secs(1),
-        "nobody is older than the suite ({elapsed:?}), got {since:?}"
+        "no claim can be older than the suite ({elapsed:?}), got {since:?}"
     );
-    let left = party.lease_left.expect("every hold and place of these has an end");
-    assert!(left <= lasting().ttl, "nothing lasts longer than the TTL, got {left:?}");
+    let left = party.lease_left.expect("every hold and queue entry here has an expiry");
+    assert!(left <= lasting().ttl, "no claim may outlast the TTL, got {left:?}");
     assert!(
         left + elapsed + Duration::from_secs(1) >= lasting().place_life,
-        "nothing is shorter than a place, got {left:?}"
+        "no claim may expire sooner than a queue entry, got {left:?}"
     );
 }
 
@@ -127,7 +126,7 @@ pub async fn the_list_shows_what_is_in_use_sorted_by_name(store: &dyn Store) {
         let list = second.list().await;
         assert!(
             list.is_sorted_by(|a, b| a.resource < b.resource),
-            "the list is sorted by name, each once: {list:?}"
+            "the list must be sorted by name, without duplicates: {list:?}"
         );
         list.into_iter()
             .filter(|inspection| inspection.resource.as_str().starts_with(prefix.as_str()))
@@ -142,14 +141,13 @@ pub async fn the_list_shows_what_is_in_use_sorted_by_name(store: &dyn Store) {
         let holder = held
             .iter()
             .find(|attempt| attempt.resource == inspection.resource)
-            .expect("it is ours");
+            .expect("the suite holds every listed resource");
         assert_eq!(claims(&inspection.holders), [(Some(holder.claim), ClaimState::Live)]);
     }
     for attempt in &held {
         attempt.released().await;
     }
-    eventually(store, "nothing is listed once nobody holds", async || ours().await.is_empty())
-        .await;
+    eventually(store, "released locks are unlisted", async || ours().await.is_empty()).await;
 }
 
 /// A resource with waiters is listed with them.
@@ -173,7 +171,7 @@ pub async fn the_list_shows_waiters(store: &dyn Store) {
     no_residue(store, &first, &resource).await;
 }
 
-/// A detached hold says so at once, outlives its client, and is kept and released by its claim.
+/// A detached hold is shown as such at once, outlives its client, and is managed by its claim id.
 pub async fn a_detached_hold_outlives_its_client(store: &dyn Store) {
     let (first, second) = (Actor::join(store).await, Actor::join(store).await);
     let resource = fresh_name(store);
@@ -185,7 +183,7 @@ pub async fn a_detached_hold_outlives_its_client(store: &dyn Store) {
     let detached = [(Some(holder.claim), ClaimState::Detached)];
     assert_eq!(claims(&second.inspect(&resource).await.holders), detached);
     let by_claim = holder.seen_by(&second);
-    first.engine.close().await.expect("a client can say goodbye");
+    first.engine.close().await.expect("the engine must close");
     drop((holder, first));
     assert_eq!(claims(&second.inspect(&resource).await.holders), detached);
     second.attempt(&resource).busy().await;
@@ -194,13 +192,13 @@ pub async fn a_detached_hold_outlives_its_client(store: &dyn Store) {
     no_residue(store, &second, &resource).await;
 }
 
-/// A client that says goodbye leaves its holds to their leases.
+/// Closing an engine releases none of its holds: they stay until their leases expire.
 pub async fn a_goodbye_touches_no_hold(store: &dyn Store) {
     let (first, second) = (Actor::join(store).await, Actor::join(store).await);
     let resource = fresh_name(store);
     let holder = first.holder(&resource).await;
     let by_claim = holder.seen_by(&second);
-    first.engine.close().await.expect("a client can say goodbye");
+    first.engine.close().await.expect("the engine must close");
     drop((holder, first));
     second.attempt(&resource).busy().await;
     by_claim.renewed().await;

@@ -1,10 +1,10 @@
-//! Holds that end by time, and requests that must not revive them.
+//! Holds that expire, and requests that must not revive them.
 
 use super::Store;
 use super::actor::{Actor, BRIEF, brief, fresh_name, lasting, no_residue, not_before};
 use leasehold_core::{ClaimReply, RenewReply};
 
-/// A lease that is not renewed ends, and the waiter holds.
+/// A lease that is not renewed expires, and the waiter is granted the lock.
 pub async fn an_expired_hold_goes_to_the_waiter(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
@@ -14,22 +14,20 @@ pub async fn an_expired_hold_goes_to_the_waiter(store: &dyn Store) {
     let mut waiter = actor.attempt(&resource);
     let grant = waiter.until_granted().await;
     not_before(store, sent, BRIEF);
-    assert!(grant.token > token, "the later grant has the larger token");
+    assert!(grant.token > token, "a later grant must have a larger token");
     dies.lost().await;
     waiter.renewed().await;
     waiter.released().await;
     no_residue(store, &actor, &resource).await;
 }
 
-/// A lease is not over before its time: a rival that asks all along is not granted while renewals
-/// go through.
+/// A renewed lease does not expire at its old deadline: a polling contender is never granted.
 pub async fn a_renewed_hold_outlives_its_ttl(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
     let mut holder = actor.attempt(&resource).with(brief()).holding().await;
     holder.terms = lasting();
-    // On a slow machine the lease may end before the renewal: then there is nothing to look at yet,
-    // and it is tried again.
+    // Retry if a slow machine lets the lease expire before the renewal.
     while holder.renew().await == RenewReply::Lost {
         holder = actor.attempt(&resource).with(brief());
         holder.until_granted().await;
@@ -45,8 +43,7 @@ pub async fn a_renewed_hold_outlives_its_ttl(store: &dyn Store) {
     no_residue(store, &actor, &resource).await;
 }
 
-/// A renewal after the end is answered as lost, each time it is repeated. It takes nothing from
-/// later holders.
+/// Every renewal after the expiry reports a loss, and does not affect later holders.
 pub async fn a_late_renewal_is_lost_and_revives_nothing(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
@@ -75,7 +72,7 @@ pub async fn a_renewal_never_shortens_the_lease(store: &dyn Store) {
     holder.released().await;
 }
 
-/// A renewal by a claim that never held is lost.
+/// A renewal by a claim that never held the lock reports a loss.
 pub async fn a_strangers_renewal_is_lost(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
@@ -88,8 +85,7 @@ pub async fn a_strangers_renewal_is_lost(store: &dyn Store) {
     no_residue(store, &actor, &resource).await;
 }
 
-/// A claim that asks after its own lease ended queues behind the waiters. Its new grant has a
-/// larger token.
+/// A claim repeated after its lease expired queues behind the waiters, and gets a larger token.
 pub async fn a_claim_after_its_own_expiry_is_a_new_grant_in_queue_order(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
@@ -97,7 +93,7 @@ pub async fn a_claim_after_its_own_expiry_is_a_new_grant_in_queue_order(store: &
     let first = dies.granted().await;
     if !actor.capabilities().queue {
         store.world().sleep(BRIEF * 2).await;
-        assert!(dies.granted().await > first, "the new grant has a larger token");
+        assert!(dies.granted().await > first, "the new grant must have a larger token");
         return;
     }
     let mut waiter = actor.attempt(&resource);
@@ -105,24 +101,23 @@ pub async fn a_claim_after_its_own_expiry_is_a_new_grant_in_queue_order(store: &
     store.world().sleep(BRIEF * 2).await;
     dies.terms = lasting();
     let reply = dies.ask(true).await;
-    assert!(matches!(reply, ClaimReply::Queued(_)), "a lease that ended gives no rank: {reply:?}");
+    assert!(matches!(reply, ClaimReply::Queued(_)), "an expired claim must queue: {reply:?}");
     let second = waiter.until_granted().await.token;
     waiter.released().await;
     let third = dies.until_granted().await.token;
-    assert!(first < second && second < third, "tokens rise: {first}, {second}, {third}");
+    assert!(first < second && second < third, "tokens must increase: {first}, {second}, {third}");
     dies.released().await;
     no_residue(store, &actor, &resource).await;
 }
 
-/// Once a lease has ended, a release finds it absent or taken, and takes nothing from the next
-/// holder.
+/// A release after the expiry finds the lock absent or taken, and does not affect the next holder.
 pub async fn a_late_release_takes_nothing(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
     let dies = actor.attempt(&resource).with(brief()).holding().await;
     let mut next = actor.attempt(&resource);
     next.until_granted().await;
-    // Of several servers, the slowest may have seen the end of the old lease only now.
+    // With several servers, the old lease may only just have expired on the slowest one.
     next.renewed().await;
     dies.taken().await;
     next.renewed().await;

@@ -1,9 +1,8 @@
 //! For authors of engines: the suites that every engine passes (feature `conformance`).
 //!
-//! A suite is a plain async function over a [`Store`]: the fixture that makes clients of one store.
-//! It panics where the engine breaks the [contract](crate::engine::Engine). Give your engine a
-//! fixture and run [`SUITES`], each on a store of its own or all on one: every suite works on
-//! resources of its own.
+//! A suite is a plain async function over a [`Store`], the fixture that creates clients of one
+//! store. It panics if the engine breaks the [contract](crate::engine::Engine). Write a fixture for
+//! your engine and run [`SUITES`]. The suites can share a store, since each uses its own resources.
 //!
 //! ```
 //! use leasehold::conformance::{Pending, SUITES, Store};
@@ -35,11 +34,10 @@
 //! # }
 //! ```
 //!
-//! For one `#[test]` per suite, hand [`for_each_suite!`](crate::for_each_suite) a macro of your
-//! own.
+//! For one `#[test]` per suite, pass your own macro to [`for_each_suite!`](crate::for_each_suite).
 //!
 //! The suites respect an engine's [`Capabilities`](crate::engine::Capabilities): a suite about
-//! queues, permits or pushes ends at once on an engine without them.
+//! queues, permits or pushes returns at once if the engine lacks them.
 //!
 //! Suites use real time on real stores: short leases are 600 ms, everything else waits for a
 //! condition, up to [`Store::patience`]. They run on any tokio runtime with time enabled.
@@ -67,20 +65,20 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A future of a fixture.
+/// The future that a fixture's methods return.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// One suite: panics where the engine breaks the contract. Its future stays on one thread.
+/// One suite, which panics if the engine breaks the contract. Its future is not `Send`.
 pub type Suite = for<'a> fn(&'a dyn Store) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
 
-/// A store under test, and how to become its client.
+/// A store under test, and how to connect to it.
 pub trait Store: Send + Sync {
-    /// Clock and chance.
+    /// Returns the source of time and randomness.
     fn world(&self) -> &World;
 
-    /// A fresh client of the store.
+    /// Connects a new client to the store.
     ///
-    /// All clients of one fixture are clients of the same store, on connections of their own.
+    /// All clients of one fixture must use the same store, each on its own connections.
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>>;
 
     /// How long a suite waits for an expected event before it fails.
@@ -240,14 +238,14 @@ mod tests {
     fn every_suite_that_is_written_is_listed() {
         let files =
             std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/conformance")).unwrap();
-        // Beside the topics there are this file, the actors and the requester.
-        assert_eq!(files.count(), TOPICS.len() + 3, "every topic is looked at here");
+        // The other three files are this one, the test client and the requester.
+        assert_eq!(files.count(), TOPICS.len() + 3, "every topic must be in TOPICS");
         for (topic, source) in TOPICS {
             for line in source.lines() {
                 let Some(rest) = line.strip_prefix("pub async fn ") else { continue };
                 let Some((suite, _)) = rest.split_once("(store: &dyn Store) {") else { continue };
                 let name = format!("{topic}::{suite}");
-                assert!(SUITES.iter().any(|(listed, _)| *listed == name), "{name} is in no list");
+                assert!(SUITES.iter().any(|(listed, _)| *listed == name), "{name} is not listed");
             }
         }
     }

@@ -1,11 +1,11 @@
-//! Each legal name is a resource of its own, even if its characters are special to the store.
+//! Each valid name is a separate resource, even if its characters are special to the store.
 
 use super::Store;
 use super::actor::{Actor, claims, eventually, name, no_residue};
 use crate::engine::ClaimState;
 use leasehold_core::{LeaseTerms, ResourceName};
 
-/// Names that mean something to some store, and names that differ little.
+/// Names with a special meaning in some store, and names that differ only slightly.
 const STRANGE: &[&str] = &[
     "{a}b",
     "}{",
@@ -63,11 +63,10 @@ const STRANGE: &[&str] = &[
     "true",
 ];
 
-/// Every strange name is granted beside all others, is shown as it was given, and leaves nothing
-/// behind.
+/// Unusual names can all be held at once, are shown unchanged, and leave nothing behind.
 pub async fn strange_names_are_resources_of_their_own(store: &dyn Store) {
     let (first, second) = (Actor::join(store).await, Actor::join(store).await);
-    // In front of some, behind others: a store may look at either end of a name.
+    // Both as a prefix and as a suffix: a store may interpret either end of a name.
     let run = format!("{:016x}", store.world().random());
     let names: Vec<ResourceName> = STRANGE
         .iter()
@@ -90,7 +89,7 @@ pub async fn strange_names_are_resources_of_their_own(store: &dyn Store) {
         let all = second.list().await.into_iter().map(|inspection| inspection.resource);
         all.filter(|resource| resource.as_str().contains(&run)).collect::<Vec<_>>() == expected
     };
-    eventually(store, "strange names are listed as they were given", listed).await;
+    eventually(store, "unusual names are listed unchanged", listed).await;
     // A search for residue can be slow, and the other leases would expire meanwhile.
     for attempt in &held {
         attempt.released().await;
@@ -100,7 +99,7 @@ pub async fn strange_names_are_resources_of_their_own(store: &dyn Store) {
     }
 }
 
-/// The longest names are told apart by their last byte.
+/// Names of maximum length are distinct even if only their last byte differs.
 pub async fn the_longest_names_are_told_apart(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let run = format!("{:016x}", store.world().random());
@@ -119,7 +118,7 @@ pub async fn the_longest_names_are_told_apart(store: &dyn Store) {
     }
 }
 
-/// Queues, cooldowns and delays of strange names keep apart too.
+/// Unusual names also have separate queues, cooldowns and lock delays.
 pub async fn strange_names_have_queues_of_their_own(store: &dyn Store) {
     let Some(mut actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let run = format!("{:016x}", store.world().random());

@@ -5,7 +5,7 @@ use super::actor::{Actor, claims, eventually, fresh_name, no_residue, permits_an
 use crate::engine::ClaimState;
 use leasehold_core::{LeaseSpan, RenewReply, Want};
 
-/// As many hold as fit, and the next is busy.
+/// Claims are granted while their permits fit, and the next one is busy.
 pub async fn as_many_hold_as_fit(store: &dyn Store) {
     let Some(actor) = Actor::join_if(store, |can| can.permits).await else { return };
     let resource = fresh_name(store);
@@ -20,14 +20,13 @@ pub async fn as_many_hold_as_fit(store: &dyn Store) {
     actor.attempt(&resource).wanting(3, 3).busy().await;
     let again = actor.attempt(&resource).wanting(2, 3).holding().await;
     let shown = actor.inspect(&resource).await;
-    assert_eq!(shown.holders.len(), 2, "both holders are shown: {shown:?}");
+    assert_eq!(shown.holders.len(), 2, "both holders must be shown: {shown:?}");
     again.released().await;
     one.released().await;
     no_residue(store, &actor, &resource).await;
 }
 
-/// Readers that come after a waiting writer wait behind it, so that it never starves; its release
-/// lets them all in.
+/// Readers queue behind a waiting writer, so it cannot starve. Its release grants them all.
 pub async fn readers_wait_behind_a_waiting_writer(store: &dyn Store) {
     let Some(mut actor) = Actor::join_if(store, permits_and_queue).await else { return };
     let resource = fresh_name(store);
@@ -55,7 +54,7 @@ pub async fn readers_wait_behind_a_waiting_writer(store: &dyn Store) {
     }
     assert!(
         tokens.is_sorted_by(|a, b| a < b),
-        "grants of one release are made in order of arrival: {tokens:?}"
+        "one release must grant in order of arrival: {tokens:?}"
     );
     for reader in &late {
         reader.renewed().await;
@@ -64,7 +63,7 @@ pub async fn readers_wait_behind_a_waiting_writer(store: &dyn Store) {
     no_residue(store, &actor, &resource).await;
 }
 
-/// A writer that gives up waiting lets in the readers behind it.
+/// When a waiting writer withdraws, the readers behind it are granted.
 pub async fn a_withdrawn_writer_lets_readers_in(store: &dyn Store) {
     let Some(mut actor) = Actor::join_if(store, permits_and_queue).await else { return };
     let resource = fresh_name(store);
@@ -81,8 +80,7 @@ pub async fn a_withdrawn_writer_lets_readers_in(store: &dyn Store) {
     no_residue(store, &actor, &resource).await;
 }
 
-/// A renewal for fewer permits gives the rest to the waiters. A renewal for more permits takes
-/// nothing.
+/// A renewal for fewer permits passes the rest to the waiters. One for more permits gains none.
 pub async fn a_renewal_for_fewer_permits_is_a_downgrade(store: &dyn Store) {
     let Some(mut actor) = Actor::join_if(store, permits_and_queue).await else { return };
     let resource = fresh_name(store);
@@ -103,8 +101,8 @@ pub async fn a_renewal_for_fewer_permits_is_a_downgrade(store: &dyn Store) {
     no_residue(store, &actor, &resource).await;
 }
 
-/// Clients may disagree about the number of permits: the number in use counts, and the engine
-/// reports it to those that want a part of another one.
+/// If clients disagree about the capacity, the one in use applies. The engine reports it to claims
+/// that request a part of a different capacity.
 pub async fn claims_follow_the_number_in_use(store: &dyn Store) {
     let Some(actor) = Actor::join_if(store, |can| can.permits).await else { return };
     let resource = fresh_name(store);
@@ -113,16 +111,16 @@ pub async fn claims_follow_the_number_in_use(store: &dyn Store) {
     first.granted().await;
     second.granted().await;
     let reported = async || actor.engine.capacity_in_use(second.claim) == Some(3);
-    eventually(store, "the number in use is reported", reported).await;
+    eventually(store, "the capacity in use is reported", reported).await;
     actor.attempt(&resource).wanting(1, 9).busy().await;
     let mut all = actor.attempt(&resource).wanting(9, 9);
     second.released().await;
     all.busy().await;
     first.released().await;
-    assert_eq!(actor.engine.capacity_in_use(all.claim), None, "it wants all, however many");
+    assert_eq!(actor.engine.capacity_in_use(all.claim), None, "it fits any capacity");
     no_residue(store, &actor, &resource).await;
 
-    // The first claim of a free lock brings its own number.
+    // The first claim for a free lock sets the capacity.
     let two = actor.attempt(&resource).wanting(2, 2).holding().await;
     actor.attempt(&resource).wanting(1, 9).busy().await;
     two.renewed().await;
@@ -130,7 +128,7 @@ pub async fn claims_follow_the_number_in_use(store: &dyn Store) {
     no_residue(store, &actor, &resource).await;
 }
 
-/// More permits let waiters in at once, and fewer end no hold.
+/// Adding permits grants waiters at once, and removing permits ends no hold.
 pub async fn a_resize_lets_waiters_in_and_ends_no_hold(store: &dyn Store) {
     let Some(mut actor) = Actor::join_if(store, permits_and_queue).await else { return };
     let resource = fresh_name(store);
@@ -155,7 +153,7 @@ pub async fn a_resize_lets_waiters_in_and_ends_no_hold(store: &dyn Store) {
     no_residue(store, &actor, &resource).await;
 }
 
-/// A free lock has no number of permits yet, and a mutex has no other than one.
+/// A free lock has no capacity to resize, and a mutex always has one permit.
 pub async fn only_permits_in_use_are_resized(store: &dyn Store) {
     let Some(actor) = Actor::join_if(store, |can| can.permits).await else { return };
     let resource = fresh_name(store);
@@ -168,7 +166,7 @@ pub async fn only_permits_in_use_are_resized(store: &dyn Store) {
     no_residue(store, &actor, &resource).await;
 }
 
-/// A detached hold keeps all its permits, also if another client renews it.
+/// A detached hold keeps all its permits, even if another client renews it.
 pub async fn detached_permits_outlive_their_client(store: &dyn Store) {
     let (first, second) = (Actor::join(store).await, Actor::join(store).await);
     if !(first.capabilities().permits && first.capabilities().detached_holds) {
@@ -178,7 +176,7 @@ pub async fn detached_permits_outlive_their_client(store: &dyn Store) {
     let holder = first.attempt(&resource).wanting(2, 3).holding().await;
     assert_ne!(holder.renew_as(true).await, RenewReply::Lost);
     let mut by_claim = holder.seen_by(&second);
-    first.engine.close().await.expect("a client can say goodbye");
+    first.engine.close().await.expect("the engine must close");
     drop((holder, first));
     by_claim.want = Want::AS_HELD;
     by_claim.renewed().await;

@@ -1,7 +1,7 @@
 //! Readers, writers and mutexes of one resource, for engines with permits.
 //!
-//! A mutex excludes readers, and is the writer among them. In which order they get the lock is up to
-//! the engine where the mutex came first.
+//! A mutex excludes readers, and acts as their writer. If the mutex came first, the engine may
+//! grant them in any order.
 
 use super::Store;
 use super::actor::{Actor, Attempt, fresh_name, no_residue, permits_and_queue};
@@ -10,13 +10,11 @@ use leasehold_core::{RenewReply, ResourceName, Want};
 /// More permits than readers hold at once in these suites.
 const PERMITS: u32 = 64;
 
-/// One of many readers.
 fn reader(actor: &Actor, resource: &ResourceName) -> Attempt {
     actor.attempt(resource).wanting(1, PERMITS)
 }
 
-/// A mutex that comes to readers waits for them all, and those that come later wait for it. Its
-/// renewals keep the lock closed.
+/// A mutex waits for all current readers, and later readers wait for it, also after its renewals.
 pub async fn a_mutex_among_readers_is_the_writer(store: &dyn Store) {
     let Some(mut actor) = Actor::join_if(store, permits_and_queue).await else { return };
     let resource = fresh_name(store);
@@ -41,7 +39,7 @@ pub async fn a_mutex_among_readers_is_the_writer(store: &dyn Store) {
     no_residue(store, &actor, &resource).await;
 }
 
-/// Readers that come to a mutex wait until it is gone, and then share the lock.
+/// Readers wait until a mutex is released, and then share the lock.
 pub async fn readers_share_the_lock_after_a_mutex(store: &dyn Store) {
     let Some(actor) = Actor::join_if(store, |can| can.permits).await else { return };
     let resource = fresh_name(store);
@@ -63,7 +61,7 @@ pub async fn readers_share_the_lock_after_a_mutex(store: &dyn Store) {
     no_residue(store, &actor, &resource).await;
 }
 
-/// Readers, writers and mutexes that come in any order: the last two hold alone.
+/// In any order of readers, writers and mutexes, a writer or a mutex is always the only holder.
 pub async fn nobody_holds_beside_a_writer_or_a_mutex(store: &dyn Store) {
     let actors = [Actor::join(store).await, Actor::join(store).await];
     if !actors[0].capabilities().permits {
@@ -139,7 +137,7 @@ pub async fn each_kind_keeps_its_limit_after_any_other(store: &dyn Store) {
     }
 }
 
-/// Who renews a detached writer by its claim need not know that it writes.
+/// A client can renew a detached writer by its claim id without knowing that it is a writer.
 pub async fn a_detached_writer_stays_one(store: &dyn Store) {
     let (first, second) = (Actor::join(store).await, Actor::join(store).await);
     if !(first.capabilities().permits && first.capabilities().detached_holds) {
@@ -149,7 +147,7 @@ pub async fn a_detached_writer_stays_one(store: &dyn Store) {
     let writer = first.attempt(&resource).wanting(PERMITS, PERMITS).holding().await;
     assert_ne!(writer.renew_as(true).await, RenewReply::Lost);
     let mut by_claim = writer.seen_by(&second);
-    first.engine.close().await.expect("a client can say goodbye");
+    first.engine.close().await.expect("the engine must close");
     drop((writer, first));
     by_claim.want = Want::AS_HELD;
     by_claim.renewed().await;

@@ -1,4 +1,4 @@
-//! A client without claim machines: sends single requests to an engine and awaits their replies.
+//! A client without the claim state machine, for sending single requests to an engine.
 
 use crate::engine::{ClientInfo, Context, Engine, Event, EventSender, PendingReplies, Request};
 use crate::error::Error;
@@ -47,13 +47,12 @@ impl Requester {
         Ok((Requester { engine, replies, capacities }, heard))
     }
 
-    /// The number of permits in use that the engine has reported for a claim: see
-    /// [`EventSender::capacity`].
+    /// Returns the capacity that the engine reported for a claim with [`EventSender::capacity`].
     pub(super) fn capacity_in_use(&self, claim: ClaimId) -> Option<u32> {
         self.capacities.locked().get(&claim).copied()
     }
 
-    /// Sends a claim at once. Dropping the future does not take it back.
+    /// Sends a claim at once. Dropping the future does not cancel the request.
     pub fn claim(
         &self,
         request: Request,
@@ -61,7 +60,7 @@ impl Requester {
         self.replies.claim(&*self.engine, request)
     }
 
-    /// Sends a renewal at once. Dropping the future does not take it back.
+    /// Sends a renewal at once. Dropping the future does not cancel the request.
     pub fn renew(
         &self,
         request: Request,
@@ -69,7 +68,7 @@ impl Requester {
         self.replies.renew(&*self.engine, request)
     }
 
-    /// Sends a release at once. Dropping the future does not take it back.
+    /// Sends a release at once. Dropping the future does not cancel the request.
     pub fn release(
         &self,
         request: Request,

@@ -5,7 +5,7 @@ use super::actor::{Actor, BRIEF, brief, claims, fresh_name, no_residue, not_befo
 use crate::engine::ClaimState;
 use leasehold_core::{ClaimReply, LeaseTerms, ReleaseMode, ReleaseReply};
 
-/// A revoked holder is told and renews no more; the next in line waits for its release.
+/// A revoked holder is notified and cannot renew. The next claim waits for its release.
 pub async fn a_revoked_hold_ends_with_its_release(store: &dyn Store) {
     let (mut first, mut second) = (Actor::join(store).await, Actor::join(store).await);
     let operator = Actor::join(store).await;
@@ -19,10 +19,10 @@ pub async fn a_revoked_hold_ends_with_its_release(store: &dyn Store) {
     assert_eq!(
         seen.release(ReleaseMode::Revoke).await,
         ReleaseReply::Released,
-        "a repeat is answered the same"
+        "a repeat gets the same reply"
     );
     holder.lost().await;
-    assert_eq!(holder.ask(true).await, ClaimReply::Stale, "a revoked claim is never granted again");
+    assert_eq!(holder.ask(true).await, ClaimReply::Stale, "a revoked claim must be stale");
     let shown = operator.inspect(&resource).await;
     assert_eq!(claims(&shown.holders), [(Some(holder.claim), ClaimState::Revoked)]);
     let mut next = second.attempt(&resource);
@@ -39,7 +39,7 @@ pub async fn a_revoked_hold_ends_with_its_release(store: &dyn Store) {
     no_residue(store, &first, &resource).await;
 }
 
-/// A revoked hold whose holder never answers ends with its old lease, not sooner.
+/// If a revoked holder never releases, the lock is free when its lease expires, and not sooner.
 pub async fn a_revoked_hold_ends_with_its_old_lease(store: &dyn Store) {
     let (first, operator) = (Actor::join(store).await, Actor::join(store).await);
     let resource = fresh_name(store);
@@ -56,7 +56,7 @@ pub async fn a_revoked_hold_ends_with_its_old_lease(store: &dyn Store) {
     no_residue(store, &first, &resource).await;
 }
 
-/// `RevokeNow` lets the next in line in at once; nothing that the old holder does harms it.
+/// `RevokeNow` grants the next claim at once, and the old holder's requests do not affect it.
 pub async fn revoking_now_lets_the_next_in_at_once(store: &dyn Store) {
     let (mut first, mut second) = (Actor::join(store).await, Actor::join(store).await);
     let operator = Actor::join(store).await;
@@ -72,7 +72,7 @@ pub async fn revoking_now_lets_the_next_in_at_once(store: &dyn Store) {
         holder.revoked_by(&operator, ReleaseMode::RevokeNow).await;
         next.granted().await
     };
-    assert!(later > token, "the next grant has the larger token");
+    assert!(later > token, "the next grant must have a larger token");
     if first.capabilities().push {
         first.hear_revoked(holder.claim).await;
     }
@@ -83,7 +83,7 @@ pub async fn revoking_now_lets_the_next_in_at_once(store: &dyn Store) {
     no_residue(store, &first, &resource).await;
 }
 
-/// Revoking a waiter withdraws it, in either manner; the others keep their order.
+/// Revoking a waiter withdraws it in either mode. The others keep their order.
 pub async fn a_revoked_waiter_is_withdrawn(store: &dyn Store) {
     let Some(first) = Actor::join_if(store, |can| can.queue).await else { return };
     let mut second = Actor::join(store).await;
@@ -106,20 +106,19 @@ pub async fn a_revoked_waiter_is_withdrawn(store: &dyn Store) {
     no_residue(store, &first, &resource).await;
 }
 
-/// Revoking a claim that does not hold changes nothing. The reply is that it is absent, or that
-/// another claim holds.
+/// Revoking an unknown claim changes nothing. The reply is `Absent`, or `Taken` if another holds.
 pub async fn revoking_a_stranger_takes_nothing(store: &dyn Store) {
     let actor = Actor::join(store).await;
     let resource = fresh_name(store);
     let stranger = actor.attempt(&resource);
     let mut holder = actor.attempt(&resource);
     for manner in [ReleaseMode::Revoke, ReleaseMode::RevokeNow] {
-        assert_eq!(stranger.release(manner).await, ReleaseReply::Absent, "nobody holds");
+        assert_eq!(stranger.release(manner).await, ReleaseReply::Absent, "the lock is free");
     }
     holder.granted().await;
     for manner in [ReleaseMode::Revoke, ReleaseMode::RevokeNow] {
         let reply = stranger.release(manner).await;
-        assert!(matches!(reply, ReleaseReply::Taken(_)), "another holds: {reply:?}");
+        assert!(matches!(reply, ReleaseReply::Taken(_)), "another claim holds the lock: {reply:?}");
     }
     holder.renewed().await;
     holder.released().await;

@@ -1,10 +1,10 @@
-//! Fencing tokens: larger than that of every grant before, of any client and any resource.
+//! Fencing tokens: each is larger than those of all earlier grants, to any client.
 
 use super::Store;
 use super::actor::{Actor, BRIEF, brief, fresh_name};
 use leasehold_core::Token;
 
-/// Tokens rise over clients, resources, releases and repeats alike.
+/// Tokens increase across clients, resources, releases and repeated claims.
 pub async fn tokens_rise_across_clients_and_resources(store: &dyn Store) {
     let actors = [Actor::join(store).await, Actor::join(store).await, Actor::join(store).await];
     let mut resources = [fresh_name(store), fresh_name(store)];
@@ -33,11 +33,11 @@ pub async fn a_new_client_starts_above_all_earlier_tokens(store: &dyn Store) {
         let mut attempt = actor.attempt(&resource);
         last.rises_to(attempt.granted().await);
         attempt.released().await;
-        actor.engine.close().await.expect("a client can say goodbye");
+        actor.engine.close().await.expect("the engine must close");
     }
 }
 
-/// A hand-off takes a token of its own, in the order of grants.
+/// A hand-off gets its own token, in the order of grants.
 pub async fn a_hand_offs_token_is_between_those_around_it(store: &dyn Store) {
     let Some(mut actor) = Actor::join_if(store, |can| can.queue).await else { return };
     let resource = fresh_name(store);
@@ -69,7 +69,7 @@ pub async fn tokens_rise_after_an_expiry(store: &dyn Store) {
     next.released().await;
 }
 
-/// Tokens that are set aside for a holder are larger than all before and smaller than all after.
+/// A holder's spare tokens are larger than all earlier tokens and smaller than all later ones.
 pub async fn tokens_set_aside_are_between_the_grants_around_them(store: &dyn Store) {
     let actors = [Actor::join(store).await, Actor::join(store).await];
     if !actors[0].capabilities().spare_tokens {
@@ -84,7 +84,7 @@ pub async fn tokens_set_aside_are_between_the_grants_around_them(store: &dyn Sto
             .renewed_with(count)
             .await
             .block
-            .expect("a holder is given the tokens that it asks for");
+            .expect("a holder must get the spare tokens that it requests");
         assert!((1..=count).contains(&block.count), "{block:?} of {count}");
         last.rises_to(block.first);
         last.rises_to_if_larger(block.first.after(block.count - 1));
@@ -95,7 +95,7 @@ pub async fn tokens_set_aside_are_between_the_grants_around_them(store: &dyn Sto
         }
         elsewhere.released().await;
     }
-    assert_eq!(holder.renewed_with(0).await.block, None, "who asks for none is given none");
+    assert_eq!(holder.renewed_with(0).await.block, None, "no spare tokens were requested");
     holder.released().await;
 }
 
@@ -108,7 +108,7 @@ pub async fn an_inspection_shows_the_last_token(store: &dyn Store) {
     let shown = actor.inspect(&resource).await;
     assert!(
         shown.holders[0].token.is_none_or(|shown| shown == token),
-        "the token shown is the last one, {token}: {shown:?}"
+        "the token shown must be the last one, {token}: {shown:?}"
     );
     holder.released().await;
 }
@@ -117,9 +117,9 @@ pub async fn an_inspection_shows_the_last_token(store: &dyn Store) {
 struct Last(Option<Token>);
 
 impl Last {
-    /// The end of a block of one is its beginning.
+    /// For the last token of a block, which equals the first if the block has only one.
     fn rises_to_if_larger(&mut self, token: Option<Token>) {
-        assert!(self.0 <= token, "a block has an end");
+        assert!(self.0 <= token, "a block must not end before it begins");
         self.0 = token;
     }
 

@@ -1,4 +1,4 @@
-//! Decides which requests may read the page's data, and which may force-release locks.
+//! Decides which requests may read the dashboard's data, and which may force-release locks.
 
 use super::listener::Peer;
 use crate::args::Serve;
@@ -8,22 +8,20 @@ use axum::http::{HeaderMap, StatusCode};
 use std::net::IpAddr;
 use std::path::Path;
 
-/// The shortest token, in characters.
 const TOKEN_MIN: usize = 16;
 
-/// A proxy in front of this server names its client in one of these.
 const PROXIED: [&str; 2] = ["forwarded", "x-forwarded-for"];
 
-/// Carries the token. `Authorization` does too, but a proxy with basic authentication needs that.
+/// An alternative to `Authorization`, which a proxy with basic authentication uses itself.
 const TOKEN_HEADER: &str = "x-leasehold-token";
 
-/// Why a request is refused: a status, and a line for people.
+/// The status and the error message for a rejected request.
 pub type Refusal = (StatusCode, String);
 
-/// The rules for the page, its data and its actions.
+/// The access rules for the dashboard, its data and its actions.
 #[derive(Debug)]
 pub struct Access {
-    /// Names of this host, in small letters.
+    /// The accepted host names, in lower case.
     hosts: Vec<String>,
     token: Option<String>,
     /// True if locks can be force-released.
@@ -34,7 +32,7 @@ impl Access {
     /// Reads the rules from the options.
     ///
     /// # Errors
-    /// Bad usage, if there is no good token in its file.
+    /// Bad usage, if the token file does not contain a valid token.
     pub fn new(args: &Serve) -> Result<Access, Fault> {
         let own = leasehold::ClientInfo::this_process(None).host;
         let names = [host_of(&args.listen).to_owned(), own];
@@ -46,13 +44,10 @@ impl Access {
         })
     }
 
-    /// Checks a request for a file of the page, which holds no data.
-    ///
-    /// A page of another site can reach this server by a name of its own that leads here. The name
-    /// gives it away.
+    /// Checks the `Host` header, to prevent DNS rebinding. Static files need no other check.
     ///
     /// # Errors
-    /// The refusal.
+    /// If the host is neither an IP address nor a known name.
     pub fn check_page(&self, headers: &HeaderMap) -> Result<(), Refusal> {
         let host = text(headers, HOST.as_str()).unwrap_or_default();
         let name = host_of(host);
@@ -70,13 +65,13 @@ impl Access {
     /// Checks a request for data.
     ///
     /// # Errors
-    /// The refusal.
+    /// If the host or the origin is wrong, or a required token is missing or wrong.
     pub fn check_data(&self, peer: &Peer, headers: &HeaderMap) -> Result<(), Refusal> {
         self.check_page(headers)?;
         check_site(headers)?;
         let is_proxied = PROXIED.iter().any(|name| headers.contains_key(*name));
         let is_local = peer.address.ip().to_canonical().is_loopback() && !is_proxied;
-        // Not every proxy on this host says that it is one.
+        // A local proxy may not identify itself, so a configured token is always required.
         if is_local && self.token.is_none() {
             return Ok(());
         }
@@ -86,7 +81,7 @@ impl Access {
     /// Checks a request to force-release a lock.
     ///
     /// # Errors
-    /// The refusal.
+    /// If the host, the origin or the token is wrong, or force-releases are not allowed.
     pub fn check_release(&self, headers: &HeaderMap) -> Result<(), Refusal> {
         self.check_page(headers)?;
         check_site(headers)?;
@@ -110,13 +105,13 @@ impl Access {
             Some(_) => "wrong token",
             None => "the dashboard needs its token, in the header X-Leasehold-Token",
         };
-        // After a 401, a browser forgets the password that it has for a proxy.
+        // A 401 makes a browser forget its basic-auth password for a proxy.
         let is_browser = headers.contains_key(TOKEN_HEADER);
         Err((if is_browser { StatusCode::FORBIDDEN } else { StatusCode::UNAUTHORIZED }, why.into()))
     }
 }
 
-/// Refuses requests that a page of another site sends.
+/// Rejects cross-site requests.
 fn check_site(headers: &HeaderMap) -> Result<(), Refusal> {
     let host = text(headers, HOST.as_str()).unwrap_or_default();
     let is_own = |origin: &str| {
@@ -125,7 +120,7 @@ fn check_site(headers: &HeaderMap) -> Result<(), Refusal> {
     };
     let sender = text(headers, "sec-fetch-site").unwrap_or("none");
     if !["none", "same-origin"].contains(&sender) {
-        return Err((StatusCode::FORBIDDEN, "a page of another site sent this request".into()));
+        return Err((StatusCode::FORBIDDEN, "cross-site requests are not allowed".into()));
     }
     let origin = text(headers, ORIGIN.as_str()).unwrap_or_default();
     if headers.contains_key(ORIGIN) && !is_own(origin) {
@@ -141,13 +136,12 @@ fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// Returns the host of an address that people may have copied from their browser.
+/// Returns the host of an address, which may be a URL copied from a browser.
 fn bare_host(address: &str) -> String {
     let (_, site) = address.split_once("://").unwrap_or(("", address));
     host_of(site.trim_end_matches('/')).to_ascii_lowercase()
 }
 
-/// Returns the host of an address without its port.
 fn host_of(address: &str) -> &str {
     match address.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
@@ -155,7 +149,6 @@ fn host_of(address: &str) -> &str {
     }
 }
 
-/// Compares in a time that does not tell how much of the token is right.
 fn is_equal(given: &[u8], token: &str) -> bool {
     let differences =
         given.iter().zip(token.bytes()).fold(0, |sum, (one, other)| sum | (one ^ other));
@@ -169,7 +162,7 @@ fn token(file: &Path) -> Result<String, Fault> {
     read.map_err(|error| wrong(&error.to_string()))?;
     let token = line.split('\r').next().unwrap_or_default().trim();
     if token.chars().count() < TOKEN_MIN {
-        return Err(wrong(&format!("its first line needs {TOKEN_MIN} characters or more")));
+        return Err(wrong(&format!("the token must have at least {TOKEN_MIN} characters")));
     }
     if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(wrong(

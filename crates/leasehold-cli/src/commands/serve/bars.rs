@@ -1,4 +1,4 @@
-//! Holds and waits as the page gets them and a file keeps them: bars of a timeline.
+//! Holds and waits as timeline bars: their format in the dashboard and in the history file.
 
 use crate::monitor::{ClaimEnd, ClaimRole, EndCause, EndedClaim, Ending, SeenClaim};
 use crate::output::stderr::printable;
@@ -6,17 +6,16 @@ use crate::output::view::millis;
 use leasehold::ClaimState;
 use serde::{Deserialize, Serialize};
 
-/// A hold or a wait, under way or ended. Times are milliseconds since 1970.
+/// A hold or a wait, ongoing or ended. Times are Unix milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimBar {
-    /// Whether the claim holds or waits.
     pub role: ClaimRole,
     /// When it began.
     pub from: u64,
-    /// When it ended. If it is under way: when its lease ends, unless that is renewed.
+    /// When it ended or, if it is ongoing, when its lease expires unless renewed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<u64>,
-    /// How it ended. Version 0.1 knows no [`ClaimEnd::Unknown`], so that is [`ClaimEnd::Gone`] here.
+    /// How it ended. [`ClaimEnd::Unknown`] is stored as [`ClaimEnd::Gone`], for version 0.1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end: Option<ClaimEnd>,
     /// How a hold ended.
@@ -28,10 +27,9 @@ pub struct ClaimBar {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_overdue: bool,
     state: ClaimState,
-    /// The id of the claim.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub claim: Option<String>,
-    /// A text, since it may be larger than the numbers of JavaScript.
+    /// A string, since a token may exceed the integer range of JavaScript.
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -49,7 +47,7 @@ pub struct ClaimBar {
 }
 
 impl ClaimBar {
-    /// Returns the bar of a claim that is under way.
+    /// Returns the bar of an ongoing claim.
     pub fn of(role: ClaimRole, seen: &SeenClaim) -> ClaimBar {
         let info = &seen.info;
         let about = info.about.as_ref();
@@ -81,7 +79,7 @@ impl ClaimBar {
         bar
     }
 
-    /// Notes how the claim ended.
+    /// Records how the claim ended.
     pub fn set_ending(&mut self, Ending { end, cause }: Ending) {
         self.end = Some(if end == ClaimEnd::Unknown { ClaimEnd::Gone } else { end });
         self.outcome = (self.role == ClaimRole::Holds).then_some(end);
@@ -93,7 +91,7 @@ impl ClaimBar {
         self.end.is_some_and(ClaimEnd::is_loss)
     }
 
-    /// Names the process of the claim.
+    /// Describes the process that made the claim.
     pub fn process(&self) -> String {
         let (Some(program), Some(host), Some(pid)) = (&self.program, &self.host, self.pid) else {
             return if self.foreign.is_some() { "a foreign client" } else { "an unknown client" }

@@ -1,17 +1,17 @@
-//! Finds likely deadlocks: processes that each hold a lock and wait for the next one's. Pure.
+//! Finds likely deadlocks: cycles of processes that each wait for a lock that the next one holds.
 //!
-//! A store knows clients, not threads, and a service may lead one role while it stands by for
-//! another. So only waits count whose clients have posted a notice that they are blocked.
+//! A store tracks clients, not threads, and a service may lead one election while it is a standby
+//! in another. So a wait counts only if its client has published a notice that it is blocked.
 
 use crate::monitor::{History, LockHistory, SeenClaim, Snapshot};
 use leasehold::{ClaimInfo, ClaimState, Notice, ResourceName};
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// How long each wait of a cycle has lasted before it is reported.
+/// How long each wait in a cycle must last before the cycle is reported.
 const STUCK: Duration = Duration::from_secs(10);
 
-/// The start times of two claims may be off by this much.
+/// The tolerance when the start times of two claims are compared.
 const SLACK: Duration = Duration::from_millis(500);
 
 /// A waiter, and the holder that it waits for.
@@ -19,7 +19,7 @@ const SLACK: Duration = Duration::from_millis(500);
 pub struct WaitsFor<'h> {
     /// The lock.
     pub resource: &'h ResourceName,
-    /// The waiter. It, or a run around it, is the holder of the previous step.
+    /// The waiter. Its client, or an outer run, is the holder of the previous edge.
     pub waiter: &'h SeenClaim,
     /// The holder.
     pub holder: &'h SeenClaim,
@@ -28,20 +28,19 @@ pub struct WaitsFor<'h> {
 /// Finds the cycles among the waits that are known to block.
 #[derive(Debug, Default)]
 pub struct Deadlocks {
-    /// The clients that each client's wait blocks: itself, and the runs around it.
+    /// For each blocked client, the clients that its wait blocks: itself and its outer runs.
     blocked: HashMap<u64, Vec<u64>>,
 }
 
-/// A wait that has lasted long enough.
 struct LongWait<'h> {
     resource: &'h ResourceName,
     lock: &'h LockHistory,
     waiter: &'h SeenClaim,
-    /// False once it is known to wait for a holder that is not stuck.
+    /// False once it is known that no stuck holder prevents the grant.
     is_stuck: bool,
 }
 
-/// The long waits, and the indices of those that block each client.
+/// The long waits, and for each client the indices of the waits that block it.
 #[derive(Default)]
 struct WaitGraph<'h> {
     waits: Vec<LongWait<'h>>,
@@ -64,12 +63,12 @@ impl Deadlocks {
         Deadlocks { blocked }
     }
 
-    /// Returns true for a waiter that is known to be blocked. Any other may be a standby.
+    /// Returns true if the waiter is known to be blocked. Any other waiter may be a standby.
     pub fn is_blocked(&self, waiter: &ClaimInfo) -> bool {
         waiter.claim.is_some_and(|claim| self.blocked.contains_key(&claim.client()))
     }
 
-    /// Returns the cycles. Each starts with its first lock by name.
+    /// Returns the cycles. Each starts with the lock whose name sorts first.
     pub fn cycles<'h>(&self, history: &'h History, now: Duration) -> Vec<Vec<WaitsFor<'h>>> {
         let mut graph = WaitGraph::default();
         for (resource, lock) in history.locks() {
@@ -89,7 +88,7 @@ impl Deadlocks {
 }
 
 impl<'h> WaitGraph<'h> {
-    /// Clears the waits that will end, until only those are left that depend on each other.
+    /// Unmarks the waits that can finish, until only mutually dependent ones remain.
     fn keep_stuck(&mut self) {
         let mut has_changed = true;
         while std::mem::take(&mut has_changed) {
@@ -101,7 +100,7 @@ impl<'h> WaitGraph<'h> {
         }
     }
 
-    /// Returns a stuck holder that keeps this wait from ending, and the wait that blocks the holder.
+    /// Returns a stuck holder that prevents this grant, and the index of the holder's own wait.
     fn next(&self, at: usize) -> Option<(&'h SeenClaim, usize)> {
         let LongWait { lock, waiter, .. } = self.waits[at];
         let stuck = |holder: &'h SeenClaim| {
@@ -123,7 +122,8 @@ impl<'h> WaitGraph<'h> {
 
     fn cycles(&self) -> Vec<Vec<WaitsFor<'h>>> {
         let mut cycles = Vec::new();
-        // The start of the walk that reached each wait first.
+        // For each wait: the start of the first walk that reached it, and its position in that
+        // walk.
         let mut reached = vec![None; self.waits.len()];
         for start in (0..self.waits.len()).filter(|&at| self.waits[at].is_stuck) {
             let (mut at, mut path) = (start, Vec::new());
@@ -163,17 +163,17 @@ mod tests {
         lock_of(name, all(holders), all(waiters))
     }
 
-    /// Returns the locks of each cycle. Clients below 10 are blocked. `nested` has an outer and an
-    /// inner client in each pair.
+    /// Returns each cycle's locks. Clients below 10 are blocked. `nested` has (outer, inner) pairs.
     fn cycles(all: Vec<Inspection>, nested: &[(u64, u64)]) -> Vec<String> {
         let by = |client| claim(client, 1, [0, 0]);
         let inside = nested.iter().map(|it| (Notice::Inside(ClaimId::new(it.0, 1)), by(it.1)));
         let notices = inside.chain((0..10).map(|client| (Notice::Blocked, by(client)))).collect();
         let snapshot = Snapshot { notices, ..snapshot(1_000_000, all) };
-        let (mut history, deadlocks) = (History::new(STUCK), Deadlocks::new(&snapshot));
+        let mut history = History::new(STUCK);
         history.absorb(&snapshot);
         let names =
             |cycle: Vec<WaitsFor>| cycle.iter().map(|step| step.resource.as_str()).collect();
+        let deadlocks = Deadlocks::new(&snapshot);
         deadlocks.cycles(&history, snapshot.when.answered).into_iter().map(names).collect()
     }
 

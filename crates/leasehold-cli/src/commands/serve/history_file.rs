@@ -1,4 +1,4 @@
-//! The file that keeps the page's history over a restart.
+//! The file that persists the dashboard's history across restarts.
 
 use super::bars::ClaimBar;
 use super::past::Past;
@@ -18,7 +18,8 @@ use std::time::Duration;
 /// Only this user may read which process held which lock.
 const PRIVATE: u32 = 0o600;
 
-/// The content of the file. Version 0.1 skips unknown fields, but refuses unknown kinds of trouble.
+/// The file format. Version 0.1 skips unknown fields but rejects unknown incident kinds, so those
+/// are in `other_troubles`.
 #[derive(Serialize, Deserialize)]
 struct StoredHistory<'r> {
     locks: Cow<'r, HashMap<String, VecDeque<ClaimBar>>>,
@@ -31,21 +32,21 @@ struct StoredHistory<'r> {
     open_holds: Vec<(String, ClaimBar)>,
 }
 
-/// A file with the past of all locks.
+/// The file of `--history`.
 #[derive(Debug)]
 pub struct HistoryFile {
     path: PathBuf,
     has_failed: bool,
 }
 
-/// Far more than a history grows to.
+/// Far above the largest possible history.
 const MAX_MIB: u64 = 256;
 
 impl HistoryFile {
-    /// Opens the file, and reads the past from it. It may be missing.
+    /// Opens the file, which is created if it is missing, and loads its history.
     ///
     /// # Errors
-    /// Bad usage, if the file cannot be read or is another program's: it would be replaced.
+    /// Bad usage, if the file is unreadable or has other content, which a save would overwrite.
     pub fn open(path: &Path) -> Result<(HistoryFile, Kept), Fault> {
         let wrong = |why: String| Fault::usage(format!("--history {}: {why}", path.display()));
         let file = HistoryFile { path: path.to_owned(), has_failed: false };
@@ -61,26 +62,27 @@ impl HistoryFile {
             return Ok((file, Kept::default()));
         }
         let mut read: StoredHistory = serde_json::from_slice(&text)
-            .map_err(|error| wrong(format!("not a history of this program ({error})")))?;
+            .map_err(|error| wrong(format!("not a Leasehold history file ({error})")))?;
         read.troubles.append(&mut read.other_troubles);
         let outage = read.troubles.iter().find(|it| it.kind == TroubleKind::StoreDown && it.is_now);
         let outage = outage.map(|it| [it.from, it.to].map(Duration::from_millis));
         let StoredHistory { locks, troubles, samples, open_holds, .. } = read;
         let past = Past { locks: locks.into_owned(), ..Past::default() };
-        Ok((file, Kept { past, troubles: Troubles::kept(troubles), samples, open_holds, outage }))
+        let incidents = Troubles::kept(troubles);
+        Ok((file, Kept { past, troubles: incidents, samples, open_holds, outage }))
     }
 
-    /// Returns the text that the file is to have.
+    /// Returns the content of the file for `records`.
     pub fn text(records: &Records) -> Vec<u8> {
         let troubles = records.troubles.sorted().into_iter().cloned();
         let (troubles, other_troubles) = troubles.partition(|one| one.kind.is_in_first_format());
         let (locks, samples) = (Cow::Borrowed(&records.past.locks), records.samples.clone());
         let open_holds = records.open_holds();
         let stored = StoredHistory { locks, troubles, other_troubles, samples, open_holds };
-        serde_json::to_vec(&stored).expect("texts and numbers always serialise")
+        serde_json::to_vec(&stored).expect("strings and numbers always serialize")
     }
 
-    /// Replaces the file's text, in one step. Reports the first of several errors in a row.
+    /// Replaces the file atomically. Of consecutive errors, only the first is logged.
     pub async fn write(&mut self, text: Vec<u8>) {
         let path = self.path.clone();
         let written =

@@ -1,4 +1,4 @@
-//! Limits the number of connections and their time, so that no client keeps others out.
+//! Limits the number and the duration of connections, so that no client can starve others.
 
 use crate::os::service::file_limit;
 use axum::extract::connect_info::Connected;
@@ -16,14 +16,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep};
 
-/// The number of open connections, if the process may have twice as many files.
 const ROOM: u64 = 256;
 
-/// How long a request and its answer may take together, and how long a connection may be idle. An
-/// inspection takes less, and Prometheus does not wait as long.
+/// Bounds a request with its response, and the idle time of a connection. Longer than both an
+/// inspection and the scrape timeout of Prometheus.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// Accepts connections. Limits their number and their time.
+/// A listener that limits the number of connections and gives each a timeout.
 pub struct LimitedListener {
     listener: TcpListener,
     room: usize,
@@ -32,7 +31,7 @@ pub struct LimitedListener {
 }
 
 impl LimitedListener {
-    /// Accepts the connections of a listener.
+    /// Wraps a listener. Its connections use at most half of the process's file limit.
     pub fn new(listener: TcpListener) -> LimitedListener {
         let files = file_limit().unwrap_or(u64::MAX);
         let room = (files / 2).clamp(1, ROOM) as usize;
@@ -48,8 +47,8 @@ impl Listener for LimitedListener {
         let (stream, address) = Listener::accept(&mut self.listener).await;
         self.inside.retain(|visitor| !visitor.is_closed());
         if self.inside.len() >= self.room {
-            // The oldest connection had the most time. If new ones had to wait instead, clients
-            // that never end would keep all others out.
+            // Evict the oldest. If new connections waited instead, stalled ones could block them
+            // all.
             self.inside.pop_front();
         }
         let (stays, is_out) = oneshot::channel();
@@ -71,7 +70,6 @@ impl Listener for LimitedListener {
 pub struct Peer {
     /// Its address.
     pub address: SocketAddr,
-    /// True if the connection has no timeout.
     is_endless: Arc<AtomicBool>,
 }
 
@@ -81,7 +79,7 @@ impl Peer {
         Peer { address, is_endless: Arc::default() }
     }
 
-    /// Ends the timeout of the connection, for an answer that goes on and on.
+    /// Disables the timeout of the connection, for a streamed or slow response.
     pub fn lift_limit(&self) {
         self.is_endless.store(true, Ordering::Relaxed);
     }
@@ -93,20 +91,20 @@ impl Connected<IncomingStream<'_, LimitedListener>> for Peer {
     }
 }
 
-/// A connection that ends after a timeout, even if its client does not close it.
+/// A connection that is closed after a timeout, even if its client keeps it open.
 pub struct LimitedConnection {
     stream: TcpStream,
     end: Pin<Box<Sleep>>,
-    /// True if the next bytes begin another request.
+    /// True if a response was written, so the next bytes begin a new request.
     was_answered: bool,
-    /// Ends when another connection needs the place.
+    /// Completes when the listener evicts this connection to make room for another.
     is_out: oneshot::Receiver<()>,
     is_over: bool,
     peer: Peer,
 }
 
 impl LimitedConnection {
-    /// Returns an error once the time is over. Until then, the task is woken at that time.
+    /// Fails after the timeout or an eviction. Otherwise registers the task to be woken by either.
     fn in_time(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.peer.is_endless.load(Ordering::Relaxed) {
             self.end.as_mut().reset(Instant::now() + PATIENCE);
@@ -128,8 +126,7 @@ impl AsyncRead for LimitedConnection {
         let this = self.get_mut();
         let before = buffer.filled().len();
         let read = Pin::new(&mut this.stream).poll_read(cx, buffer);
-        // Only the first bytes of a request extend its time. A client that sends the rest slowly
-        // gains nothing.
+        // Only a request's first bytes reset the timer, so sending slowly does not extend it.
         if read.is_ready()
             && buffer.filled().len() > before
             && std::mem::take(&mut this.was_answered)

@@ -41,13 +41,11 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 use watcher::Watcher;
 
-/// The text format of Prometheus.
 const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// How long answers in progress may take after a signal to end.
 const FAREWELL: Duration = Duration::from_secs(5);
 
-/// Serves until a signal ends it.
+/// Serves until a termination signal arrives.
 pub fn serve(args: Serve) -> Result<Code, Fault> {
     let access = Access::new(&args)?;
     check_address(&args.listen)?;
@@ -55,7 +53,7 @@ pub fn serve(args: Serve) -> Result<Code, Fault> {
     on_runtime(run(args, access, store))
 }
 
-/// Refuses `9464` and `:9464`, which do not tell which hosts may connect.
+/// Rejects `9464` and `:9464`, which do not say which hosts may connect.
 fn check_address(listen: &str) -> Result<(), Fault> {
     let is_whole = listen
         .rsplit_once(':')
@@ -64,7 +62,7 @@ fn check_address(listen: &str) -> Result<(), Fault> {
         return Ok(());
     }
     Err(Fault::usage(format!(
-        "--listen {listen}: name an address and a port: 127.0.0.1:9464 for this host alone, 0.0.0.0:9464 for all"
+        "--listen {listen}: expected an address and a port, such as 127.0.0.1:9464 for this host only, or 0.0.0.0:9464 for all hosts"
     )))
 }
 
@@ -95,7 +93,7 @@ async fn run(args: Serve, access: Access, store: Store) -> Result<Code, Fault> {
     let ending = async {
         code = Code::of_service(ended.await);
         watcher.end();
-        // A request in progress may be answered, but must not delay the end.
+        // In-flight requests may finish, but cannot delay the exit beyond the timeout.
         let _ = notify.send(());
         sleep(FAREWELL).await;
     };

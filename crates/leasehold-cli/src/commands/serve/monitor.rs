@@ -1,4 +1,4 @@
-//! Inspects the store. Keeps trying to connect, and waits for each answer for a limited time only.
+//! The server's store client, with connection retries and request timeouts.
 
 use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
@@ -13,25 +13,23 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
-/// How long an inspection may take: longer than the library waits for its store, and shorter than
-/// Prometheus waits for us.
+/// Longer than the library's request timeout, and shorter than the scrape timeout of Prometheus.
 const LIMIT: Duration = Duration::from_secs(3);
 
-/// How long a forced release may take, with its connection.
+/// Includes the time to connect.
 const REVOKE_LIMIT: Duration = Duration::from_secs(15);
 
-/// How long the start waits for the store before it continues without it.
+/// How long startup waits for the store before it continues without it.
 const START: Duration = Duration::from_secs(3);
 
-/// The longest pause between two attempts to connect.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// The name that a health check inspects. Users may still use it for a lock.
 const PROBE: &str = "leasehold:healthz";
 
-/// The result of an inspection and its duration.
+/// The result of listing the locks for `/metrics`, and how long that took.
 pub struct StoreSnapshot {
-    /// All locks; `None` if the store answers, but takes too long to list them.
+    /// All locks; `None` if the store is up but takes too long to list them.
     pub seen: Result<Option<Vec<Inspection>>, String>,
     pub took: Duration,
 }
@@ -45,14 +43,14 @@ pub struct StoreMonitor {
     failures: Counter,
 }
 
-/// The client, or the reason why there is none.
+/// The client, or the reason why it is not connected.
 type StoreState = Result<Client, String>;
 
 impl StoreMonitor {
-    /// Begins to connect. Returns once that is done, or will take a while.
+    /// Starts to connect. Returns after the first attempt, or after [`STARTUP_TIMEOUT`].
     ///
     /// # Errors
-    /// Errors that do not pass with time: a wrong URL, a refused password.
+    /// Permanent errors, such as an invalid URL or a wrong password.
     pub async fn start(store: Store) -> Result<StoreMonitor, Fault> {
         let builder = PrometheusBuilder::new().set_buckets(&Metrics::BUCKETS);
         let recorder = Arc::new(builder.expect("there are buckets").build_recorder());
@@ -66,9 +64,8 @@ impl StoreMonitor {
                 counter!(name)
             })
         };
-        let scrapes = counter("leasehold_store_scrapes_total", "Looks into the store for /metrics");
-        let failures =
-            counter("leasehold_store_scrape_errors_total", "Looks that the store did not answer");
+        let scrapes = counter("leasehold_store_scrapes_total", "Store queries for /metrics");
+        let failures = counter("leasehold_store_scrape_errors_total", "Store queries that failed");
         let state = Arc::new(Mutex::new(Err("not connected yet".into())));
         let (sender, first) = tokio::sync::oneshot::channel();
         tokio::spawn(connect(store.clone(), adapter, Arc::clone(&state), sender));
@@ -78,7 +75,7 @@ impl StoreMonitor {
         }
     }
 
-    /// Returns all locks that are held or waited for, unless that `is_slow` or turns out to be.
+    /// Lists the locks in use. If that `is_slow` or times out, only checks that the store is up.
     pub async fn inspect(&self, is_slow: bool) -> StoreSnapshot {
         let begun = Instant::now();
         let seen = async {
@@ -98,10 +95,10 @@ impl StoreMonitor {
     /// Force-releases a lock.
     ///
     /// # Errors
-    /// The reason why the store does not answer, or refuses.
+    /// The error message, if the store is unreachable or rejects the request.
     pub async fn revoke(&self, name: &str, now: bool) -> Result<Revoked, String> {
         self.client()?;
-        // The client that inspects is read-only.
+        // The shared client is read-only, so this needs another one.
         let revoking = async {
             let client = self.store.connect(None).await?;
             let revoked = revoke(&client, name, now).await;
@@ -116,26 +113,25 @@ impl StoreMonitor {
         lock(&self.state).clone()
     }
 
-    /// Checks that the store answers; if not, returns the reason.
+    /// Checks that the store responds; if not, returns the reason.
     pub async fn is_up(&self) -> Result<(), String> {
         within(LIMIT, self.client()?.inspect(PROBE)).await.map(drop)
     }
 
-    /// Returns the metrics of this process: its locks and its inspections.
+    /// Returns the metrics of this process: its locks and its scrapes.
     pub fn own_metrics(&self) -> String {
         self.own.render()
     }
 
     /// Disconnects from the store.
     pub async fn disconnect(&self) {
-        let state = std::mem::replace(&mut *lock(&self.state), Err("it ends".into()));
+        let state = std::mem::replace(&mut *lock(&self.state), Err("shutting down".into()));
         if let Ok(client) = state {
             disconnect(client).await;
         }
     }
 }
 
-/// Waits for the answer to a request, for a limited time.
 async fn within<T>(
     limit: Duration,
     request: impl Future<Output = Result<T, Error>>,
@@ -144,8 +140,7 @@ async fn within<T>(
     answer.map_err(|error| Fault::from(error).message)
 }
 
-/// Tries to connect until it succeeds. Reports the error of the first attempt if further attempts
-/// cannot help.
+/// Retries until connected. `first_attempt` receives the first attempt's error if it is permanent.
 async fn connect(
     store: Store,
     adapter: Arc<Metrics>,
@@ -167,7 +162,8 @@ async fn connect(
         let fatal = error.kind() != ErrorKind::Unavailable;
         let fault = Fault::from(error);
         if let Some(first) = first.take() {
-            // The start waits for a limited time. After that, no error ends this.
+            // The send fails once startup has stopped waiting. From then on, all errors are
+            // retried.
             if first.send(fatal.then(|| fault.clone())).is_ok() && fatal {
                 return;
             }

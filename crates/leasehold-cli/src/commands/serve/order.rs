@@ -1,11 +1,11 @@
-//! Sorts what the page shows.
+//! Sorts the lists of the dashboard.
 
 /// Two numbers and a name, by which an item is sorted.
 pub type OrderKey<'k> = ([u64; 2], &'k str);
 
-/// Returns the items by their keys, the smallest first.
+/// Returns the items in ascending order of their keys.
 ///
-/// The compiler makes a sort of some kilobytes for each type that is sorted, so all share one.
+/// Each sorted type adds a few kilobytes to the binary, so all callers share one key type.
 pub fn in_order<'k, T: Copy>(items: Vec<T>, key: impl Fn(&T) -> OrderKey<'k>) -> Vec<T> {
     let mut keys: Vec<(OrderKey<'_>, usize)> =
         items.iter().enumerate().map(|(at, item)| (key(item), at)).collect();

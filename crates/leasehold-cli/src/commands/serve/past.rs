@@ -8,22 +8,20 @@ use serde::Serialize;
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-/// How long a bar is kept, if there is room.
+/// How long a bar is kept, unless it is evicted earlier.
 pub const KEPT: Duration = Duration::from_secs(24 * 3600);
 
-/// The number of bars of all locks together. Each takes about 400 bytes.
+/// The limit for all locks together. Each bar takes about 400 bytes.
 const MOST_BARS: usize = 40_000;
 
-/// The least and the largest number of bars of one lock.
+/// The minimum and the maximum number of bars that one lock may have.
 const SHARE: [usize; 2] = [4, 400];
 
-/// A hold of this many milliseconds is long.
 const LONG: u64 = 10_000;
 
-/// The number of locks that have bars.
 const MOST_LOCKS: usize = 10_000;
 
-/// The bars of all locks, by the locks' names, each with the oldest first.
+/// The bars of all locks by lock name, oldest first.
 #[derive(Debug, Default)]
 pub struct Past {
     /// The bars.
@@ -32,14 +30,14 @@ pub struct Past {
     pub complete_since: [u64; 2],
 }
 
-/// How long the claims of a lock usually hold it or wait for it.
+/// The distribution of a lock's hold times or wait times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct UsualTime {
-    /// The number of claims that this is computed from.
+    /// The number of claims in the sample.
     pub count: usize,
-    /// Half of them took less, in milliseconds.
+    /// The median, in milliseconds.
     pub median: u64,
-    /// 99 % of them took less, in milliseconds.
+    /// The 99th percentile, in milliseconds.
     pub p99: u64,
 }
 
@@ -54,7 +52,7 @@ impl Past {
         for one in ended {
             self.push(one.resource.to_string(), ClaimBar::of_ended(one));
         }
-        // A service may use each name once, so names come and go.
+        // A service may use each name only once, so the number of names is unbounded.
         if self.locks.len() > MOST_LOCKS + MOST_LOCKS / 4 {
             self.forget_locks();
         }
@@ -68,8 +66,8 @@ impl Past {
         shorten(bars, share, &mut self.complete_since);
     }
 
-    /// Corrects the ending of holds that did not count as losses. Of each claim, `ending` gets only
-    /// the newest hold. Returns the corrected bars, each with its lock.
+    /// Corrects the ending of holds that did not count as losses, at most the newest one per claim.
+    /// Returns the corrected bars with their lock names.
     pub fn amend(
         &mut self,
         ending: &dyn Fn(&ClaimBar) -> Option<Ending>,
@@ -91,7 +89,7 @@ impl Past {
         amended
     }
 
-    /// Forgets the bars that ended too long ago.
+    /// Drops the bars that are older than [`MAX_AGE`], or over their lock's quota.
     pub fn forget_old(&mut self, now: Duration) {
         let (oldest, share) = (millis(now.saturating_sub(KEPT)), self.share());
         self.locks.retain(|_, bars| {
@@ -108,7 +106,7 @@ impl Past {
         self.locks.get(name).into_iter().flatten().rev()
     }
 
-    /// Returns how long claims usually have this role. `None` if none has ended.
+    /// Returns the statistics of a lock's holds or waits; `None` if none has ended.
     pub fn usual(&self, name: &str, role: ClaimRole) -> Option<UsualTime> {
         let bars = self.of(name).filter(|bar| bar.role == role);
         let mut times: Vec<u64> = bars.map(ClaimBar::lasted).collect();
@@ -117,12 +115,12 @@ impl Past {
         Some(UsualTime { count: times.len(), median: *at(50)?, p99: *at(99)? })
     }
 
-    /// Returns how many bars one lock may have, so that a busy lock takes none from the others.
+    /// Returns how many bars one lock may have, so that a busy lock cannot displace the others.
     fn share(&self) -> usize {
         (MOST_BARS / self.locks.len().max(1)).clamp(SHARE[0], SHARE[1])
     }
 
-    /// Forgets the locks whose bars matter least, and of those the oldest.
+    /// Evicts the locks whose bars have the lowest priority, oldest first.
     fn forget_locks(&mut self) {
         let rank = |bars: &VecDeque<ClaimBar>| {
             [bars.iter().map(weight).max(), bars.back().and_then(|bar| bar.to)]
@@ -137,7 +135,7 @@ impl Past {
     }
 }
 
-/// Returns how much a bar matters: zero for a wait or a short hold, the most for a loss.
+/// Zero for a wait or a short hold, higher for longer holds, and highest for a loss.
 fn weight(bar: &ClaimBar) -> u64 {
     match bar.role {
         ClaimRole::Holds if bar.is_loss() => u64::MAX,
@@ -146,7 +144,7 @@ fn weight(bar: &ClaimBar) -> u64 {
     }
 }
 
-/// Removes the bars beyond `share`: of the older half, those that matter least.
+/// Removes the bars beyond `quota`: those with the lowest priority in the older half.
 fn shorten(bars: &mut VecDeque<ClaimBar>, share: usize, complete_since: &mut [u64; 2]) {
     while bars.len() > share {
         let least = (0..=bars.len() / 2).min_by_key(|&at| weight(&bars[at])).unwrap_or(0);

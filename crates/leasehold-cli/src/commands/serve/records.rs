@@ -1,4 +1,4 @@
-//! All that is known about a store's locks: now, and in the last hours. Pure.
+//! The current state and the recent history of a store's locks, without I/O.
 
 use super::bars::ClaimBar;
 use super::deadlocks::{Deadlocks, WaitsFor};
@@ -15,70 +15,67 @@ use serde::Serialize;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-/// This many waiters are many.
 const MANY: usize = 10;
 
-/// A hand-over that takes longer is slow: waiters repeat their requests in this time.
+/// A longer hand-off or listing is slow. Waiters send a heartbeat within this time.
 const SLOW: Duration = Duration::from_secs(2);
 
-/// A shorter hold is never too long.
+/// A shorter hold is never reported as too long.
 const LONG: Duration = Duration::from_secs(30);
 
-/// A hold is too long if it takes this many times as long as 99 % of those before.
+/// A hold is too long if it exceeds the lock's 99th percentile by this factor.
 const FAR: u32 = 3;
 
-/// The least number of holds that say what is usual.
 const ENOUGH: u64 = 5;
 
 /// A lock with this many holds, nearly all shorter than [`LONG`], is no election.
 const MANY_HOLDS: u64 = 20;
 
-/// A shorter lease may run out between two slow inspections.
+/// A lease with less time left may expire between two polls at the idle interval.
 const EXPIRING: Duration = Duration::from_secs(3);
 
-/// What a history file keeps.
+/// The state that is restored from a history file.
 #[derive(Debug, Default)]
 pub struct Kept {
     /// The holds and waits that have ended.
     pub past: Past,
-    /// The troubles of the last hours.
+    /// The incidents of the last hours.
     pub troubles: Troubles,
     /// The totals of the last hour.
     pub samples: Samples,
-    /// The holds that had not ended, each with its lock. Their bars end when they were last seen.
+    /// The holds that were ongoing, by lock name. Their bars end when they were last seen.
     pub open_holds: Vec<(String, ClaimBar)>,
-    /// The start and the last sighting of an outage that had not ended.
+    /// The start and the last observation of an outage that was ongoing.
     pub outage: Option<[Duration; 2]>,
 }
 
-/// The locks of a store: as the last inspection showed them, and their past.
+/// The locks of a store as of the last poll, and their history.
 #[derive(Debug, Default)]
 pub struct Records {
-    /// The locks now, and the changes of their holders.
+    /// The current locks, and the changes of their holders.
     pub history: History,
     /// The holds and waits that have ended.
     pub past: Past,
-    /// The troubles of the last hours.
+    /// The incidents of the last hours.
     pub troubles: Troubles,
     /// The totals of the last hour.
     pub samples: Samples,
-    /// The likely deadlocks in the last inspection.
+    /// The likely deadlocks in the last poll.
     pub deadlocks: Vec<Vec<DeadlockStep>>,
-    /// How many holds had each ending other than a release, since the start.
+    /// The number of holds per ending other than a release, since startup.
     pub endings: Vec<(Ending, u64)>,
-    /// The last successful inspection, and the round trip to the store.
+    /// The time of the last successful poll, and the round trip to the store.
     pub last: Option<(SnapshotTime, Duration)>,
-    /// Since when inspections fail, and the reason.
+    /// Since when polls have been failing, and the last error.
     pub down: Option<(Duration, String)>,
-    /// The progress of a slow inspection.
+    /// The progress of a slow listing.
     pub progress: Option<Progress>,
     /// Knows which waiters are blocked.
     detector: Deadlocks,
-    /// The notices of the last inspection.
     notices: HashSet<Notice>,
-    /// [`Kept::open_holds`], until the first successful inspection.
+    /// [`SavedState::open_holds`], until the first successful poll.
     kept_holds: Vec<(String, ClaimBar)>,
-    /// [`Kept::outage`], until the first inspection.
+    /// [`SavedState::outage`], until the first poll.
     kept_outage: Option<[Duration; 2]>,
 }
 
@@ -92,14 +89,20 @@ pub struct DeadlockStep {
 }
 
 impl Records {
-    /// Begins with the past that a file has kept. `every` is the time between two inspections.
+    /// Starts from the state in a history file. `interval` is the time between two polls.
     pub fn new(every: Duration, kept: Kept) -> Records {
-        let Kept { past, troubles, samples, open_holds: kept_holds, outage: kept_outage } = kept;
-        let history = History::new(every);
-        Records { history, past, troubles, samples, kept_holds, kept_outage, ..Records::default() }
+        Records {
+        history: History::new(every),
+        past: kept.past,
+        troubles: kept.troubles,
+        samples: kept.samples,
+        kept_holds: kept.open_holds,
+        kept_outage: kept.outage,
+        ..Records::default()
+        }
     }
 
-    /// Takes an inspection of all locks.
+    /// Applies a snapshot of all locks.
     pub fn absorb(&mut self, snapshot: &Snapshot) {
         let ended = self.history.absorb(snapshot);
         let now = snapshot.when.answered;
@@ -125,14 +128,13 @@ impl Records {
         (self.down, self.kept_outage, self.progress) = (None, None, None);
     }
 
-    /// Takes an inspection of one lock.
+    /// Applies an inspection of one lock.
     pub fn absorb_one(&mut self, when: SnapshotTime, lock: &Inspection) {
         let ended = self.history.absorb_one(when, lock);
         self.add(when.answered, &ended);
     }
 
-    /// Records that an inspection, begun at `requested`, failed at `now`. The locks stay as they were
-    /// seen last.
+    /// Records that a poll sent at `requested` failed at `now`. The locks keep their last state.
     pub fn fail(&mut self, requested: Duration, now: Duration, why: String) {
         let kept = self.kept_outage.take().filter(|&[_, seen]| seen + GAP > requested);
         let start = kept.map_or(requested, |[start, _]| start);
@@ -143,14 +145,14 @@ impl Records {
         self.history.fail();
     }
 
-    /// Returns true if a late inspection could miss the expiry of a lease, or the end of an outage.
+    /// Returns true if a delayed poll could miss the expiry of a lease, or the end of an outage.
     pub fn is_urgent(&self) -> bool {
         let mut holds = self.history.locks().flat_map(|(_, lock)| &lock.holds);
         self.down.is_some()
             || holds.any(|hold| hold.info.lease_left.is_some_and(|left| left < EXPIRING))
     }
 
-    /// Returns true if a listing takes too long to make one for each scrape.
+    /// Returns true if listing the locks takes too long to do it for each scrape.
     pub fn is_slow(&self) -> bool {
         let took = self.last.map(|(when, _)| when.answered - when.requested);
         self.progress.is_some() || took.is_some_and(|took| took > SLOW)
@@ -162,7 +164,7 @@ impl Records {
         waiters.filter(|waiter| is_brief || self.detector.is_blocked(waiter)).count()
     }
 
-    /// Returns [`Kept::open_holds`] for a history file.
+    /// Returns [`SavedState::open_holds`] for a history file.
     pub fn open_holds(&self) -> Vec<(String, ClaimBar)> {
         let mut open = self.kept_holds.clone();
         let seen = self.last.map(|(when, _)| millis(when.answered));
@@ -176,7 +178,7 @@ impl Records {
         open
     }
 
-    /// Ends the holds that have vanished while no server was running.
+    /// Ends the saved holds that disappeared while `serve` was not running.
     fn end_kept_holds(&mut self, snapshot: &Snapshot) {
         if self.kept_holds.is_empty() {
             return;
@@ -193,7 +195,8 @@ impl Records {
             bar.set_ending(ending.unwrap_or(ClaimEnd::Unknown.into()));
             self.note_ending(now, name.clone(), &bar);
             if ending.is_none() {
-                let text = format!("ended while the dashboard was down; holder: {}", bar.process());
+                let holder = bar.process();
+                let text = format!("ended while the dashboard was down; holder: {holder}");
                 let (kind, name) = (TroubleKind::Unknown, name.clone());
                 self.troubles.note(now, Sighting { kind, name, since: now, text });
             }
@@ -210,7 +213,7 @@ impl Records {
         self.past.add(ended);
     }
 
-    /// Applies the notices that were posted after their holds had ended.
+    /// Applies the notices that were published after their holds had ended.
     fn take_late_notices(&mut self, snapshot: &Snapshot) {
         let notices = snapshot.notices.iter().map(|(notice, _)| *notice).collect();
         let before = std::mem::replace(&mut self.notices, notices);
@@ -232,7 +235,7 @@ impl Records {
         }
     }
 
-    /// Counts a hold that was not released, or perhaps not, and reports it.
+    /// Counts a hold that was not certainly released, and records its incident.
     fn note_ending(&mut self, now: Duration, name: String, bar: &ClaimBar) {
         let ending = Ending { end: bar.outcome.unwrap_or(ClaimEnd::Unknown), cause: bar.cause };
         match self.endings.iter_mut().find(|(known, _)| *known == ending) {
@@ -302,7 +305,7 @@ impl Records {
     }
 }
 
-/// Returns the endings that notices report, by claim. A force-release explains any other notice.
+/// Returns the endings that notices report, by claim. A force-release overrides any other notice.
 fn noticed(notices: impl Iterator<Item = Notice>) -> HashMap<String, Ending> {
     let mut endings = HashMap::new();
     for (claim, ending) in notices.filter_map(Ending::noticed) {
@@ -314,8 +317,8 @@ fn noticed(notices: impl Iterator<Item = Notice>) -> HashMap<String, Ending> {
     endings
 }
 
-/// Returns the trouble that an ending is, and what happened. An unknown ending is none while the
-/// store is healthy: leases that are shorter than the polling interval always end so.
+/// Returns the incident kind and the message for an ending. An unknown ending on a healthy store is
+/// not an incident: leases shorter than the poll interval always end that way.
 fn trouble_of(Ending { end, cause }: Ending) -> Option<(TroubleKind, &'static str)> {
     use TroubleKind::{Crashed, Lost, Revoked, Unknown};
     Some(match (end, cause) {
@@ -338,11 +341,11 @@ fn deadlock(cycle: &[WaitsFor]) -> Sighting {
     Sighting { kind: TroubleKind::Deadlock, name: cycle[0].resource.to_string(), since, text }
 }
 
-fn step(step: &WaitsFor) -> DeadlockStep {
-    DeadlockStep {
-        name: step.resource.to_string(),
-        waiter: ClaimBar::of(ClaimRole::Waits, step.waiter),
-        holder: ClaimBar::of(ClaimRole::Holds, step.holder),
+fn step(edge: &WaitsFor) -> DeadlockStep {
+DeadlockStep {
+name: edge.resource.to_string(),
+waiter: ClaimBar::of(ClaimRole::Waits, edge.waiter),
+holder: ClaimBar::of(ClaimRole::Holds, edge.holder),
     }
 }
 
@@ -352,7 +355,6 @@ mod tests {
     use crate::monitor::fixtures::{claim, lock_of, snapshot, usage};
     use leasehold::ClaimId;
 
-    /// Returns one lock with this holder, and this many waiters.
     fn lock(holder: Option<u64>, waiters: u64) -> Vec<Inspection> {
         let of = |serial| claim(1, serial, [0, 0]);
         let waiters = (1000..1000 + waiters).map(of).collect();
@@ -432,7 +434,7 @@ mod tests {
         let mut records = Records::new(Duration::from_secs(1), Kept::default());
         let mut room = Vec::new();
         for look in 0..400 {
-            // Each lock has another holder at each look.
+            // Each lock has a new holder at each poll.
             let all = (0..200).map(|number| {
                 let mut lock = lock(Some(look), 3).remove(0);
                 lock.resource = ResourceName::new(&format!("stock:{number}")).unwrap();
@@ -464,10 +466,11 @@ mod tests {
     fn a_hold_that_ends_during_a_restart_is_unknown_unless_a_notice_tells() {
         let after = |holder, notices: &[Notice]| {
             let open_holds = records(&[(1, lock(Some(1), 0))]).open_holds();
-            let mut records = Records::new(SLOW, Kept { open_holds, ..Kept::default() });
+            let kept = Kept { open_holds, ..Kept::default() };
+            let mut records = Records::new(SLOW, kept);
             let notices = notices.iter().map(|notice| (*notice, ClaimInfo::default())).collect();
             records.absorb(&Snapshot { all: lock(holder, 0), notices, ..Snapshot::default() });
-            let outcomes: Vec<_> = records.past.of("a").filter_map(|bar| bar.outcome).collect();
+            let outcomes = Vec::from_iter(records.past.of("a").filter_map(|bar| bar.outcome));
             (outcomes, troubles(&records))
         };
         let notices = [Notice::Lost, Notice::Revoked].map(|of| of(ClaimId::new(1, 1)));
@@ -490,7 +493,8 @@ mod tests {
         before.fail(start, seen, "refused".into());
         let kept = Troubles::kept(before.troubles.sorted().into_iter().cloned().collect());
         let outage = Some([start, seen]);
-        let mut records = Records::new(SLOW, Kept { troubles: kept, outage, ..Kept::default() });
+        let kept = Kept { troubles: kept, outage, ..Kept::default() };
+        let mut records = Records::new(SLOW, kept);
 
         records.fail(later, later, "refused".into());
 

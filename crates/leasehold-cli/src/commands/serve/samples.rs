@@ -1,24 +1,22 @@
-//! The totals of the last hour, for the chart. Pure.
+//! The totals of the last hour, for the dashboard's chart.
 
 use crate::output::view::millis;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The time that one sample covers, in milliseconds.
 const STEP: u64 = 5000;
 
-/// How long a sample is kept, in milliseconds.
 const KEPT: u64 = 3_600_000;
 
-/// The totals of some seconds.
+/// The totals of one interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
-    /// The start, in milliseconds since 1970.
+    /// The start, in Unix milliseconds.
     pub at: u64,
-    /// The most locks that were held.
+    /// The peak number of held locks.
     pub held: usize,
-    /// The most waiters.
+    /// The peak number of waiters.
     pub waiting: usize,
     /// The holds that were lost or revoked.
     pub lost: u64,
@@ -29,7 +27,7 @@ pub struct Sample {
 pub struct Samples(VecDeque<Sample>);
 
 impl Samples {
-    /// Returns the sample that covers `now`, and forgets old ones.
+    /// Returns the sample that covers `now`, and drops expired ones.
     pub fn at(&mut self, now: Duration) -> &mut Sample {
         let at = millis(now) / STEP * STEP;
         if self.0.back().is_none_or(|last| last.at != at) {

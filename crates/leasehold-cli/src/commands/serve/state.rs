@@ -11,12 +11,12 @@ use tokio::sync::Mutex;
 pub struct ServerState {
     /// Polls the store.
     pub watcher: Arc<Watcher>,
-    /// The number of locks that have metrics of their own.
+    /// The maximum number of locks with per-lock metrics.
     pub max: usize,
     /// Decides which requests are allowed.
     pub access: Access,
     /// The store.
     pub store: Store,
-    /// The findings of `leasehold doctor` as JSON, and when they were made.
+    /// The cached findings of `leasehold doctor` as JSON, and when it ran.
     pub findings: Mutex<Option<(Instant, String)>>,
 }

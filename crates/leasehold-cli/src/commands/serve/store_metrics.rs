@@ -1,5 +1,4 @@
-//! Makes metrics of one inspection of the store.
-//! Each inspection has new metrics, so locks that are gone disappear.
+//! Renders the metrics of one scrape. They are built afresh, so unused locks disappear.
 
 use super::monitor::StoreSnapshot;
 use super::records::Records;
@@ -13,16 +12,15 @@ use std::time::Duration;
 const HAND_OFFS: &str = "Lower bound of holds: those that Redis clients report, or that polls see";
 const RAN_OUT: &str = "Lower bound of lost or revoked holds: polls miss short ones";
 
-/// Returns the metrics of all locks, and the figures that `records` have of their past. Shows at most
-/// `max` locks one by one.
+/// Renders the totals and the counters of `records`, and per-lock metrics for at most `max` locks.
 pub fn rendered(snapshot: StoreSnapshot, records: &Records, max: usize, now: Duration) -> String {
     render(|| {
         let (is_up, took) = (u8::from(snapshot.seen.is_ok()), snapshot.took.as_secs_f64());
-        set_gauge("leasehold_store_up", "1 if the store answered this look", &[], is_up.into());
-        let meaning = "How long this look into the store took";
+        set_gauge("leasehold_store_up", "1 if the store responded", &[], is_up.into());
+        let meaning = "Duration of the store query for this scrape";
         set_gauge("leasehold_store_look_seconds", meaning, &[], took);
         let version = [label("version", env!("CARGO_PKG_VERSION"))];
-        set_gauge("leasehold_build_info", "1, with the version of this program", &version, 1.0);
+        set_gauge("leasehold_build_info", "Always 1, with the version as a label", &version, 1.0);
         set_counter("leasehold_store_hand_offs_total", HAND_OFFS, &[], records.history.hand_offs());
         set_counter("leasehold_store_ran_out_total", RAN_OUT, &[], records.history.ran_out);
         endings(records);
@@ -31,7 +29,7 @@ pub fn rendered(snapshot: StoreSnapshot, records: &Records, max: usize, now: Dur
             (Ok(None), Some((when, _))) => (last_listing(records), now - when.requested.min(now)),
             _ => return,
         };
-        let meaning = "Age of the figures of the locks; above 0 if listing them is slow";
+        let meaning = "Age of the lock metrics; above 0 if listing the locks is slow";
         set_gauge("leasehold_store_listing_age_seconds", meaning, &[], age.as_secs_f64());
         totals(&locks, max);
         deadlocks(records, max);
@@ -108,26 +106,26 @@ fn totals(locks: &[Inspection], max: usize) {
     let holders = locks.iter().map(|lock| lock.holders.len()).sum();
     let waiters = locks.iter().map(|lock| lock.waiters.len()).sum();
     set("leasehold_store_resources", "Locks in use; Redis lists them up to 1 s late", locks.len());
-    set("leasehold_store_holders", "Claims that hold, of all locks", holders);
-    set("leasehold_store_waiters", "Claims that wait, of all locks", waiters);
-    let meaning = "Locks beyond --max, which are in the totals only";
+    set("leasehold_store_holders", "Holders of all locks", holders);
+    set("leasehold_store_waiters", "Waiters of all locks", waiters);
+    let meaning = "Locks beyond --max, which count only in the totals";
     set("leasehold_store_resources_not_shown", meaning, locks.len().saturating_sub(max));
 }
 
 fn one(Inspection { holders, waiters, .. }: &Inspection, name: &[Label]) {
     let set = |metric, meaning, count: usize| set_gauge(metric, meaning, name, count as f64);
     set("leasehold_resource_held", "1 if the lock is held", holders.len().min(1));
-    set("leasehold_resource_waiters", "Clients in line, often capped at 1000", waiters.len());
+    set("leasehold_resource_waiters", "Queue length, often capped at 1000", waiters.len());
     let set_longest = |metric, meaning, claims: &[ClaimInfo], of: fn(&ClaimInfo) -> _| {
         if let Some(longest) = claims.iter().filter_map(of).max() {
             set_gauge(metric, meaning, name, Duration::as_secs_f64(&longest));
         }
     };
-    let meaning = "How long the lock has been held by its holder";
+    let meaning = "How long the oldest holder has held the lock";
     set_longest("leasehold_resource_hold_seconds", meaning, holders, |claim| claim.since);
-    let meaning = "What is left of the holder's lease";
+    let meaning = "Time until the holder's lease expires";
     set_longest("leasehold_resource_lease_left_seconds", meaning, holders, |it| it.lease_left);
-    let meaning = "How long the lock has been waited for, by who waits longest";
+    let meaning = "How long the oldest waiter has waited";
     set_longest("leasehold_resource_wait_seconds", meaning, waiters, |claim| claim.since);
 }
 

@@ -1,4 +1,4 @@
-//! The events of the last hours: each kind of trouble of each lock, with its start and its end.
+//! The incidents of the last hours, by kind and lock, each with its start and its end.
 
 use super::order::in_order;
 use super::past::KEPT;
@@ -7,23 +7,22 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The number of troubles of one kind that are kept. Further ones are only counted.
+/// Further incidents of a kind are only counted.
 const MOST: usize = 200;
 
-/// A trouble that comes back within this time is the same one.
+/// An incident that recurs within this time counts as the same one.
 pub const GAP: Duration = Duration::from_secs(600);
 
-/// Troubles of one kind are one event if less time than this is between them.
+/// Similar incidents form one group if they are less than this far apart.
 const FOLDED: Duration = Duration::from_secs(60);
 
-/// The number of troubles that an event names.
 const NAMED: usize = 20;
 
-/// A kind of trouble, the worst first.
+/// A kind of incident, the most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TroubleKind {
-    /// The store does not answer.
+    /// The store is unreachable.
     StoreDown,
     /// Processes wait for each other's locks.
     Deadlock,
@@ -35,13 +34,13 @@ pub enum TroubleKind {
     Revoked,
     /// A holder has stopped renewing its lease.
     NotRenewing,
-    /// Claims wait, though none holds.
+    /// The lock has waiters but no holder.
     SlowHandOver,
-    /// A claim holds far longer than usual.
+    /// A hold lasts far longer than usual.
     HeldLong,
-    /// Many claims wait.
+    /// The queue is long.
     ManyWait,
-    /// A hold ended during a fault of the store, and may have been lost.
+    /// A hold ended during a store failure, and may have been lost.
     Unknown,
 }
 
@@ -52,14 +51,14 @@ impl TroubleKind {
         matches!(self, StoreDown | Lost | SlowHandOver | HeldLong | ManyWait)
     }
 
-    /// Returns true for the ending of a hold, which is over at once.
+    /// Returns true for the ending of a hold, which has no duration.
     pub fn is_instant(self) -> bool {
         use TroubleKind::*;
         matches!(self, Lost | Crashed | Revoked | Unknown)
     }
 }
 
-/// A trouble, as one inspection shows it.
+/// An incident as one poll shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sighting {
     /// Its kind.
@@ -68,53 +67,53 @@ pub struct Sighting {
     pub name: String,
     /// When it began.
     pub since: Duration,
-    /// A sentence for people.
+    /// The message for the dashboard.
     pub text: String,
 }
 
-/// A trouble that goes on or has ended. Times are milliseconds since 1970.
+/// An incident, ongoing or ended. Times are Unix milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trouble {
     /// Its kind.
     pub kind: TroubleKind,
     /// The lock; empty for the store.
     pub name: String,
-    /// When it began first.
+    /// When it first began.
     pub from: u64,
     /// When it was last seen.
     pub to: u64,
-    /// How often it began.
+    /// How often it occurred.
     pub times: u32,
-    /// True if the last inspection showed it.
+    /// True if the last poll showed it.
     pub is_now: bool,
-    /// A sentence for people, about the last time.
+    /// The message of its latest occurrence.
     pub text: String,
-    /// How many like troubles it stands for, which are not kept.
+    /// The number of similar incidents that were evicted and are counted here.
     #[serde(default)]
     pub more: u32,
 }
 
-/// Like troubles at about the same time.
+/// Similar incidents at about the same time, which the dashboard shows as one event.
 #[derive(Debug, Serialize)]
 pub struct TroubleGroup<'t> {
     /// When the earliest began.
     from: u64,
-    /// How many holds have ended, or how many locks have this trouble.
+    /// The number of ended holds, or of affected locks.
     count: u32,
-    /// The latest of them.
+    /// The latest incidents, at most [`MAX_LISTED`].
     troubles: Vec<&'t Trouble>,
     #[serde(skip)]
     earliest_end: u64,
 }
 
-/// The troubles of the last hours.
+/// The incidents of the last hours.
 #[derive(Debug, Default)]
 pub struct Troubles {
     all: BTreeMap<(TroubleKind, String), Trouble>,
 }
 
 impl Troubles {
-    /// Returns the troubles that a file has kept.
+    /// Restores the incidents of a history file.
     pub fn kept(all: Vec<Trouble>) -> Troubles {
         let mut troubles = Troubles::default();
         for one in all {
@@ -124,7 +123,7 @@ impl Troubles {
         troubles
     }
 
-    /// Takes all troubles that an inspection shows. Those that it does not show have ended.
+    /// Records all incidents that a poll shows. Those that it does not show have ended.
     pub fn update(&mut self, now: Duration, seen: Vec<Sighting>) {
         seen.into_iter().for_each(|sighting| self.note(now, sighting));
         let (at, oldest) = (millis(now), millis(now.saturating_sub(KEPT)));
@@ -139,7 +138,7 @@ impl Troubles {
         self.drop_surplus();
     }
 
-    /// Takes one trouble.
+    /// Records one observation.
     pub fn note(&mut self, now: Duration, sighting: Sighting) {
         let Sighting { kind, name, since, text } = sighting;
         let (at, from) = (millis(if kind.is_instant() { since } else { now }), millis(since));
@@ -159,12 +158,12 @@ impl Troubles {
         trouble.times += u32::from(!trouble.is_now);
         (trouble.to, trouble.text, trouble.is_now) = (at, text, !kind.is_instant());
         if trouble.is_now {
-            // Those that still have it are counted again.
+            // `evict_excess` counts the locks that are still affected again.
             trouble.more = 0;
         }
     }
 
-    /// Returns all troubles: those of now first, then the latest first.
+    /// Returns all incidents: the ongoing ones first, then the latest first.
     pub fn sorted(&self) -> Vec<&Trouble> {
         in_order(self.all.values().collect(), |one: &&Trouble| {
             let ended = if one.is_now { u64::MAX } else { one.to };
@@ -172,13 +171,13 @@ impl Troubles {
         })
     }
 
-    /// Returns the start and the end of the outages that are over, the latest first.
+    /// Returns the start and the end of each past outage, the latest first.
     pub fn outages(&self) -> impl Iterator<Item = [u64; 2]> {
         let all = self.all.range(..(TroubleKind::Deadlock, String::new())).rev();
         all.filter(|(_, one)| !one.is_now).map(|(_, one)| [one.from, one.to])
     }
 
-    /// Keeps [`MOST`] troubles of each kind. The last one counts those that were about as old.
+    /// Keeps [`MAX_PER_KIND`] of each kind. The last one kept counts evicted ones of similar age.
     fn drop_surplus(&mut self) {
         if self.all.len() <= MOST {
             return;
@@ -207,13 +206,13 @@ impl Troubles {
     }
 }
 
-/// Each outage is a trouble of its own, so that it has a start and a length.
+/// Each outage is a separate incident, so that it has its own start and duration.
 fn key(kind: TroubleKind, name: &str, from: u64) -> (TroubleKind, String) {
     (kind, if kind == TroubleKind::StoreDown { from.to_string() } else { name.into() })
 }
 
 impl Trouble {
-    /// Returns why a hold ended, which is the text up to its holder.
+    /// Returns why a hold ended: the part of the message before the holder.
     fn cause(&self) -> Option<&str> {
         self.text.split_once(';').filter(|_| self.kind.is_instant()).map(|(cause, _)| cause)
     }
@@ -223,7 +222,7 @@ impl Trouble {
     }
 }
 
-/// Folds troubles in the order of [`Troubles::sorted`] into groups.
+/// Groups incidents, which must be in the order of [`Incidents::sorted`].
 pub fn grouped<'t>(troubles: &[&'t Trouble]) -> Vec<TroubleGroup<'t>> {
     let mut groups: Vec<TroubleGroup> = Vec::new();
     for &one in troubles {

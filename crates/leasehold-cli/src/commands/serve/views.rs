@@ -1,4 +1,4 @@
-//! The data of the two views of the page: all locks, and one lock.
+//! The JSON of the dashboard's two views: the overview, and the page of one lock.
 
 use super::bars::ClaimBar;
 use super::order::in_order;
@@ -13,30 +13,28 @@ use serde::{Serialize, Serializer};
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// The number of holders and of waiters that the row of a lock names.
+/// The number of holders, and of waiters, that a row of the overview lists.
 const NAMED: usize = 3;
 
-/// The number of troubles that the page shows.
 const TROUBLES: usize = 30;
 
-/// A lock has a mark for this long after a loss.
 const LATELY: Duration = Duration::from_secs(600);
 
 /// The number of holders and of waiters that the page of a lock shows.
 const MAX_CLAIMS: usize = 200;
 
-/// The rows that a page asks for.
+/// The rows that the overview requests.
 #[derive(Clone, Debug)]
 pub struct Wanted {
     /// A text to search for; empty for all locks.
     pub search: String,
-    /// The name of the order.
+    /// The name of the sort order.
     pub sort: String,
     /// The number of rows.
     pub rows: usize,
 }
 
-/// All locks.
+/// The view of all locks.
 #[derive(Debug, Serialize)]
 pub struct Overview<'r> {
     locks: usize,
@@ -48,7 +46,7 @@ pub struct Overview<'r> {
     lost: u64,
     troubles: Vec<&'r Trouble>,
     more_troubles: usize,
-    /// The troubles, with like ones folded.
+    /// The incidents, with similar ones grouped.
     events: Vec<TroubleGroup<'r>>,
     deadlocks: &'r [Vec<DeadlockStep>],
     lost_last_hour: u64,
@@ -57,7 +55,7 @@ pub struct Overview<'r> {
     rows: Vec<LockRow<'r>>,
 }
 
-/// One of all locks.
+/// The summary of one lock.
 #[derive(Debug, Serialize)]
 pub struct LockRow<'r> {
     name: &'r str,
@@ -76,7 +74,7 @@ pub struct LockRow<'r> {
     trouble: Option<TroubleKind>,
 }
 
-/// One lock.
+/// The detailed view of one lock.
 #[derive(Debug, Serialize)]
 pub struct LockPage<'r> {
     #[serde(flatten)]
@@ -95,7 +93,7 @@ pub struct LockPage<'r> {
 }
 
 impl<'r> Overview<'r> {
-    /// Returns the view, with the rows that are wanted.
+    /// Returns the view, with the rows that `query` selects.
     pub fn new(records: &'r Records, wanted: &Wanted) -> Overview<'r> {
         let now = records.last.map_or(Duration::ZERO, |(when, _)| when.answered);
         let troubles = records.troubles.sorted();
@@ -144,7 +142,6 @@ fn lower_bound<S: Serializer>(rate: &f64, serializer: S) -> Result<S::Ok, S::Err
     serde_json::json!({"per_second": rate, "is_least": true}).serialize(serializer)
 }
 
-/// Returns the place of a lock in this order: the smallest comes first.
 fn rank(lock: &LockHistory, trouble: Option<TroubleKind>, sort: &str) -> [u64; 2] {
     let waiting = u64::MAX - lock.waits.len() as u64;
     match sort {
@@ -157,7 +154,7 @@ fn rank(lock: &LockHistory, trouble: Option<TroubleKind>, sort: &str) -> [u64; 2
 }
 
 impl<'r> LockRow<'r> {
-    /// Names at `most` so many holders, and as many waiters.
+    /// Lists at most `max` holders, and as many waiters.
     fn new(name: &'r str, lock: &LockHistory, trouble: Option<TroubleKind>, most: usize) -> Self {
         let bars = |role, claims: &[SeenClaim]| {
             claims.iter().take(most).map(|claim| ClaimBar::of(role, claim)).collect()
@@ -207,19 +204,19 @@ fn release_command(url: &str, name: &str) -> String {
     text::leasehold(url, "release", words)
 }
 
-/// The state of the store, which every event of a page has.
+/// The state of the store, which is part of every streamed event.
 #[derive(Debug, Serialize)]
 pub struct StoreView<'r> {
-    /// The server's clock. Times are milliseconds since 1970.
+    /// The server's clock. Times are Unix milliseconds.
     now: u64,
-    /// When the last successful inspection ended, and how long it took.
+    /// When the last successful poll finished, and how long it took.
     seen: Option<u64>,
     took: Option<u64>,
     round_trip: Option<f64>,
     progress: Option<Progress>,
     down_since: Option<u64>,
     why: Option<&'r str>,
-    /// The start and the end of the last outages that are over.
+    /// The start and the end of the latest past outages.
     outages: Vec<[u64; 2]>,
 }
 

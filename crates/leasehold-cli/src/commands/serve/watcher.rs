@@ -1,4 +1,4 @@
-//! Inspects the store again and again, and tells the open pages.
+//! Polls the store and notifies the open dashboards.
 
 use super::history_file::HistoryFile;
 use super::monitor::StoreMonitor;
@@ -15,21 +15,18 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-/// The time between two inspections while a page is open, unless they take the store more than a
-/// tenth of its time.
+/// Applies while a dashboard is open, unless polls would take over a tenth of the store's time.
 const EVERY: Duration = Duration::from_millis(500);
 
-/// Without an open page, that time is this many times as long.
+/// Multiplies the poll interval while no dashboard is open.
 const UNWATCHED: u32 = 4;
 
-/// The time between two inspections of a lock whose holder changes all the time.
+/// The delay between two inspections of a lock whose holder changes constantly.
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
-/// The time between two writes of the history to its file.
 const SAVED_EVERY: Duration = Duration::from_secs(60);
 
-/// A clock that also runs while the host is suspended. Its zero is 1970, so people can read its
-/// times; a step of the wall clock does not change it.
+/// A monotonic clock that counts suspend. It starts at the Unix time, but ignores wall-clock steps.
 #[derive(Clone, Copy, Debug)]
 pub struct SteadyClock {
     start: Duration,
@@ -50,7 +47,6 @@ impl SteadyClock {
 
 /// Keeps the records of a store up to date.
 pub struct Watcher {
-    /// The connection to the store.
     pub monitor: StoreMonitor,
     /// The clock of all times in the records.
     pub clock: SteadyClock,
@@ -58,12 +54,11 @@ pub struct Watcher {
     pattern: Option<String>,
     /// Notifies open pages of each inspection. Its value is true once the server ends.
     news: watch::Sender<bool>,
-    /// A page was opened.
     opened: Notify,
 }
 
 impl Watcher {
-    /// Begins with the past in `file`, if there is one. Only locks that match `pattern` are known.
+    /// Loads the history from `file`, if given. Only locks that match `pattern` are tracked.
     ///
     /// # Errors
     /// Errors of [`HistoryFile::open`].
@@ -73,10 +68,11 @@ impl Watcher {
         file: Option<&Path>,
     ) -> Result<(Arc<Watcher>, Option<HistoryFile>), Fault> {
         let (file, kept) = file.map(HistoryFile::open).transpose()?.unzip();
+        let records = Records::new(EVERY * UNWATCHED, kept.unwrap_or_default());
         let watcher = Watcher {
-            monitor,
-            clock: SteadyClock::new(),
-            records: Mutex::new(Records::new(EVERY * UNWATCHED, kept.unwrap_or_default())),
+        monitor,
+        clock: SteadyClock::new(),
+        records: Mutex::new(records),
             pattern,
             news: watch::Sender::new(false),
             opened: Notify::new(),
@@ -89,7 +85,7 @@ impl Watcher {
         self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns true if the locks of this name are shown.
+    /// Returns true if the name matches the server's pattern.
     pub fn shows(&self, name: &str) -> bool {
         self.pattern.as_deref().is_none_or(|pattern| matches(pattern, name))
     }
@@ -102,8 +98,7 @@ impl Watcher {
         news
     }
 
-    /// Inspects the store until [`Watcher::end`] is called, then writes the history for the last
-    /// time.
+    /// Polls the store until [`Watcher::shutdown`] is called, then saves the history.
     pub async fn run(&self, mut file: Option<HistoryFile>) {
         let mut news = self.news.subscribe();
         tokio::select! {
@@ -113,7 +108,7 @@ impl Watcher {
         self.save(&mut file).await;
     }
 
-    /// Ends the inspections, and all streams of pages.
+    /// Stops the polling and closes all event streams.
     pub fn end(&self) {
         self.news.send_replace(true);
     }
@@ -139,7 +134,7 @@ impl Watcher {
                 sleep(LOCK_PAUSE).await;
             }
         }
-        // The store refuses to tell, so the inspections of all locks have to do.
+        // The lock cannot be watched, so only the regular polls update it.
         pending().await
     }
 
@@ -157,7 +152,7 @@ impl Watcher {
         }
     }
 
-    /// Inspects all locks. Returns how long the store has to rest.
+    /// Polls all locks. Returns the delay until the next poll.
     async fn look(&self) -> Duration {
         let requested = self.clock.now();
         let rest = match self.snapshot().await {
@@ -174,7 +169,7 @@ impl Watcher {
         EVERY.saturating_sub(self.clock.now().saturating_sub(requested)).max(rest)
     }
 
-    /// Returns the locks that are shown, or the reason why the store does not answer.
+    /// Returns the locks that match the pattern, or the error message.
     async fn snapshot(&self) -> Result<Snapshot, String> {
         let progress = |progress| {
             self.records().progress = Some(progress);
@@ -196,13 +191,13 @@ impl Watcher {
         self.news.send_if_modified(|is_ending| !*is_ending);
     }
 
-    /// Waits this long; longer if no page is open and nothing is urgent.
-    async fn pause(&self, pause: Duration) {
-        sleep(pause).await;
-        // One receiver is that of the loop itself.
+    /// Sleeps for `delay`, or longer if no dashboard is open and nothing is urgent.
+    async fn pause(&self, delay: Duration) {
+    sleep(delay).await;
+        // One receiver belongs to `run`.
         if self.news.receiver_count() <= 1 && !self.records().is_urgent() {
-            let _ =
-                timeout((EVERY * UNWATCHED).saturating_sub(pause), self.opened.notified()).await;
+            let extra = (EVERY * UNWATCHED).saturating_sub(delay);
+            let _ = timeout(extra, self.opened.notified()).await;
         }
     }
 

@@ -6,18 +6,15 @@ use crate::output::view;
 use leasehold::ClaimState;
 use ratatui::text::Span;
 
-/// The most waiters of one lock that some stores return.
+/// Some stores list at most this many waiters per lock.
 const MOST_WAITERS: usize = 1000;
 
 /// The texts of a row.
 pub struct Cells {
-    /// One text per field.
     texts: [String; FIELDS],
-    /// The style of the row.
     pub look: TextKind,
 }
 
-/// How many fields a row has.
 const FIELDS: usize = 10;
 
 /// A property of a lock, in the order of the columns.
@@ -42,7 +39,7 @@ pub struct Column {
     pub field: Field,
     /// The heading.
     pub title: &'static str,
-    /// The width in cells of the terminal.
+    /// The width, in terminal cells.
     pub width: u16,
 }
 
@@ -58,13 +55,11 @@ const FIXED: [Column; 8] = [
     Column { field: Field::Claim, title: "CLAIM", width: 9 },
 ];
 
-/// The least width of the name.
 const NAME_MIN: u16 = 14;
 
-/// The least width of the holder, on a narrow screen and on a wider one.
+/// On a narrow screen, and on a wide one.
 const WHO_MIN: [u16; 2] = [18, 30];
 
-/// A screen of at least this width is not narrow.
 const USUAL: u16 = 80;
 
 impl Cells {
@@ -112,7 +107,7 @@ impl Cells {
     }
 }
 
-/// Chooses the columns that fit: always the name, then the holder, then the others by their weight.
+/// Chooses the columns that fit: always the name, then the holder, then the others by importance.
 pub fn columns(width: u16, cells: &[Cells]) -> Vec<Column> {
     let mut left = width.saturating_sub(NAME_MIN);
     let who_min = WHO_MIN[usize::from(width >= USUAL)];
@@ -148,12 +143,12 @@ pub fn columns(width: u16, cells: &[Cells]) -> Vec<Column> {
     columns
 }
 
-/// Formats a number of waiters.
+/// Formats a number of waiters, as a lower bound if the store may have capped it.
 pub fn count(waiters: usize) -> String {
     if waiters == MOST_WAITERS { format!("≥{waiters}") } else { waiters.to_string() }
 }
 
-/// Returns the first and the last digits of a claim: those of its client, and its own.
+/// Returns the first digits of a claim id, which identify its client, and the last ones.
 fn short_claim(claim: &str) -> String {
     format!("{}…{}", &claim[..4], &claim[claim.len() - 4..])
 }

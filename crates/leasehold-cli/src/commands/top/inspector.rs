@@ -1,4 +1,4 @@
-//! The thread that inspects the store repeatedly.
+//! The thread that polls the store.
 
 use super::Event;
 use crate::monitor::{Snapshot, look};
@@ -14,22 +14,22 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// After this many failed inspections in a row, the client is replaced.
+/// After this many consecutive failed polls, the client is replaced.
 const PATIENCE: u32 = 3;
 
-/// The store to inspect, and how often.
+/// The store to poll, and how often.
 pub struct InspectorSetup {
     /// The store.
     pub store: Store,
-    /// The time between two inspections.
+    /// The time between two polls.
     pub every: Duration,
-    /// The zero of all reported instants.
+    /// The instant from which all reported times are measured.
     pub begun: Instant,
     /// Receives the results.
     pub sender: Sender<Event>,
 }
 
-/// The inspecting thread. It ends when this is dropped.
+/// The handle of the polling thread. Dropping it stops the thread.
 pub struct Inspector {
     orders: watch::Sender<InspectorMode>,
     ended: std::sync::mpsc::Receiver<()>,
@@ -51,19 +51,19 @@ impl Inspector {
         let runtime = runtime()?;
         let (orders, mode) = watch::channel(InspectorMode::Inspect);
         let (done, ended) = std::sync::mpsc::sync_channel(1);
-        thread::Builder::new().name("leasehold-top-look".into()).spawn(move || {
+        thread::Builder::new().name("leasehold-top-poll".into()).spawn(move || {
             runtime.block_on(work(&setup, mode));
             let _ = done.send(());
         })?;
         Ok(Inspector { orders, ended })
     }
 
-    /// Pauses the inspections, or continues them.
+    /// Pauses or resumes the polling.
     pub fn pause(&self, yes: bool) {
         self.orders.send_replace(if yes { InspectorMode::Pause } else { InspectorMode::Inspect });
     }
 
-    /// Ends the inspections and disconnects from the store, within this time.
+    /// Stops the polling, and waits up to `timeout` for the client to disconnect.
     pub fn end(&self, limit: Duration) {
         self.orders.send_replace(InspectorMode::End);
         let _ = self.ended.recv_timeout(limit);

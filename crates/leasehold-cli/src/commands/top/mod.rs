@@ -23,30 +23,27 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 use view::ScreenContext;
 
-/// How long the store has for its first answer before the screen is used: an error is best printed
-/// on the normal screen.
+/// How long to wait for the first poll, so that its error can be printed on the normal screen.
 const FIRST_ANSWER: Duration = Duration::from_millis(300);
 
-/// How long disconnecting from the store may take after the terminal was restored.
 const GOODBYE: Duration = Duration::from_secs(1);
 
-/// How long a signal waits for a terminal that takes no output.
+/// How long a termination signal waits for a terminal that accepts no output.
 const STUCK: Duration = Duration::from_secs(1);
 
-/// The screen is drawn at least this often, for the clock on it.
 const TICK: Duration = Duration::from_secs(1);
 
 /// An event for the main loop.
 pub enum Event {
-    /// The result of an inspection.
+    /// The result of a poll.
     Seen(Snapshot),
-    /// An inspection takes a while.
+    /// The progress of a slow poll.
     Listing(Progress),
-    /// An inspection, begun then, failed for this reason.
+    /// A poll failed: its start time, and the error message.
     Failed(Duration, String),
-    /// The store refuses us, or its URL is wrong: further inspections are useless.
+    /// The store rejects the client, or its URL is invalid, so retries cannot succeed.
     Refused(Fault),
-    /// A key, or a new size of the terminal.
+    /// A key press, or a resize of the terminal.
     Typed(event::Event),
     /// A signal.
     Signal(ReceivedSignal),
@@ -80,17 +77,17 @@ pub fn top(args: Top) -> Result<Code, Fault> {
 fn needs_a_terminal() -> Result<(), Fault> {
     let wrong = |what: &str| {
         Err(Fault::usage(format!(
-            "top needs a terminal, and {what}; use `leasehold list --json`, or `watch leasehold list`"
+            "top needs a terminal, but {what}; use `leasehold list --json`, or `watch leasehold list`"
         )))
     };
     if !io::stdout().is_terminal() {
-        return wrong("its output goes elsewhere");
+        return wrong("stdout is not one");
     }
     if !io::stdin().is_terminal() {
-        return wrong("its input comes from elsewhere");
+        return wrong("stdin is not one");
     }
     if std::env::var_os("TERM").is_some_and(|term| term == "dumb") {
-        return wrong("TERM=dumb says that this one cannot move its cursor");
+        return wrong("TERM=dumb does not support cursor movement");
     }
     Ok(())
 }
@@ -131,10 +128,10 @@ impl App {
         screen.draw(|buffer| view::draw(buffer, &mut self.model, &self.context))
     }
 
-    /// Handles an event. Returns the result if the program ends.
+    /// Handles an event. Returns the result if `top` exits.
     fn handle(&mut self, event: Event, screen: Option<&mut Screen>) -> Option<Result<Code, Fault>> {
         match event {
-            // The result of an inspection that began before the pause is not shown.
+            // A poll that began before the pause is ignored.
             Event::Seen(_) | Event::Failed(..) if self.model.is_paused => {}
             Event::Listing(progress) => self.model.health.progress = Some(progress),
             Event::Seen(look) => self.model.absorb(look),
@@ -158,7 +155,7 @@ impl App {
     }
 }
 
-/// Stops as a job of a shell. Returns when the shell continues the job, or at once if no shell can.
+/// Suspends the job. Returns when the shell resumes it, or at once if no shell can.
 fn stop(screen: Option<&mut Screen>, group: bool) -> Option<Result<Code, Fault>> {
     if screen.is_some() {
         screen::restore();
@@ -179,7 +176,7 @@ fn terminal_gone(error: io::Error) -> Fault {
     )
 }
 
-/// Sends every key as an event. The thread ends with the process.
+/// Forwards terminal input as events, on a thread that runs until the process exits.
 fn read_keys(sender: Sender<Event>) {
     thread::spawn(move || {
         loop {
@@ -194,7 +191,7 @@ fn read_keys(sender: Sender<Event>) {
     });
 }
 
-/// Sends every signal as an event. The thread ends with the process.
+/// Forwards signals as events, on a thread that runs until the process exits.
 fn read_signals(sender: Sender<Event>) -> io::Result<()> {
     let next = signals::reader(&signals::OF_SCREEN)?;
     thread::Builder::new().name("leasehold-top-signals".into()).spawn(move || {
@@ -202,7 +199,7 @@ fn read_signals(sender: Sender<Event>) -> io::Result<()> {
             let arrival = next();
             let _ = sender.send(Event::Signal(arrival));
             if arrival.ends() {
-                // A terminal that takes no output would delay the end forever.
+                // A terminal that accepts no output would block the exit forever.
                 thread::sleep(STUCK + GOODBYE);
                 screen::restore_modes();
                 std::process::exit(128 + arrival.signal);

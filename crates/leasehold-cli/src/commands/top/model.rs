@@ -1,5 +1,4 @@
-//! The state of the screen and the effects of keys: rows, filter, sort, selection.
-//! Pure: uses neither a terminal nor a store.
+//! The state of the screen (rows, filter, sort order, selection) and its key handling, without I/O.
 
 use crate::monitor::{Filter, History, Progress, Snapshot, SnapshotTime};
 use leasehold::ResourceName;
@@ -9,7 +8,6 @@ use std::cmp::Ordering;
 use std::ops::Range;
 use std::time::Duration;
 
-/// The longest filter, in characters.
 const FILTER_MAX: usize = 200;
 
 /// A lock.
@@ -29,7 +27,7 @@ pub enum Sort {
     /// By name, ascending.
     #[default]
     Name,
-    /// By the time of the hold, the longest first.
+    /// By hold time, the longest first.
     Age,
     /// By the number of waiters, the most first.
     Waiters,
@@ -45,7 +43,7 @@ pub enum Pane {
     None,
     /// The help.
     Help,
-    /// One lock, as it was last inspected. The pane stays when the lock is free.
+    /// One lock as of the last poll. The pane stays open when the lock is free.
     Lock(Inspection),
 }
 
@@ -54,69 +52,64 @@ pub enum Pane {
 pub enum KeyEffect {
     /// Nothing to do.
     Stay,
-    /// End the program.
+    /// Exit.
     Quit,
-    /// End the program, and the shell's loop around it: Ctrl-C.
+    /// Exit as for Ctrl-C, which also interrupts an enclosing shell loop.
     Interrupt,
-    /// Stop as a job of a shell.
+    /// Suspend the job, as for Ctrl-Z.
     Suspend,
     /// Draw the whole screen again.
     Repaint,
-    /// Pause the inspections, or continue them.
+    /// Pause or resume the polling.
     Pause(bool),
 }
 
 /// The state of the store.
 #[derive(Debug, Default)]
 pub struct StoreHealth {
-    /// The last successful inspection, and its round trip.
+    /// The time of the last successful poll, and the round trip to the store.
     pub last: Option<(SnapshotTime, Duration)>,
-    /// Since when inspections fail, and the reason.
+    /// Since when polls have been failing, and the last error.
     pub down: Option<(Duration, String)>,
-    /// The progress of a slow inspection.
+    /// The progress of a slow listing.
     pub progress: Option<Progress>,
 }
 
-/// The state of the program.
+/// The state of `top`.
 #[derive(Debug, Default)]
 pub struct Model {
     rows: Vec<Row>,
     shown: Vec<usize>,
-    /// The figures of all locks.
+    /// The rates and loss counts of all locks.
     pub history: History,
     chosen: Option<ResourceName>,
     cursor: usize,
     offset: usize,
-    /// How many rows fit the screen.
     page: usize,
-    /// The state of the store.
     pub health: StoreHealth,
-    /// The sort order of the rows.
     pub sort: Sort,
-    /// True if the sort order is reversed.
     pub reverse: bool,
     /// The text that rows must match; empty if there is no filter.
     pub filter: String,
-    /// True while the filter is typed.
+    /// True while the user types the filter.
     pub is_typing: bool,
-    /// True while inspections are paused.
     pub is_paused: bool,
-    /// The pane over or beside the rows.
     pub pane: Pane,
     /// The first visible line of the pane.
     pub scroll: usize,
 }
 
 impl Model {
-    /// An empty model, for inspections at this interval.
+    /// Returns an empty model, for polls at this interval.
     pub fn new(every: Duration) -> Model {
         Model { history: History::new(every), page: 1, ..Model::default() }
     }
 
-    /// Takes the result of an inspection.
+    /// Applies the result of a poll.
     pub fn absorb(&mut self, mut look: Snapshot) {
         self.history.absorb(&look);
-        self.health = StoreHealth { last: Some((look.when, look.round_trip)), ..<_>::default() };
+        let last = Some((look.when, look.round_trip));
+        self.health = StoreHealth { last, ..StoreHealth::default() };
         if let Pane::Lock(seen) = &mut self.pane {
             let now = look.all.iter().find(|lock| lock.resource == seen.resource);
             *seen = now.cloned().unwrap_or_else(|| Inspection::free(seen.resource.clone()));
@@ -132,7 +125,7 @@ impl Model {
         self.arrange();
     }
 
-    /// Records that an inspection, begun at `asked`, failed. The earlier result stays.
+    /// Records that a poll sent at `requested` failed. The rows keep their last state.
     pub fn fail(&mut self, requested: Duration, why: String) {
         let since = self.health.down.as_ref().map_or(requested, |(since, _)| *since);
         self.health.down = Some((since, why));
@@ -189,7 +182,7 @@ impl Model {
         KeyEffect::Stay
     }
 
-    /// Leaves the mode that was entered last: a pane, then the filter, in the end the program.
+    /// Closes the pane, or else clears the filter, or else quits.
     fn escape(&mut self) -> KeyEffect {
         if self.pane != Pane::None {
             self.pane = Pane::None;
@@ -257,8 +250,7 @@ impl Model {
         self.arrange();
     }
 
-    /// Scrolls the pane if there is one. Otherwise moves the selection, which then follows its
-    /// lock.
+    /// Scrolls the pane if one is open. Otherwise moves the selection, which then follows its lock.
     fn step(&mut self, by: isize) {
         if self.pane != Pane::None {
             self.scroll = self.scroll.saturating_add_signed(by);
@@ -266,8 +258,7 @@ impl Model {
         }
         self.cursor = self.cursor.saturating_add_signed(by).min(self.shown.len().saturating_sub(1));
         let chosen = self.shown.get(self.cursor).map(|&at| self.rows[at].lock.resource.clone());
-        // At the top, the selection follows the position, not the lock: the first row stays in
-        // sight.
+        // In the first row the selection does not follow its lock, so that the top stays visible.
         self.chosen = chosen.filter(|_| self.cursor > 0);
     }
 
@@ -333,7 +324,7 @@ impl Sort {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::monitor::fixtures::{claim, lock_of, snapshot as look};
+    use crate::monitor::fixtures::{claim, lock_of, snapshot};
     use leasehold::{ClaimInfo, ClientInfo};
 
     fn lock(name: &str, age: u64, waiters: usize) -> Inspection {
@@ -345,7 +336,7 @@ mod tests {
 
     fn model() -> Model {
         let mut model = Model::new(Duration::from_secs(1));
-        model.absorb(look(0, vec![lock("a:1", 5, 0), lock("a:2", 50, 2), lock("b:1", 7, 1)]));
+        model.absorb(snapshot(0, vec![lock("a:1", 5, 0), lock("a:2", 50, 2), lock("b:1", 7, 1)]));
         model
     }
 
@@ -373,7 +364,8 @@ mod tests {
     #[test]
     fn rows_are_sorted_by_name_age_waiters_and_hand_offs() {
         let mut model = model();
-        model.absorb(look(1000, vec![lock("a:1", 5, 0), lock("a:2", 50, 2), lock("b:1", 1, 1)]));
+        let locks = vec![lock("a:1", 5, 0), lock("a:2", 50, 2), lock("b:1", 1, 1)];
+        model.absorb(snapshot(1000, locks));
         let mut orders = Vec::new();
         for _ in 0..5 {
             orders.push((model.sort.name(), names(&mut model).join(" ")));
@@ -435,9 +427,9 @@ mod tests {
         assert_eq!(selected(&mut model), "b:1");
         press(&mut model, "s");
         assert_eq!((model.sort, selected(&mut model).as_str()), (Sort::Name, "b:1"));
-        model.absorb(look(1000, vec![lock("a:1", 5, 0)]));
+        model.absorb(snapshot(1000, vec![lock("a:1", 5, 0)]));
         assert_eq!(selected(&mut model), "a:1");
-        model.absorb(look(2000, vec![]));
+        model.absorb(snapshot(2000, vec![]));
         assert_eq!(model.visible(10).0.len(), 0);
         press(&mut model, "jk\n");
         assert_eq!(model.pane, Pane::None);
@@ -446,7 +438,7 @@ mod tests {
     #[test]
     fn the_selected_row_is_always_in_sight() {
         let mut model = Model::new(Duration::from_secs(1));
-        model.absorb(look(0, (0..100).map(|at| lock(&format!("l{at:03}"), at, 0)).collect()));
+        model.absorb(snapshot(0, (0..100).map(|at| lock(&format!("l{at:03}"), at, 0)).collect()));
         for (keys, height) in [
             (vec![KeyCode::End], 5),
             (vec![KeyCode::PageUp; 3], 5),
@@ -469,7 +461,7 @@ mod tests {
         let mut model = model();
         press(&mut model, "j\n");
         assert!(matches!(&model.pane, Pane::Lock(seen) if seen.waiters.len() == 2));
-        model.absorb(look(1000, vec![lock("a:1", 6, 0)]));
+        model.absorb(snapshot(1000, vec![lock("a:1", 6, 0)]));
         assert_eq!(model.pane, Pane::Lock(Inspection::free(ResourceName::new("a:2").unwrap())));
         press(&mut model, "\u{1b}");
         assert_eq!(model.pane, Pane::None);
@@ -482,7 +474,7 @@ mod tests {
         model.fail(Duration::from_secs(4), "y".into());
         assert_eq!(model.health.down, Some((Duration::from_secs(3), "y".into())));
         assert_eq!((names(&mut model).len(), model.history.totals()), (3, (3, 3)));
-        model.absorb(look(5000, vec![]));
+        model.absorb(snapshot(5000, vec![]));
         assert_eq!(model.health.down, None);
     }
 

@@ -1,4 +1,4 @@
-//! The terminal: used for the screen, and restored on return, on an error and on a panic.
+//! Sets up the terminal for full-screen output, and restores it on return, error and panic.
 
 use ratatui::backend::{Backend, CrosstermBackend};
 use ratatui::buffer::{Buffer, Cell};
@@ -14,13 +14,13 @@ use std::io::{self, BufWriter, Stdout, Write, stdout};
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// True while the terminal is in use for the screen.
+/// True while the terminal is in raw mode and shows the alternate screen.
 static OURS: AtomicBool = AtomicBool::new(false);
 
 /// The terminal with an alternate screen, which is left when this is dropped.
 ///
 /// This replaces `ratatui::Terminal`, which panics when it is dropped on a closed terminal, and
-/// cannot draw a whole row again.
+/// cannot redraw a whole row.
 pub struct Screen {
     backend: CrosstermBackend<BufWriter<Stdout>>,
     shown: Buffer,
@@ -39,10 +39,10 @@ impl Screen {
         Ok(Screen { backend, shown: Buffer::default(), next: Buffer::default() })
     }
 
-    /// Draws the differences from the frame before.
+    /// Draws the differences from the previous frame.
     ///
     /// # Errors
-    /// Errors of the terminal, such as that it is gone.
+    /// Errors of the terminal, for example if it was closed.
     pub fn draw(&mut self, paint: impl FnOnce(&mut Buffer)) -> io::Result<()> {
         // A terminal that does not know its size, such as a serial line, reports a size of zero.
         let size = Some(self.backend.size()?)
@@ -63,22 +63,20 @@ impl Screen {
         Ok(())
     }
 
-    /// Takes over the terminal again after it was restored or used by others, and draws the whole
-    /// next frame.
+    /// Takes over the terminal again after a restore or another program, and forces a full redraw.
     ///
     /// # Errors
     /// Errors of the operating system.
     pub fn again(&mut self) -> io::Result<()> {
-        // Other programs may have changed the modes, while the library believes that they are still
-        // ours.
+        // Other programs may have changed the modes while crossterm still assumes raw mode.
         restore_modes();
         self.shown = Buffer::default();
         enter()
     }
 }
 
-/// Makes changed rows with wide characters be drawn as a whole. If one half of a wide character is
-/// overwritten, terminals differ in how they show the other half.
+/// Forces a full redraw of changed rows that had wide characters. If one half of a wide character
+/// is overwritten, terminals differ in how they show the other half.
 fn forget_wide_rows(shown: &mut Buffer, next: &Buffer) {
     let width = usize::from(shown.area.width).max(1);
     for (old, new) in shown.content.chunks_mut(width).zip(next.content.chunks(width)) {
@@ -100,7 +98,7 @@ impl Drop for Screen {
     }
 }
 
-/// Restores the terminal, if it is in use for the screen.
+/// Restores the terminal, if the screen is active.
 pub fn restore() {
     if OURS.swap(false, Ordering::AcqRel) {
         let _ = execute!(stdout(), ResetColor, LeaveAlternateScreen, Show);
@@ -108,7 +106,7 @@ pub fn restore() {
     }
 }
 
-/// Restores the modes of the terminal. That works even if the terminal takes no more output.
+/// Leaves raw mode. This works even if the terminal accepts no more output.
 pub fn restore_modes() {
     if OURS.load(Ordering::Acquire) {
         let _ = disable_raw_mode();
@@ -126,8 +124,7 @@ fn enter() -> io::Result<()> {
     entered
 }
 
-/// Restores the terminal before a panic is printed, so that the user can read it. A panic of
-/// another thread ends the program, too.
+/// Restores the terminal before a panic is printed. A panic in another thread exits the process.
 fn restore_on_panic() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -155,24 +152,23 @@ mod tests {
     use std::os::fd::OwnedFd;
     use std::process::{Command, Stdio};
 
-    /// Tells this test that it is the process on the terminal, and which thread panics.
+    /// Set in the child process that runs on the terminal. It names the thread that panics.
     const ROLE: &str = "LEASEHOLD_TEST_PANIC";
-    const SELF: &str = "commands::top::screen::tests::a_panic_of_any_thread_gives_the_terminal_back_and_is_told_there";
+    const SELF: &str = "commands::top::screen::tests::any_panic_restores_terminal_before_printing";
 
     fn panic_on_a_screen(whose: &str) {
         let mut screen = Screen::enter().unwrap();
         screen
             .draw(|buffer| buffer.set_string(0, 0, "shown", ratatui::style::Style::new()))
             .unwrap();
-        if whose == "ours" {
-            panic!("no more of it");
+        if whose == "main" {
+        panic!("test panic");
         }
-        std::thread::spawn(|| panic!("no more of it"));
+        std::thread::spawn(|| panic!("test panic"));
         std::thread::park();
     }
 
-    /// Returns all text that was written to a terminal. A last word marks the end: once the other
-    /// side is closed, Linux may drop text that was not read yet.
+    /// Reads up to an end marker, since Linux may drop unread output once the child side closes.
     fn text_of(mut terminal: File, side: OwnedFd) -> String {
         const END: &str = "the end of the text";
         File::from(side).write_all(END.as_bytes()).unwrap();
@@ -199,7 +195,7 @@ mod tests {
         if let Ok(whose) = std::env::var(ROLE) {
             return panic_on_a_screen(&whose);
         }
-        for whose in ["ours", "another's"] {
+        for whose in ["main", "other"] {
             let terminal =
                 openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
             grantpt(&terminal).unwrap();
@@ -235,7 +231,7 @@ mod tests {
                 at("shown"),
                 at("\x1b[?1049l"),
                 at("\x1b[?25h"),
-                at("no more of it"),
+                at("test panic"),
             ];
             assert!(order.is_sorted(), "{whose}: {order:?}");
         }

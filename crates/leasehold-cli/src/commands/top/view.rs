@@ -21,7 +21,7 @@ pub struct ScreenContext {
     pub store: String,
     /// The time of day.
     pub clock: String,
-    /// The current time, on the clock of the inspections.
+    /// The current time, on the poller's clock.
     pub now: Duration,
     /// True if colours are used.
     pub colours: bool,
@@ -98,7 +98,7 @@ fn take_bottom(rest: &mut Rect, lines: u16) -> Rect {
     Rect { y: rest.y + rest.height, height: lines, ..*rest }
 }
 
-/// Returns the first lines. A low screen has only the most important ones.
+/// Returns the header lines. A short screen gets only the most important ones.
 fn header(model: &Model, context: &ScreenContext, height: u16) -> Vec<(String, TextKind)> {
     let title = format!("leasehold top  {}  {}", context.clock, printable(&context.store));
     let title = (title, TextKind::Title);
@@ -112,7 +112,7 @@ fn header(model: &Model, context: &ScreenContext, height: u16) -> Vec<(String, T
 }
 
 fn counts(model: &Model) -> String {
-    let Some((when, round_trip)) = model.health.last else { return "nothing was seen yet".into() };
+    let Some((when, round_trip)) = model.health.last else { return "no data yet".into() };
     let (held, waiting) = model.history.totals();
     let (rate, ran_out) = (short_rate(model.history.rate), model.history.ran_out);
     let mut text = format!("{held} held · {waiting} waiting · {rate} hand-offs/s");
@@ -123,31 +123,30 @@ fn counts(model: &Model) -> String {
         text += &format!(" · {ran_out} ran out");
     }
     let took = fine(when.answered - when.requested);
-    text + &format!(" · round trip {} · look {took}", fine(round_trip))
+    text + &format!(" · round trip {} · poll {took}", fine(round_trip))
 }
 
-/// Returns the status line if the rows are not up to date. It is more important than the counts.
+/// Returns a status line if the rows are not up to date. It takes priority over the summary.
 fn alert(model: &Model, context: &ScreenContext) -> Option<(String, TextKind)> {
     let age = |at: Duration| context.now.saturating_sub(at);
     let seen = model.health.last.map(|(when, _)| when);
     let old = seen.map_or(String::new(), |when| {
-        format!(" — shown is what was seen {} ago", humane(age(when.answered)))
+        format!(" — data is {} old", humane(age(when.answered)))
     });
     if let Some((since, why)) = &model.health.down {
         let text = format!("store down since {}: {}{old}", humane(age(*since)), printable(why));
         return Some((text, TextKind::Bad));
     }
     let text = match (seen, model.health.progress) {
-        (Some(_), _) if model.is_paused => format!("paused{old}; p goes on"),
+        (Some(_), _) if model.is_paused => format!("paused{old}; p resumes"),
         (_, Some((read, all @ 1..))) => format!("listing the locks: {read} of {all}{old}"),
-        (None, _) => "asking the store for the first time …".into(),
+        (None, _) => "waiting for the store …".into(),
         (_, Some(_)) => format!("listing the locks …{old}"),
         _ => return None,
     };
     Some((text, TextKind::Note))
 }
 
-/// Describes the order of the rows, and the filter.
 fn order(model: &Model) -> String {
     let order = if model.reverse { ", reversed" } else { "" };
     let mut text = format!("sorted by {}{order}", model.sort.name());
@@ -157,16 +156,15 @@ fn order(model: &Model) -> String {
     text
 }
 
-/// Returns the last lines: the keys that work now.
 fn footer(model: &Model, area: Rect) -> Vec<String> {
     if model.is_typing {
         let width = usize::from(area.width).saturating_sub(28).max(4);
         return vec![format!(
-            "/{}▏ Enter keeps · Esc clears",
+            "/{}▏ Enter apply · Esc clear",
             tail(&printable(&model.filter), width)
         )];
     }
-    let pause = if model.is_paused { "p go on" } else { "p pause" };
+    let pause = if model.is_paused { "p resume" } else { "p pause" };
     let browsing = "q quit,? help,↑↓ select,/ filter,s sort,r reverse,⏎ inspect";
     let words = match model.pane {
         Pane::None => format!("{browsing},{pause},PgUp PgDn page,Esc back"),
@@ -183,7 +181,7 @@ fn footer(model: &Model, area: Rect) -> Vec<String> {
             lines.push(word.into());
         }
     }
-    // A low screen needs its lines for the rows.
+    // A short screen needs its lines for the rows.
     lines.truncate(usize::from(area.height / 6).max(1));
     lines
 }
@@ -269,19 +267,19 @@ fn pane(buffer: &mut Buffer, area: Rect, text: &str, scroll: &mut usize) {
 fn help() -> String {
     format!(
         "Nothing here changes a lock.\n\n\
-         q            quit, as Ctrl-C does, and Esc where there is nothing to go back from\n\
+         q            quit; also Ctrl-C, and Esc if there is nothing to close\n\
          ↑ ↓ k j      select a lock; also PgUp, PgDn, Home, End\n\
-         /            show only what has a text in its name or holder, or a name that matches a pattern with * and ?\n\
-         s r          sort by name, age, waiters or hand-offs; the other way round\n\
-         Enter        inspect the selected lock: who holds it, who waits, first in line first\n\
-         p            pause: the store is not asked meanwhile\n\
-         Ctrl-L       draw everything anew\n\
-         Ctrl-Z       stop, until the shell's `fg`\n\n{COLUMNS}\n\n\
-         round trip   of one small question; look: how long the whole list took\n"
+         /            filter by a text in the name or holder, or by a name pattern with * and ?\n\
+         s r          sort by name, age, waiters or hand-offs; reverse the order\n\
+         Enter        inspect the selected lock: its holders, and its waiters in queue order\n\
+         p            pause or resume polling the store\n\
+         Ctrl-L       redraw the screen\n\
+         Ctrl-Z       suspend; resume with the shell's `fg`\n\n{COLUMNS}\n\n\
+         round trip   the latency of one small request; poll: the time to list all locks\n"
     )
 }
 
-/// Formats a short time, to a tenth of a millisecond.
+/// Formats a duration, to a tenth of a millisecond if it is short.
 fn fine(span: Duration) -> String {
     if span < Duration::from_millis(10) {
         format!("{:.1}ms", span.as_secs_f64() * 1000.0)
@@ -290,7 +288,6 @@ fn fine(span: Duration) -> String {
     }
 }
 
-/// Returns the last characters of a text.
 fn tail(text: &str, width: usize) -> String {
     let skip = text.chars().count().saturating_sub(width);
     text.chars().skip(skip).collect()
@@ -343,7 +340,7 @@ mod tests {
     fn a_wide_screen_shows_all_columns() {
         let lines = text(&drawn(&mut model(vec![lock("order:1", 2)]), (150, 12), &context()));
         assert_eq!(lines[0], "leasehold top  12:00:00 UTC  redis://h:1/0");
-        assert_eq!(lines[1], "1 held · 2 waiting · ≥0 hand-offs/s · round trip 0.2ms · look 0.0ms");
+        assert_eq!(lines[1], "1 held · 2 waiting · ≥0 hand-offs/s · round trip 0.2ms · poll 0.0ms");
         assert_eq!(lines[2], "sorted by name");
         let words =
             |line: &str| line.split_whitespace().map(str::to_string).collect::<Vec<_>>().join(" ");
@@ -400,8 +397,7 @@ mod tests {
         for (size, line) in [((80, 24), 2), ((80, 8), 1), ((80, 5), 0)] {
             let context = ScreenContext { now: Duration::from_secs(13), ..context() };
             let buffer = drawn(&mut model, size, &context);
-            let expected =
-                "store down since 12s: connection refused — shown is what was seen 13s ago";
+            let expected = "store down since 12s: connection refused — data is 13s old";
             assert_eq!(text(&buffer)[line as usize], expected);
             assert_eq!(buffer[(0, line)].fg, Color::Red);
             let plain = drawn(&mut model, size, &ScreenContext { colours: false, ..context });

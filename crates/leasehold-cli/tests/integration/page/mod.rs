@@ -273,7 +273,7 @@ fn a_lock_is_taken_away_with_the_token_and_the_log_says_by_which_person() {
     assert_eq!(holder.end().code(), Some(70));
     let log = site.place.read("serve.err");
     assert!(log.contains("\"Ann\" at 127.0.0.1:"), "{log}");
-    assert!(log.contains("takes the lock \"order:1\" away from sh pid"), "{log}");
+    assert!(log.contains("force-releases the lock \"order:1\" from sh pid"), "{log}");
     assert_eq!(browser.errors, Vec::<String>::new());
 }
 
@@ -354,7 +354,7 @@ fn wrong_options_are_told_and_no_other_file_is_replaced() {
         (["--token-file", "short"], "16 characters"),
         (["--token-file", "accents"], "only ASCII letters"),
         (["--token-file", "missing"], "--token-file missing: "),
-        (["--history", "notes"], "not a history of this program"),
+        (["--history", "notes"], "not a Leasehold history file"),
     ] {
         let words = [&["serve", "--listen", "127.0.0.1:0"][..], &words].concat();
         let refused = place.output(&words);

@@ -1,4 +1,4 @@
-//! The dashboard: its files, its stream of events, and its one action.
+//! The dashboard: its static files, its event stream, and the force-release action.
 
 use super::access::Refusal;
 use super::listener::Peer;
@@ -33,7 +33,7 @@ const HTML: &str = "text/html; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// The files of the page, each with its path and type.
+/// The path, content type and content of each static file.
 const FILES: [(&str, &str, &str); 11] = [
     ("/", HTML, include_str!("page.html")),
     ("/chart.js", JAVASCRIPT, include_str!("chart.js")),
@@ -48,7 +48,7 @@ const FILES: [(&str, &str, &str); 11] = [
     ("/timeline.js", JAVASCRIPT, include_str!("timeline.js")),
 ];
 
-/// The page runs its own files only, and sends requests to this server only.
+/// The dashboard may load only its own files, and send requests only to this server.
 const GUARDS: [(HeaderName, &str); 4] = [
     (
         header::CONTENT_SECURITY_POLICY,
@@ -60,31 +60,26 @@ const GUARDS: [(HeaderName, &str); 4] = [
     (header::CACHE_CONTROL, "no-cache"),
 ];
 
-/// The least time between two events of a page.
 const EVENT_PAUSE: Duration = Duration::from_millis(200);
 
-/// A silent stream sends a sign of life after this time.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(15);
 
-/// The number of rows, unless a page asks for more.
 const ROWS: usize = 200;
 
-/// How long the findings of `leasehold doctor` are shown before it runs again.
+/// How long the findings of `leasehold doctor` are cached.
 const FINDINGS_KEPT: Duration = Duration::from_secs(600);
 
-/// The longest name of a person, in characters.
 const PERSON_MAX: usize = 100;
 
-/// The paths without a file.
 const DATA: [&str; 3] = ["/events", "/doctor", "/release"];
 
-/// Answers each request for the page. One handler for all paths keeps the program small.
+/// Handles all dashboard requests. One handler for all paths keeps the binary small.
 pub async fn page(State(server): State<Arc<ServerState>>, request: Request) -> Response {
     answer(server, request).await.unwrap_or_else(IntoResponse::into_response)
 }
 
 async fn answer(server: Arc<ServerState>, request: Request) -> Result<Response, Refusal> {
-    // The body of a request tells nothing.
+    // No request has a body.
     let (request, _) = request.into_parts();
     let path = request.uri.path();
     let file = FILES.iter().find(|(own, ..)| *own == path);
@@ -109,35 +104,29 @@ async fn answer(server: Arc<ServerState>, request: Request) -> Result<Response, 
     }
 }
 
-/// Returns the client that sent a request.
 fn peer(request: &Parts) -> &Peer {
     let info = request.extensions.get::<ConnectInfo<Peer>>();
     &info.expect("the server adds it to each request").0
 }
 
-/// The view that a page shows.
 enum PageView {
-    /// All locks.
     All(Wanted),
-    /// One lock.
     One(ResourceName),
 }
 
-/// The stream of one page.
+/// The server-sent events for one browser tab.
 struct PageStream {
     server: Arc<ServerState>,
     ending: watch::Receiver<bool>,
     view: PageView,
     /// Follows the changes of one lock, as long as the stream is open.
     following: Pin<Box<dyn Future<Output = Infallible> + Send>>,
-    /// The view as it was sent last.
     sent: String,
     /// The newest sample that was sent.
     sample: Option<Sample>,
 }
 
-/// Streams a view: an event after each inspection of the store. The view itself is only in an event
-/// if it has changed.
+/// Streams an event after each poll of the store. An event has the view only if it has changed.
 fn events(server: Arc<ServerState>, request: &Parts) -> Result<Response, Refusal> {
     let peer = peer(request);
     server.access.check_data(peer, &request.headers)?;
@@ -146,7 +135,7 @@ fn events(server: Arc<ServerState>, request: &Parts) -> Result<Response, Refusal
         Some(name) => {
             let resource = ResourceName::new(&name).map_err(|error| bad(error.to_string()))?;
             if !server.watcher.shows(&name) {
-                return Err(bad("this server does not show locks of this name".into()));
+                return Err(bad("this server does not show this lock".into()));
             }
             PageView::One(resource)
         }
@@ -167,14 +156,14 @@ fn events(server: Arc<ServerState>, request: &Parts) -> Result<Response, Refusal
         let event = stream.next().await?;
         Some((Ok::<_, Infallible>(event), stream))
     });
-    // nginx would keep small events back.
+    // Otherwise nginx buffers small events.
     let unbuffered = (HeaderName::from_static("x-accel-buffering"), "no");
     let kind = [(header::CONTENT_TYPE, "text/event-stream"), unbuffered];
     Ok((GUARDS, kind, Body::from_stream(events)).into_response())
 }
 
 impl PageStream {
-    /// Waits for news, and returns them as an event. `None` once the server ends.
+    /// Waits for an update and returns it as an event. Returns `None` on shutdown.
     async fn next(&mut self) -> Option<String> {
         let pause = if self.sent.is_empty() { Duration::ZERO } else { EVENT_PAUSE };
         let news = async {
@@ -187,7 +176,7 @@ impl PageStream {
         };
         match changed {
             Ok(changed) => changed.ok()?,
-            // A comment tells the page, and the proxies on the way, that the stream is alive.
+            // An SSE comment shows the browser and any proxies that the stream is alive.
             Err(_) => return Some(":\n\n".into()),
         }
         if *self.ending.borrow_and_update() {
@@ -226,7 +215,6 @@ impl PageStream {
     }
 }
 
-/// Returns the store's name, the rules of this server, and the findings of `leasehold doctor`.
 async fn findings(server: &ServerState, request: &Parts) -> Result<Response, Refusal> {
     let peer = peer(request);
     server.access.check_data(peer, &request.headers)?;
@@ -237,7 +225,7 @@ async fn findings(server: &ServerState, request: &Parts) -> Result<Response, Ref
         _ => {
             let checked = server.check_store().await;
             let text = json(&checked);
-            // A store that could not be checked may be back at the next request.
+            // Failures are not cached: the store may have recovered by the next request.
             *known = checked.error.is_none().then(|| (Instant::now(), text.clone()));
             text
         }
@@ -258,7 +246,7 @@ impl ServerState {
     async fn check_store(&self) -> CheckedStore {
         let store = self.store.clone();
         let (sender, checked) = oneshot::channel();
-        // A thread of the runtime would delay the end of the server.
+        // A blocking task of the runtime would delay shutdown.
         thread::spawn(move || sender.send(checkup::checks(&store, true)));
         let (mut findings, error) = match checked.await {
             Ok(Ok(findings)) => (findings, None),
@@ -271,8 +259,7 @@ impl ServerState {
     }
 }
 
-/// Force-releases the lock `name`, and logs the name of the person. With `now`, others may hold it at
-/// once.
+/// Force-releases a lock and writes the audit log. With `now`, it can be granted again at once.
 async fn release(server: &ServerState, request: &Parts) -> Result<Response, Refusal> {
     server.access.check_release(&request.headers)?;
     let query = |key| parameter(&request.uri, key).unwrap_or_default();
@@ -284,10 +271,9 @@ async fn release(server: &ServerState, request: &Parts) -> Result<Response, Refu
         )));
     }
     if !server.watcher.shows(&name) {
-        return Err(bad("this server does not show locks of this name".into()));
+        return Err(bad("this server does not show this lock".into()));
     }
-    // The person may have read for minutes what the page asks, and another client may have the lock
-    // since.
+    // The confirmation dialog may have been open for minutes, so the holder may have changed.
     let (shown, holders) = (query("holders"), server.holders(&name));
     let mut claims = holders.iter().filter_map(|holder| holder.claim);
     if !shown.is_empty() && !claims.any(|claim| shown.contains(&claim.to_string())) {
@@ -302,7 +288,7 @@ async fn release(server: &ServerState, request: &Parts) -> Result<Response, Refu
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, why),
     };
     print_message(format_args!(
-        "{} {by:?} at {} takes the lock {name:?} away{}{from}: {result}",
+        "{} {by:?} at {} force-releases the lock {name:?}{}{from}: {result}",
         timestamp(),
         peer(request).address,
         if now { " at once" } else { "" },
@@ -311,7 +297,6 @@ async fn release(server: &ServerState, request: &Parts) -> Result<Response, Refu
 }
 
 impl ServerState {
-    /// Returns the holders of a lock in the last inspection.
     fn holders(&self, name: &str) -> Vec<ClaimInfo> {
         let records = self.watcher.records();
         let lock = ResourceName::new(name).ok().and_then(|name| records.history.lock(&name));
@@ -324,10 +309,9 @@ fn bad(why: String) -> Refusal {
 }
 
 fn text(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("texts and numbers always serialise")
+    serde_json::to_string(value).expect("strings and numbers always serialize")
 }
 
-/// Returns a parameter of the query, decoded.
 fn parameter(uri: &Uri, key: &str) -> Option<String> {
     let pairs = uri.query()?.split('&').filter_map(|pair| pair.split_once('='));
     let value = pairs.filter(|(name, _)| *name == key).map(|(_, value)| value).next()?;
