@@ -58,7 +58,7 @@ pub enum Control {
 }
 
 impl Control {
-    /// The promises that this bug breaks.
+    /// The guarantees that this bug violates.
     pub fn breaks(self) -> &'static [Promise] {
         match self {
             Control::DeadlineFromReply | Control::ReleaseWithoutOwnerCheck => &[Promise::Exclusion],
@@ -83,12 +83,10 @@ impl Control {
     }
 }
 
-/// What a buggy engine remembers.
 #[derive(Debug, Default)]
 struct Notes {
-    /// The last request of each claim: when it was sent, and its TTL.
+    /// The send time and TTL of each claim's last request.
     sent: BTreeMap<ClaimId, (Duration, Duration)>,
-    /// The last claim that blocked this client.
     blocker: Option<ClaimId>,
 }
 
@@ -99,7 +97,7 @@ struct BuggyEngine {
     notes: Arc<Mutex<Notes>>,
 }
 
-/// Opens the engine of `url` with a bug.
+/// Opens the engine for `url`, wrapped so that it has the bug.
 pub(crate) async fn open(
     bug: Control,
     url: &str,
@@ -120,7 +118,7 @@ fn lock(notes: &Mutex<Notes>) -> MutexGuard<'_, Notes> {
     notes.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Applies the bug to a reply. Returns an event that is to follow it.
+/// Applies the bug to a reply. Returns an extra event to send after it.
 fn falsify(bug: Control, notes: &mut Notes, event: &mut Event) -> Option<Event> {
     let Event::Reply { claim, reply, .. } = event else { return None };
     match (bug, &mut *reply) {

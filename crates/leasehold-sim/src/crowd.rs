@@ -1,25 +1,25 @@
-//! The figures of a run in which many clients wait for one mutex.
+//! Statistics of a run in which many clients wait for one mutex.
 
 use crate::history::History;
 use std::time::Duration;
 
-/// How well a lock has coped with its waiters.
+/// How a lock performed under contention.
 #[derive(Clone, Copy, Debug)]
 pub struct CrowdFigures {
-    /// How many jobs got the lock.
+    /// How many jobs acquired the lock.
     pub granted: usize,
-    /// How many of them lost it.
+    /// How many jobs lost the lock.
     pub lost: usize,
-    /// The share of the writes whose condition did not hold, from 0 to 1.
+    /// The fraction of conditional writes that failed, from 0 to 1.
     pub conflicts: f64,
     /// The longest time from a release to the next grant.
     pub longest_hand_off: Duration,
-    /// All requests, divided by the time that all jobs have waited.
+    /// The number of requests, divided by the total waiting time of all jobs.
     pub requests_per_waiter_second: f64,
 }
 
 impl CrowdFigures {
-    /// Computes them from a finished run.
+    /// Computes the statistics of a finished run.
     pub fn of(history: &History) -> CrowdFigures {
         let attempts = history.attempts.iter();
         let hold = |it: &crate::Attempt| Some((it.began?, it.granted()?, it.released?));

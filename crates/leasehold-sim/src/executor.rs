@@ -1,4 +1,6 @@
 //! Runs the tasks of all simulated processes on one thread, in virtual time.
+//!
+//! *True* time is the simulation's own clock, from which the clock of a host may drift.
 
 use crate::random::Random;
 use leasehold::Instant;
@@ -13,18 +15,17 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 use tokio::io::DuplexStream;
 
-/// The stores' wall clock at the start of a scene, since 1970.
+/// The stores' wall clock at the start of a scene, since the Unix epoch.
 pub(crate) const EPOCH: Duration = Duration::from_millis(1_800_000_000_377);
 
-/// A run that polls this many tasks without time passing is in a busy loop.
 const MOST_POLLS_AT_ONCE: u32 = 1_000_000;
 
 /// The clocks of a client's host.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct HostClock {
-    /// What the monotonic clock shows at the start.
+    /// The monotonic clock's reading at the start of the scene.
     pub uptime: Duration,
-    /// How much faster than the store's clock it runs, in parts per million.
+    /// How much faster the clock runs than the store's, in parts per million.
     pub drift_ppm: i64,
     /// How far the wall clock is ahead, in seconds.
     pub wall_offset_s: i64,
@@ -36,7 +37,7 @@ impl HostClock {
         Instant::from_nanos(passed as u64) + self.uptime
     }
 
-    /// The true length of a span on this clock, rounded up.
+    /// Converts a duration on this clock to true time, rounding up.
     fn true_span(self, span: Duration) -> Duration {
         let nanos = span.as_nanos() * 1_000_000 / (1_000_000 + self.drift_ppm) as u128 + 2;
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
@@ -47,7 +48,7 @@ type LocalFuture = Pin<Box<dyn Future<Output = ()>>>;
 
 struct Process {
     clock: HostClock,
-    /// It runs no task before this time; [`Duration::MAX`] once it has crashed.
+    /// The process runs no task before this time. [`Duration::MAX`] once it has crashed.
     resumes: Duration,
 }
 
@@ -87,7 +88,7 @@ impl Executor {
         self.running.map(|process| self.processes[process].clock).unwrap_or_default()
     }
 
-    /// Takes the future of a task out, unless its process is paused or has crashed.
+    /// Returns `None` if the task's process is paused or has crashed.
     fn begin(&mut self, id: u64) -> Option<(LocalFuture, Waker)> {
         let task = self.tasks.get_mut(&id)?;
         let resumes = task.process.map_or(Duration::ZERO, |it| self.processes[it].resumes);
@@ -100,10 +101,9 @@ impl Executor {
     }
 }
 
-/// How the clients reach the stores.
 #[derive(Clone, Copy)]
 pub(crate) struct Transport {
-    /// Sends the request of a host on a connection pool.
+    /// Sends a request from a host, on a connection pool.
     pub(crate) send: fn(usize, u64, NetworkRequest) -> Boxed<io::Result<NetworkResponse>>,
     /// Connects a host to the server with this name.
     pub(crate) connect: fn(usize, &str) -> Boxed<io::Result<DuplexStream>>,
@@ -112,17 +112,13 @@ pub(crate) struct Transport {
 /// Starts a run with one process for each clock.
 pub(crate) fn start(seed: u64, clocks: impl Iterator<Item = HostClock>, network: Transport) {
     let processes = clocks.map(|clock| Process { clock, resumes: Duration::ZERO }).collect();
-    EXECUTOR.set(Executor {
-        random: Random(seed),
-        processes,
-        network: Some(network),
-        ..Executor::default()
-    });
+    let (random, network) = (Random(seed), Some(network));
+    EXECUTOR.set(Executor { random, processes, network, ..Executor::default() });
     READY.take();
     leasehold::simulation::install(Some(&VirtualWorld));
 }
 
-/// Runs tasks until `is_done`, or until the time `limit`.
+/// Runs tasks until `is_done` returns true or the time reaches `limit`.
 ///
 /// # Panics
 /// If tasks keep waking each other while no time passes.
@@ -172,17 +168,15 @@ pub(crate) fn finish() {
     }
 }
 
-/// The true time since the start of the scene.
 pub(crate) fn now() -> Duration {
     EXECUTOR.with_borrow(|executor| executor.now)
 }
 
-/// What the monotonic clock of a process shows.
+/// Reads the monotonic clock of a process.
 pub(crate) fn clock_of(process: usize) -> Instant {
     EXECUTOR.with_borrow(|executor| executor.processes[process].clock.at(executor.now))
 }
 
-/// The true time at which the monotonic clock of a process shows `instant`.
 pub(crate) fn true_time(process: usize, instant: Instant) -> Duration {
     let clock = EXECUTOR.with_borrow(|executor| executor.processes[process].clock);
     clock.true_span(instant.since(clock.at(Duration::ZERO)))
@@ -196,7 +190,7 @@ pub(crate) fn with_random<T>(draw: impl FnOnce(&mut Random) -> T) -> T {
     EXECUTOR.with_borrow_mut(|executor| draw(&mut executor.random))
 }
 
-/// Stops a process until this time; [`Duration::MAX`] is a crash.
+/// Suspends a process. [`Duration::MAX`] simulates a crash.
 pub(crate) fn suspend(process: usize, until: Duration) {
     EXECUTOR.with_borrow_mut(|executor| {
         let resumes = &mut executor.processes[process].resumes;
@@ -204,7 +198,6 @@ pub(crate) fn suspend(process: usize, until: Duration) {
     });
 }
 
-/// The time from which a process runs again.
 pub(crate) fn resumes(process: usize) -> Duration {
     EXECUTOR.with_borrow(|executor| executor.processes[process].resumes)
 }
@@ -231,17 +224,15 @@ impl Wake for TaskWaker {
     }
 }
 
-/// Completes at a true time.
 pub(crate) fn sleep_until(at: Duration) -> Sleep {
     Sleep((at, new_id()))
 }
 
-/// Completes after a true span.
 pub(crate) fn sleep(span: Duration) -> Sleep {
     sleep_until(now().saturating_add(span))
 }
 
-/// A timer: its time and its id.
+/// A timer: its deadline in true time, and its id.
 pub(crate) struct Sleep((Duration, u64));
 
 impl Future for Sleep {
@@ -264,7 +255,6 @@ impl Drop for Sleep {
     }
 }
 
-/// What the library sees of the simulation.
 struct VirtualWorld;
 
 impl Simulator for VirtualWorld {

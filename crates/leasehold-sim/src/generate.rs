@@ -1,4 +1,4 @@
-//! Makes the basic scene of a seed: its clients, their jobs and the faults of the network.
+//! Generates the basic scene of a seed: its clients, their jobs and the network faults.
 
 use crate::executor::HostClock;
 use crate::random::Random;
@@ -10,13 +10,13 @@ const SECOND: Duration = Duration::from_secs(1);
 /// How many clients a scene has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Size {
-    /// 2 to 6.
+    /// 2 to 6 clients.
     Small,
-    /// 10 to 200.
+    /// 10 to 200 clients.
     Crowd,
 }
 
-/// The basic scene of a seed, which [`Campaign::scene`](crate::Campaign::scene) extends.
+/// Generates the basic scene of a seed, which [`Campaign::scene`](crate::Campaign::scene) extends.
 pub fn generate(seed: u64, size: Size) -> Scene {
     use StoreKind::{Bucket, Database, Etcd, Fallback, Kubernetes};
     let random = &mut Random(seed);
@@ -47,7 +47,7 @@ pub fn generate(seed: u64, size: Size) -> Scene {
     scene
 }
 
-/// What the clients of one scene have in common.
+/// The settings that all clients of a scene share.
 struct Workload {
     kinds: Vec<LockKind>,
     names: u64,
@@ -164,11 +164,6 @@ fn fault(random: &mut Random, scene: &Scene, ttl: Duration) -> Fault {
     let host = random.between(1, scene.hosts.len() as u64) as usize - 1;
     let host = (matches!(kind, Crash | Pause) || random.percent(50)).then_some(host);
     let from = random.up_to(ttl * 2);
-    Fault {
-        kind,
-        host,
-        server: 0,
-        from,
-        until: if kind == Crash { from } else { from + random.up_to(longest) },
-    }
+    let until = if kind == Crash { from } else { from + random.up_to(longest) };
+    Fault { kind, host, server: 0, from, until }
 }

@@ -1,4 +1,4 @@
-//! What happens in a run, for the checkers and the timeline.
+//! The record of a run, for the checkers and the timeline.
 
 use crate::executor::now;
 use crate::promise::Violation;
@@ -13,23 +13,22 @@ use std::time::Duration;
 /// The record of one run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// One for each job of the scene.
+    /// The attempt of each job in the scene.
     pub attempts: Vec<Attempt>,
     /// The entries of the timeline.
     pub events: Vec<HostEvent>,
-    /// The requests that each host has sent.
+    /// The number of requests that each host has sent.
     pub requests: Vec<u64>,
     /// When each host crashed.
     pub crashes: Vec<Option<Duration>>,
-    /// The store's counters.
+    /// The store's write counters.
     pub writes: Writes,
-    /// The promises that were broken.
+    /// The guarantees that were violated.
     pub violations: Vec<Violation>,
     /// When the run ended.
     pub end: Duration,
-    /// The guards that jobs have received before their deadlines, in the order of their grants.
+    /// The guards that jobs received before their deadlines, in grant order.
     pub(crate) holds: Vec<HoldRecord>,
-    /// The requests that operators have sent.
     pub(crate) interventions: Vec<InterventionRecord>,
     /// When Redis lost writes, or had two primaries.
     pub(crate) data_losses: Vec<DataLoss>,
@@ -39,28 +38,28 @@ pub struct History {
     hasher: DefaultHasher,
 }
 
-/// What came of a job.
+/// The progress and result of a job.
 #[derive(Clone, Debug)]
 pub struct Attempt {
     /// The job.
     pub job: Job,
-    /// When it was connected and called acquire.
+    /// When the job, already connected, started to acquire the lock.
     pub began: Option<Duration>,
-    /// When that call returned, and its result.
+    /// When the acquire returned, and its outcome.
     pub answer: Option<(Duration, AcquireAnswer)>,
-    /// How many requests its host sent in between.
+    /// How many requests the job's host sent during the acquire.
     pub requests: u64,
-    /// When and why it lost the lock.
+    /// When and why the job lost the lock.
     pub lost: Option<(Duration, LostWhy)>,
-    /// When another client renewed its detached hold, and whether the store still had it.
+    /// When another client renewed the detached hold, and whether the store still had it.
     pub renewal: Option<(Range<Duration>, bool)>,
-    /// When it stopped using the lock.
+    /// When the job stopped using the lock.
     pub released: Option<Duration>,
-    /// When it had nothing left to do.
+    /// When the job finished.
     pub finished: Option<Duration>,
 }
 
-/// One lock of a job that has got it. All times are true times.
+/// One lock that a job has acquired. All times are in true time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HoldRecord {
     pub(crate) job: usize,
@@ -72,21 +71,21 @@ pub(crate) struct HoldRecord {
     pub(crate) granted: Duration,
     /// The last deadline that the holder knew.
     pub(crate) deadline: Duration,
-    /// When the store had confirmed that it is detached.
+    /// When the store confirmed that the hold is detached.
     pub(crate) detached: Option<Duration>,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct DataLoss {
     pub(crate) cause: Fault,
-    /// Until one primary serves all clients again.
+    /// Lasts until a single primary serves all clients again.
     pub(crate) span: Range<Duration>,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct InterventionRecord {
     pub(crate) intervention: Intervention,
-    /// From the call to its result; endless until then.
+    /// From the call to its result. Ends at [`Duration::MAX`] while the call is pending.
     pub(crate) span: Range<Duration>,
     /// True if it revoked all holds, or resized a semaphore that was in use.
     pub(crate) has_succeeded: bool,
@@ -95,7 +94,7 @@ pub(crate) struct InterventionRecord {
 /// The result of an acquire.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AcquireAnswer {
-    /// It holds.
+    /// The job holds the lock.
     Granted,
     /// Other claims held the lock until the timeout.
     Busy,
@@ -126,8 +125,8 @@ impl History {
         self.hasher.finish()
     }
 
-    /// The earliest time at which a client can have requested the claim that a job has just got.
-    /// Tasks that overlap in a local queue inherit each other's claims.
+    /// The earliest time at which a client can have requested the claim that a job was just
+    /// granted. Tasks that overlap in a local queue inherit each other's claims.
     pub(crate) fn requested(
         &self,
         scene: &Scene,
@@ -150,7 +149,7 @@ impl History {
         self.holds.iter().rfind(is_previous).map_or(began, |it| it.granted.max(began))
     }
 
-    /// The highest limit that a semaphore may have had up to this time.
+    /// The highest limit that a semaphore may have had up to `at`.
     pub(crate) fn max_permits(&self, scene: &Scene, at: Duration) -> u32 {
         let sent = self.interventions.iter().filter(|it| it.span.start <= at);
         sent.fold(scene.permits, |most, it| match it.intervention.action {
@@ -161,13 +160,13 @@ impl History {
 }
 
 impl Attempt {
-    /// When it got the lock.
+    /// When the job acquired the lock.
     pub fn granted(&self) -> Option<Duration> {
         self.answer.as_ref().filter(|(_, it)| *it == AcquireAnswer::Granted).map(|(at, _)| *at)
     }
 }
 
-/// Starts an empty history. With `is_traced`, each request is an event.
+/// Starts an empty history. With `is_traced`, each request is logged as an event.
 pub(crate) fn start(scene: &Scene, is_traced: bool) {
     let attempt = |job: &Job| Attempt {
         job: *job,
@@ -197,7 +196,6 @@ pub(crate) fn with<T>(act: impl FnOnce(&mut History) -> T) -> T {
     HISTORY.with_borrow_mut(act)
 }
 
-/// Adds an entry to the timeline.
 pub(crate) fn log(host: usize, text: impl Into<String>) {
     let event = HostEvent { at: now(), host, text: text.into() };
     with(|history| {
@@ -213,7 +211,6 @@ pub(crate) fn count_request(host: usize, method: &str) {
     });
 }
 
-/// Logs a request that a store has executed, if the run is traced.
 pub(crate) fn trace(host: usize, describe: impl FnOnce() -> String) {
     if with(|history| history.is_traced) {
         log(host, describe());

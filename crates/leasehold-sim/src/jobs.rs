@@ -36,7 +36,7 @@ pub(crate) fn start(scene: &Rc<Scene>) {
     }
 }
 
-/// Applies the fault of a process or a server. The network applies the others.
+/// Injects a process or server fault. The network injects the other kinds.
 async fn inject(fault: Fault) {
     sleep_until(fault.from).await;
     match (fault.kind, fault.host) {
@@ -59,11 +59,12 @@ async fn intervene(scene: Rc<Scene>, intervention: Intervention) {
         history.interventions.push(record);
         history.interventions.len() - 1
     });
+    let name = NAMES[name];
     let result = match action {
-        OperatorAction::Revoke => client.revoke(NAMES[name], false).await.map(|_| true),
-        OperatorAction::Resize(to) => client.resize(NAMES[name], to).await.map(|it| it.is_some()),
+    OperatorAction::Revoke => client.revoke(name, false).await.map(|_| true),
+    OperatorAction::Resize(to) => client.resize(name, to).await.map(|it| it.is_some()),
     };
-    log(host, format!("{action:?} {}: {:?}", NAMES[name], result.as_ref().map_err(Error::kind)));
+    log(host, format!("{action:?} {name}: {:?}", result.as_ref().map_err(Error::kind)));
     history::with(|history| {
         let record = &mut history.interventions[index];
         (record.span.end, record.has_succeeded) = (now(), result.unwrap_or(false));
@@ -162,7 +163,7 @@ impl JobTask {
         }
     }
 
-    /// Does half of the job's work, unless a lock is lost first.
+    /// Stops early if a lock is lost.
     async fn work_under(&self, guards: &[Guard]) {
         let began = now();
         let follow = async |guard: &Guard| {
@@ -185,7 +186,7 @@ impl JobTask {
         safety::work_ended(self.index, began, result.is_ok());
     }
 
-    /// Detaches a hold. After a pause, another client renews and releases it.
+    /// Detaches a hold. After `delay`, another client renews and releases it.
     async fn detach(&self, guard: Guard, pause: Duration) -> Result<(), Error> {
         let detached = guard.detach().await?;
         self.log("has detached");
@@ -205,7 +206,7 @@ impl JobTask {
         released.map(drop)
     }
 
-    /// Acquires the lock and records the result. Returns no guard if there is no grant.
+    /// Returns no guards if the lock was not granted.
     async fn attempt(&self, client: &Client) -> Vec<Guard> {
         let Job { host, kind, name, timeout, .. } = self.job;
         let requests = || history::with(|history| history.requests[host]);
@@ -290,11 +291,8 @@ impl JobTask {
         let options = self.job.options;
         let lock = lock.ttl(options.ttl).min_hold(options.min_hold).lock_delay(options.lock_delay);
         let lock = lock.renew(if options.renews { Renewal::Auto } else { Renewal::Off });
-        let lock = lock.durable(if options.is_durable {
-            Durability::Replicas(1)
-        } else {
-            Durability::Server
-        });
+        let durability = if options.is_durable { Durability::Replicas(1) } else { Durability::Server };
+        let lock = lock.durable(durability);
         match options.max_hold.filter(|_| self.scene.control != Some(Control::IgnoredMaxHold)) {
             Some(max_hold) => lock.max_hold(max_hold),
             None => lock,

@@ -1,7 +1,7 @@
-//! A deterministic simulator of the client, the driver and the engines that ship.
+//! A deterministic simulator that runs the production client, driver and engines.
 //!
-//! A [`Campaign`] makes a [`Scene`] from a seed, and [`run`] plays it in virtual time and checks
-//! the guarantees. See `docs/internals/simulator.md`.
+//! A [`Campaign`] generates a [`Scene`] from a seed, and [`run`] simulates it in virtual time and
+//! checks the guarantees. See `docs/internals/simulator.md`.
 
 mod check;
 mod controls;
@@ -44,12 +44,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-/// Plays a scene and checks it.
+/// Simulates a scene and checks the guarantees.
 pub fn run(scene: &Scene) -> History {
     play(scene, false)
 }
 
-/// The same, and each request is an event of the history.
+/// Like [`run`], but also records each request as an event in the history.
 pub fn run_traced(scene: &Scene) -> History {
     play(scene, true)
 }
@@ -74,29 +74,26 @@ fn play(scene: &Scene, is_traced: bool) -> History {
     match panic {
         Ok(()) => history.violations.extend(check::finished_run(scene, &history)),
         Err(_) => {
-            let details = "see the panic message".to_owned();
-            history.violations.push(Violation {
-                promise: Promise::NoPanic,
-                at: history.end,
-                details,
-            });
+            let (at, details) = (history.end, "see the panic message".to_owned());
+            history.violations.push(Violation { promise: Promise::NoPanic, at, details });
         }
     }
     history.violations.sort_by_key(|violation| violation.at);
     history
 }
 
-/// Enough for all jobs one after another, even if each of them left a lease behind.
+/// Long enough to run all jobs sequentially, even if each of them leaves a lease behind.
 fn time_limit(scene: &Scene) -> Duration {
     if !check::is_fast_enough(scene) {
-        // Its jobs may never finish.
-        return scene.jobs.iter().map(|job| job.at + job.options.ttl * 4).max().unwrap_or_default();
+        // The jobs may never finish.
+        let ends = scene.jobs.iter().map(|job| job.at + job.options.ttl * 4);
+        return ends.max().unwrap_or_default();
     }
     let jobs = scene.jobs.iter().map(|job| job.work + job.options.min_hold + job.options.ttl * 4);
     Duration::from_secs(600) + jobs.sum::<Duration>()
 }
 
-/// Which random scenes to play.
+/// The settings from which random scenes are generated.
 #[derive(Clone, Copy, Debug)]
 pub struct Campaign {
     /// The number of clients.
@@ -106,13 +103,12 @@ pub struct Campaign {
 }
 
 impl Campaign {
-    /// The scene of a seed.
+    /// Generates the scene of a seed.
     pub fn scene(self, seed: u64) -> Scene {
         Scene { control: self.control, ..variations::vary(generate(seed, self.size)) }
     }
 
-    /// Plays the seeds on all processors. Returns each failing seed with its first violation, in
-    /// the order of the seeds.
+    /// Runs the seeds in parallel. Returns the failing seeds in order, with their first violations.
     pub fn search(self, seeds: Range<u64>) -> Vec<(u64, Violation)> {
         let next = AtomicU64::new(seeds.start);
         let work = || {

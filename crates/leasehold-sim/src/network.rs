@@ -19,7 +19,6 @@ use tokio::sync::oneshot;
 /// An HTTP connection is closed after this time without a request.
 const IDLE: Duration = Duration::from_secs(5);
 
-/// The longest delay of a message.
 const LONGEST_DELAY: Duration = Duration::from_secs(12);
 
 /// How often TCP repeats an attempt to connect.
@@ -28,7 +27,7 @@ pub(crate) const SYN_INTERVAL: Duration = Duration::from_secs(1);
 struct Network {
     scene: Rc<Scene>,
     store: Box<dyn Store>,
-    /// When the last request of each connection pool arrives.
+    /// The arrival time of the last request of each connection pool.
     arrivals: BTreeMap<u64, Duration>,
 }
 
@@ -41,7 +40,7 @@ pub(crate) fn start(scene: Rc<Scene>) {
     NETWORK.set(Some(Network { scene, store, arrivals: BTreeMap::new() }));
 }
 
-/// Shuts the store down, and returns its counters.
+/// Shuts the store down, and returns its write counters.
 pub(crate) fn finish() -> Writes {
     NETWORK.take().map(|network| network.store.writes()).unwrap_or_default()
 }
@@ -54,26 +53,25 @@ fn with<T>(act: impl FnOnce(&mut Network) -> T) -> T {
 #[derive(Clone, Copy)]
 pub(crate) struct Route {
     pub(crate) host: usize,
-    /// As in [`Fault::server`](crate::Fault::server). `None` for a store that never fails alone.
+    /// As in [`Fault::server`](crate::Fault::server). `None` if server faults do not apply.
     pub(crate) server: Option<usize>,
 }
 
-/// The time for one direction of a route. `delay` is the fault that applies to this direction.
+/// The one-way latency of a route. `delay_fault` is the fault that applies to this direction.
 pub(crate) fn latency(route: Route, delay: FaultKind) -> Duration {
     with(|network| network.latency(route, delay))
 }
 
-/// True for half of the messages while such a fault lasts.
+/// True for half of the messages while a fault of this kind is active.
 pub(crate) fn strikes(route: Route, kind: FaultKind) -> bool {
     with(|network| network.strikes(route, kind))
 }
 
-/// How long it takes to open a connection.
 pub(crate) fn connect_time() -> Duration {
     with(|network| network.scene.round_trip * network.scene.handshake)
 }
 
-/// Waits until no partition cuts a route. Returns true if there was one.
+/// Returns true if the route was partitioned.
 pub(crate) async fn reachable(route: Route) -> bool {
     let began = now();
     while let Some(end) = with(|network| network.end_of_cut(route)) {
@@ -89,12 +87,12 @@ pub(crate) fn replication_arrival(server: usize) -> Duration {
     resumes.unwrap_or(now()) + with_random(|random| random.up_to(Duration::from_millis(2)))
 }
 
-/// When the lease of a claim expires in a database. `None` if it does not hold there.
+/// When a claim's lease expires in a database. `None` if the claim holds no lock there.
 pub(crate) fn lease_end(name: &str, claim: ClaimId) -> Option<Duration> {
     with(|network| network.store.lease_end(name, claim))
 }
 
-/// Sends a request. Once it has left, it is executed even if its sender gives up.
+/// Sends a request. Once it is in flight, it is executed even if its sender gives up.
 pub(crate) fn send(
     host: usize,
     pool: u64,
@@ -178,7 +176,6 @@ impl Network {
         self.scene.faults.iter().filter(|fault| (fault.from..fault.until).contains(&now()))
     }
 
-    /// True for half of the messages while the fault lasts.
     fn strikes(&self, route: Route, kind: FaultKind) -> bool {
         let applies = |fault: &Fault| fault.kind == kind && fault.affects(route.host);
         self.active_faults().any(applies) && with_random(|random| random.percent(50))
@@ -205,7 +202,7 @@ impl Network {
         self.scene.round_trip * self.scene.handshake
     }
 
-    /// The time for one direction: 40 to 60 % of the round trip, and the delay of a fault.
+    /// 40 to 60 % of the round trip, or longer if the fault hits the message.
     fn latency(&self, route: Route, delay: FaultKind) -> Duration {
         let round_trip = self.scene.round_trip;
         let extra = if self.strikes(route, delay) { LONGEST_DELAY } else { round_trip / 5 };
@@ -222,7 +219,6 @@ impl Network {
         arrival
     }
 
-    /// How often a notification arrives.
     fn copies(&self, route: Route) -> usize {
         if self.is_cut(route) || self.strikes(route, FaultKind::LoseReplies) {
             return 0;

@@ -2,23 +2,23 @@
 
 use std::time::Duration;
 
-/// A promise that a run has broken.
+/// A violation of a guarantee in a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which one.
+    /// The guarantee that was violated.
     pub promise: Promise,
-    /// When.
+    /// The time of the violation.
     pub at: Duration,
-    /// The jobs and the figures that show it.
+    /// A description, with the jobs and values involved.
     pub details: String,
 }
 
-/// What is checked.
+/// A guarantee that the simulator checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Promise {
-    /// No more permits are reported as held than the holders asked for.
+    /// No more permits are reported as held than the lock's limit allows.
     Exclusion,
-    /// Tokens are unique, and rise from each grant to the next one that excludes it.
+    /// Tokens are unique, and increase from each grant to the next conflicting one.
     TokensRise,
     /// A running holder is notified of its loss before the next grant, and the loss is final.
     LossComesFirst,
@@ -26,13 +26,13 @@ pub enum Promise {
     StoreKeepsLease,
     /// `Guard::run` cancels its work when the lock is lost, and only then.
     WorkIsCancelled,
-    /// A durable lock is on the replicas when it is reported.
+    /// A durable lock is on the replicas before it is reported as held.
     Durability,
     /// A released lock stays in cooldown for its `min_hold`.
     MinHold,
     /// An expired lock stays in cooldown for its `lock_delay`.
     LockDelay,
-    /// A lease is renewed until its `max_hold` and no longer, and a fixed lease never.
+    /// A lease is renewed until its `max_hold` and no longer. A fixed lease is never renewed.
     MaxHold,
     /// An expired lease cannot be renewed.
     ExpiryIsFinal,
@@ -40,13 +40,13 @@ pub enum Promise {
     Revocation,
     /// A holder whose lock the store has lost is notified by its next renewal.
     DataLossIsNoticed,
-    /// After a semaphore has shrunk, grants keep the new limit.
+    /// After a semaphore has shrunk, grants respect the new limit.
     LoweredLimit,
     /// A semaphore that has grown admits its waiters.
     RaisedLimit,
     /// Waiters are served in the order of their arrival.
     ArrivalOrder,
-    /// The tasks of one client pass a lock on only briefly while another client waits.
+    /// A client passes a lock among its tasks only briefly while another client waits.
     BoundedOvertaking,
     /// A live holder keeps its lock while the store is healthy.
     HolderKeepsLock,

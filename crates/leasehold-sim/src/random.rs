@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-/// A sequence of random numbers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Random(pub(crate) u64);
 
@@ -14,12 +13,12 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// Between both bounds, inclusive.
+    /// Both bounds are inclusive.
     pub(crate) fn between(&mut self, least: u64, most: u64) -> u64 {
         least + self.next() % (most - least + 1)
     }
 
-    /// True in this share of the calls.
+    /// Returns true with a probability of `percent` %.
     pub(crate) fn percent(&mut self, percent: u64) -> bool {
         self.next() % 100 < percent
     }
@@ -28,7 +27,6 @@ impl Random {
         choices[(self.next() % choices.len() as u64) as usize]
     }
 
-    /// Between zero and `most`.
     pub(crate) fn up_to(&mut self, most: Duration) -> Duration {
         Duration::from_micros(self.between(0, most.as_micros() as u64))
     }

@@ -9,11 +9,11 @@ use std::time::Duration;
 pub struct Scene {
     /// Seeds the latencies, the task order and the clients' own random numbers.
     pub seed: u64,
-    /// Where the locks are.
+    /// The store that keeps the locks.
     pub store: StoreKind,
     /// The mean time from a request to its response.
     pub round_trip: Duration,
-    /// How long a database takes to commit, in addition. Batches skip the rows of such a commit.
+    /// The extra time that a database takes to commit. Batches skip rows that are being committed.
     pub commit_latency: Duration,
     /// How many round trips a new connection costs.
     pub handshake: u32,
@@ -21,11 +21,11 @@ pub struct Scene {
     pub permits: u32,
     /// The clients' hosts.
     pub hosts: Vec<Host>,
-    /// The work, each part in a task of its own.
+    /// The jobs, each of which runs in its own task.
     pub jobs: Vec<Job>,
-    /// What goes wrong.
+    /// The faults to inject.
     pub faults: Vec<Fault>,
-    /// What operators do.
+    /// The operators' requests.
     pub interventions: Vec<Intervention>,
     /// A deliberate bug in every client.
     pub control: Option<Control>,
@@ -63,32 +63,32 @@ pub enum StoreKind {
 /// One client.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Host {
-    /// Its clocks.
+    /// The host's clocks.
     pub clock: HostClock,
-    /// True if each job connects anew, as `leasehold run` does.
+    /// True if each job connects a new client, as `leasehold run` does.
     pub is_one_shot: bool,
-    /// By how many seconds the `Date` of its HTTP gateway is ahead.
+    /// How far the `Date` header of the host's HTTP gateway is ahead, in seconds.
     pub gateway_offset_s: i64,
 }
 
-/// One acquire, and what follows it.
+/// One acquire, the work under the lock, and the release.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Job {
-    /// The index of its host.
+    /// The index of the job's host.
     pub host: usize,
-    /// When it starts.
+    /// When the job starts.
     pub at: Duration,
-    /// The index of the lock's name.
+    /// The index of the lock.
     pub name: usize,
     /// The kind of lock.
     pub kind: LockKind,
-    /// How long it waits; zero for a non-blocking acquire, `None` for no timeout.
+    /// The acquire timeout: zero for a non-blocking acquire, `None` to wait indefinitely.
     pub timeout: Option<Duration>,
-    /// True if it drops the future of an unlimited acquire at its timeout.
+    /// True if the job enforces its timeout by dropping the future of a blocking acquire.
     pub cancels: bool,
-    /// How long it works under the lock.
+    /// How long the job works under the lock.
     pub work: Duration,
-    /// What it does then.
+    /// What the job does after its work.
     pub end: JobEnd,
     /// The options of the lock.
     pub options: LockOptions,
@@ -99,11 +99,11 @@ pub struct Job {
 pub enum LockKind {
     /// One holder.
     Mutex,
-    /// The mutexes of all names.
+    /// A lock set of the first two locks.
     Set,
     /// The leader of an election.
     Leader,
-    /// So many permits of a semaphore.
+    /// This many permits of a semaphore.
     Permits(u32),
     /// A reader.
     Read,
@@ -116,13 +116,13 @@ pub enum LockKind {
 /// How a job ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobEnd {
-    /// It awaits the release.
+    /// The job awaits the release.
     Release,
-    /// It drops the guard.
+    /// The job drops the guard.
     Drop,
-    /// Its host crashes.
+    /// The job's host crashes.
     Crash,
-    /// It detaches the hold. After this time, another client renews and releases it.
+    /// The job detaches the hold. After this delay, another client renews and releases it.
     Detach(Duration),
 }
 
@@ -143,14 +143,14 @@ pub struct LockOptions {
     pub is_durable: bool,
 }
 
-/// An operator's request, from a client of its own.
+/// An operator's request, sent from a separate client.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Intervention {
     /// The index of the operator's host, which has no jobs.
     pub host: usize,
     /// When the client connects.
     pub at: Duration,
-    /// The index of the lock's name.
+    /// The index of the lock.
     pub name: usize,
     /// The request.
     pub action: OperatorAction,
@@ -159,28 +159,28 @@ pub struct Intervention {
 /// What an operator does to a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OperatorAction {
-    /// Force-releases its holds, without `now`.
+    /// Force-releases the lock's holds, without `--now`.
     Revoke,
     /// Sets the limit of a semaphore.
     Resize(u32),
 }
 
-/// Something that goes wrong for a while.
+/// A failure that is injected for a period.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Fault {
-    /// What happens.
+    /// The kind of fault.
     pub kind: FaultKind,
     /// The index of the affected host; `None` for all.
     pub host: Option<usize>,
-    /// For the fault of a server: the index of a Redlock server or a Cluster shard, otherwise 0.
+    /// For a server fault, the index of the Redlock server or Cluster shard. Otherwise 0.
     pub server: usize,
-    /// When it begins.
+    /// When the fault starts.
     pub from: Duration,
-    /// When it ends.
+    /// When the fault ends.
     pub until: Duration,
 }
 
-/// What a fault does. Those of the network affect about half of the messages.
+/// What a fault does. Network faults affect about half of the messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultKind {
     /// Requests arrive late, even after their sender has given up.
@@ -191,7 +191,7 @@ pub enum FaultKind {
     LoseReplies,
     /// Notifications arrive twice, and a proxy sends HTTP requests twice.
     Duplicate,
-    /// Requests are refused with 429.
+    /// Requests are rejected with 429.
     Throttle,
     /// Requests get 503, before or after they were executed.
     Unavailable,
@@ -226,18 +226,16 @@ pub enum FaultKind {
 /// The names of the first locks, which a lock set acquires.
 pub(crate) const NAMES: [&str; 2] = ["a", "b"];
 
-/// The name of the lock with this index.
 pub(crate) fn lock_name(index: usize) -> String {
     NAMES.get(index).map_or_else(|| index.to_string(), |name| (*name).to_owned())
 }
 
-/// The inverse of [`lock_name`].
 pub(crate) fn lock_index(name: &str) -> usize {
-    NAMES.iter().position(|known| *known == name).or(name.parse().ok()).expect("a job chose it")
+    NAMES.iter().position(|known| *known == name).or(name.parse().ok()).expect("a job's lock")
 }
 
 impl Scene {
-    /// A scene without clients.
+    /// Creates a scene without clients.
     pub fn new(store: StoreKind, round_trip: Duration) -> Scene {
         let (hosts, jobs, faults) = (Vec::new(), Vec::new(), Vec::new());
         let (seed, handshake, permits, control) = (0, 2, 2, None);
@@ -279,8 +277,8 @@ impl Scene {
             && one.options == other.options
     }
 
-    /// One-shot clients that arrive five times a second and want one mutex. The first one holds it
-    /// for 100 s, and each of the others for `work`.
+    /// Creates a scene in which five one-shot clients per second arrive at one mutex. The first one
+    /// holds it for 100 s, and each of the others for `work`.
     pub fn crowd(store: StoreKind, round_trip: Duration, waiters: u32, work: Duration) -> Scene {
         let mut scene = Scene::new(store, round_trip);
         for number in 0..=waiters {
@@ -293,8 +291,8 @@ impl Scene {
         scene
     }
 
-    /// One client of a database acquires this many mutexes at once, and holds them for 100 s. Meanwhile it
-    /// and one-shot clients take turns at the first lock.
+    /// Creates a scene in which one database client holds `locks` mutexes for 100 s. Meanwhile, it
+    /// competes with one-shot clients for the first lock.
     pub fn many_locks(locks: usize, round_trip: Duration, commit_latency: Duration) -> Scene {
         let mut scene = Scene { commit_latency, ..Scene::new(StoreKind::Database, round_trip) };
         let hold = Job::new(LockKind::Mutex, Duration::ZERO, Duration::from_secs(100));
@@ -330,14 +328,13 @@ impl StoreKind {
         matches!(self, StoreKind::Sentinel | StoreKind::Cluster)
     }
 
-    /// The heartbeat interval of a waiter with this TTL.
     pub(crate) fn heartbeat(self, ttl: Duration) -> Duration {
         (ttl / 4).min(Duration::from_secs(if self.is_http() { 10 } else { 2 }))
     }
 }
 
 impl Job {
-    /// A blocking acquire with the default options.
+    /// Creates a job with a blocking acquire and the default options.
     pub fn new(kind: LockKind, at: Duration, work: Duration) -> Job {
         let (end, options) = (JobEnd::Release, LockOptions::default());
         Job { host: 0, at, name: 0, kind, timeout: None, cancels: false, work, end, options }
@@ -351,7 +348,7 @@ impl Job {
         self.uses(other.name) || other.uses(self.name)
     }
 
-    /// A candidate of an election and a non-blocking acquire have claims of their own.
+    /// Election candidates and non-blocking acquires make their own claims.
     fn joins_local_queue(&self) -> bool {
         let is_candidate =
             self.kind == LockKind::Leader && (self.timeout.is_none() || self.cancels);
@@ -376,7 +373,6 @@ impl LockKind {
         !matches!(self, LockKind::Read | LockKind::Permits(_))
     }
 
-    /// True if all these may hold at once.
     pub(crate) fn fit(kinds: impl Iterator<Item = LockKind> + Clone, capacity: u32) -> bool {
         let permits = |kind| if let LockKind::Permits(permits) = kind { permits } else { 0 };
         let is_shared = !kinds.clone().any(LockKind::is_exclusive);
@@ -385,7 +381,7 @@ impl LockKind {
 }
 
 impl Fault {
-    /// A fault of all hosts, or of the first server.
+    /// Creates a fault that affects all hosts, or the first server.
     pub fn new(kind: FaultKind, from: Duration, length: Duration) -> Fault {
         Fault { kind, host: None, server: 0, from, until: from + length }
     }

@@ -1,4 +1,4 @@
-//! Reduces a failing scene to a small one that breaks the same promise.
+//! Reduces a failing scene to a small one that violates the same guarantee.
 
 use crate::executor::HostClock;
 use crate::promise::Promise;

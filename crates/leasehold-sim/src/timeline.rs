@@ -1,14 +1,14 @@
-//! Shows a run as text, with one lane for each client.
+//! Formats a run as text, with one lane for each client.
 
 use crate::history::History;
 use crate::scene::{LockOptions, Scene};
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// The width of a lane. A longer entry runs into the lanes to its right.
+/// A longer entry overflows into the lanes to its right.
 const LANE: usize = 26;
 
-/// With more clients than this, each entry names its client instead.
+/// With more clients, each entry names its client instead.
 const MOST_LANES: usize = 8;
 
 /// A scene and its run, for printing.
@@ -45,10 +45,8 @@ impl fmt::Display for Timeline<'_> {
 
 fn describe(f: &mut fmt::Formatter<'_>, scene: &Scene, hosts: &[usize]) -> fmt::Result {
     let Scene { store, round_trip, handshake, permits, .. } = scene;
-    writeln!(
-        f,
-        "{store:?}, round trip {round_trip:?}, {handshake} more to connect, semaphores of {permits}"
-    )?;
+    write!(f, "{store:?}, round trip {round_trip:?}, ")?;
+    writeln!(f, "{handshake} more to connect, semaphores of {permits}")?;
     for index in hosts.iter().take(MOST_LANES) {
         writeln!(f, "client {index}: {:?}", scene.hosts[*index])?;
     }

@@ -8,7 +8,7 @@ use crate::scene::{
 };
 use std::time::Duration;
 
-/// Extends a scene by its seed. These draws leave the basic scene of each seed as it is.
+/// Uses a separate random sequence, so that the basic scene of each seed stays the same.
 pub(crate) fn vary(mut scene: Scene) -> Scene {
     use StoreKind::{Cluster, Redis, RedisFallback, Redlock, Sentinel};
     let random = &mut Random(!scene.seed);
@@ -67,12 +67,8 @@ fn move_to_redis(random: &mut Random, scene: &mut Scene, store: StoreKind) {
         let is_failover = matches!(kind, FaultKind::PrimaryKilled | FaultKind::PrimaryVanishes);
         if is_failover && random.percent(50) {
             let from = fault.from.saturating_sub(random.up_to(Duration::from_secs(3)));
-            scene.faults.push(Fault {
-                kind: FaultKind::ReplicationLag,
-                from,
-                until: fault.from,
-                ..fault
-            });
+            let lag = Fault { kind: FaultKind::ReplicationLag, from, until: fault.from, ..fault };
+            scene.faults.push(lag);
         }
         let host = (kind == FaultKind::Unreachable && random.percent(50))
             .then(|| random.pick(&scene.jobs).host);
@@ -102,10 +98,10 @@ fn server_faults(random: &mut Random, store: StoreKind) -> &'static [FaultKind] 
     }
 }
 
-/// A fault that begins while some job connects, works or ends. Its length is often just within what
-/// a holder survives.
+/// Returns a fault that starts while a job connects, works or finishes. Its length is often just
+/// under what a holder survives.
 fn aimed_fault(random: &mut Random, scene: &Scene, kind: FaultKind) -> Fault {
-    // The first job does not wait, so it is known when it hands its lock off.
+    // The first job does not wait, so the time of its hand-off is known.
     let first = scene.jobs.iter().min_by_key(|job| job.at).copied();
     let job = first.filter(|_| random.percent(50)).unwrap_or_else(|| random.pick(&scene.jobs));
     let (ttl, requests) = (job.options.ttl, scene.round_trip * 30);
@@ -129,17 +125,14 @@ fn aimed_fault(random: &mut Random, scene: &Scene, kind: FaultKind) -> Fault {
     Fault { server, ..Fault::new(kind, job.at + random.pick(&offsets), length) }
 }
 
-/// A new client waits behind the first job, and has to survive an outage soon after its grant.
+/// Adds a client that waits behind the first job, and must survive an outage soon after its grant.
 fn add_outage_after_hand_off(random: &mut Random, scene: &mut Scene) {
     let Some(first) = scene.jobs.iter().min_by_key(|job| job.at).copied() else { return };
     let (ttl, requests) = (Duration::from_secs(random.pick(&[10, 30])), scene.round_trip * 30);
     let options =
         LockOptions { ttl, is_durable: first.options.is_durable, ..LockOptions::default() };
-    let job = Job {
-        name: first.name,
-        options,
-        ..Job::new(LockKind::Mutex, first.at + requests, ttl * 2)
-    };
+    let job = Job::new(LockKind::Mutex, first.at + requests, ttl * 2);
+    let job = Job { name: first.name, options, ..job };
     scene.add(Host::default(), [job]);
     let kind =
         if scene.store.has_replicas() { FaultKind::PrimaryKilled } else { FaultKind::Partition };
@@ -152,16 +145,12 @@ fn add_outage_after_hand_off(random: &mut Random, scene: &mut Scene) {
     scene.faults.push(Fault { server, ..Fault::new(kind, from, ttl / 4 + random.up_to(ttl / 4)) });
 }
 
-/// Many tasks of one client want a mutex at once.
+/// Adds many tasks of one client that request a mutex at about the same time.
 fn add_burst(random: &mut Random, scene: &mut Scene) {
     let first = random.pick(&scene.jobs);
     let work = random.pick(&[Duration::from_millis(20), first.options.ttl / 20]);
-    let job = Job {
-        host: first.host,
-        name: first.name,
-        options: first.options,
-        ..Job::new(LockKind::Mutex, first.at, work)
-    };
+    let job = Job::new(LockKind::Mutex, first.at, work);
+    let job = Job { host: first.host, name: first.name, options: first.options, ..job };
     scene.hosts[job.host].is_one_shot = false;
     let tasks = if job.options.min_hold.is_zero() { random.between(3, 20) as u32 } else { 2 };
     scene.jobs.extend((0..tasks).map(|number| Job { at: job.at + work / 8 * number, ..job }));

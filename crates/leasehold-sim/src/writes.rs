@@ -3,14 +3,14 @@
 /// The writes that a store has received.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Writes {
-    /// All of them.
+    /// The number of writes.
     pub total: u64,
-    /// Those whose condition did not hold.
+    /// The number of writes whose condition failed.
     pub conflicts: u64,
 }
 
 impl Writes {
-    /// Counts a write, and passes on whether its condition holds.
+    /// Counts a write. Returns `is_match`, which says whether its condition was met.
     pub(crate) fn count(&mut self, holds: bool) -> bool {
         self.total += 1;
         self.conflicts += u64::from(!holds);

@@ -1,6 +1,6 @@
 //! Runs a function of the test binary in a child process.
 
-/// The arguments with which the test binary runs only `function` of `module`, a `module_path!()`.
+/// Returns the arguments that make the test binary run only `function`. Pass `module_path!()`.
 ///
 /// Mark the function `#[test]` and `#[ignore = "the entry point of a child process"]`, so that it
 /// does not count as a passed test.

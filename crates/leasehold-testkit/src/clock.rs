@@ -1,4 +1,4 @@
-//! The host's suspend-counting clock, read the same way in every process of a test.
+//! A monotonic clock that counts suspend, and is the same in every process of a test.
 
 /// Nanoseconds of `CLOCK_BOOTTIME`.
 pub fn now() -> u64 {

@@ -1,23 +1,23 @@
-//! Many clients of one lock on several servers, by this library and by the published algorithm.
+//! Measures contention for one lock, with Leasehold or with the published Redlock algorithm.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Locks, works and releases; returns how long it waited.
+/// Acquires the lock, works and releases it. Returns the waiting time.
 pub type Cycle = Box<dyn FnMut() -> Duration>;
 
-/// Grants per second, and the longest waits but for one in a hundred.
+/// The throughput and tail latency of a contended lock.
 #[derive(Debug)]
 pub struct Figures {
     /// Grants per second.
     pub grants_per_s: f64,
-    /// The 99th percentile of the waits.
+    /// The 99th percentile of the waiting time.
     pub p99: Duration,
-    /// As grants to others. A busy machine does not change it.
+    /// The 99th percentile of grants to other clients during a wait. Independent of machine load.
     pub p99_overtaken: u64,
 }
 
-/// So many clients on threads of their own for so long, each with 10 ms to do under the lock.
+/// Runs `count` clients for `duration`, each in a loop on its own thread.
 pub fn contend(
     (count, time): (usize, Duration),
     cycle: impl Fn(usize) -> Cycle + Send + Sync,
@@ -46,7 +46,7 @@ pub fn contend(
     Figures { grants_per_s, p99: times[at], p99_overtaken: overtaken[at] }
 }
 
-/// A client of any lock.
+/// Returns a cycle that holds any kind of lock for 10 ms.
 pub fn client<G>(acquire: impl Fn() -> G + 'static, release: impl Fn(G) + 'static) -> Cycle {
     Box::new(move || {
         let begun = Instant::now();
@@ -58,7 +58,7 @@ pub fn client<G>(acquire: impl Fn() -> G + 'static, release: impl Fn(G) + 'stati
     })
 }
 
-/// The published algorithm with the usual pause of 50 to 250 ms after a round that failed.
+/// Returns a 10 ms cycle of the published algorithm, with the usual backoff of 50 to 250 ms.
 pub fn textbook(ports: &[u16], number: usize) -> Cycle {
     let connect = |port: &u16| {
         redis::Client::open(format!("redis://127.0.0.1:{port}")).unwrap().get_connection().unwrap()

@@ -4,7 +4,7 @@ use crate::process::{Folder, Process, free_port, text_of, wait_until};
 use rustix::process::Signal;
 use std::process::Command;
 
-/// A server that ends when this is dropped.
+/// An etcd server that is killed on drop.
 pub struct EtcdServer {
     process: Option<Process>,
     port: u16,
@@ -13,12 +13,12 @@ pub struct EtcdServer {
 }
 
 impl EtcdServer {
-    /// Starts a server and waits until it answers.
+    /// Starts a server and waits until it is ready.
     pub fn start() -> EtcdServer {
         EtcdServer::start_with(&[])
     }
 
-    /// Starts one with these options.
+    /// Starts a server with extra command-line options.
     pub fn start_with(options: &[&str]) -> EtcdServer {
         EtcdServer::cluster(1, options).remove(0)
     }
@@ -32,23 +32,13 @@ impl EtcdServer {
         let new = |n: usize| {
             let (client, peer, folder) = (url(ports[2 * n]), url(ports[2 * n + 1]), Folder::new());
             let (name, data) = (format!("n{n}"), folder.join("data").display().to_string());
-            let own = [
-                "etcd",
-                "--unsafe-no-fsync",
-                "--name",
-                &name,
-                "--data-dir",
-                &data,
-                "--initial-cluster",
-                &all.join(","),
-            ];
+            let all = all.join(",");
+            let own = ["etcd", "--unsafe-no-fsync", "--name", &name, "--data-dir", &data];
+            let cluster = ["--initial-cluster", &all];
             let clients = ["--listen-client-urls", &client, "--advertise-client-urls", &client];
             let peers = ["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer];
-            let command = [&own[..], &clients, &peers, options]
-                .concat()
-                .into_iter()
-                .map(str::to_owned)
-                .collect();
+            let args = [&own[..], &cluster, &clients, &peers, options].concat();
+            let command = args.into_iter().map(str::to_owned).collect();
             EtcdServer { process: None, port: ports[2 * n], command, folder }
         };
         let mut servers: Vec<EtcdServer> = (0..members).map(new).collect();
@@ -57,13 +47,13 @@ impl EtcdServer {
         servers
     }
 
-    /// Ends it and starts it again with its data.
+    /// Restarts the server with its data.
     pub fn restart(&mut self) {
         self.run();
         self.wait();
     }
 
-    /// Takes TLS too, at the port that this returns.
+    /// Restarts the server with an additional TLS listener, and returns its port.
     pub fn serve_tls(&mut self, key: &str, certificate: &str) -> u16 {
         let port = free_port();
         let at = self.command.iter().position(|word| word == "--listen-client-urls").unwrap();
@@ -81,24 +71,21 @@ impl EtcdServer {
 
     fn wait(&self) {
         wait_until("server did not start: etcd", || {
-            assert!(
-                self.process.as_ref().unwrap().is_running(),
-                "etcd ended: {}",
-                text_of(&self.folder.join("log"))
-            );
+            let process = self.process.as_ref().unwrap();
+            assert!(process.is_running(), "etcd exited: {}", text_of(&self.folder.join("log")));
             self.is_healthy()
         });
     }
 
-    /// True if it can read; with users, it says that it needs one.
+    /// With authentication, a healthy server rejects the read for lack of a user.
     fn is_healthy(&self) -> bool {
         let output = self.etcdctl(&["get", "nothing"]).output().unwrap();
         output.status.success()
             || String::from_utf8_lossy(&output.stderr).contains("user name is empty")
     }
 
-    /// Lets the user `app`, whose password is `right`, use the keys that begin with `prefix`, and
-    /// no others. The password of `root` is `secret`.
+    /// Enables authentication. The user `app` (password `right`) may use only the keys that start
+    /// with `prefix`. The password of `root` is `secret`.
     pub fn protect(&self, prefix: &str) {
         let users = [
             "user add root:secret",
@@ -151,7 +138,7 @@ impl EtcdServer {
     /// Runs `etcdctl`, and returns the lines of its output.
     ///
     /// # Errors
-    /// Its error message.
+    /// Returns its error output if it fails.
     pub fn try_ctl(&self, words: &[&str]) -> Result<Vec<String>, String> {
         let output = self.etcdctl(words).output().unwrap();
         if !output.status.success() {

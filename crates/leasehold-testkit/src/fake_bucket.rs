@@ -6,20 +6,20 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-/// Decides how a request is answered. It may pass the request on to [`Contents::execute`].
+/// Handles a request. It may delegate to [`BucketState::execute`].
 type Quirk = Box<dyn FnMut(&mut Contents, &WebRequest) -> WebResponse + Send>;
 
-/// A running fake.
+/// A fake S3 server with one bucket.
 pub struct FakeBucket {
     state: Arc<Mutex<(Contents, Quirk)>>,
     port: u16,
     folder: Folder,
 }
 
-/// The objects, by the path of their URL.
+/// The contents of the bucket.
 #[derive(Default)]
 pub struct Contents {
-    /// The objects, by their path.
+    /// The objects, by URL path.
     pub objects: BTreeMap<String, FakeObject>,
     writes: u64,
 }
@@ -28,14 +28,14 @@ pub struct Contents {
 pub struct FakeObject {
     /// The content.
     pub body: String,
-    /// Without quotes.
+    /// The ETag, without quotes.
     pub etag: String,
-    /// When it was written.
+    /// When the object was written.
     pub written: Instant,
 }
 
 impl FakeBucket {
-    /// Starts a server and waits until it answers.
+    /// Starts the server.
     pub fn start() -> FakeBucket {
         let quirk: Quirk = Box::new(Contents::execute);
         let state = Arc::new(Mutex::new((Contents::default(), quirk)));
@@ -50,7 +50,7 @@ impl FakeBucket {
         FakeBucket { state, port, folder }
     }
 
-    /// Sets a function that may answer a request in place of the fake.
+    /// Replaces the request handler.
     pub fn set_quirk(
         &self,
         quirk: impl FnMut(&mut Contents, &WebRequest) -> WebResponse + Send + 'static,
@@ -58,7 +58,7 @@ impl FakeBucket {
         self.state.lock().unwrap().1 = Box::new(quirk);
     }
 
-    /// Writes the marker that the probe of the release `bebb3f0` leaves.
+    /// Writes the marker object that the probe of release `bebb3f0` leaves behind.
     pub fn put_old_marker(&self) {
         let note = "This store replaces an object only if no other client has changed it.\n";
         self.state.lock().unwrap().0.put("/locks/leasehold/.checked", note);
@@ -73,7 +73,7 @@ impl FakeBucket {
 }
 
 impl Contents {
-    /// Answers as S3 does. It accepts an ETag with or without quotes.
+    /// Handles a request as S3 does. Accepts an ETag with or without quotes.
     pub fn execute(&mut self, request: &WebRequest) -> WebResponse {
         let (old, header) = (self.objects.get(&request.path), |name| request.headers.get(name));
         if request.path.contains("list-type") {
@@ -112,7 +112,7 @@ impl Contents {
 }
 
 impl FakeObject {
-    /// The clock of this store stands still, so clients measure every lease themselves.
+    /// This store's clock stands still, so clients must time every lease themselves.
     fn head(&self) -> String {
         let time = "Thu, 01 Jan 2026 00:00:00 GMT";
         format!("200 OK\r\nETag: \"{}\"\r\nDate: {time}\r\nLast-Modified: {time}", self.etag)

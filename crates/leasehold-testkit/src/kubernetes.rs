@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// A namespace of its own on a server that this test process shares.
+/// A private namespace on a shared API server.
 pub struct Namespace {
     /// The API server, which all tests of this process share.
     pub server: &'static KubeServer,
@@ -44,26 +44,26 @@ impl Namespace {
     }
 }
 
-/// A server that ends when this is dropped.
+/// An API server that is killed on drop.
 pub struct KubeServer {
     process: Option<Process>,
-    // Ends after the API server.
+    // Dropped after the API server.
     etcd: EtcdServer,
     port: u16,
     folder: Folder,
     more: Vec<String>,
 }
 
-/// Who may do what, by the name of the user, which is its token too.
+/// The token file. Each user's token is its name.
 const USERS: &str = "admin,admin,admin,\"system:masters\"\napp,app,app\n";
 
 impl KubeServer {
-    /// Starts a server and waits until it answers.
+    /// Starts a server and waits until it is ready.
     pub fn start() -> KubeServer {
         KubeServer::start_with(Vec::new())
     }
 
-    /// Starts a server with more command-line options.
+    /// Starts a server with extra command-line options.
     pub fn start_with(more: Vec<String>) -> KubeServer {
         let port = free_port();
         let (etcd, folder) = (EtcdServer::start(), Folder::new());
@@ -76,7 +76,7 @@ impl KubeServer {
         server
     }
 
-    /// Ends it and starts it again; its data are in etcd.
+    /// Restarts the API server. Its data stay in etcd.
     pub fn restart(&mut self) {
         self.process = None;
         let file = |name: &str| self.folder.join(name).display().to_string();
@@ -104,7 +104,7 @@ impl KubeServer {
         self.process = Some(Process::start(&log, &command));
         wait_until("server did not start: kube-apiserver", || {
             let process = self.process.as_ref().unwrap();
-            assert!(process.is_running(), "the API server ended: {}", text_of(&log));
+            assert!(process.is_running(), "the API server exited: {}", text_of(&log));
             self.call("admin", "GET", "/readyz", "").is_ok()
         });
     }
@@ -112,7 +112,7 @@ impl KubeServer {
     /// Sends a request as this user, and returns the response.
     ///
     /// # Errors
-    /// The error message.
+    /// Returns the response body if the request fails.
     pub fn call(&self, user: &str, method: &str, path: &str, body: &str) -> Result<String, String> {
         let kind = if method == "PATCH" { "merge-patch+json" } else { "json" };
         self.send(user, [method, kind], path, body)
@@ -151,7 +151,7 @@ impl KubeServer {
         }
     }
 
-    /// A token of this service account, as its pods get one.
+    /// Returns a token for this service account, like the one that its pods get.
     pub fn token_of(&self, namespace: &str, account: &str) -> String {
         let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{account}/token");
         let answer = self.call("admin", "POST", &path, r#"{"spec":{}}"#).unwrap();
@@ -159,13 +159,13 @@ impl KubeServer {
         answer["status"]["token"].as_str().unwrap().to_owned()
     }
 
-    /// The same for the leases of a namespace, as an administrator.
+    /// Sends a request for the Leases of a namespace as an administrator, and returns the response.
     pub fn leases(&self, namespace: &str, [method, rest, body]: [&str; 3]) -> String {
         let path = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases{rest}");
         self.call("admin", method, &path, body).unwrap_or_else(|error| panic!("{path}: {error}"))
     }
 
-    /// Writes a kubeconfig of this user, whose server listens at `port`. Returns its URL.
+    /// Writes a kubeconfig for this user and a server at `port`. Returns the URL for Leasehold.
     pub fn url_at(&self, port: u16, user: &str) -> String {
         static FILES: AtomicU32 = AtomicU32::new(0);
         let number = FILES.fetch_add(1, Ordering::Relaxed);
@@ -196,7 +196,7 @@ impl KubeServer {
 }
 
 impl Drop for KubeServer {
-    /// A test that waits in vain may wait for a server that has ended.
+    /// Prints the log if the test failed, since the server may have exited.
     fn drop(&mut self) {
         if std::thread::panicking() {
             let log = text_of(&self.folder.join("log"));

@@ -1,7 +1,7 @@
-//! Servers, proxies and waiting for tests, benchmarks and `xtask`.
+//! Servers, proxies and wait helpers for tests, benchmarks and `xtask`.
 //!
-//! Each server listens on a free loopback port, keeps its files in a temporary directory, and ends
-//! when it is dropped. A fixture whose server does not start panics with `server did not start: …`,
+//! Each server listens on a free loopback port, keeps its files in a temporary directory, and is
+//! killed on drop. If a server does not start, its fixture panics with `server did not start: …`,
 //! the only failure that `cargo xtask test` retries.
 
 pub mod child;

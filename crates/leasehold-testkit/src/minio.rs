@@ -1,10 +1,10 @@
-//! A private MinIO server, which speaks the protocol of S3.
+//! A private MinIO server, which implements the S3 API.
 
 use crate::process::{Folder, Process, free_port, text_of, wait_until};
 use rustix::process::Signal;
 use std::process::{Command, Output};
 
-/// A server that ends when this is dropped. Its bucket is `locks`.
+/// A MinIO server that is killed on drop. Its bucket is `locks`.
 pub struct MinioServer {
     process: Option<Process>,
     port: u16,
@@ -12,11 +12,11 @@ pub struct MinioServer {
 }
 
 impl MinioServer {
-    /// Starts a server and waits until it answers.
+    /// Starts a server and waits until it is ready.
     pub fn start() -> MinioServer {
         let port = free_port();
         let folder = Folder::new();
-        // A folder is a bucket.
+        // Each directory is a bucket.
         std::fs::create_dir_all(folder.join("data/locks")).unwrap();
         let mut server = MinioServer { process: None, port, folder };
         server.write_credentials("right");
@@ -24,49 +24,40 @@ impl MinioServer {
         server
     }
 
-    /// Clients with a URL of this server have this secret from now on.
+    /// Sets the secret in the credentials file that this server's URLs refer to.
     pub fn write_credentials(&self, secret: &str) {
         let text = format!(
             "[default]\naws_access_key_id = leasehold\naws_secret_access_key = {secret}-secret\n"
         );
-        // At once, since clients read it all the time.
+        // Replace the file atomically, since clients may be reading it.
         let (new, file) = (self.folder.join("new"), self.folder.join("credentials"));
         std::fs::write(&new, text).unwrap();
         std::fs::rename(new, file).unwrap();
     }
 
-    /// Ends it and starts it again with its data.
+    /// Restarts the server with its data.
     pub fn restart(&mut self) {
         self.process = None;
         let (data, place) = (self.folder.join("data"), format!("127.0.0.1:{}", self.port));
         let data = data.to_str().unwrap();
-        let command = [
-            "env",
-            "MINIO_ROOT_USER=leasehold",
-            "MINIO_ROOT_PASSWORD=right-secret",
-            "MINIO_BROWSER=off",
-            "MINIO_UPDATE=off",
-            "minio",
-            "server",
-            "--quiet",
-            "--address",
-            &place,
-            data,
-        ];
+        let login = ["env", "MINIO_ROOT_USER=leasehold", "MINIO_ROOT_PASSWORD=right-secret"];
+        let settings = ["MINIO_BROWSER=off", "MINIO_UPDATE=off"];
+        let server = ["minio", "server", "--quiet", "--address", &place, data];
+        let command = [&login[..], &settings, &server].concat();
         let log = self.folder.join("log");
         self.process = Some(Process::start(&log, &command));
         wait_until("server did not start: MinIO", || {
-            assert!(self.process.as_ref().unwrap().is_running(), "MinIO ended: {}", text_of(&log));
+            let process = self.process.as_ref().unwrap();
+            assert!(process.is_running(), "MinIO exited: {}", text_of(&log));
             self.is_ready()
         });
     }
 
-    /// MinIO calls itself healthy while it still refuses requests with 503.
+    /// MinIO reports itself healthy while it still rejects requests with 503.
     fn is_ready(&self) -> bool {
         self.request("", &[]).status.success()
     }
 
-    /// Sends a request about an object of the bucket. Returns its content.
     fn call(&self, object: &str, options: &[&str]) -> String {
         let output = self.request(object, options);
         let text = String::from_utf8(output.stdout).unwrap();
@@ -106,7 +97,7 @@ impl MinioServer {
         self.port
     }
 
-    /// The URL of a folder, whose server listens at `port`.
+    /// The URL for Leasehold, with a key prefix and a server at `port`.
     pub fn url_at(&self, port: u16, folder: &str) -> String {
         let credentials = self.folder.join("credentials");
         format!(

@@ -5,16 +5,16 @@ use rustix::process::Signal;
 use std::process::Command;
 use std::sync::LazyLock;
 
-/// The path of Oracle's `mysqld`, if that replaces MariaDB.
+/// The path of Oracle's `mysqld`, if it is used instead of MariaDB.
 static MYSQLD: LazyLock<Option<String>> =
     LazyLock::new(|| std::env::var("LEASEHOLD_MYSQL_SERVER").ok());
 
-/// Creating a database takes far longer than a copy of the result.
+/// Copying a data directory is much faster than creating one.
 static EMPTY_DATABASE: LazyLock<Folder> = LazyLock::new(|| {
     let folder = Folder::new();
     let data = format!("--datadir={}", folder.join("data").display());
     let mut install = Command::new(MYSQLD.as_deref().unwrap_or("mariadb-install-db"));
-    // Two that run at the same time would remove each other's temporary tables.
+    // Concurrent installs would remove each other's temporary tables.
     install.env("TMPDIR", &*folder);
     install.args(["--no-defaults", user(), &data]).args(small_server());
     match *MYSQLD {
@@ -35,7 +35,7 @@ fn small_server() -> &'static [&'static str] {
     }
 }
 
-/// A server that ends when this is dropped.
+/// A MariaDB or MySQL server that is killed on drop.
 pub struct MysqlServer {
     process: Option<Process>,
     port: u16,
@@ -44,12 +44,12 @@ pub struct MysqlServer {
 }
 
 impl MysqlServer {
-    /// Starts a server and waits until it answers.
+    /// Starts a server and waits until it is ready.
     pub fn start() -> MysqlServer {
         MysqlServer::start_with(&[])
     }
 
-    /// With more options, as in `["--max-connections=3"]`.
+    /// Starts a server with extra options, such as `["--max-connections=3"]`.
     pub fn start_with(options: &[&str]) -> MysqlServer {
         let folder = EMPTY_DATABASE.copy();
         let data = format!("--datadir={}", folder.join("data").display());
@@ -77,7 +77,7 @@ impl MysqlServer {
         server
     }
 
-    /// Ends it at once, and starts it again with its data.
+    /// Kills the server, and restarts it with its data.
     pub fn restart(&mut self) {
         if let Some(process) = &self.process {
             process.signal(Signal::KILL);
@@ -87,7 +87,7 @@ impl MysqlServer {
             (self.folder.join("log"), self.command.iter().map(String::as_str).collect::<Vec<_>>());
         let process = self.process.insert(Process::start(&log, &command));
         wait_until("server did not start: mysqld", || {
-            assert!(process.is_running(), "mysqld ended: {}", text_of(&log));
+            assert!(process.is_running(), "mysqld exited: {}", text_of(&log));
             client(self.port, "SELECT 1").output().unwrap().status.success()
         });
     }
@@ -97,7 +97,7 @@ impl MysqlServer {
         format!("mysql://root@127.0.0.1:{}/{database}", self.port)
     }
 
-    /// Stops or continues it.
+    /// Sends a signal to the server.
     pub fn signal(&self, signal: Signal) {
         self.process.as_ref().unwrap().signal(signal);
     }
@@ -107,15 +107,15 @@ impl MysqlServer {
         self.port
     }
 
-    /// The rows of a statement, as text.
+    /// Executes a statement, and returns its rows as text.
     pub fn query(&self, sql: &str) -> Vec<String> {
         self.try_query(sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
-    /// The rows of a statement, as text.
+    /// Executes a statement, and returns its rows as text.
     ///
     /// # Errors
-    /// The server's refusal.
+    /// Returns the server's error message.
     pub fn try_query(&self, sql: &str) -> Result<Vec<String>, String> {
         let output = client(self.port, sql).output().unwrap();
         let (rows, error) =
@@ -128,25 +128,14 @@ impl MysqlServer {
     }
 }
 
-/// The server runs as root only if it is told to.
+/// The server runs as root only with `--user=root`.
 fn user() -> &'static str {
     if rustix::process::geteuid().is_root() { "--user=root" } else { "--skip-external-locking" }
 }
 
 fn client(port: u16, sql: &str) -> Command {
     let mut client = Command::new("mariadb");
-    client.args([
-        "--no-defaults",
-        "-h",
-        "127.0.0.1",
-        "-P",
-        &port.to_string(),
-        "-u",
-        "root",
-        "-N",
-        "-B",
-        "-e",
-        sql,
-    ]);
+    client.args(["--no-defaults", "-h", "127.0.0.1", "-P", &port.to_string()]);
+    client.args(["-u", "root", "-N", "-B", "-e", sql]);
     client
 }

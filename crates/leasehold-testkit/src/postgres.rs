@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-/// `initdb` takes far longer than a copy of its result.
+/// Copying a data directory is much faster than running `initdb`.
 static EMPTY_CLUSTER: LazyLock<Folder> = LazyLock::new(|| {
     let folder = Folder::new();
     let data = folder.join("data");
@@ -19,7 +19,7 @@ static EMPTY_CLUSTER: LazyLock<Folder> = LazyLock::new(|| {
     folder
 });
 
-/// A server that ends when this is dropped.
+/// A PostgreSQL server that is killed on drop.
 pub struct PostgresServer {
     process: Option<Process>,
     port: u16,
@@ -28,12 +28,12 @@ pub struct PostgresServer {
 }
 
 impl PostgresServer {
-    /// Starts a server and waits until it answers.
+    /// Starts a server and waits until it is ready.
     pub fn start() -> PostgresServer {
         PostgresServer::start_with(&[])
     }
 
-    /// With more settings, as in `["max_connections=3"]`.
+    /// Starts a server with extra settings, such as `["max_connections=3"]`.
     pub fn start_with(settings: &[&str]) -> PostgresServer {
         let folder = EMPTY_CLUSTER.copy();
         let port = free_port();
@@ -43,7 +43,7 @@ impl PostgresServer {
         server
     }
 
-    /// Starts it, also again after [`PostgresServer::kill`].
+    /// Starts the server process, for example after [`PostgresServer::crash`].
     pub fn run(&mut self) {
         let (data, sockets) = (self.folder.join("data"), self.folder.display().to_string());
         let mut command = as_postgres(&program("postgres"));
@@ -69,11 +69,8 @@ impl PostgresServer {
             let ready = Command::new(program("pg_isready"))
                 .args(["-q", "-h", "127.0.0.1", "-p", &self.port.to_string()])
                 .status();
-            assert!(
-                self.process.as_ref().unwrap().is_running(),
-                "postgres ended: {}",
-                text_of(&log)
-            );
+            let process = self.process.as_ref().unwrap();
+            assert!(process.is_running(), "postgres exited: {}", text_of(&log));
             ready.unwrap().success()
         });
     }
@@ -88,7 +85,7 @@ impl PostgresServer {
         self.port
     }
 
-    /// The rows of a statement, as text.
+    /// Executes a statement, and returns its rows as text.
     pub fn query(&self, sql: &str) -> Vec<String> {
         let address =
             ["-h", "127.0.0.1", "-p", &self.port.to_string(), "-U", "postgres", "-d", "postgres"]
@@ -102,20 +99,20 @@ impl PostgresServer {
         String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect()
     }
 
-    /// Ends it at once, with all connections, as a crash would.
+    /// Stops the server and all its connections immediately, as a crash would.
     pub fn crash(&self) {
         let process = self.process.as_ref().unwrap();
         process.signal(Signal::QUIT);
-        wait_until("postgres did not end", || !process.is_running());
+        wait_until("postgres did not exit", || !process.is_running());
     }
 
-    /// Starts it again on its port, with its data.
+    /// Restarts the server on the same port, with its data.
     pub fn restart(&mut self) {
         self.crash();
         self.run();
     }
 
-    /// Starts it again as a standby, and promotes it.
+    /// Restarts the server as a standby, and promotes it.
     pub fn fail_over(&mut self) {
         self.crash();
         std::fs::write(self.folder.join("data/standby.signal"), "").unwrap();
@@ -123,17 +120,17 @@ impl PostgresServer {
         assert_eq!(self.query("SELECT pg_promote()"), ["t"]);
     }
 
-    /// Stops or continues the server and the processes of its connections.
+    /// Sends a signal to the server and its backend processes.
     pub fn signal_all(&self, signal: Signal) {
         self.process.as_ref().unwrap().signal_family(signal);
     }
 
-    /// Lets this user in by password only.
+    /// Requires password authentication for this user.
     pub fn ask_for_password(&self, user: &str) {
         self.begin_rules_with(&format!("host all {user} 127.0.0.1/32 scram-sha-256"));
     }
 
-    /// Adds a rule that counts before all others of `pg_hba.conf`.
+    /// Adds a rule to `pg_hba.conf` that takes precedence over all others.
     pub fn begin_rules_with(&self, rule: &str) {
         let file = self.folder.join("data/pg_hba.conf");
         let rules = text_of(&file);
@@ -142,7 +139,7 @@ impl PostgresServer {
     }
 }
 
-/// A pooler before a server, which gives each transaction another connection.
+/// PgBouncer in transaction mode, in which each transaction may get another connection.
 pub struct Pooler {
     _process: Process,
     port: u16,

@@ -1,4 +1,4 @@
-//! Server processes and their folders, which end with the test process, however it ends.
+//! Server processes and temporary folders that are cleaned up however the test process exits.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::VecDeque;
@@ -13,17 +13,17 @@ use std::sync::Mutex;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// Runs a command, and ends it when its own input ends.
+/// Runs a command, and kills it when the script's stdin closes.
 const KEEPER: &str = r#"log=$1; shift
 "$@" > "$log" 2>&1 < /dev/null &
 echo $!
 read -r _
 kill -CONT $!; kill -QUIT $!; sleep 0.1; kill -KILL $!; wait"#;
 
-/// Removes a folder when its own input ends.
+/// Removes a folder when the script's stdin closes.
 const CLEANER: &str = r#"echo; read -r _; sleep 0.3; rm -rf "$1""#;
 
-/// A shell that does something once this is dropped, or the test process is gone.
+/// A shell whose script cleans up when this is dropped or the test process exits.
 struct Shell(Child);
 
 impl Shell {
@@ -49,7 +49,7 @@ impl Drop for Shell {
     }
 }
 
-/// A server that ends when this is dropped.
+/// A server process that is killed on drop.
 pub struct Process {
     _keeper: Shell,
     pid: Pid,
@@ -67,26 +67,26 @@ impl Process {
         kill_process(self.pid, signal).unwrap();
     }
 
-    /// Signals the process and its children.
+    /// Sends a signal to the process and its children.
     pub fn signal_family(&self, signal: Signal) {
         let pid = self.pid.as_raw_nonzero();
         let children = text_of(Path::new(&format!("/proc/{pid}/task/{pid}/children")));
         self.signal(signal);
         for child in children.split_ascii_whitespace() {
-            // It may have ended.
+            // The child may have exited.
             let _ = kill_process(Pid::from_raw(child.parse().unwrap()).unwrap(), signal);
         }
     }
 
     /// True until the server has exited.
     pub fn is_running(&self) -> bool {
-        // One that has ended stays in the list until its keeper looks.
+        // An exited process stays a zombie until the shell reaps it.
         let stat = text_of(Path::new(&format!("/proc/{}/stat", self.pid.as_raw_nonzero())));
         stat.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with('Z'))
     }
 }
 
-/// A folder for all users, which is removed when this is dropped.
+/// A world-writable temporary folder that is removed on drop.
 pub struct Folder {
     path: PathBuf,
     _cleaner: Shell,
@@ -126,8 +126,8 @@ impl Deref for Folder {
 
 /// Returns a loopback port that is free, and that no other test will take.
 ///
-/// The port lies below the range that the system gives to outgoing connections. A UDP socket with the
-/// same number reserves it among all test processes, also while its server is stopped.
+/// The port lies below the ephemeral range. A UDP socket with the same number reserves it among all
+/// test processes, even while its server is stopped.
 pub fn free_port() -> u16 {
     const PORTS: Range<u64> = 12_000..32_000;
     const MOST_RESERVED: usize = 200;
@@ -145,8 +145,8 @@ pub fn free_port() -> u16 {
     }
 }
 
-/// Waits until `is_so`. A check that starts a program is repeated less often, since it would take
-/// the processor from the server that it waits for.
+/// Polls `condition` until it is true, and panics with `message` after 60 s. A slow check, such as
+/// one that runs a program, is polled less often, so that it leaves CPU time for the server.
 pub fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
     const PAUSE: Range<Duration> = Duration::from_millis(10)..Duration::from_millis(300);
     let patience = Instant::now() + Duration::from_secs(60);
@@ -160,7 +160,7 @@ pub fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
-/// Returns the content of a file.
+/// Returns the content of a file, or an empty string if it cannot be read.
 pub fn text_of(file: &Path) -> String {
     std::fs::read_to_string(file).unwrap_or_default()
 }

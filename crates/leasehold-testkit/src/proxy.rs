@@ -1,4 +1,4 @@
-//! A TCP proxy that can cut connections, and delay or lose their data.
+//! A TCP proxy that can reset connections, and delay or drop their data.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -7,10 +7,9 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-/// The pause between two checks of the proxy's settings.
 const GLANCE: Duration = Duration::from_millis(5);
 
-/// Passes bytes between its clients and one server, until a method changes that.
+/// Relays bytes between its clients and one server, and injects faults on demand.
 pub struct Proxy {
     port: u16,
     shared: Arc<Shared>,
@@ -19,39 +18,29 @@ pub struct Proxy {
 struct Shared {
     server: Mutex<SocketAddr>,
     over: AtomicBool,
-    /// Nothing passes and nothing is closed: as if the network were gone.
     hole: AtomicBool,
-    /// Requests pass, but their replies are lost.
     mute: AtomicBool,
-    /// New clients are turned away.
     closed: AtomicBool,
-    /// How long everything takes to pass, in milliseconds.
     delay_ms: AtomicU64,
-    /// The next request with these bytes reaches the server, and the connection is reset before the
-    /// reply arrives.
+    /// The bytes that identify the request whose reply is to be lost.
     lose: Mutex<Option<Vec<u8>>>,
-    /// The next request with these bytes does not reach the server, and each of its commands gets
-    /// this reply.
+    /// The bytes that identify a request, and the reply that each of its commands gets.
     answer: Mutex<Option<(Vec<u8>, String)>>,
-    /// The next request with these bytes is cut in front of them.
+    /// The bytes in front of which a request is split.
     split: Mutex<Option<Vec<u8>>>,
-    /// True while the rest of that request is held back.
+    /// True while the rest of the split request is held back.
     halt: AtomicBool,
     connections: Mutex<Vec<(TcpStream, TcpStream, Arc<Flow>)>>,
-    /// How often a client sent something after it had received something.
     trips: AtomicU64,
-    /// True if the last bytes came from a client.
+    /// True if the last bytes came from a client. A change to true counts as a round trip.
     asking: AtomicBool,
 }
 
-/// What has become of one connection.
 #[derive(Default)]
 struct Flow {
-    /// The client has closed it.
+    /// True once the client has closed the connection.
     closed: AtomicBool,
-    /// Its replies are lost.
     mute: AtomicBool,
-    /// Nothing passes, and nothing is closed.
     forgotten: AtomicBool,
 }
 
@@ -91,30 +80,29 @@ impl Proxy {
         format!("redis://127.0.0.1:{}", self.port)
     }
 
-    /// New connections lead to another server, as if a host name had changed its address.
+    /// Sends new connections to another server, as if a host name had changed its address.
     pub fn lead_to(&self, server_port: u16) {
         self.shared.server.lock().unwrap().set_port(server_port);
     }
 
-    /// Resets every connection there is.
+    /// Resets all current connections.
     pub fn cut(&self) {
         self.shared.cut();
     }
 
-    /// Holds all data back without closing a connection. The data continue when this ends.
+    /// Holds back all data while enabled, without closing any connection.
     pub fn black_hole(&self, yes: bool) {
         self.shared.hole.store(yes, Ordering::SeqCst);
     }
 
-    /// Forgets every connection there is silently, as load balancers do. New ones work.
+    /// Silently drops the traffic of all current connections, as load balancers do. New ones work.
     pub fn forget_connections(&self) {
         for (.., flow) in self.shared.connections.lock().unwrap().iter() {
             flow.forgotten.store(true, Ordering::SeqCst);
         }
     }
 
-    /// Lets requests through and drops their replies. When this ends, connections that have lost
-    /// replies are reset.
+    /// Forwards requests but drops their replies. Disabling this resets all connections.
     pub fn lose_replies(&self, yes: bool) {
         self.shared.mute.store(yes, Ordering::SeqCst);
         if !yes {
@@ -122,51 +110,49 @@ impl Proxy {
         }
     }
 
-    /// How many connections there were since they were last cut.
+    /// The number of connections since the last reset.
     pub fn connections(&self) -> usize {
         self.shared.connections.lock().unwrap().len()
     }
 
-    /// How many connections are open now.
+    /// The number of connections that are open.
     pub fn open_connections(&self) -> usize {
         let all = self.shared.connections.lock().unwrap();
         all.iter().filter(|(.., flow)| !flow.closed.load(Ordering::SeqCst)).count()
     }
 
-    /// How many round trips there were.
+    /// The number of round trips so far.
     pub fn trips(&self) -> u64 {
         self.shared.trips.load(Ordering::SeqCst)
     }
 
-    /// Makes the way longer, in each direction.
+    /// Adds latency in each direction.
     pub fn delay(&self, time: Duration) {
         self.shared.delay_ms.store(time.as_millis().try_into().unwrap(), Ordering::SeqCst);
     }
 
-    /// Turns new clients away.
+    /// Closes new connections immediately while enabled.
     pub fn refuse(&self, yes: bool) {
         self.shared.closed.store(yes, Ordering::SeqCst);
     }
 
-    /// Lets the next request that contains `bytes` through, and resets its connection before the
-    /// answer.
+    /// Forwards the next request that contains `bytes`, and resets its connection before the reply.
     pub fn lose_answer_to(&self, bytes: &[u8]) {
         *self.shared.lose.lock().unwrap() = Some(bytes.to_vec());
     }
 
-    /// Answers the next request that contains `bytes` by itself, as a provider's proxy does that
-    /// cannot reach the server.
+    /// Replies to the next request that contains `bytes` without forwarding it, like a provider's
+    /// proxy that cannot reach the server.
     pub fn answer_instead(&self, bytes: &[u8], reply: &str) {
         *self.shared.answer.lock().unwrap() = Some((bytes.to_vec(), reply.to_owned()));
     }
 
-    /// True once that has happened.
+    /// True once the reply of [`Proxy::fake_reply_to`] has been sent.
     pub fn has_answered(&self) -> bool {
         self.shared.answer.lock().unwrap().is_none()
     }
 
-    /// Cuts the next request in front of `bytes`, and holds the rest back until the test lets it
-    /// go.
+    /// Holds back the next request from `bytes` onwards, until [`Proxy::resume_request`].
     pub fn hold_back_from(&self, bytes: &[u8]) {
         self.shared.halt.store(true, Ordering::SeqCst);
         *self.shared.split.lock().unwrap() = Some(bytes.to_vec());
@@ -177,7 +163,7 @@ impl Proxy {
         self.shared.halt.store(false, Ordering::SeqCst);
     }
 
-    /// True once that has happened.
+    /// True once a request has matched [`Proxy::lose_reply_to`].
     pub fn has_lost_it(&self) -> bool {
         self.shared.lose.lock().unwrap().is_none()
     }
@@ -214,7 +200,7 @@ impl Shared {
         if self.over.load(Ordering::SeqCst) {
             return self.cut();
         }
-        // A client that was accepted just before the proxy closed would miss the cut that follows.
+        // A client accepted just before rejection was enabled would miss the reset that follows.
         if self.closed.load(Ordering::SeqCst) {
             flow.closed.store(true, Ordering::SeqCst);
             return drop([&client, &server].map(|socket| socket.shutdown(Shutdown::Both)));
@@ -259,9 +245,7 @@ impl Shared {
                 continue;
             }
             let mut rest = &buffer[..read];
-            if let Some(at) =
-                Some(rest).filter(|_| request).and_then(|rest| find(&self.split, rest))
-            {
+            if request && let Some(at) = find(&self.split, rest) {
                 let _ = to.write_all(&rest[..at]);
                 rest = &rest[at..];
                 while self.halt.load(Ordering::SeqCst) && !self.over.load(Ordering::SeqCst) {
@@ -272,19 +256,19 @@ impl Shared {
                 break;
             }
         }
-        // The first thread to end closes both directions. For the second one, this call fails.
+        // The first thread to exit closes both directions, so these calls fail in the second.
         let _ = from.shutdown(Shutdown::Both);
         let _ = to.shutdown(Shutdown::Both);
     }
 
-    /// True if the proxy has answered the request by itself.
+    /// Returns true if the request matched, and must not be forwarded.
     fn answers(&self, request: &[u8], client: &mut TcpStream) -> bool {
         let mut answer = self.answer.lock().unwrap();
         let is_wanted = |(bytes, _): &mut (Vec<u8>, String)| {
             request.windows(bytes.len()).any(|window| window == bytes)
         };
         let Some((_, reply)) = answer.take_if(is_wanted) else { return false };
-        // Each command is an array, and no argument of ours looks like the beginning of one.
+        // Each command is a RESP array, and none of our arguments starts like one.
         let commands = request.split(|byte| *byte == b'\n').filter(|line| line.starts_with(b"*"));
         let replies = format!("{reply}\r\n").repeat(commands.count());
         let _ = client.write_all(replies.as_bytes());
@@ -299,7 +283,7 @@ impl Shared {
     }
 }
 
-/// Returns the position of the wanted bytes in `request`. Once found, they are not searched again.
+/// Returns the offset of the pattern in `request`, and clears the pattern if it is found.
 fn find(wanted: &Mutex<Option<Vec<u8>>>, request: &[u8]) -> Option<usize> {
     let mut wanted = wanted.lock().unwrap();
     let at = wanted

@@ -13,10 +13,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// The file in the server's directory that gets its output.
 const LOG: &str = "server.out";
 
-/// A `redis-server`, or the program in `LEASEHOLD_REDIS_SERVER`. It is killed when this is dropped.
+/// A `redis-server`, or the program in `LEASEHOLD_REDIS_SERVER`, that is killed on drop.
 pub struct RedisServer {
     process: Child,
     port: u16,
@@ -31,7 +30,7 @@ impl RedisServer {
         RedisServer::start_with(&[])
     }
 
-    /// Starts a server with more command-line options, such as `["--maxmemory", "1mb"]`.
+    /// Starts a server with extra command-line options, such as `["--maxmemory", "1mb"]`.
     pub fn start_with(options: &[&str]) -> RedisServer {
         let dir = tempfile::tempdir().unwrap();
         let mut server = RedisServer::start_in(dir.path(), options);
@@ -61,11 +60,11 @@ impl RedisServer {
         self.process.wait().unwrap();
     }
 
-    /// Starts a killed server again on its port, with its data on disk.
+    /// Restarts a killed server on the same port, with its data on disk.
     pub fn restart(&mut self) {
         self.process = spawn(self.port, &self.dir, &self.options);
         let log = self.dir.join(LOG);
-        assert!(self.is_up(), "server did not start: Redis, again: {}", text_of(&log));
+        assert!(self.is_up(), "server did not start: Redis restart: {}", text_of(&log));
     }
 
     /// The server's port.
@@ -86,7 +85,7 @@ impl RedisServer {
     /// Sends inline commands on a new connection, and returns the raw replies.
     ///
     /// # Errors
-    /// Those of the connection.
+    /// Fails if the connection does.
     pub fn send_inline(&self, commands: &str) -> io::Result<String> {
         let mut socket = TcpStream::connect(("127.0.0.1", self.port))?;
         socket.write_all(format!("{commands}\r\nQUIT\r\n").as_bytes())?;
@@ -105,7 +104,7 @@ impl RedisServer {
         self.signal(Signal::CONT);
     }
 
-    /// Resumes the server if it is frozen. Does nothing if it has ended.
+    /// Resumes the server if it is frozen. Does nothing if it has exited.
     pub fn thaw_if_frozen(&mut self) {
         if self.process.try_wait().unwrap().is_none() {
             self.thaw();
@@ -128,7 +127,7 @@ impl RedisServer {
         false
     }
 
-    /// True if this server answers at the port, not another process that took the port first.
+    /// True if this server responds on the port, and not another process that took the port first.
     fn answers(&self) -> bool {
         self.send_inline("INFO server").is_ok_and(|reply| {
             // A server that requires a password or still loads its data is up as well.
@@ -153,7 +152,7 @@ impl RedisServer {
     /// Sends one command on a new connection.
     ///
     /// # Errors
-    /// Those of the server, which also closes its connections when it changes its role.
+    /// Fails on an error reply or a closed connection, as when the server changes its role.
     pub fn try_query<T: FromRedisValue>(&self, words: &[&str]) -> RedisResult<T> {
         let mut connection = redis::Client::open(self.url())?.get_connection()?;
         redis::cmd(words[0]).arg(&words[1..]).query(&mut connection)
@@ -166,7 +165,7 @@ impl RedisServer {
         keys
     }
 
-    /// Waits until a restarted server has read its data.
+    /// Waits until a restarted server has loaded its data.
     pub fn wait_until_loaded(&self) {
         while !self.query::<String>(&["INFO", "persistence"]).contains("\nloading:0\r\n") {
             sleep(Duration::from_millis(5));

@@ -1,22 +1,22 @@
-//! A fault that is tried again and again, at other moments of other leases.
+//! Repeats a fault test with different TTLs and at different moments of the lease.
 
 use std::thread;
 use std::time::Duration;
 
-/// More than so many at a time only keep each other waiting.
+/// More concurrent runs would only slow each other down.
 const AT_ONCE: usize = 40;
 
-/// How often each fault is tried. The tests strike at seven moments of a lease, so each comes once.
+/// How often each fault is tested. The default covers each of the seven moments of a lease once.
 pub fn runs() -> u64 {
     std::env::var("LEASEHOLD_FAULT_RUNS").ok().and_then(|text| text.parse().ok()).unwrap_or(7)
 }
 
-/// Between two and three seconds, by the number of the run.
+/// Returns a TTL between two and three seconds, depending on the run number.
 pub fn ttl(run: u64) -> Duration {
     Duration::from_millis(2_000 + run * 1_000 / runs().max(1))
 }
 
-/// Runs `fault` side by side, with the number of the run.
+/// Calls `fault` with each run number, concurrently.
 pub fn side_by_side(fault: impl Fn(u64) + Copy + Send + 'static) {
     let mut failed = 0;
     for first in (0..runs()).step_by(AT_ONCE) {

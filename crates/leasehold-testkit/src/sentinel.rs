@@ -1,4 +1,4 @@
-//! A primary with replicas, and three sentinels that switch to one of them when it fails.
+//! A Redis primary with replicas, and three sentinels that fail over to one of them.
 
 use crate::process::free_port;
 use crate::redis::RedisServer;
@@ -8,19 +8,19 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How the sentinels call the primary.
+/// The name under which the sentinels monitor the primary.
 pub const NAME: &str = "orders";
 
 /// Redis servers and the sentinels that watch them.
 pub struct Deployment {
-    /// The first is the primary at the start.
+    /// The Redis servers. The first one is the initial primary.
     pub servers: Vec<RedisServer>,
     /// The sentinels.
     pub sentinels: Vec<Sentinel>,
 }
 
 impl Deployment {
-    /// A primary with so many replicas. A server counts as down after half a second.
+    /// Starts a primary with its replicas and sentinels. A server counts as down after 500 ms.
     pub fn start(replicas: usize) -> Deployment {
         let at_once = ["--repl-diskless-sync-delay", "0"];
         let mut servers = vec![RedisServer::start_with(&at_once)];
@@ -43,7 +43,7 @@ impl Deployment {
         format!("redis+sentinel://{}/{NAME}", hosts.join(","))
     }
 
-    /// Waits until the sentinels know each other and the replicas, so that they can switch.
+    /// Waits until the sentinels know each other and the replicas, so that they can fail over.
     fn wait_until_ready(&self) {
         let until = Instant::now() + Duration::from_secs(60);
         for sentinel in &self.sentinels {
@@ -66,7 +66,7 @@ impl Deployment {
         }
     }
 
-    /// The port of the primary, as most sentinels say.
+    /// The port of the primary, according to a majority of the sentinels.
     pub fn primary(&self) -> Option<u16> {
         let mut ports: Vec<u16> = self
             .sentinels
@@ -83,11 +83,11 @@ impl Deployment {
             .then_some(most)
     }
 
-    /// Waits until most sentinels name another primary than `old`.
+    /// Waits until a majority of the sentinels reports a primary other than `old`.
     pub fn wait_for_switch(&self, old: u16) {
         let until = Instant::now() + Duration::from_secs(60);
         while self.primary().is_none_or(|port| port == old) {
-            assert!(Instant::now() < until, "the sentinels did not switch");
+            assert!(Instant::now() < until, "the sentinels did not fail over");
             sleep(Duration::from_millis(5));
         }
     }
@@ -105,7 +105,7 @@ pub fn wait_until_linked(replica: &RedisServer) {
     }
 }
 
-/// A sentinel that is killed when this is dropped.
+/// A sentinel that is killed on drop.
 pub struct Sentinel {
     process: Child,
     /// The port for clients.
@@ -122,8 +122,10 @@ impl Sentinel {
             let directory = tempfile::tempdir().unwrap();
             let file = directory.path().join("sentinel.conf");
             let text = format!(
-                "port {port}\nbind 127.0.0.1\ndir {}\nsentinel monitor {NAME} 127.0.0.1 {primary} 2\n\
-                 sentinel down-after-milliseconds {NAME} 500\nsentinel failover-timeout {NAME} 3000\n",
+                "port {port}\nbind 127.0.0.1\ndir {}\n\
+                sentinel monitor {NAME} 127.0.0.1 {primary} 2\n\
+                sentinel down-after-milliseconds {NAME} 500\n\
+                sentinel failover-timeout {NAME} 3000\n",
                 directory.path().display()
             );
             fs::write(&file, text).unwrap();
@@ -150,7 +152,7 @@ impl Sentinel {
     /// Sends one command.
     ///
     /// # Errors
-    /// Those of the sentinel, or no answer within a second.
+    /// Fails on an error reply, or if there is no reply within a second.
     pub fn query<T: redis::FromRedisValue>(&self, words: &[&str]) -> redis::RedisResult<T> {
         let client = redis::Client::open(format!("redis://127.0.0.1:{}", self.port))?;
         let mut connection = client.get_connection_with_timeout(Duration::from_secs(1))?;
@@ -158,7 +160,7 @@ impl Sentinel {
         redis::cmd(words[0]).arg(&words[1..]).query(&mut connection)
     }
 
-    /// Stops the sentinel where it stands.
+    /// Pauses the sentinel without closing its connections.
     pub fn freeze(&self) {
         let pid = rustix::process::Pid::from_child(&self.process);
         rustix::process::kill_process(pid, rustix::process::Signal::STOP).unwrap();
@@ -167,7 +169,7 @@ impl Sentinel {
 
 impl Drop for Sentinel {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

@@ -5,9 +5,9 @@ use std::io::Write;
 /// Precedes the name of a skipped test and the reason.
 pub const MARK: &str = "test skipped: ";
 
-/// Reports the current test as skipped. It should return next.
+/// Reports the current test as skipped. The test should then return.
 ///
-/// The test harness counts it as passed. `cargo xtask test` counts it as skipped, and in CI as failed.
+/// The harness counts it as passed. `cargo xtask test` counts it as skipped, and in CI as failed.
 pub fn because(reason: &str) {
     let thread = std::thread::current();
     let line = format!("{MARK}{}: {reason}\n", thread.name().unwrap_or("a test"));

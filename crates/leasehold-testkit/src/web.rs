@@ -6,23 +6,22 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::thread;
 
-/// A request. The names of its headers are in lower case.
+/// An HTTP request.
 pub struct WebRequest {
-    /// Such as `GET`.
+    /// The method, such as `GET`.
     pub method: String,
-    /// With the query.
+    /// The path, including the query.
     pub path: String,
-    /// The headers, by name.
+    /// The headers, by lower-case name.
     pub headers: HashMap<String, String>,
-    /// The content.
+    /// The body.
     pub body: String,
 }
 
-/// A status with optional header lines behind it, and a body.
+/// The response head (a status, optionally followed by header lines) and the body.
 pub type WebResponse = (String, String);
 
-/// Starts a server that gives a `GET` the answer `to_get`, and all other requests `to_others`: each
-/// a status, and headers if there are any. Returns its port.
+/// Starts a server with one fixed response head for `GET` and one for the rest. Returns its port.
 pub fn answer_all(to_get: &'static str, to_others: &'static str) -> u16 {
     answer_with(move |request| {
         let head = if request.method == "GET" { to_get } else { to_others };
@@ -30,14 +29,14 @@ pub fn answer_all(to_get: &'static str, to_others: &'static str) -> u16 {
     })
 }
 
-/// Starts a server for the rest of this process. Returns its port.
+/// Starts a server that runs until this process exits. Returns its port.
 pub fn answer_with(answer: impl Fn(&WebRequest) -> WebResponse + Send + Sync + 'static) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (port, answer) = (listener.local_addr().unwrap().port(), Arc::new(answer));
     thread::spawn(move || {
         for client in listener.incoming() {
             let answer = Arc::clone(&answer);
-            // A client may go away at any time.
+            // A client may disconnect at any time.
             thread::spawn(move || serve(&client.unwrap(), &*answer));
         }
     });

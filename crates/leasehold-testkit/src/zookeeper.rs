@@ -6,12 +6,12 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// The server, and what it needs for TLS besides the jars that its manifest names. A search of all
-/// installed jars would slow down each start.
+/// The server's jar, and those that TLS needs beyond its manifest. Searching all installed jars
+/// would slow down each start.
 const JARS: [&str; 4] =
     ["zookeeper", "netty-codec", "netty-resolver", "netty-transport-native-unix-common"];
 
-/// A server that ends when this is dropped.
+/// A ZooKeeper server that is killed on drop.
 pub struct ZookeeperServer {
     process: Option<Process>,
     port: u16,
@@ -19,12 +19,12 @@ pub struct ZookeeperServer {
 }
 
 impl ZookeeperServer {
-    /// Starts a server and waits until it answers.
+    /// Starts a server and waits until it is ready.
     pub fn start() -> ZookeeperServer {
         ZookeeperServer::start_with("")
     }
 
-    /// Starts one with more lines in its file of settings.
+    /// Starts a server with extra lines in its configuration file.
     pub fn start_with(settings: &str) -> ZookeeperServer {
         ZookeeperServer::ensemble(1, settings).remove(0)
     }
@@ -56,7 +56,7 @@ impl ZookeeperServer {
         servers
     }
 
-    /// Ends it and starts it again with its data.
+    /// Restarts the server with its data.
     pub fn restart(&mut self) {
         self.run();
         self.wait();
@@ -74,16 +74,13 @@ impl ZookeeperServer {
 
     fn wait(&self) {
         wait_until("server did not start: ZooKeeper", || {
-            assert!(
-                self.process.as_ref().unwrap().is_running(),
-                "ZooKeeper ended: {}",
-                text_of(&self.folder.join("log"))
-            );
+            let process = self.process.as_ref().unwrap();
+            assert!(process.is_running(), "ZooKeeper exited: {}", text_of(&self.folder.join("log")));
             self.status().contains("Mode: ")
         });
     }
 
-    /// Returns the server's own status report; empty if it does not answer.
+    /// Returns the server's status report, or an empty string if it does not respond.
     pub fn status(&self) -> String {
         let mut text = String::new();
         if let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.port)) {
@@ -108,7 +105,7 @@ impl ZookeeperServer {
         self.process.as_ref().unwrap().signal(signal);
     }
 
-    /// The data of a node; empty if there is none.
+    /// Returns the data of a node, or an empty string if there is none.
     pub fn data(&self, path: &str) -> String {
         let reply = self.request(4, path, &[0]);
         let Some(length) = reply.get(..4) else { return String::new() };
@@ -116,7 +113,7 @@ impl ZookeeperServer {
         String::from_utf8_lossy(&reply[4..4 + length]).into_owned()
     }
 
-    /// The names of a node's children, between their binary lengths.
+    /// Returns the names of a node's children, each preceded by its binary length.
     pub fn children(&self, path: &str) -> String {
         String::from_utf8_lossy(&self.request(8, path, &[0])).into_owned()
     }
@@ -133,8 +130,7 @@ impl ZookeeperServer {
         self.request(2, path, &(-1_i32).to_be_bytes());
     }
 
-    /// Sends one request in a new session: a path, and `rest`. Returns the reply without its
-    /// header.
+    /// Sends one request in a new session. Returns the reply without its header.
     fn request(&self, operation: i32, path: &str, rest: &[u8]) -> Vec<u8> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
         let mut ask = |message: &[u8]| {
@@ -145,10 +141,10 @@ impl ZookeeperServer {
             stream.read_exact(&mut reply).unwrap();
             reply
         };
-        // A new session of 10 s.
+        // Open a session with a timeout of 10 s.
         ask(&[&[0; 12][..], &10_000_i32.to_be_bytes(), &[0; 8], &16_i32.to_be_bytes(), &[0; 17]]
             .concat());
-        // The only user that the tests have.
+        // Authenticate as the only user that the tests have.
         let bytes = |text: &str| [&(text.len() as i32).to_be_bytes(), text.as_bytes()].concat();
         ask(&[
             &(-4_i32).to_be_bytes()[..],

@@ -1,41 +1,39 @@
 //! Decides when the store counts as healthy, and what each fault excuses.
 
-use super::{Checker, NEVER, SECOND, overlap};
+use super::{Checker, NEVER, Period, SECOND, overlap};
 use crate::history::Attempt;
 use crate::scene::{Fault, FaultKind, Job, JobEnd, OperatorAction, Scene, StoreKind};
 use crate::stores::MAX_TTL;
-use std::ops::Range;
 use std::time::Duration;
 
-/// A message may arrive this long after the end of its fault.
+/// How long after the end of its fault a message may still arrive.
 const MAX_MESSAGE_DELAY: Duration = Duration::from_secs(25);
 
-/// How often a client of a healthy Cluster reads its slots.
+/// How often a client of a healthy Cluster refreshes its slot map.
 const SLOT_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long a Redlock server that has restarted does not vote: `1.01 × max_ttl + 1 s`.
+/// How long a restarted Redlock server does not vote: `1.01 × max_ttl + 1 s`.
 const QUARANTINE: Duration = Duration::from_millis(MAX_TTL.as_secs() * 1010 + 1000);
 
 /// A store is healthy only if this many round trips fit into a heartbeat interval.
 const ROUND_TRIPS_PER_HEARTBEAT: u32 = 12;
 
-/// What a fault may do to the clients that it affects.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Impact {
     None,
     /// A minority of Redlock's servers fails. Locks are kept, and waiters may be delayed.
     Minority,
-    /// The store is away, and then back with its data.
+    /// The store is unreachable, and then returns with its data.
     Outage,
-    /// Anything, until the aftermath is over.
+    /// Any failure, until the last delayed message has arrived.
     Disruption,
-    /// Anything, until the quarantine of Redlock's servers is over.
+    /// Any failure, until the quarantine of the Redlock servers is over.
     Quarantine,
-    /// Anything, for longer than a scene lasts.
+    /// Any failure, for the rest of the scene.
     Lasting,
 }
 
-/// False if the store is too slow for a TTL of the scene. Then only safety is promised.
+/// False if the store is too slow for a TTL of the scene, so that only safety is guaranteed.
 pub(crate) fn is_fast_enough(scene: &Scene) -> bool {
     heartbeats(scene).all(|heartbeat| scene.round_trip * ROUND_TRIPS_PER_HEARTBEAT <= heartbeat)
 }
@@ -44,45 +42,44 @@ pub(super) fn heartbeats(scene: &Scene) -> impl Iterator<Item = Duration> {
     scene.jobs.iter().map(|job| scene.store.heartbeat(job.options.ttl))
 }
 
-/// The longest time for which one request of a job can block others.
 pub(super) fn lease(job: &Job) -> Duration {
     (job.options.ttl + job.options.lock_delay).max(job.options.min_hold)
 }
 
 impl Checker<'_> {
-    /// The time for the requests of one operation, with new connections and conflicts.
+    /// The time allowed for the requests of one operation, including new connections and conflicts.
     pub(super) fn slack(&self) -> Duration {
         self.scene.round_trip * ROUND_TRIPS_PER_HEARTBEAT + SECOND / 10
     }
 
-    /// The round trips from the end of an outage to the first reply. Sentinels are asked first.
+    /// The time from the end of an outage to the first reply. Sentinels are queried first.
     pub(super) fn reconnect_time(&self) -> Duration {
         self.slack() * if self.scene.store.has_replicas() { 2 } else { 1 }
     }
 
-    /// True if no fault can have made a host lose a lock or fail an acquire in this time.
-    pub(super) fn is_healthy(&self, host: usize, span: &Range<Duration>) -> bool {
+    /// True if no fault can have made a host lose a lock or fail an acquire in this period.
+    pub(super) fn is_healthy(&self, host: usize, span: &Period) -> bool {
         self.faults_of(host, span).all(|fault| self.impact(fault) == Impact::Minority)
     }
 
-    /// True if no fault can have delayed a request of a host in this time.
-    pub(super) fn is_undisturbed(&self, host: usize, span: &Range<Duration>) -> bool {
+    /// True if no fault can have delayed a host's requests in this period.
+    pub(super) fn is_undisturbed(&self, host: usize, span: &Period) -> bool {
         self.faults_of(host, span).next().is_none()
     }
 
-    /// From the first to the last outage that a host has seen in this time, if it saw nothing else.
-    pub(super) fn outage(&self, host: usize, span: &Range<Duration>) -> Option<Range<Duration>> {
+    /// The extent of all faults that affect a host in this period, if all of them are outages.
+    pub(super) fn outage(&self, host: usize, span: &Period) -> Option<Period> {
         let faults: Vec<&Fault> = self.faults_of(host, span).collect();
         let hull =
             faults.iter().map(|it| it.from).min()?..faults.iter().map(|it| it.until).max()?;
         faults.iter().all(|fault| self.impact(fault) == Impact::Outage).then_some(hull)
     }
 
-    /// The faults that may keep a request of a host, or its reply, from arriving in this time.
+    /// The faults that may keep a host's requests or their replies from arriving in this period.
     pub(super) fn obstacles(
         &self,
         host: usize,
-        span: Range<Duration>,
+        span: Period,
     ) -> impl Iterator<Item = &Fault> {
         self.scene.faults.iter().filter(move |fault| {
             fault.affects(host)
@@ -92,28 +89,23 @@ impl Checker<'_> {
         })
     }
 
-    /// True if a force-release of a job's lock may have reached the store in this time.
-    pub(super) fn may_be_revoked(&self, job: &Job, span: &Range<Duration>) -> bool {
+    pub(super) fn may_be_revoked(&self, job: &Job, span: &Period) -> bool {
         let mut sent =
             self.history.interventions.iter().filter(|it| job.uses(it.intervention.name));
         sent.any(|it| {
-            let late = if self.is_undisturbed(it.intervention.host, &it.span) {
-                self.slack()
-            } else {
-                NEVER
-            };
-            it.intervention.action == OperatorAction::Revoke
-                && overlap(&(it.span.start..it.span.end.saturating_add(late)), span)
+            let is_timely = self.is_undisturbed(it.intervention.host, &it.span);
+            let end = it.span.end.saturating_add(if is_timely { self.slack() } else { NEVER });
+            it.intervention.action == OperatorAction::Revoke && overlap(&(it.span.start..end), span)
         })
     }
 
-    /// The faults, each with the time until an attempt can be served again.
-    pub(super) fn recoveries(&self, attempt: &Attempt) -> impl Iterator<Item = Range<Duration>> {
+    /// For each fault, the period from its start until the attempt can be served again.
+    pub(super) fn recoveries(&self, attempt: &Attempt) -> impl Iterator<Item = Period> {
         let longest = self.scene.jobs.iter().map(lease).max().unwrap_or_default();
         let heartbeat = heartbeats(self.scene).max().unwrap_or_default().mul_f64(1.1);
         let faults = self.scene.faults.iter().filter(|fault| fault.kind != FaultKind::Crash);
         faults.filter_map(move |fault| {
-            // An idle Cluster client finds out by its next request, or when it reads the slots again.
+            // An idle Cluster client notices only at its next request or slot refresh.
             let is_silent =
                 self.scene.store == StoreKind::Cluster && fault.kind == FaultKind::PrimaryVanishes;
             let unnoticed = fault.until..fault.until + SLOT_REFRESH_INTERVAL;
@@ -141,8 +133,8 @@ impl Checker<'_> {
         })
     }
 
-    fn faults_of(&self, host: usize, span: &Range<Duration>) -> impl Iterator<Item = &Fault> {
-        // One host's trouble may move the locks of all to the other store of a fallback.
+    fn faults_of(&self, host: usize, span: &Period) -> impl Iterator<Item = &Fault> {
+        // With a fallback, one host's fault may move everyone's locks to the other store.
         let is_shared = self.scene.store.has_fallback();
         self.scene.faults.iter().filter(move |fault| {
             (is_shared || fault.affects(host))
@@ -161,8 +153,8 @@ impl Checker<'_> {
         }
     }
 
-    /// The quarantine of a server begins when a client first reaches it. After the last fault, an
-    /// acquire does so within a heartbeat.
+    /// A server's quarantine starts when a client first reaches it. After the last fault, an
+    /// acquire does so within one heartbeat interval.
     fn find_end_of_quarantine(&self) -> Duration {
         use FaultKind::{DelayReplies, DelayRequests, LoseReplies};
         let faults = self.scene.faults.iter().filter(|it| self.impact(it) != Impact::None);
@@ -205,6 +197,7 @@ impl Checker<'_> {
     }
 
     fn loses_data(&self, fault: &Fault) -> bool {
-        self.history.data_losses.iter().any(|loss| overlap(&loss.span, &(fault.from..fault.until)))
+        let span = fault.from..fault.until;
+        self.history.data_losses.iter().any(|loss| overlap(&loss.span, &span))
     }
 }

@@ -1,10 +1,9 @@
 //! Checks how leases end: cooldowns, `max_hold` and force-releases.
 
-use super::{Breach, Checker, SECOND};
+use super::{Breach, Checker, Period, SECOND};
 use crate::history::HoldRecord;
 use crate::scene::{JobEnd, LockKind, OperatorAction};
 use leasehold::LostWhy;
-use std::ops::Range;
 use std::time::Duration;
 
 impl Checker<'_> {
@@ -14,7 +13,7 @@ impl Checker<'_> {
             let released = attempt.released.filter(|at| *at <= self.held_until(old))?;
             let is_kept = attempt.lost.is_none() && !matches!(job.end, JobEnd::Detach(_));
             let span = attempt.began?..released + self.slack();
-            // The first lock of a set is granted long before the set is, and so is a paused job's.
+            // The store grants a set's first lock, or a paused job's, long before the job has it.
             let is_prompt = job.kind != LockKind::Set && self.is_undisturbed(job.host, &span);
             let granted =
                 if is_prompt { old.granted.saturating_sub(self.slack()) } else { span.start };
@@ -29,7 +28,7 @@ impl Checker<'_> {
     fn release_arrives(&self, hold: &HoldRecord, released: Duration) -> bool {
         let (attempt, host) = (self.attempt(hold), self.attempt(hold).job.host);
         let is_retried = self.history.crashes[host].is_none();
-        let is_in_time = |outage: Range<Duration>| {
+        let is_in_time = |outage: Period| {
             outage.end.max(released) + SECOND * 4 + self.reconnect_time() < hold.deadline
         };
         let span = released..released + self.slack();
@@ -49,18 +48,18 @@ impl Checker<'_> {
         })
     }
 
-    /// A hold must fit beside the cooldowns at the time of its grant, and the other holds.
+    /// Checks that a grant fits beside the cooldowns and the other holds at that time.
     fn granted_during(
         &self,
         hold: &HoldRecord,
         option: &str,
-        cooldown: impl Fn(&HoldRecord) -> Option<Range<Duration>>,
+        cooldown: impl Fn(&HoldRecord) -> Option<Period>,
     ) -> Breach {
         let (at, kind) = (hold.granted, self.attempt(hold).job.kind);
         let earlier = self.history.holds.iter().take_while(|old| !std::ptr::eq(*old, hold));
         let (cooling, others): (Vec<_>, Vec<_>) = earlier
             .filter(|old| old.name == hold.name && !self.may_be_forgotten(old, at))
-            // A cooldown does not survive the switch of a fallback, which begins a new epoch.
+            // A cooldown does not survive a fallback's switch of stores, which starts a new epoch.
             .filter(|old| old.token.epoch() == hold.token.epoch())
             .partition(|old| cooldown(old).is_some_and(|span| span.contains(&at)));
         let first = cooling.first().filter(|_| !self.may_be_stale(hold, at))?;
@@ -78,7 +77,7 @@ impl Checker<'_> {
         let renewed_for = if options.renews { options.max_hold? } else { Duration::ZERO };
         let (lease, limit) = (hold.deadline - hold.granted, renewed_for + options.ttl);
         (hold.detached.is_none() && lease > limit.mul_f64(1.005))
-            .then(|| (hold.granted + limit, format!("has a lease of {lease:.1?}, not {limit:.1?}")))
+            .then(|| (hold.granted + limit, format!("has a {lease:.1?} lease, limit {limit:.1?}")))
     }
 
     /// The last renewal before `max_hold` is at most a third of the TTL earlier.
@@ -95,7 +94,7 @@ impl Checker<'_> {
             .then(|| (at, format!("held for {:.1?}, not {limit:.1?}", at - hold.granted)))
     }
 
-    /// Only a store with a clock knows the age of a lease at once.
+    /// Only a store with a clock knows the age of a lease immediately.
     pub(super) fn renewed_after_expiry(&self, hold: &HoldRecord) -> Breach {
         let (attempt, job) = (self.attempt(hold), self.attempt(hold).job);
         let (renewal, true) = attempt.renewal.clone()? else { return None };
@@ -129,8 +128,8 @@ impl Checker<'_> {
             .then(|| (at, "still holds after a force-release".to_owned()))
     }
 
-    /// When a hold that the store has ended at `ended` should have been lost, if it was not. Faults
-    /// can delay the news until the lease expires.
+    /// When a hold that the store dropped at `removed` should have been reported lost, if it was
+    /// not. Faults can delay the report until the lease expires.
     fn outlived(&self, hold: &HoldRecord, ended: Duration) -> Option<Duration> {
         let job = self.attempt(hold).job;
         let is_answered = |at: &Duration| self.obstacles(job.host, ended..*at).next().is_none();
@@ -140,7 +139,7 @@ impl Checker<'_> {
         renewed.or(Some(noticed.min(expiry)).filter(|at| *at < self.held_until(hold)))
     }
 
-    /// When another client renewed a detached hold, if it began to after this time.
+    /// When another client finished renewing a detached hold, if it started after `at`.
     pub(super) fn renewed_by_claim_after(
         &self,
         hold: &HoldRecord,
@@ -150,7 +149,7 @@ impl Checker<'_> {
         (at < renewal.start).then_some(renewal.end)
     }
 
-    /// By when a healthy store has answered a renewal that was sent after this time, if one is sent.
+    /// The latest time at which a healthy store replies to the next renewal, if one is sent.
     pub(super) fn next_renewal(&self, hold: &HoldRecord, after: Duration) -> Option<Duration> {
         let (attempt, options) = (self.attempt(hold), self.attempt(hold).job.options);
         let at = after + options.ttl.mul_f64(0.34) + self.slack();

@@ -1,9 +1,8 @@
-//! Checks that a semaphore follows a new limit while it stays in use.
+//! Checks that a resized semaphore enforces its new limit while it stays in use.
 
-use super::{Breach, Checker, overlap};
+use super::{Breach, Checker, Period, overlap};
 use crate::history::{Attempt, HoldRecord};
 use crate::scene::{LockKind, OperatorAction};
-use std::ops::Range;
 use std::time::Duration;
 
 impl Checker<'_> {
@@ -20,16 +19,11 @@ impl Checker<'_> {
             .then(|| (at, format!("holds beyond the new limit of {limit}")))
     }
 
-    /// Applies if each claim that may be in the store wants one permit, and all of them fit.
+    /// Applies only if every claim that may be in the store requests one permit, and all fit.
     pub(super) fn waited_despite_raised_limit(&self, attempt: &Attempt) -> Breach {
         let wait = self.wait(attempt)?;
-        let at = self
-            .history
-            .interventions
-            .iter()
-            .map(|it| it.span.end)
-            .max()?
-            .checked_add(self.longest_hand_off())?;
+        let last_end = self.history.interventions.iter().map(|it| it.span.end).max()?;
+        let at = last_end.checked_add(self.longest_hand_off())?;
         let (resize, limit) = self.limit_at(attempt.job.name, at)?;
         let span = resize.start..at;
         let is_claiming = |it: &&Attempt| {
@@ -43,8 +37,8 @@ impl Checker<'_> {
             .then(|| (at, format!("still waits, though the limit was raised to {limit}")))
     }
 
-    /// The only resize of a semaphore and its limit, if one holder has kept it in use until `at`.
-    fn limit_at(&self, name: usize, at: Duration) -> Option<(Range<Duration>, u32)> {
+    /// The period and limit of a semaphore's only resize, if one holder keeps it in use until `at`.
+    fn limit_at(&self, name: usize, at: Duration) -> Option<(Period, u32)> {
         let mut resizes =
             self.history.interventions.iter().filter_map(|it| match it.intervention.action {
                 OperatorAction::Resize(limit) if it.intervention.name == name => Some((it, limit)),

@@ -1,4 +1,4 @@
-//! Checks for lost locks, slow recovery and cost, wherever the store was healthy.
+//! Checks for lost locks, slow recovery and excessive requests while the store is healthy.
 
 use super::health::{heartbeats, lease};
 use super::{Breach, Checker, NEVER, SECOND, overlap};
@@ -17,33 +17,33 @@ impl Checker<'_> {
         self.is_healthy(attempt.job.host, &span).then(|| (at, format!("lost its lock: {why:?}")))
     }
 
-    /// The bound is that of "Choosing a TTL" in `docs/operations/operating.md`.
+    /// Checks the bound from "Choosing a TTL" in `docs/operations/operating.md`.
     pub(super) fn lost_lock_in_short_outage(&self, attempt: &Attempt) -> Breach {
         let ((at, why), ttl) = (self.unexplained_loss(attempt)?, attempt.job.options.ttl);
         let outage = self.outage(attempt.job.host, &(at.saturating_sub(ttl)..at))?;
         let length = outage.end - outage.start;
-        // After `max_hold`, a failed renewal is not repeated.
+        // After `max_hold`, a failed renewal is not retried.
         (is_unlimited(attempt) && length + SECOND + self.reconnect_time() < ttl.mul_f64(0.65))
             .then(|| (at, format!("lost its lock in an outage of {length:.1?}: {why:?}")))
     }
 
-    /// A loss that no option, operator or flood of waiters has caused.
+    /// Returns the attempt's loss, unless an option, an operator or a flood of waiters caused it.
     fn unexplained_loss(&self, attempt: &Attempt) -> Option<(Duration, LostWhy)> {
         let (at, why) = attempt.lost.filter(|(_, why)| *why != LostWhy::Ended)?;
         let span = at.saturating_sub(attempt.job.options.ttl)..at;
-        // On these stores, the first request of a waiter writes without a look at the queue.
+        // Except over HTTP, a waiter's first request appends to the queue without reading it.
         let appends = !self.scene.store.is_http();
         let arrivals =
             self.rivals(attempt).filter(|it| it.began.is_some_and(|at| span.contains(&at)));
         let is_flooded = appends
             && self.scene.round_trip * arrivals.count() as u32 > attempt.job.options.ttl / 2;
-        // A detach renews once more, which may be too late for a lease that ends by its policy.
+        // Detaching renews once more, which may be too late if the policy lets the lease expire.
         let is_due =
             attempt.released.is_some_and(|it| it <= at) && self.may_have_ended(attempt, at);
         (!is_flooded && !is_due && !self.may_be_revoked(&attempt.job, &span)).then_some((at, why))
     }
 
-    /// True if a fixed lease, or one with a `max_hold`, may have run out by this time.
+    /// True if a fixed lease, or one with a `max_hold`, may have expired by `at`.
     fn may_have_ended(&self, attempt: &Attempt, at: Duration) -> bool {
         let is_old = |began| began + attempt.job.options.ttl.mul_f64(0.98) <= at + self.slack();
         // With a fallback, the client's access lease limits a fixed lease.
@@ -53,21 +53,22 @@ impl Checker<'_> {
 
     pub(super) fn failed(&self, attempt: &Attempt) -> Breach {
         let Some((at, AcquireAnswer::Failed(error))) = &attempt.answer else { return None };
-        // A timeout may expire before the store can answer; that of a non-blocking acquire is one
-        // heartbeat, in which it may lose many races.
+        // A timeout may expire before the store can reply. A non-blocking acquire times out after
+        // one heartbeat interval, in which it may lose many races.
         let races = self.scene.round_trip * 8 * self.scene.jobs.len() as u32;
+        let min_timeout = self.heartbeat.max(races);
         let is_hurried = attempt.job.timeout.is_some_and(|it| {
-            if it.is_zero() { self.heartbeat < races } else { it < self.heartbeat.max(races) }
+        if it.is_zero() { self.heartbeat < races } else { it < min_timeout }
         });
-        // The second lock of a set gets what the wait for the first one has left of the timeout.
-        let (began, needed) = (attempt.began?, self.heartbeat.max(races));
+        // A set's second lock gets only what is left of the timeout after the first one.
+        let began = attempt.began?;
         let is_late = attempt.job.timeout.is_some_and(|timeout| {
-            let last_moments = (began + timeout).saturating_sub(needed)..began + timeout;
+        let last_moments = (began + timeout).saturating_sub(min_timeout)..began + timeout;
             let mut ends = self.rivals(attempt).map(|it| self.end_of(it, Some(began)));
             ends.any(|end| last_moments.contains(&end.saturating_sub(self.slack())))
         });
-        // A set fails if it loses its first lock while it waits for the second, and a non-blocking
-        // acquire if its grant is revoked on the way.
+        // A set fails if it loses its first lock while waiting for the second. A non-blocking
+        // acquire fails if its grant is revoked in flight.
         let span = began..*at;
         let is_revoked = self.may_be_revoked(&attempt.job, &span);
         let is_expected = match attempt.job.kind {
@@ -83,7 +84,7 @@ impl Checker<'_> {
         is_stuck.then(|| (self.history.end, "never finished".to_owned()))
     }
 
-    /// "Busy" needs a reason: another claim, or what is left of one.
+    /// A `Busy` outcome must be explained by another claim, its leftover lease, or a fault.
     pub(super) fn refused_free_lock(&self, attempt: &Attempt) -> Breach {
         let Some((at, AcquireAnswer::Busy)) = attempt.answer else { return None };
         let span = attempt.began?..at;
@@ -103,8 +104,8 @@ impl Checker<'_> {
             let from = rival.granted().into_iter().chain(unseen).min()?;
             rival.began.map(|_| from..self.end_of(rival, Some(wait.start)))
         });
-        // A waiter that polls may be granted the lock, and give up before its next look. A second
-        // hand-off begins then.
+        // A polling waiter may be granted the lock and give up before its next poll, which starts a
+        // second hand-off.
         let withdrawals = self.rivals(attempt).filter_map(|rival| match rival.answer {
             Some((at, AcquireAnswer::Busy | AcquireAnswer::Cancelled))
                 if self.scene.store.is_http() && rival.job.timeout != Some(Duration::ZERO) =>
@@ -115,35 +116,30 @@ impl Checker<'_> {
         });
         let mut excused: Vec<_> =
             holds.chain(withdrawals).chain(self.recoveries(attempt)).collect();
-        // So does a force-release of such a grant, once its waiter has noticed.
+        // Force-releasing such a grant starts one too, once its waiter has noticed.
         let noticed = if self.scene.store.is_http() { SECOND * 2 } else { Duration::ZERO };
-        excused.extend(
-            self.history
-                .interventions
-                .iter()
-                .map(|it| it.span.start..it.span.end.min(it.span.start + self.slack()) + noticed),
-        );
+        let calls = self.history.interventions.iter().map(|it| &it.span);
+        excused.extend(calls.map(|it| it.start..it.end.min(it.start + self.slack()) + noticed));
         excused.push(wait.end..NEVER);
         excused.sort_by_key(|span| span.start);
         let mut free_since = wait.start;
         for span in excused.into_iter().filter(|span| span.start <= wait.end) {
             let idle = span.start.saturating_sub(free_since);
             if idle > self.longest_hand_off() && !is_other_name(attempt) {
-                return Some((
-                    span.start,
-                    format!("waited {idle:.1?} for a lock that should be free"),
-                ));
+                let details = format!("waited {idle:.1?} for a lock that should be free");
+                return Some((span.start, details));
             }
             free_since = free_since.max(span.end);
         }
         None
     }
 
-    /// The cost of a waiter, as `docs/reference/guarantees.md` states it.
+    /// Checks the bound from "Many waiters" in `docs/reference/guarantees.md`.
     pub(super) fn sent_too_much(&self, attempt: &Attempt) -> Breach {
         let (wait, host) = (self.wait(attempt)?, attempt.job.host);
         let is_active = |it: &&Attempt| {
-            overlap(&(it.job.at..it.finished.map_or(NEVER, |at| at + self.slack())), &wait)
+            let end = it.finished.map_or(NEVER, |at| at + self.slack());
+            overlap(&(it.job.at..end), &wait)
         };
         let active: Vec<_> = self.history.attempts.iter().filter(is_active).collect();
         let is_alone_on_host = active.iter().filter(|it| it.job.host == host).count() == 1;
@@ -158,15 +154,12 @@ impl Checker<'_> {
         };
         let each = 4.0 * seconds / self.heartbeat.as_secs_f64() + polls + 10.0 * (ends + 3) as f64;
         let most = each * if self.scene.store == StoreKind::Redlock { 3.0 } else { 1.0 };
-        (is_alone_on_host && !is_disturbed && attempt.requests as f64 > most).then(|| {
-            (
-                wait.end,
-                format!("sent {} requests in {seconds:.0} s, not {most:.0}", attempt.requests),
-            )
-        })
+        let (sent, is_checked) = (attempt.requests, is_alone_on_host && !is_disturbed);
+        (is_checked && sent as f64 > most)
+        .then(|| (wait.end, format!("sent {sent} requests in {seconds:.0} s, limit {most:.0}")))
     }
 
-    /// When a claim no longer blocks a client that has waited since `watched`, or a newcomer.
+    /// When a claim stops blocking a waiter, or a newly arriving client if `wait_start` is `None`.
     pub(super) fn end_of(&self, attempt: &Attempt, watched: Option<Duration>) -> Duration {
         let options = attempt.job.options;
         let (last_sign, left) = match (self.crash(attempt), attempt.finished) {
@@ -182,7 +175,7 @@ impl Checker<'_> {
         let for_newcomer = last_sign + self.recovery(left);
         let for_waiter = watched
             .map_or(NEVER, |since| since.max(last_sign + self.blind_spot()) + left.mul_f64(1.01));
-        // A waiter learns of a holder that came after its last request only at its next heartbeat.
+        // A waiter learns of a holder newer than its last request only at its next heartbeat.
         let came = attempt.granted().or(self.crash(attempt));
         let is_unseen = |came: &Duration| {
             self.crash(attempt).is_some() && watched.is_some_and(|since| since < *came)
@@ -192,7 +185,7 @@ impl Checker<'_> {
         for_newcomer.min(for_waiter).max(seen) + self.slack()
     }
 
-    /// Without a clock in the store, a waiter counts a lease from its next look after the renewal.
+    /// If the store has no clock, a waiter times a lease from its first poll after the renewal.
     fn blind_spot(&self) -> Duration {
         let heartbeat = heartbeats(self.scene).max().filter(|_| !self.scene.store.has_clock());
         heartbeat.unwrap_or_default().mul_f64(1.1)
@@ -211,7 +204,7 @@ impl Checker<'_> {
         }
     }
 
-    /// Waiters outside of a full queue look once per heartbeat; those in it every 2 s at least.
+    /// Waiters outside a full queue poll once per heartbeat, and queued ones at least every 2 s.
     pub(super) fn longest_hand_off(&self) -> Duration {
         let is_crowded = self.is_crowded(self.scene.jobs.len());
         let outside = heartbeats(self.scene).max().filter(|_| is_crowded).unwrap_or_default() * 4;
@@ -219,14 +212,12 @@ impl Checker<'_> {
         outside + poll + self.slack()
     }
 
-    /// True if so many waiters may not fit into the queue.
     pub(super) fn is_crowded(&self, waiters: usize) -> bool {
         self.scene.round_trip * waiters as u32 * 16 > self.heartbeat
             || self.scene.store.is_http() && waiters > LONGEST_HTTP_QUEUE
     }
 }
 
-/// True if a hold is renewed for as long as its job runs.
 fn is_unlimited(attempt: &Attempt) -> bool {
     attempt.job.options.renews && attempt.job.options.max_hold.is_none()
 }

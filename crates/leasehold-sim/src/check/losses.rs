@@ -1,4 +1,4 @@
-//! Decides which holds a loss of data in Redis can affect, and for how long.
+//! Decides which holds a data loss in Redis can affect, and for how long.
 
 use super::{Breach, Checker, SECOND};
 use crate::history::{DataLoss, HoldRecord};
@@ -7,17 +7,17 @@ use crate::scene::{FaultKind, LockKind, StoreKind, lock_name};
 use std::time::Duration;
 
 impl Checker<'_> {
-    /// True if the store may have lost a hold, or its cooldown, by this time.
+    /// True if the store may have lost a hold, or its cooldown, by `at`.
     pub(super) fn may_be_forgotten(&self, hold: &HoldRecord, at: Duration) -> bool {
         self.losses_of(hold, at).next().is_some()
     }
 
-    /// True if the store may have lost a hold, and its holder need not know that yet.
+    /// True if the store may have lost a hold, and its holder may not have noticed yet.
     pub(super) fn may_be_stale(&self, hold: &HoldRecord, at: Duration) -> bool {
         self.losses_of(hold, at).any(|loss| at < self.noticed(hold, loss))
     }
 
-    /// True if lost data explains why a grant has no larger token than an earlier one.
+    /// True if a data loss explains why a grant's token is not larger than an earlier one.
     pub(super) fn excuses_token(&self, old: &HoldRecord, new: &HoldRecord) -> bool {
         let has_two_primaries =
             self.losses_of(old, old.granted).any(|it| it.cause.kind == FaultKind::SplitBrain);
@@ -26,7 +26,7 @@ impl Checker<'_> {
         has_two_primaries || is_overtaken
     }
 
-    /// Only the flush of a single server is certain to end a hold.
+    /// Only a flush of a standalone server is certain to remove a hold.
     pub(super) fn outlived_flush(&self, hold: &HoldRecord) -> Breach {
         // With a fallback, the hold may be in the database.
         let is_single = self.scene.store == StoreKind::Redis;
@@ -37,7 +37,7 @@ impl Checker<'_> {
         is_single.then(|| (at, "still holds after a flush".to_owned()))
     }
 
-    /// The losses up to this time that did not end before the store granted a hold's claim.
+    /// The data losses up to `at` that did not end before the store granted the hold's claim.
     fn losses_of(&self, hold: &HoldRecord, at: Duration) -> impl Iterator<Item = &DataLoss> {
         self.history.data_losses.iter().filter(move |loss| {
             loss.span.start <= at
@@ -46,7 +46,7 @@ impl Checker<'_> {
         })
     }
 
-    /// No scene that migrates a slot loses data.
+    /// Uses the initial slot map, since no scene that migrates a slot loses data.
     fn is_on_server(&self, name: usize, server: usize) -> bool {
         self.scene.store != StoreKind::Cluster || redis::first_shard_of(&lock_name(name)) == server
     }
@@ -63,7 +63,7 @@ impl Checker<'_> {
         if is_prompt { sent.max(first.requested) } else { first.requested }
     }
 
-    /// By when a holder knows of a loss: at its next renewal, or else when its lease expires.
+    /// A holder detects a data loss at its next renewal, or at the latest when its lease expires.
     fn noticed(&self, hold: &HoldRecord, loss: &DataLoss) -> Duration {
         let job = self.attempt(hold).job;
         let expiry = loss.span.end + job.options.ttl.mul_f64(1.005);

@@ -1,4 +1,4 @@
-//! The promises of `docs/reference/guarantees.md`, as checks of a run.
+//! Checks a run against the guarantees in `docs/reference/guarantees.md`.
 
 mod health;
 mod leases;
@@ -19,22 +19,22 @@ use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Longer than any scene.
 const NEVER: Duration = Duration::from_secs(1_000_000);
 
-/// When a promise was broken, and how.
+/// The time and description of a violation, or `None` if the check passes.
 type Breach = Option<(Duration, String)>;
 
-/// A run, as far as it has been played.
+type Period = Range<Duration>;
+
+/// Checks the history of a run, which may still be in progress.
 struct Checker<'a> {
     scene: &'a Scene,
     history: &'a History,
-    /// The shortest of the scene.
     heartbeat: Duration,
     end_of_quarantine: OnceCell<Duration>,
 }
 
-/// The promises that a finished run has broken, besides those that [`safety`] has reported.
+/// Checks a finished run. The checks in [`safety`] have already reported their violations.
 pub(crate) fn finished_run(scene: &Scene, history: &History) -> Vec<Violation> {
     let run = Checker::new(scene, history);
     let mut violations = Vec::new();
@@ -81,7 +81,7 @@ impl Checker<'_> {
         &self.history.attempts[hold.job]
     }
 
-    /// When a hold was released, lost or past its last deadline.
+    /// When a hold was released, was lost or reached its last deadline, whichever came first.
     fn held_until(&self, hold: &HoldRecord) -> Duration {
         let Attempt { released, lost, .. } = self.attempt(hold);
         [*released, lost.map(|(at, _)| at)].into_iter().flatten().fold(hold.deadline, Duration::min)
@@ -93,18 +93,18 @@ impl Checker<'_> {
     }
 
     fn crash(&self, attempt: &Attempt) -> Option<Duration> {
-        // The release of a dropped guard or a withdrawn claim goes on in the background.
+        // The release of a dropped guard or a withdrawn claim continues in the background.
         let is_cut_short =
             |crash: &Duration| attempt.finished.is_none_or(|at| *crash < at + self.heartbeat);
         self.history.crashes[attempt.job.host].filter(is_cut_short)
     }
 
-    fn wait(&self, attempt: &Attempt) -> Option<Range<Duration>> {
+    fn wait(&self, attempt: &Attempt) -> Option<Period> {
         let answered = attempt.answer.as_ref().map(|(at, _)| *at);
         Some(attempt.began?..answered.or(self.crash(attempt)).unwrap_or(self.history.end))
     }
 }
 
-fn overlap(one: &Range<Duration>, other: &Range<Duration>) -> bool {
+fn overlap(one: &Period, other: &Period) -> bool {
     one.start <= other.end && other.start <= one.end
 }

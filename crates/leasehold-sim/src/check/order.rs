@@ -1,13 +1,12 @@
-//! Checks that a lock goes to the waiter whose turn it is, wherever the store was healthy.
+//! Checks that waiters are granted the lock in order while the store is healthy.
 
-use super::{Breach, Checker, NEVER, SECOND, overlap};
+use super::{Breach, Checker, NEVER, Period, SECOND, overlap};
 use crate::history::{Attempt, HoldRecord};
 use crate::scene::{LockKind, StoreKind};
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::time::Duration;
 
-/// How long the tasks of a client may pass a lock on while another client waits.
+/// How long a client may pass a lock among its tasks while another client waits.
 const MAX_OVERTAKING_DURATION: Duration = Duration::from_millis(50);
 
 impl Checker<'_> {
@@ -18,7 +17,7 @@ impl Checker<'_> {
             if self.share_a_claim(waiter, winner) {
                 return wait.start < began;
             }
-            // A task inherits the place of those before it in its client.
+            // A task inherits the queue position of earlier tasks of its client.
             let tasks = self.sharers(winner, at).filter_map(|it| it.began);
             let is_first = wait.start + self.queueing_time() < tasks.fold(began, Duration::min);
             // On Redis a new client may find the lock free before the queue does, and mutexes
@@ -31,10 +30,8 @@ impl Checker<'_> {
                 && self.is_queued(waiter, at)
         });
         let (waiter, wait) = earlier?;
-        Some((
-            at,
-            format!("overtook client {}, which waits since {:.3?}", waiter.job.host, wait.start),
-        ))
+        let (host, since) = (waiter.job.host, wait.start);
+        Some((at, format!("overtook client {host}, which has waited since {since:.3?}")))
     }
 
     pub(super) fn was_passed_on_too_late(&self, hold: &HoldRecord) -> Breach {
@@ -46,19 +43,13 @@ impl Checker<'_> {
                 && !self.share_a_claim(waiter, winner)
                 && self.is_queued(waiter, at)
         })?;
-        (winner.job.kind != LockKind::Set).then(|| {
-            (
-                at,
-                format!("got the lock from its own client, while client {} waits", waiter.job.host),
-            )
-        })
+        let host = waiter.job.host;
+        (winner.job.kind != LockKind::Set)
+        .then(|| (at, format!("got the lock from its own client while client {host} waits")))
     }
 
-    /// The waiters that a grant has passed over, unless a fault or an operator has disturbed them.
-    fn still_waiting(
-        &self,
-        hold: &HoldRecord,
-    ) -> impl Iterator<Item = (&Attempt, Range<Duration>)> {
+    /// The waiters that a grant skipped, except those that a fault or an operator has disturbed.
+    fn still_waiting(&self, hold: &HoldRecord) -> impl Iterator<Item = (&Attempt, Period)> {
         let (winner, at) = (self.attempt(hold), hold.granted);
         self.rivals(winner).filter_map(move |waiter| {
             let wait = self.wait(waiter).filter(|_| waiter.job.kind != LockKind::Set)?;
@@ -77,7 +68,7 @@ impl Checker<'_> {
         })
     }
 
-    /// True if a waiter has had a place of its own in the store's queue until this time.
+    /// True if a waiter has had its own entry in the store's queue until `at`.
     fn is_queued(&self, waiter: &Attempt, at: Duration) -> bool {
         let span = waiter.began.unwrap_or(NEVER)..at;
         let is_active = |it: &&Attempt| {
@@ -85,14 +76,14 @@ impl Checker<'_> {
         };
         let is_behind_own_task =
             self.rivals(waiter).filter(is_active).any(|it| self.share_a_claim(it, waiter));
-        // The tasks of a local queue take one place together.
+        // The tasks of a local queue share one queue entry.
         let (shared, alone): (Vec<_>, Vec<_>) =
             self.rivals(waiter).filter(is_active).partition(|it| self.share_a_claim(it, it));
         let queues: BTreeSet<usize> = shared.iter().map(|it| it.job.host).collect();
         !is_behind_own_task && !self.is_crowded(alone.len() + queues.len())
     }
 
-    /// The other tasks that may have made the claim by which an attempt holds at this time.
+    /// The other tasks that may have made the claim by which an attempt holds the lock at `at`.
     fn sharers<'a>(
         &'a self,
         attempt: &'a Attempt,
@@ -118,7 +109,7 @@ impl Checker<'_> {
         self.rivals(attempt).any(|it| it.job.kind.is_mutex() != attempt.job.kind.is_mutex())
     }
 
-    /// How long a new waiter may need to get its place. One that loses a race for the record backs off.
+    /// How long a new waiter may take to join the queue. After a write conflict it backs off.
     fn queueing_time(&self) -> Duration {
         self.slack() + if self.scene.store.is_http() { SECOND } else { Duration::ZERO }
     }

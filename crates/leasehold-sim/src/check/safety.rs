@@ -1,4 +1,4 @@
-//! Checks each grant against the guards that exist at that moment. These hold under all faults.
+//! Safety checks, which compare each grant with the current guards and apply under every fault.
 
 use super::{Checker, Promise, Violation};
 use crate::executor::{self, now};
@@ -9,14 +9,14 @@ use leasehold::{Guard, Instant};
 use std::cell::RefCell;
 use std::time::Duration;
 
-/// A hold that its job has not released. Those of crashed hosts stay until their deadlines.
+/// A hold that its job has not released. Holds of crashed hosts stay until their deadlines.
 struct OpenHold {
     record: HoldRecord,
     host: usize,
     kind: LockKind,
-    /// `None` for a detached hold, whose deadline is that of its record.
+    /// `None` for a detached hold, whose deadline is in `record`.
     guard: Option<Guard>,
-    /// True once a grant was made that only this hold's expiry allows.
+    /// True after a grant that is valid only because this hold has expired.
     is_superseded: bool,
 }
 
@@ -31,7 +31,7 @@ thread_local! {
     static GRANTS: RefCell<Vec<PastGrant>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Records the deadlines of the holds that are left, and returns their guards.
+/// Records the deadlines of the remaining holds, and returns their guards.
 pub(crate) fn finish() -> Vec<Guard> {
     drop(GRANTS.take());
     let holds = HOLDS.take();
@@ -39,7 +39,6 @@ pub(crate) fn finish() -> Vec<Guard> {
     holds.into_iter().filter_map(|hold| hold.guard).collect()
 }
 
-/// Checks a guard that a job has just received.
 pub(crate) fn grant(job: usize, scene: &Scene, guard: &Guard) {
     let (host, kind) = (scene.jobs[job].host, scene.jobs[job].kind);
     // A process that was paused may receive a guard that has expired.
@@ -59,13 +58,8 @@ pub(crate) fn grant(job: usize, scene: &Scene, guard: &Guard) {
     }
     check_token(scene, PastGrant { record, is_exclusive: kind.is_exclusive() });
     HOLDS.with_borrow_mut(|holds| {
-        holds.push(OpenHold {
-            record,
-            host,
-            kind,
-            guard: Some(guard.clone()),
-            is_superseded: false,
-        });
+        let guard = Some(guard.clone());
+        holds.push(OpenHold { record, host, kind, guard, is_superseded: false });
         let capacity = history::with(|history| history.max_permits(scene, now()));
         let on_name = holds.iter_mut().filter(|hold| hold.record.name == name);
         let (mut held, expired): (Vec<_>, Vec<_>) = on_name.partition(|hold| hold.is_held());
@@ -77,9 +71,8 @@ pub(crate) fn grant(job: usize, scene: &Scene, guard: &Guard) {
                 held.iter().map(|it| format!("#{} {:?}", it.record.job, it.kind)).collect();
             report(Promise::Exclusion, format!("{} hold at once", jobs.join(", ")));
         }
-        for old in
-            expired.into_iter().filter(|old| !LockKind::fit([old.kind, kind].into_iter(), capacity))
-        {
+        let conflicts = |old| !LockKind::fit([old, kind].into_iter(), capacity);
+        for old in expired.into_iter().filter(|old| conflicts(old.kind)) {
             old.is_superseded = true;
             if executor::resumes(old.host) < now() && old.guard.is_some() && !old.is_notified() {
                 let details =
@@ -113,17 +106,15 @@ pub(crate) fn check_lease(job: usize, scene: &Scene, guard: &Guard) {
     }
 }
 
-/// Checks the result of `Guard::run` for work that a job began at this time.
+/// Checks the result of `Guard::run`.
 pub(crate) fn work_ended(job: usize, began: Duration, has_completed: bool) {
     let (host, lost) = history::with(|it| (it.attempts[job].job.host, it.attempts[job].lost));
     let is_held = HOLDS.with_borrow(|holds| {
         let own: Vec<_> = holds.iter().filter(|hold| hold.record.job == job).collect();
         let is_held =
             |hold: &&OpenHold| hold.guard.as_ref().is_some_and(|it| !it.remaining().is_zero());
-        let guards =
-            history::with(
-                |it| if it.attempts[job].job.kind == LockKind::Set { NAMES.len() } else { 1 },
-            );
+        let is_set = history::with(|it| it.attempts[job].job.kind == LockKind::Set);
+        let guards = if is_set { NAMES.len() } else { 1 };
         own.len() == guards && own.iter().all(is_held)
     });
     let is_late = lost.is_some_and(|(at, _)| at.max(began).max(executor::resumes(host)) < now());
@@ -134,17 +125,14 @@ pub(crate) fn work_ended(job: usize, began: Duration, has_completed: bool) {
     }
 }
 
-/// From now on the job counts as a reader.
 pub(crate) fn downgrade(job: usize) {
     HOLDS.with_borrow_mut(|holds| {
-        holds
-            .iter_mut()
-            .filter(|hold| hold.record.job == job)
-            .for_each(|it| it.kind = LockKind::Read);
+        let own = holds.iter_mut().filter(|hold| hold.record.job == job);
+        own.for_each(|it| it.kind = LockKind::Read);
     });
 }
 
-/// The job has given up its guard, and holds without one until the deadline.
+/// The job has given up its guard, but keeps the lock until the deadline.
 pub(crate) fn detach(job: usize, deadline: Instant) {
     let hold = history::with(|history| {
         let record = history.holds.iter_mut().find(|hold| hold.job == job)?;
@@ -155,7 +143,6 @@ pub(crate) fn detach(job: usize, deadline: Instant) {
     HOLDS.with_borrow_mut(|holds| holds.extend(hold));
 }
 
-/// The job no longer uses its guards.
 pub(crate) fn release(job: usize) {
     let ended: Vec<_> = HOLDS
         .with_borrow_mut(|holds| holds.extract_if(.., |hold| hold.record.job == job).collect());
@@ -186,16 +173,13 @@ impl OpenHold {
         history::with(|history| {
             let is_own =
                 |it: &&mut HoldRecord| (it.job, it.name) == (self.record.job, self.record.name);
-            history
-                .holds
-                .iter_mut()
-                .filter(is_own)
-                .for_each(|it| it.deadline = deadline.max(it.granted));
+            let records = history.holds.iter_mut().filter(is_own);
+            records.for_each(|it| it.deadline = deadline.max(it.granted));
         });
     }
 }
 
-/// True if lost data excuses what happens to a job. A durable lock survives the loss of its primary.
+/// True if a data loss excuses a job's violation. A durable lock must survive it.
 fn is_excused(scene: &Scene, job: usize, excuse: impl FnOnce(&Checker) -> bool) -> bool {
     !scene.jobs[job].options.is_durable
         && history::with(|it| !it.data_losses.is_empty() && excuse(&Checker::new(scene, it)))
@@ -217,10 +201,8 @@ fn check_token(scene: &Scene, grant: PastGrant) {
     GRANTS.with_borrow_mut(|grants| {
         if let Some(PastGrant { record: old, .. }) = grants.iter().find(is_wrong) {
             let (job, earlier) = (new.job, old.job);
-            report(
-                Promise::TokensRise,
-                format!("#{job} has {} after #{earlier} had {}", new.token, old.token),
-            );
+            let details = format!("#{job} has {} after #{earlier} had {}", new.token, old.token);
+            report(Promise::TokensRise, details);
         }
         grants.push(grant);
     });

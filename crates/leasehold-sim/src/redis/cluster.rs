@@ -6,7 +6,7 @@ use super::{Deployment, ServerId, wall_clock};
 pub(super) const SHARDS: usize = 3;
 const SLOTS: usize = 16384;
 
-/// The slots that have left their first shard, and the one that is leaving.
+/// The slots that have moved from their initial shard, and the one that is migrating.
 #[derive(Default)]
 pub(super) struct Slots {
     pub(super) moved: std::collections::BTreeMap<usize, usize>,
@@ -30,7 +30,7 @@ impl Slots {
 }
 
 impl Deployment {
-    /// The error of a node that does not serve these keys.
+    /// Returns the error reply if the node does not serve these keys.
     pub(super) fn redirect(&self, at: ServerId, keys: &[String], is_asking: bool) -> Option<Resp> {
         let slots = self.slots.as_ref()?;
         let slot = slot_of(keys.first()?);
@@ -57,7 +57,7 @@ impl Deployment {
         }
     }
 
-    /// The reply to `CLUSTER SLOTS`. An old primary still names itself.
+    /// The reply to `CLUSTER SLOTS`. A former primary still reports itself.
     pub(super) fn slot_ranges(&self, at: ServerId, slots: &Slots) -> Resp {
         let first_slots = (0..=SHARDS).map(|shard| (shard * SLOTS).div_ceil(SHARDS));
         let mut starts: Vec<usize> =

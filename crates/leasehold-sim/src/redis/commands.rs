@@ -34,7 +34,7 @@ impl Deployment {
         }
     }
 
-    /// Answers the commands that describe a server. `None` for all others.
+    /// Executes the commands that describe a server. Returns `None` for all others.
     fn describe(&self, at: ServerId, words: &[&str]) -> Option<Resp> {
         let server = self.server(at);
         let version = if self.has_delex { "8.4.0" } else { "7.2.0" };
@@ -72,7 +72,6 @@ impl Deployment {
         digest
     }
 
-    /// Executes a script or a command on keys.
     fn access(&mut self, call: &mut DataCall, words: &[String]) -> Resp {
         if let Some(redirect) = self.redirect(call.at, keys(words), call.is_asking) {
             return redirect;
@@ -119,7 +118,7 @@ impl Deployment {
         Some(shard.offset)
     }
 
-    /// Sends a message to the subscribers on a server, or on the sentinels. Returns their number.
+    /// Publishes on a server, or on the sentinels for `None`. Returns the number of subscribers.
     pub(super) fn publish(&mut self, at: Option<ServerId>, channel: &str, message: &str) -> i64 {
         let is_broadcast =
             self.slots.is_some() && at.is_some_and(|at| at == self.primary(at.shard));
@@ -133,10 +132,9 @@ impl Deployment {
     }
 }
 
-/// One command of a client, with all that its script executes.
+/// The state of one client command, shared with the commands that its script calls.
 struct DataCall {
     at: ServerId,
-    /// True after `ASKING`.
     is_asking: bool,
     written: Vec<String>,
 }

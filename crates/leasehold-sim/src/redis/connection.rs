@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 /// After this time, TCP keepalive reports a connection whose other end has vanished.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Bytes, and when they arrive. An empty segment closes the connection.
+/// An arrival time and the bytes. An empty segment closes the connection.
 type Segment = (Duration, Vec<u8>);
 
 /// The server's end of a connection.
@@ -27,7 +27,7 @@ pub(super) struct Session {
     pub(super) channel: Option<String>,
     /// True after `ASKING`.
     pub(super) is_asking: bool,
-    /// The replication offset of its last write.
+    /// The replication offset of the session's last write.
     pub(super) offset: u64,
     route: Route,
     to_client: UnboundedSender<Segment>,
@@ -37,7 +37,7 @@ pub(super) struct Session {
 pub(crate) fn connect(host: usize, name: &str) -> Boxed<io::Result<DuplexStream>> {
     let server = ServerId::of(name);
     let route = Route { host, server: server.map(|server| server.shard) };
-    // A task of its own, since the library takes each wake-up for progress.
+    // A separate task, because the library treats each wake-up as progress.
     let (sender, connected) = oneshot::channel();
     executor::spawn(None, async move {
         sleep(network::connect_time()).await;
@@ -145,11 +145,11 @@ impl Deployment {
         Some((shard.replicas_of(index), shard.arrival_of(session.offset)))
     }
 
-    /// Executes a command unless it has a reply already, or its connection is closed.
+    /// Sends `reply`, or executes the command if there is none. Ignores closed connections.
     fn reply(&mut self, session: u64, words: &[String], reply: Option<Resp>) {
         let Some(&Session { route, server, .. }) = self.sessions.get(&session) else { return };
         let reply = reply.unwrap_or_else(|| self.execute(session, words));
-        // The keys of the handshake and of the registry have a control character.
+        // The handshake and registry keys contain a control character.
         let names_lock = super::keyspace::keys(words)
             .first()
             .is_some_and(|key| !key.contains('\u{1}') || key.contains("gate"));
@@ -167,7 +167,7 @@ impl Deployment {
         value.encode(self.unsent.entry(session).or_default());
     }
 
-    /// Sends all that was queued, in one segment per connection.
+    /// Sends all queued replies, in one segment per connection.
     pub(super) fn flush(&mut self) {
         for (id, bytes) in std::mem::take(&mut self.unsent) {
             let Some(Session { route, to_client, .. }) = self.sessions.get(&id) else { continue };
@@ -180,7 +180,6 @@ impl Deployment {
         }
     }
 
-    /// Closes all connections of a server.
     pub(super) fn disconnect(&mut self, server: ServerId, is_silent: bool) {
         let sessions = self.sessions.iter().filter(|(_, it)| it.server == Some(server));
         let ids: Vec<u64> = sessions.map(|(id, _)| *id).collect();
@@ -195,7 +194,7 @@ impl Deployment {
     }
 }
 
-/// A command for the timeline: a script by its file name, with its first key and its arguments.
+/// Formats a command for the timeline. A script appears as its name, first key and arguments.
 fn abbreviate(words: &[String]) -> String {
     let keys = super::keyspace::keys(words);
     match words[0].as_str() {

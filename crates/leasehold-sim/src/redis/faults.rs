@@ -1,4 +1,4 @@
-//! What happens to the servers: restarts, flushes, failovers and slot migrations.
+//! Server faults: restarts, flushes, failovers and slot migrations.
 
 use super::cluster::{SHARDS, slot_of};
 use super::keyspace::Keyspace;
@@ -9,14 +9,13 @@ use crate::history;
 use crate::scene::{Fault, FaultKind, NAMES};
 use std::time::Duration;
 
-/// A primary that has died returns as a replica this long after the failover.
+/// How long after a failover the failed primary returns as a replica.
 const REJOIN_DELAY: Duration = Duration::from_secs(40);
 
-/// Sentinels name the new primary at once, and announce it up to this much later.
+/// Sentinels report the new primary immediately, but publish the switch up to this much later.
 const MAX_ANNOUNCEMENT_DELAY: Duration = Duration::from_secs(1);
 
-/// Applies a fault that begins now. It is skipped if its server is down already, or if a failover
-/// would leave no replica.
+/// Injects a fault, unless its server is already down or a failover would leave no replica.
 pub(crate) async fn inject(fault: Fault) {
     let (at, is_running, has_replicas) = with(|it| {
         let at = it.primary(fault.server);
@@ -50,7 +49,8 @@ async fn restart(at: ServerId, fault: Fault) {
 
 async fn fail_over(old: ServerId, fault: Fault) {
     let is_killed = fault.kind == FaultKind::PrimaryKilled;
-    with(|it| it.stop(old, if is_killed { ServerState::Killed } else { ServerState::Vanished }));
+    let state = if is_killed { ServerState::Killed } else { ServerState::Vanished };
+    with(|it| it.stop(old, state));
     if with(|it| it.shards[old.shard].stop_replication()) {
         history::lose_data(fault, fault.from..fault.until);
     }
@@ -108,7 +108,7 @@ impl Deployment {
         server.scripts.clear();
     }
 
-    /// Makes an old primary a replica. Sentinels also close its connections, and a Cluster does not.
+    /// Makes a former primary a replica. Sentinels also close its connections; a Cluster does not.
     fn demote(&mut self, at: ServerId) {
         if self.slots.is_none() {
             self.disconnect(at, false);
@@ -118,7 +118,7 @@ impl Deployment {
         server.keys = Keyspace::default();
     }
 
-    /// Redlock tolerates this until it has happened to all its servers.
+    /// Records a data loss only once all servers were flushed, since Redlock tolerates the rest.
     fn flush_keys(&mut self, at: ServerId, cause: Fault) {
         self.server_mut(at).keys = Keyspace::default();
         self.flushed.insert(at.shard);

@@ -20,7 +20,7 @@ pub(super) struct Keyspace(pub(super) BTreeMap<String, Entry>);
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) data: Data,
-    /// The last millisecond in which the key exists, since 1970.
+    /// The last millisecond in which the key exists, as Unix time.
     pub(super) expires_ms: Option<i64>,
 }
 
@@ -33,14 +33,13 @@ pub(super) enum Data {
     SortedSet(BTreeMap<String, i64>),
 }
 
-/// A reply, or an error reply.
 type Executed = Result<Resp, Resp>;
 
 pub(super) fn is_write(command: &str) -> bool {
     WRITES.contains(&command)
 }
 
-/// The keys that a command names. A script names those that it declares.
+/// Returns the keys of a command, or the declared keys of a script.
 pub(super) fn keys(words: &[String]) -> &[String] {
     let keys = match words[0].as_str() {
         "EVAL" | "EVALSHA" => words.get(2).and_then(|it| words[3..].get(..it.parse().ok()?)),
@@ -52,7 +51,7 @@ pub(super) fn keys(words: &[String]) -> &[String] {
 }
 
 impl Keyspace {
-    /// The entry of a key that has not expired at the wall-clock time `now`.
+    /// Returns the entry of a key, unless it has expired by the wall-clock time `now`.
     pub(super) fn get(&self, key: &str, now: Duration) -> Option<&Entry> {
         let now_ms = now.as_millis() as i64;
         self.0.get(key).filter(|entry| entry.expires_ms.is_none_or(|last| now_ms <= last))
@@ -250,12 +249,12 @@ fn range<'a, T>(items: &'a [T], from: &str, to: &str) -> Result<&'a [T], Resp> {
     Ok(items.get(from as usize..end as usize).unwrap_or_default())
 }
 
-/// Redis accepts a number only in its shortest form.
+/// Redis accepts an integer only in canonical form.
 fn integer(text: &str) -> Result<i64, Resp> {
     let number = text.parse().ok().filter(|number: &i64| number.to_string() == text);
     number.ok_or_else(|| error("ERR value is not an integer or out of range"))
 }
 
 fn syntax_error() -> Resp {
-    error("ERR syntax error, or a form that the simulator lacks")
+    error("ERR syntax error, or a form that the simulator does not support")
 }

@@ -1,4 +1,4 @@
-//! In-memory Redis servers: one, those of Redlock, a primary with sentinels, or a Cluster.
+//! In-memory Redis: a standalone server, Redlock servers, a primary with sentinels, or a Cluster.
 
 mod cluster;
 mod commands;
@@ -29,7 +29,7 @@ use std::time::Duration;
 pub struct RedisModel(Keyspace);
 
 impl RedisModel {
-    /// Executes a command on keys, or an `EVAL`, at a time since 1970. Returns the encoded reply.
+    /// Executes a key command or an `EVAL` at the Unix time `time`. Returns the encoded reply.
     pub fn execute(&mut self, words: &[String], time: Duration) -> Vec<u8> {
         let mut execute = |words: &[String]| match words[0].as_str() {
             "PUBLISH" => resp::Resp::Int(0),
@@ -50,14 +50,13 @@ impl RedisModel {
 struct Deployment {
     /// Each server of Redlock is a shard without replicas.
     shards: Vec<Shard>,
-    /// Only a Cluster has them.
+    /// `None` except for a Cluster.
     slots: Option<Slots>,
     /// True for Redis 8.4, which releases an uncontended lock without a script.
     has_delex: bool,
     sessions: BTreeMap<u64, Session>,
     /// Encoded replies and messages, by session.
     unsent: BTreeMap<u64, Vec<u8>>,
-    /// The shards that have lost all their keys.
     flushed: BTreeSet<usize>,
 }
 
@@ -71,7 +70,6 @@ thread_local! {
     static DEPLOYMENT: RefCell<Deployment> = RefCell::default();
 }
 
-/// Starts the servers of a scene, if it uses Redis.
 pub(crate) fn start(scene: &Scene) {
     let replicas = if scene.store.has_replicas() { 2 } else { 0 };
     DEPLOYMENT.set(Deployment {
@@ -82,22 +80,19 @@ pub(crate) fn start(scene: &Scene) {
     });
 }
 
-/// Stops them.
 pub(crate) fn finish() {
     drop(DEPLOYMENT.take());
 }
 
-/// How many primaries a store has.
 pub(crate) fn shards(store: StoreKind) -> usize {
     if matches!(store, StoreKind::Redlock | StoreKind::Cluster) { SHARDS } else { 1 }
 }
 
-/// The shard of a Cluster that has a lock at first.
 pub(crate) fn first_shard_of(name: &str) -> usize {
     Slots::default().owner(slot_of(&lock_key(name)))
 }
 
-/// When the lease of a claim expires on the primary. `None` if it does not hold there.
+/// When a claim's lease expires on the primary. `None` if the claim holds no lock there.
 pub(crate) fn lease_end(name: &str, claim: ClaimId) -> Option<Duration> {
     with(|it| {
         let mut primaries = it.shards.iter().map(|shard| &shard.servers[shard.primary]);
@@ -105,7 +100,6 @@ pub(crate) fn lease_end(name: &str, claim: ClaimId) -> Option<Duration> {
     })
 }
 
-/// True if the replicas have the hold of a claim.
 pub(crate) fn is_replicated(name: &str, claim: ClaimId) -> bool {
     with(|it| {
         let mut entries =
@@ -114,7 +108,7 @@ pub(crate) fn is_replicated(name: &str, claim: ClaimId) -> bool {
     })
 }
 
-/// Reads the value of a lock, whose forms `queue.lua` and `record_create.lua` describe.
+/// Parses a lock's value, whose formats `queue.lua` and `record_create.lua` describe.
 fn lease_in(entry: &Entry, claim: ClaimId) -> Option<Duration> {
     let Data::Text(value) = &entry.data else { return None };
     if let Some((header, record)) = value.strip_prefix('=').and_then(|it| it.split_once('\n')) {
@@ -153,7 +147,7 @@ impl Deployment {
 }
 
 impl ServerId {
-    /// Reads a host name such as `redis-0-1.invalid`. `None` for a sentinel.
+    /// Parses a host name such as `redis-0-1.invalid`. Returns `None` for a sentinel.
     fn of(host: &str) -> Option<ServerId> {
         let (shard, index) =
             host.strip_prefix("redis-")?.strip_suffix(".invalid")?.split_once('-')?;

@@ -2,7 +2,6 @@
 
 use std::io::Write;
 
-/// A value that a server sends.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Resp {
     Nil,
@@ -58,7 +57,7 @@ pub(super) fn take_command(input: &mut Vec<u8>) -> Option<Vec<String>> {
     Some(words)
 }
 
-/// Reads a line such as `*3` or `$5`. Returns its number, and where the next line starts.
+/// Reads a line such as `*3` or `$5`. Returns its number, and the offset of the next line.
 fn length(input: &[u8], at: usize) -> Option<(usize, usize)> {
     let end = at + input.get(at..)?.iter().position(|byte| *byte == b'\n')?;
     Some((str::from_utf8(&input[at + 1..end - 1]).ok()?.parse().ok()?, end + 1))

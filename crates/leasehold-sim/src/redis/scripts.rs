@@ -35,7 +35,7 @@ pub(super) fn load(source: &str) -> String {
     })
 }
 
-/// Runs a loaded script with the keys and arguments of the command `words`, an `EVAL` or `EVALSHA`.
+/// Runs a loaded script. `args` is the whole `EVAL` or `EVALSHA` command.
 pub(super) fn run(
     digest: &str,
     words: &[String],

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 pub(super) struct Shard {
     pub(super) servers: Vec<Server>,
-    /// The server that the sentinels, or the other nodes of a Cluster, take for the primary.
+    /// The server that the sentinels, or the other Cluster nodes, consider the primary.
     pub(super) primary: usize,
     /// How many writes the primaries have sent to their replicas.
     pub(super) offset: u64,
-    /// The keys on the replicas. All of them follow at the same pace.
+    /// Shared by all replicas, since they have the same lag.
     replicated: Keyspace,
     in_transit: VecDeque<ReplicatedWrite>,
 }
@@ -20,10 +20,9 @@ pub(super) struct Shard {
 pub(super) struct Server {
     pub(super) keys: Keyspace,
     pub(super) scripts: BTreeSet<String>,
-    /// Counts its restarts.
     pub(super) run: u32,
     pub(super) state: ServerState,
-    /// An old primary keeps this role until it learns of the failover.
+    /// A former primary accepts writes until it learns of the failover.
     pub(super) accepts_writes: bool,
 }
 
@@ -50,7 +49,6 @@ impl Shard {
         Shard { servers, primary: 0, offset: 0, replicated: Keyspace::default(), in_transit }
     }
 
-    /// How many replicas follow a server.
     pub(super) fn replicas_of(&self, server: usize) -> usize {
         let follows = |it: &&Server| it.state == ServerState::Running && !it.accepts_writes;
         if server == self.primary { self.servers.iter().filter(follows).count() } else { 0 }
@@ -65,7 +63,7 @@ impl Shard {
         self.offset += 1;
     }
 
-    /// The keys that the replicas have by now.
+    /// Applies the writes that have arrived, and returns the replicas' keys.
     pub(super) fn replicated(&mut self) -> &Keyspace {
         while self.in_transit.front().is_some_and(|write| write.arrives <= now()) {
             let entries = self.in_transit.pop_front().into_iter().flat_map(|write| write.entries);
@@ -74,19 +72,18 @@ impl Shard {
         &self.replicated
     }
 
-    /// When the replicas have the write at this offset.
+    /// When the write at this offset reaches the replicas.
     pub(super) fn arrival_of(&self, offset: u64) -> Duration {
         let write = self.in_transit.iter().rev().nth((self.offset - offset) as usize);
         write.map_or(Duration::ZERO, |write| write.arrives)
     }
 
-    /// Cuts the replicas off from the primary. Returns true if they miss a write.
+    /// Disconnects the replicas from the primary. Returns true if a write was lost.
     pub(super) fn stop_replication(&mut self) -> bool {
         self.replicated();
         !std::mem::take(&mut self.in_transit).is_empty()
     }
 
-    /// Makes a replica the primary.
     pub(super) fn promote(&mut self) {
         let follows = |it: &Server| it.state == ServerState::Running && !it.accepts_writes;
         self.primary = self.servers.iter().position(follows).expect("a replica is running");

@@ -37,7 +37,7 @@ impl Bucket {
             "if-none-match" => etag.is_none(),
             _ => true,
         });
-        // The probes of a bucket provoke conflicts on purpose.
+        // The client's probes cause conflicts on purpose.
         if !request.target.contains("/.") {
             self.writes.count(holds);
         }

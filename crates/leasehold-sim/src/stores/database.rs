@@ -8,23 +8,21 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
-/// One write has this many tokens.
 const TOKENS: u64 = 16;
 
-/// The number of rows that one statement lists.
 const PAGE_SIZE: usize = 256;
 
 pub(super) struct Databases {
     by_url: BTreeMap<String, Database>,
     commit_latency: Duration,
-    /// True if the last request has written.
+    /// True if the last request wrote a row.
     has_committed: bool,
 }
 
 #[derive(Default)]
 struct Database {
     rows: BTreeMap<String, Row>,
-    /// When the last write of each row began. The row is locked until that has committed.
+    /// When the last write of each row started. The row is locked until that write commits.
     written_at: BTreeMap<String, Duration>,
     version: u64,
     listeners: BTreeMap<u64, Subscriber>,
@@ -66,7 +64,7 @@ impl Store for Databases {
         };
         self.has_committed = database.version != version;
         rows.iter_mut().for_each(|row| row.now = micros());
-        ok(serde_json::to_vec(&rows).expect("rows have a JSON form"))
+        ok(serde_json::to_vec(&rows).expect("rows serialize to JSON"))
     }
 
     fn response_delay(&self) -> Duration {
@@ -110,7 +108,7 @@ impl Database {
                 (name, outcome)
             }
             Statement::Load { name } => (name, RowOutcome::Unchanged),
-            other => panic!("{other:?} is not about one record"),
+            other => panic!("{other:?} is not a single-record statement"),
         };
         let row = self.rows.get(&name).cloned().unwrap_or_default();
         if outcome != RowOutcome::Unchanged {
@@ -157,7 +155,6 @@ impl Database {
     }
 }
 
-/// The microseconds since the time base of a stored row.
 fn age(row: &Row) -> u64 {
     micros() - row.time_base.expect("a stored row has a time base")
 }

@@ -1,7 +1,7 @@
 //! An etcd server: keys, transactions, leases and watches.
 
-// A link to the messages of the library's client.
-#[allow(dead_code, reason = "the server has no users")]
+// A symlink to the message types of the library's etcd client.
+#[allow(dead_code, reason = "the simulated server has no authentication")]
 #[path = "etcd_messages.rs"]
 mod messages;
 
@@ -95,7 +95,7 @@ impl Etcd {
         RangeResponse { header: self.header(), kvs: found.cloned().collect() }
     }
 
-    /// Clients compare the revision of a creation only with zero, so that of the last change serves.
+    /// Clients compare `create_revision` only with zero, so `mod_revision` can stand in for it.
     fn holds(&self, compare: &Compare) -> bool {
         let range = RangeRequest { key: compare.key.clone(), range_end: compare.range_end.clone() };
         let expected = compare.create_revision.or(compare.mod_revision).unwrap_or(0);

@@ -80,7 +80,7 @@ impl ApiServer {
             Some(_) if self.minor_version < 25 => {}
             Some(entry) => entry["time"] = timestamp(),
             None => {
-                // The creator keeps some fields. The others lose all of theirs to the new manager.
+                // The creator keeps some fields. Other managers lose all of theirs to the new one.
                 managers.truncate(1);
                 managers.push(json!({ "manager": manager, "time": timestamp() }));
             }
@@ -95,7 +95,7 @@ impl ApiServer {
         }
     }
 
-    /// Takes a Lease out if it has this version. Otherwise returns the status of the refusal.
+    /// Removes and returns a Lease if it has this version. Otherwise returns the error status.
     fn expecting(&mut self, name: &str, version: &Value) -> Result<Value, u16> {
         let found = self.leases.get(name).map(|it| it["metadata"]["resourceVersion"] == *version);
         if !self.writes.count(found == Some(true)) {

@@ -1,4 +1,4 @@
-//! The simulated servers. Each executes a request at once, at the current virtual time.
+//! The simulated servers, which execute each request instantly at the current virtual time.
 
 mod bucket;
 mod database;
@@ -15,16 +15,15 @@ use leasehold_core::table::Record;
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-/// The URL of the first store of a fallback.
+/// The preferred store of a fallback pair.
 pub(crate) const FIRST_DATABASE: &str = "simulated://first";
 
-/// The URL of a database that is used alone, or as the fallback.
+/// A database that is used alone, or as the fallback.
 pub(crate) const DATABASE: &str = "simulated://database";
 
 /// The `max_ttl` in the URL of Redlock.
 pub(crate) const MAX_TTL: Duration = Duration::from_secs(90);
 
-/// A server.
 pub(crate) trait Store {
     fn execute(&mut self, request: &NetworkRequest) -> NetworkResponse;
 
@@ -40,13 +39,13 @@ pub(crate) trait Store {
         false
     }
 
-    /// When the lease of a claim expires. `None` if it does not hold, or the store has no clock.
+    /// When a claim's lease expires. `None` if the claim holds no lock, or the store has no clock.
     fn lease_end(&self, _name: &str, _claim: ClaimId) -> Option<Duration> {
         None
     }
 }
 
-/// When the lease of a claim expires, by a record whose times count from `base_us` since 1970.
+/// When a claim's lease expires, in a record whose times are relative to the Unix time `base_us`.
 pub(crate) fn lease_in_record(text: &str, base_us: u64, claim: ClaimId) -> Option<Duration> {
     let record = Record::read(text, Instant::from_nanos(base_us * 1000), 1).ok()?;
     // An earlier grant that never reached the client may still be in its `lock_delay`.
@@ -63,12 +62,11 @@ pub(crate) fn new(scene: &Scene) -> Box<dyn Store> {
         }
         StoreKind::Kubernetes => Box::new(kubernetes::ApiServer::new(31)),
         StoreKind::OldKubernetes => Box::new(kubernetes::ApiServer::new(24)),
-        // Redis has a module of its own, and may fall back to a database.
+        // Redis is simulated in its own module, but may fall back to a database.
         _ => Box::new(database::Databases::new(scene.commit_latency)),
     }
 }
 
-/// The URL that clients connect to.
 pub(crate) fn url(kind: StoreKind) -> &'static str {
     match kind {
         StoreKind::Database => DATABASE,
@@ -99,7 +97,6 @@ fn ok(body: impl Into<Vec<u8>>) -> NetworkResponse {
     NetworkResponse { body: body.into(), ..status(200) }
 }
 
-/// Sends messages to one client.
 type Subscriber = UnboundedSender<Vec<u8>>;
 
 fn subscription() -> (Subscriber, NetworkResponse) {
@@ -111,7 +108,6 @@ pub(crate) fn date(seconds: u64) -> DateTime<Utc> {
     DateTime::from_timestamp(seconds as i64, 0).unwrap_or_default()
 }
 
-/// The servers' wall clock, cut to seconds.
 fn current_second() -> DateTime<Utc> {
     date((EPOCH + now()).as_secs())
 }

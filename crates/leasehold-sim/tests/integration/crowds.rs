@@ -47,7 +47,7 @@ fn one_client_keeps_thousands_of_locks_with_slow_commits() {
     }
 }
 
-/// A round of renewals takes longer than a request may.
+/// Renewing all locks takes longer than the request timeout.
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
 fn a_backlog_of_renewals_loses_no_lock() {

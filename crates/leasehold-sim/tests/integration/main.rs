@@ -1,4 +1,4 @@
-//! The integration tests of `leasehold-sim`, as one binary. Each module is a group of `cargo xtask test`.
+//! The integration tests of `leasehold-sim`. Each module is a group of `cargo xtask test`.
 
 mod crowds;
 mod redis_model;

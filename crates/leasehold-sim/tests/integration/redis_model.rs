@@ -11,11 +11,10 @@ use proptest::test_runner::TestRunner;
 use redis::{ConnectionLike, Value};
 use std::time::{Duration, SystemTime};
 
-/// Lifetimes are multiples of this, and replies are rounded to it, so real time does not matter.
+/// TTLs are multiples of a day, and replies are rounded to days, so real time does not matter.
 const DAY_MS: i64 = 86_400_000;
 
-/// `K` stands for a key, `V` for a value, `N` for a small number, `T` for a lifetime and `A` for a
-/// time since 1970.
+/// Placeholders: `K` is a key, `V` a value, `N` a small number, `T` a TTL and `A` a Unix time.
 const COMMANDS: &str = "GET K, SET K V, SET K V NX PX T, SET K V PX T, SET K V PXAT A, \
     SET K V KEEPTTL, APPEND K V, INCR K, INCRBY K N, DEL K, DEL K K, EXISTS K, EXISTS K K, PTTL K, \
     PTTL K, PERSIST K, PEXPIRE K T, PEXPIREAT K A, HSET K V V, HSET K V V V V, HGET K V, \
@@ -23,7 +22,7 @@ const COMMANDS: &str = "GET K, SET K V, SET K V NX PX T, SET K V PX T, SET K V P
     LRANGE K N N, LREM K 1 V, ZADD K N V, ZADD K GT N V, ZREM K V, ZSCORE K V, ZRANGE K N N, \
     ZREMRANGEBYSCORE K -inf (1, NOSUCHCOMMAND K";
 
-/// These show how replies and errors pass through Lua. `ARGV` is the command.
+/// Scripts that test how replies and errors pass through Lua. `ARGV` is the command.
 const WRAPPERS: [&str; 3] = [
     "return redis.call(unpack(ARGV))",
     "return { type(redis.pcall(unpack(ARGV))), 2.9, true, false, 'a', nil, 'b' }",
@@ -58,7 +57,7 @@ fn key_command(now: Duration) -> impl Strategy<Value = Vec<String>> {
     let draws = prop::array::uniform6(0..60_i64);
     (select(templates), draws, 0..6_usize).prop_map(move |(template, draws, wrapper)| {
         let word = |(word, draw): (&str, i64)| match word {
-            // Most commands meet a key of their own type.
+            // Most commands get a key of the matching type.
             "K" if draw < 50 => format!("{}{}", key_type(template), draw % 2),
             "K" => format!("{}0", ["text", "hash", "list", "set"][draw as usize % 4]),
             "V" => ["a", "b", "7", "-3", "07", ""][draw as usize % 6].to_owned(),
@@ -101,7 +100,7 @@ fn shipped_script() -> impl Strategy<Value = Vec<String>> {
     })
 }
 
-/// A reply as text, with lifetimes in days and errors by their code.
+/// Formats a reply, with TTLs rounded to days and errors reduced to their codes.
 fn text(reply: Value, is_unordered: bool) -> String {
     match reply {
         Value::Int(ms) if ms > DAY_MS / 2 => format!("{} days", (ms + DAY_MS / 2) / DAY_MS),

@@ -15,7 +15,6 @@ pub fn non_blocking(kind: LockKind, at: Duration) -> Job {
     Job { timeout: Some(Duration::ZERO), ..Job::new(kind, at, MS * 10) }
 }
 
-/// A blocking acquire of a mutex, with its start and its work in seconds.
 pub fn mutex(at_s: u32, work_s: u32) -> Job {
     Job::new(LockKind::Mutex, SECOND * at_s, SECOND * work_s)
 }

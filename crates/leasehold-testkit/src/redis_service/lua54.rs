@@ -1,10 +1,10 @@
-//! Runs Redis scripts on the `lua5.4` of the system. Their commands go to a real server.
+//! Runs Redis scripts on the system's `lua5.4`, and sends their commands to a real server.
 
 use super::resp::{Backend, Words, bulk_strings, encode, read_value};
 use std::io::{self, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-/// The process of `lua5.4`. It is killed when this is dropped.
+/// A `lua5.4` process that is killed on drop.
 pub struct Interpreter {
     process: Child,
     input: ChildStdin,
@@ -36,7 +36,7 @@ impl Interpreter {
 
 impl Drop for Interpreter {
     fn drop(&mut self) {
-        // It may have ended by an error.
+        // The process may have exited with an error.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

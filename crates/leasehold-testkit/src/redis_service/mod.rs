@@ -38,7 +38,7 @@ pub const REJECTION: &str = "ERR Script attempted to access keys that do not has
 const KEYLESS: [&str; 9] =
     ["ACL", "CLIENT", "COMMAND", "CONFIG", "HELLO", "INFO", "SCRIPT", "SELECT", "SUBSCRIBE"];
 
-/// The service. Its servers are killed when this is dropped.
+/// The mock service. Its servers are killed on drop.
 pub struct RedisService {
     /// The servers behind the endpoint.
     pub shards: Vec<RedisServer>,
@@ -46,7 +46,7 @@ pub struct RedisService {
     state: Arc<Mutex<State>>,
 }
 
-/// It is locked for each pipeline, which makes the scripts on `lua5.4` atomic.
+/// Locked for each pipeline, which makes the scripts on `lua5.4` atomic.
 #[derive(Default)]
 struct State {
     /// The loaded scripts, by their hashes.
@@ -72,7 +72,7 @@ impl RedisService {
             for client in listener.incoming().flatten() {
                 let (Some(state), ports) = (shared.upgrade(), ports.clone()) else { return };
                 thread::spawn(move || {
-                    // An error ends the connection, which the client notices.
+                    // An error closes the connection, which the client notices.
                     let _ = serve(&client, restriction, &ports, &state);
                     client.shutdown(Shutdown::Both)
                 });
@@ -123,11 +123,10 @@ fn serve(
     }
 }
 
-/// What becomes of a request.
 enum Route<'a> {
     Sent(&'a Backend),
     Rejected(&'static str),
-    /// It waits for the interpreter, or for a script before it.
+    /// The request waits for the interpreter, or for an earlier script.
     Deferred,
 }
 
@@ -217,7 +216,7 @@ fn hash_tag(key: &[u8]) -> &[u8] {
     after_brace.and_then(|rest| rest.split(|byte| *byte == b'}').next()).unwrap_or(key)
 }
 
-/// Returns Lua code that makes a command fail in the script behind it.
+/// Returns Lua code that makes a command fail in the script to which it is prepended.
 fn rejecting(command: &str) -> String {
     format!(
         "local real, rejection = redis, {{ err = '{REJECTION}' }}

@@ -5,7 +5,7 @@ use std::net::{Shutdown, TcpStream};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 
-/// A command with its arguments.
+/// A command name, followed by its arguments.
 pub type Words = Vec<Vec<u8>>;
 
 /// One client's connection to a server. Pushed messages go straight to that client.
@@ -66,7 +66,7 @@ pub fn encode(words: &Words) -> Vec<u8> {
     bytes
 }
 
-/// Reads one value, and returns it as it was encoded.
+/// Reads one value, and returns it still encoded.
 pub fn read_value(reader: &mut impl BufRead) -> io::Result<Vec<u8>> {
     let mut value = Vec::new();
     reader.read_until(b'\n', &mut value)?;

@@ -1,4 +1,4 @@
-//! The negative controls: each checker catches a deliberate bug, and passes the same scene without it.
+//! Negative controls: each checker catches a deliberate bug, and passes the scene without it.
 
 use crate::support::{MS, SECOND, mutex, one_shot, passing};
 use clap::ValueEnum;
@@ -88,7 +88,6 @@ fn scene_of(jobs: impl IntoIterator<Item = Job>) -> Scene {
     scene
 }
 
-/// A holder with these options, and a waiter.
 fn holder_and_waiter(holder: Job, change: impl FnOnce(&mut LockOptions)) -> Scene {
     let mut scene = scene_of([holder, mutex(20, 1)]);
     change(&mut scene.jobs[0].options);

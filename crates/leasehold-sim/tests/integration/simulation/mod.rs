@@ -1,4 +1,4 @@
-//! Small scenes: random ones, and those that once showed a fault.
+//! Small scenes: random ones, and regression tests.
 
 mod controls;
 mod redis;
@@ -39,7 +39,7 @@ fn assert_seeds_pass(seeds: Range<u64>) {
     }
 }
 
-/// A change of `generate.rs` gives these seeds other scenes. The tests below keep the faults.
+/// A change to `generate.rs` gives these seeds other scenes. The fixed scenes below are stable.
 #[test]
 fn seeds_that_found_a_fault_pass() {
     let seeds = [
@@ -49,9 +49,9 @@ fn seeds_that_found_a_fault_pass() {
         (79, "a gateway's clock gave two holders"),
         (82, "a missing Last-Modified gave two holders"),
         (149, "a semaphore lost its limit"),
-        (254, "a waiter's unanswered requests made a record grow without end"),
-        (1368, "an acquire did not wait for a reading of the store's clock that was under way"),
-        (30009, "etcd granted a lock to a place that had outlived its record and its waiter"),
+        (254, "a waiter's unacknowledged requests made a record grow without bound"),
+        (1368, "an acquire did not wait for an in-flight read of the store's clock"),
+        (30009, "etcd granted a lock to a queue entry that outlived its record and its waiter"),
         (46276, "the checker did not allow for a hand-off to a waiter that then gave up"),
         (59061, "the checker did not allow for a set whose first lock used up the timeout"),
         (93116, "a sweep that was cancelled kept an acquire from reading the store's clock"),
@@ -159,7 +159,7 @@ fn a_dead_reader_expires_in_time_while_short_readers_come_and_go() {
     }
 }
 
-/// Four calls in ten seconds. Each cooldown may last 3 s longer, and the next call comes within 0.5 s.
+/// The limit is four calls in 10 s. Each cooldown may last 3 s longer, and calls are 0.5 s apart.
 #[test]
 fn a_rate_limit_lets_nearly_all_its_calls_through() {
     for store in [StoreKind::Etcd, StoreKind::Bucket, StoreKind::Kubernetes] {

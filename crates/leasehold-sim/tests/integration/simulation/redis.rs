@@ -1,4 +1,4 @@
-//! Fixed scenes on Redis, most of them swept over the moment of their fault.
+//! Fixed scenes on Redis, most of them repeated with different fault times.
 
 use crate::support::{MS, SECOND, SMALL, mutex, non_blocking, one_shot, passing};
 use leasehold_sim::{
@@ -10,7 +10,7 @@ fn on_server(server: usize, fault: Fault) -> Fault {
     Fault { server, ..fault }
 }
 
-/// The fault strikes at each request of a claim, of its cancellation and of its release.
+/// The fault hits each request of a claim, of its cancellation and of its release in turn.
 #[test]
 fn an_interrupted_request_leaves_no_hold_behind() {
     let cancelled = Job { timeout: Some(MS), cancels: true, ..mutex(0, 0) };
@@ -41,7 +41,7 @@ fn a_release_hands_off_a_lock_with_a_lock_delay() {
     assert!(attempts[1].granted().unwrap() < attempts[0].released.unwrap() + MS * 10);
 }
 
-/// The release reaches the server with the queue just after the first waiter got that server's vote.
+/// The release reaches the queue's server just after the first waiter got that server's vote.
 #[test]
 fn a_redlock_release_wakes_a_waiter_that_has_a_minority_of_votes() {
     let scene = SMALL.scene(33_313);
@@ -66,9 +66,8 @@ fn redlock_serves_its_waiters_whichever_server_dies() {
     for server in 0..3 {
         let mut scene = Scene::new(StoreKind::Redlock, MS * 5);
         (0..5).for_each(|at| scene.add(one_shot(), [mutex(at, if at == 0 { 10 } else { 0 })]));
-        scene
-            .faults
-            .push(on_server(server, Fault::new(FaultKind::Restart, SECOND * 8, SECOND * 600)));
+        let restart = Fault::new(FaultKind::Restart, SECOND * 8, SECOND * 600);
+        scene.faults.push(on_server(server, restart));
 
         let history = passing(&scene);
 
@@ -76,7 +75,7 @@ fn redlock_serves_its_waiters_whichever_server_dies() {
     }
 }
 
-/// The holder has the votes of servers 0 and 1. Server 1 forgets its own, and server 2 never had one.
+/// The holder has the votes of servers 0 and 1. Server 1 loses its data, and server 2 never voted.
 #[test]
 fn a_redlock_server_that_lost_its_data_is_quarantined() {
     for kind in [FaultKind::Flush, FaultKind::RestartEmpty] {
@@ -94,7 +93,7 @@ fn a_redlock_server_that_lost_its_data_is_quarantined() {
     }
 }
 
-/// The flush strikes at each request with which the first client creates the quorum.
+/// The flush hits each request with which the first client sets up the quorum in turn.
 #[test]
 fn a_redlock_server_flushed_during_the_setup_rejoins() {
     for step in 0..40 {
@@ -129,7 +128,7 @@ fn a_redlock_server_that_returns_votes_for_a_held_lock() {
     }
 }
 
-/// The replicas lag while the primary dies. An ordinary lock shows that the scene loses writes.
+/// The replicas lag while the primary dies. The non-durable lock proves that writes are lost.
 #[test]
 fn only_a_durable_lock_survives_a_lossy_failover() {
     for (store, kind) in
@@ -141,12 +140,8 @@ fn only_a_durable_lock_survives_a_lossy_failover() {
             scene.add(one_shot(), [Job { kind, options, ..mutex(1, 60) }]);
             scene.faults =
                 on_every_shard(store, FaultKind::ReplicationLag, Duration::ZERO, SECOND * 2);
-            scene.faults.extend(on_every_shard(
-                store,
-                FaultKind::PrimaryKilled,
-                SECOND * 2,
-                SECOND,
-            ));
+            let kills = on_every_shard(store, FaultKind::PrimaryKilled, SECOND * 2, SECOND);
+            scene.faults.extend(kills);
 
             let history = passing(&scene);
 
@@ -165,7 +160,7 @@ fn on_every_shard(
     (0..shards).map(|shard| on_server(shard, Fault::new(kind, from, length))).collect()
 }
 
-/// The replica is promoted at each moment between a client's connecting and its confirmation.
+/// The replica is promoted at each moment between the client's connect and its confirmation.
 #[test]
 fn a_new_primary_never_confirms_the_old_one_s_permit() {
     for step in 0..60 {
