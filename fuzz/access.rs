@@ -1,4 +1,4 @@
-//! The record of the stores in use, as text.
+//! Fuzzes the parser of the access record, which says whether a store or its fallback is in use.
 #![no_main]
 
 use leasehold_core::Instant;

@@ -1,4 +1,4 @@
-//! The certificate of a server.
+//! Fuzzes the parser of a server's TLS certificate.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

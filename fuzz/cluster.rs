@@ -1,4 +1,4 @@
-//! What the node of a Redis Cluster says about its slots.
+//! Fuzzes the parser of a Redis Cluster node's slot map.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

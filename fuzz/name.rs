@@ -1,4 +1,4 @@
-//! The name of a resource, and its keys in Redis.
+//! Fuzzes resource names and the Redis keys that are derived from them.
 #![no_main]
 
 use leasehold_core::ResourceName;

@@ -1,4 +1,4 @@
-//! The record of a lock as text, and the values of a lock's key in Redis.
+//! Fuzzes the parsers of a lock's text record and of the value of its Redis key.
 #![no_main]
 
 use leasehold_core::Instant;
@@ -12,7 +12,7 @@ fuzz_target!(|text: &str| {
     let (text, tokens) = value.map_or((text, 16), |value| (value.text, value.token_base));
     if let Ok(mut record) = Record::read(text, now, tokens) {
         let _ = record.view(now);
-        // The reader of what this writes may be another version.
+        // The output must parse again, since another client or version may read it.
         record.settle(now, &mut Tokens::of_next_write());
         let mut written = String::new();
         record.write(now, &mut written);

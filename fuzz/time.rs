@@ -1,4 +1,4 @@
-//! Times, in the URL of a quorum and in the options of the program.
+//! Fuzzes the parsers of durations in Redlock URLs and CLI options.
 #![no_main]
 
 #[path = "../crates/leasehold-cli/src/args/times.rs"]

@@ -1,11 +1,11 @@
-//! The URL of any store, and how it is shown.
+//! Fuzzes the parsing and redaction of store URLs.
 #![no_main]
 
 use leasehold::diagnose::text::{redacted, without_user};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|url: &str| {
-    // The options for certificates name files, and some of these have no end.
+    // The certificate options name files to read, and files in these directories may be endless.
     if !url.contains("/dev") && !url.contains("/proc") {
         leasehold::fuzzing::url(url);
     }

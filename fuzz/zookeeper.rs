@@ -1,4 +1,4 @@
-//! What a ZooKeeper server sends.
+//! Fuzzes the parser of a ZooKeeper server's messages.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

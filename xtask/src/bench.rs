@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: builds the benchmark in its release form, and runs it.
+//! `cargo xtask bench`: builds the benchmarks with the `dist` profile, and runs them.
 
 use crate::cargo;
 use std::io;
@@ -20,10 +20,10 @@ pub struct BenchOptions {
     rest: Vec<String>,
 }
 
-/// Runs the benchmark. Returns true if no run broke a promise.
+/// Runs the benchmarks. Returns true if they pass their checks.
 ///
 /// # Errors
-/// Errors of starting it.
+/// Fails if Cargo cannot be started.
 pub fn run(root: &Path, options: &BenchOptions) -> io::Result<bool> {
     let mut command = Command::new(cargo());
     command.args([
@@ -41,8 +41,7 @@ pub fn run(root: &Path, options: &BenchOptions) -> io::Result<bool> {
     Ok(command.status()?.success())
 }
 
-/// Returns the arguments of the program. Only a run of everything writes its results to the
-/// documents.
+/// Only a full run writes its results to the manual.
 fn arguments(options: &BenchOptions) -> Vec<String> {
     let mut arguments = Vec::new();
     if options.quick {

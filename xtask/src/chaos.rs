@@ -16,13 +16,13 @@ pub struct ChaosOptions {
     arguments: Vec<OsString>,
 }
 
-/// Returns true if no guarantee was broken.
+/// Returns true if no guarantee was violated.
 ///
 /// # Errors
-/// A package cannot be installed, or the CLI does not build.
+/// Fails if a package cannot be installed, or the CLI does not build.
 pub fn run(root: &Path, options: &ChaosOptions) -> io::Result<bool> {
     let mut test = Command::new("python3");
-    // Without root the test only says why it is skipped.
+    // Without root, the test only prints why it is skipped.
     if rustix::process::geteuid().is_root() && std::env::var_os("LEASEHOLD_PROGRAM").is_none() {
         packages::install_missing(&NEEDED)?;
         packages::install_missing(&NETWORK)?;

@@ -1,4 +1,4 @@
-//! Builds and checks the code for other systems. Zig compiles the C code and links.
+//! Cross-compiles and checks the code for other targets, with Zig as C compiler and linker.
 
 use crate::processes::succeed;
 use crate::{python, tree};
@@ -9,39 +9,38 @@ use std::{env, io};
 /// The target of the Windows binary.
 pub const WINDOWS: &str = "x86_64-pc-windows-gnu";
 
-/// Selects the shipped program.
+/// Cargo arguments that select the CLI as it is shipped.
 pub const PROGRAM: [&str; 3] = ["--package", "leasehold-cli", "--all-features"];
 
-/// Selects the crates whose tests compile for Windows. The other tests start servers, and need Unix.
+/// Cargo arguments for the crates whose tests compile for Windows. The others need Unix servers.
 pub const PORTABLE: [&str; 4] =
     ["-pleasehold-core", "-pleasehold", "-pleasehold-cli", "--all-features"];
 
 const TOOLS: &str = "cargo-zigbuild==0.24.1\nziglang==0.17.1\n";
 
-/// Where a toolchain keeps the source of the standard library.
 const SOURCE: &str = "lib/rustlib/src/rust/library";
 
-/// Type-checks the program for macOS.
+/// Type-checks the CLI for macOS.
 ///
 /// # Errors
-/// Errors of the tools.
+/// Fails if the tools cannot be installed or started.
 pub fn check_for_macos(root: &Path) -> io::Result<bool> {
     Ok(cargo(root, "check", "aarch64-apple-darwin")?.args(PROGRAM).status()?.success())
 }
 
-/// Runs clippy for Windows on the library, the program and their tests.
+/// Runs Clippy for Windows on the library, the CLI and their tests.
 ///
 /// # Errors
-/// Errors of the tools.
+/// Fails if the tools cannot be installed or started.
 pub fn lint_for_windows(root: &Path) -> io::Result<bool> {
     let mut clippy = cargo(root, "clippy", WINDOWS)?;
     Ok(clippy.args(PORTABLE).args(["--all-targets", "--", "-D", "warnings"]).status()?.success())
 }
 
-/// Returns the cargo command `verb` for `target`, which may end in a version of glibc.
+/// Returns a Cargo command for `target`, which may have a glibc version as a suffix.
 ///
 /// # Errors
-/// Errors of the installation of the tools, or of the standard library.
+/// Fails if the tools or the standard library cannot be installed.
 pub fn cargo(root: &Path, verb: &str, target: &str) -> io::Result<Command> {
     let tools = python::install(root, "zig", TOOLS)?;
     let mut command = Command::new(tools.join("cargo-zigbuild"));
@@ -52,11 +51,11 @@ pub fn cargo(root: &Path, verb: &str, target: &str) -> io::Result<Command> {
 
     let target = target.split('.').next().unwrap_or(target);
     if let Some(source) = library_source(root, target)? {
-        // Both the option and the variable are unstable features of cargo.
+        // Both the option and the variable are unstable Cargo features.
         command.args(["-Z", "build-std=std,panic_unwind"]).env("RUSTC_BOOTSTRAP", "1");
         command.env("__CARGO_TESTS_ONLY_SRC_ROOT", source);
         if target.ends_with("musl") {
-            // Zig brings the start files that the toolchain lacks too.
+            // Zig also provides the C startup files, which the toolchain lacks.
             let name = target.replace('-', "_").to_uppercase();
             command.env(format!("CARGO_TARGET_{name}_RUSTFLAGS"), "-C link-self-contained=no");
         }
@@ -64,8 +63,8 @@ pub fn cargo(root: &Path, verb: &str, target: &str) -> io::Result<Command> {
     Ok(command)
 }
 
-/// Returns the source from which cargo must build the standard library for `target`. `None` if the
-/// toolchain has that library, or has just got it.
+/// Returns the source from which Cargo must build the standard library for `target`, or `None` if
+/// the toolchain has a prebuilt one, possibly after `rustup target add`.
 fn library_source(root: &Path, target: &str) -> io::Result<Option<PathBuf>> {
     let sysroot = PathBuf::from(printed(Command::new("rustc").args(["--print", "sysroot"]))?);
     if sysroot.join("lib/rustlib").join(target).is_dir() {
@@ -77,7 +76,7 @@ fn library_source(root: &Path, target: &str) -> io::Result<Option<PathBuf>> {
     if let Some(has) = [&sysroot, &downloaded].into_iter().find(|it| it.join(SOURCE).is_dir()) {
         return Ok(Some(has.join(SOURCE)));
     }
-    // The other tools come from conda-forge too, so a machine needs no further registry.
+    // The other tools also come from conda-forge, so no additional registry is needed.
     let mut create = Command::new("micromamba");
     create.args(["create", "--yes", "--quiet", "--no-deps", "--prefix"]).arg(&downloaded);
     if succeed(create.args(["--channel", "conda-forge", &format!("rust-src={version}")])).is_ok() {
@@ -90,10 +89,10 @@ fn library_source(root: &Path, target: &str) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
-/// Returns the folder of zig, with the C libraries that it links.
+/// Returns Zig's directory, which also has the C libraries that it links.
 ///
 /// # Errors
-/// Errors of its installation.
+/// Fails if Zig cannot be installed.
 pub fn zig(root: &Path) -> io::Result<PathBuf> {
     let mut python = Command::new(python::install(root, "zig", TOOLS)?.join("python"));
     Ok(printed(python.args(["-c", "import ziglang; print(ziglang.__path__[0])"]))?.into())

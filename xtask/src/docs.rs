@@ -1,4 +1,4 @@
-//! Checks the documents like code: their links, the tests that they name, and their commands.
+//! Checks the documentation: its links, the tests that it names, and its shell commands.
 
 use crate::processes;
 use crate::tree::{self, TextFile};
@@ -10,29 +10,28 @@ use std::path::{Component, Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// The time limit of a document's command.
 const COMMAND_MAX: Duration = Duration::from_secs(60 * 60);
 
-/// The mark before a block whose commands are not run.
+/// Marks the next block as one whose commands are not run.
 const NO_RUN: &str = "<!-- no-run -->";
 
-/// The mark before a block whose commands have a Redis server of their own in `LEASEHOLD_URL`.
+/// Gives the next block a private Redis server in `LEASEHOLD_URL`.
 const WITH_REDIS: &str = "<!-- redis -->";
 
-/// The mark before a block whose commands have three Redis servers of their own there.
+/// Gives the next block a private Redlock store of three servers in `LEASEHOLD_URL`.
 const WITH_REDLOCK: &str = "<!-- redlock -->";
 
-/// One check. `wrong` describes the problem.
+/// The result of one check. `failure` is `None` if it passed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
     pub what: String,
     pub wrong: Option<String>,
 }
 
-/// Checks the documents, and prints the problems. Returns true if there are none.
+/// Checks the documents, and prints the failures. Returns true if there are none.
 ///
 /// # Errors
-/// Errors of the file system.
+/// Fails on an I/O error, or if the CLI does not build.
 pub fn run(root: &Path) -> io::Result<bool> {
     let place = tempfile::Builder::new().prefix("leasehold-docs-").tempdir()?;
     processes::succeed(Command::new(processes::cargo()).arg("build").current_dir(root))?;
@@ -42,24 +41,24 @@ pub fn run(root: &Path) -> io::Result<bool> {
     for check in &wrong {
         println!("{}: {}", check.what, check.wrong.as_deref().unwrap_or_default());
     }
-    println!("docs: {} checks, {} wrong", checks.len(), wrong.len());
+    println!("docs: {} checks, {} failed", checks.len(), wrong.len());
     Ok(wrong.is_empty())
 }
 
-/// Checks the texts, and then runs the commands in `place`, except those that compile.
+/// Checks links and test names, and runs the blocks that do not use Cargo.
 ///
 /// # Errors
-/// Errors of the file system.
+/// Fails on an I/O error.
 pub fn check_all(root: &Path, place: &Path) -> io::Result<Vec<Check>> {
     let files = tree::text_files(root)?;
     let commands = run_blocks(root, place, &files, |block| !block.compiles())?;
     Ok([check_texts(root, &files), commands].concat())
 }
 
-/// Runs the commands that compile.
+/// Runs the blocks that use Cargo.
 ///
 /// # Errors
-/// Errors of the file system.
+/// Fails on an I/O error.
 pub fn check_builds(root: &Path, place: &Path) -> io::Result<Vec<Check>> {
     run_blocks(root, place, &tree::text_files(root)?, Block::compiles)
 }
@@ -79,12 +78,11 @@ fn run_blocks(
     Ok(checks)
 }
 
-/// Checks the links and the names of tests in every document.
 fn check_texts(root: &Path, files: &[TextFile]) -> Vec<Check> {
     let mut checks: Vec<Check> = unexplained(files).into_iter().collect();
     for file in files.iter().filter(|file| file.ends_with(".md")) {
         let wrong = broken_links(root, file);
-        let wrong = (!wrong.is_empty()).then(|| format!("nothing is at {}", wrong.join(", ")));
+        let wrong = (!wrong.is_empty()).then(|| format!("not found: {}", wrong.join(", ")));
         checks.push(Check { what: format!("links of {}", file.path), wrong });
         let named = named_tests(&file.text);
         if !named.is_empty() {
@@ -101,7 +99,7 @@ fn check_texts(root: &Path, files: &[TextFile]) -> Vec<Check> {
     checks
 }
 
-/// Finds dependencies of the workspace that `DESIGN.md` does not explain.
+/// Checks that `DESIGN.md` mentions every external dependency of the workspace.
 fn unexplained(files: &[TextFile]) -> Option<Check> {
     let text =
         |path: &str| files.iter().find(|file| file.path == path).map(|file| file.text.as_str());
@@ -114,11 +112,10 @@ fn unexplained(files: &[TextFile]) -> Option<Check> {
     let ours = |name: &&str| name.starts_with("leasehold");
     let absent: Vec<&str> =
         names.filter(|name| !ours(name) && !design.contains(&format!("`{name}`"))).collect();
-    let wrong = (!absent.is_empty()).then(|| format!("no sentence for {}", absent.join(", ")));
+    let wrong = (!absent.is_empty()).then(|| format!("not explained: {}", absent.join(", ")));
     Some(Check { what: "dependencies in DESIGN.md".into(), wrong })
 }
 
-/// Returns the relative links of a document without a target.
 fn broken_links(root: &Path, file: &TextFile) -> Vec<String> {
     let folder = Path::new(&file.path).parent().unwrap_or(Path::new("")).to_path_buf();
     let is_ours = |target: &String| {
@@ -131,7 +128,7 @@ fn broken_links(root: &Path, file: &TextFile) -> Vec<String> {
     links(&file.text).into_iter().filter(is_ours).filter(leads_nowhere).collect()
 }
 
-/// Returns the targets of `[text](target)` outside of code.
+/// Returns the target of each Markdown link outside of code.
 fn links(text: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut in_block = false;
@@ -142,7 +139,7 @@ fn links(text: &str) -> Vec<String> {
         if in_block {
             continue;
         }
-        // Every other part of a line is code between back-ticks.
+        // Every second part is inline code.
         let prose: String = line.split('`').step_by(2).collect::<Vec<_>>().join("`");
         for part in prose.split("](").skip(1) {
             found.extend(part.split([')', ' ']).next().map(str::to_string));
@@ -151,7 +148,7 @@ fn links(text: &str) -> Vec<String> {
     found
 }
 
-/// Removes `.` and `..` from the path, so that a link out of a missing folder still counts.
+/// Resolves `.` and `..` lexically, so that a link out of a missing directory is still valid.
 fn plain(path: &Path) -> PathBuf {
     let mut plain = PathBuf::new();
     for part in path.components() {
@@ -164,7 +161,7 @@ fn plain(path: &Path) -> PathBuf {
     plain
 }
 
-/// Returns the tests that a document names as `file::test` in one pair of back-ticks.
+/// Returns the tests that a document names in inline code, as `file::test`.
 fn named_tests(text: &str) -> BTreeSet<(String, String)> {
     let is_name = |name: &str| {
         !name.is_empty()
@@ -175,14 +172,13 @@ fn named_tests(text: &str) -> BTreeSet<(String, String)> {
         .filter(|line| !line.starts_with("```"))
         .flat_map(|line| line.split('`').skip(1).step_by(2));
     let pairs = spans.filter_map(|span| span.split_once("::"));
-    // The name of a test is a sentence with several words. `std::time` is not.
+    // A test name has at least three words, unlike a path such as `std::time`.
     let named = pairs
         .filter(|(stem, test)| is_name(stem) && is_name(test) && test.matches('_').count() >= 2);
     named.map(|(stem, test)| (stem.to_string(), test.to_string())).collect()
 }
 
-/// Returns true if a file or a folder called `stem` has a test of that name, written out or made by
-/// a macro.
+/// Returns true if the module `stem` contains the word `test`, since a macro may define the test.
 fn has_test(files: &[TextFile], stem: &str, test: &str) -> bool {
     let lies_in =
         |path: &str| path.ends_with(&format!("/{stem}.rs")) || path.contains(&format!("/{stem}/"));
@@ -192,14 +188,13 @@ fn has_test(files: &[TextFile], stem: &str, test: &str) -> bool {
     files.iter().any(|file| file.ends_with(".rs") && lies_in(&file.path) && names(&file.text))
 }
 
-/// A block of a document whose lines begin with `$ `.
+/// A Markdown code block whose commands start with `$ `.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Block {
-    /// Number of its first line, from 1.
+    /// The 1-based number of its first line.
     line: usize,
-    /// The number of its Redis servers.
     servers: usize,
-    /// Each command, and its expected output lines.
+    /// Each command with its expected output lines.
     commands: Vec<(String, Vec<String>)>,
 }
 
@@ -209,7 +204,7 @@ impl Block {
     }
 }
 
-/// Returns the blocks whose commands are run.
+/// Returns the blocks whose commands must be run.
 fn blocks(text: &str) -> Vec<Block> {
     let mut found = Vec::new();
     let mut open: Option<Block> = None;
@@ -244,7 +239,7 @@ fn blocks(text: &str) -> Vec<Block> {
     found
 }
 
-/// Runs the commands of a block as a new user would.
+/// Runs a block's commands in the environment of a new user.
 fn run_block(root: &Path, place: &Path, document: &str, block: &Block) -> io::Result<Vec<Check>> {
     let home = place.join("home");
     std::fs::create_dir_all(&home)?;
@@ -285,8 +280,8 @@ fn run_block(root: &Path, place: &Path, document: &str, block: &Block) -> io::Re
             .find(|expected| !outcome.lines.iter().any(|line| matches(line, expected)));
         let wrong = if !outcome.success() {
             Some(format!(
-                "ended with {}",
-                outcome.status.map_or("nothing in time".into(), |status| status.to_string())
+                "failed with {}",
+                outcome.status.map_or("a timeout".into(), |status| status.to_string())
             ))
         } else if let Some(process) = left.first() {
             Some(format!("left process {} running: {}", process.pid, process.what))
@@ -299,13 +294,12 @@ fn run_block(root: &Path, place: &Path, document: &str, block: &Block) -> io::Re
     Ok(checks)
 }
 
-/// Returns true if a line matches the document's line, in which `…` stands for any text.
+/// Returns true if `line` matches `expected`, in which `…` is a wildcard.
 fn matches(line: &str, expected: &str) -> bool {
     let Some((start, end)) = expected.split_once('…') else { return line == expected };
     line.strip_prefix(start).is_some_and(|rest| rest.ends_with(end))
 }
 
-/// Returns a `PATH` on which the program is installed.
 fn path_with_ours(root: &Path) -> io::Result<OsString> {
     let others = std::env::var_os("PATH").unwrap_or_default();
     let all =
@@ -313,7 +307,7 @@ fn path_with_ours(root: &Path) -> io::Result<OsString> {
     std::env::join_paths(all).map_err(io::Error::other)
 }
 
-/// Returns the folders of the tools. They depend on `HOME`, which is different for the commands.
+/// Returns Cargo's and rustup's directories, which must not follow the commands' different `HOME`.
 pub fn homes() -> Vec<(&'static str, PathBuf)> {
     let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
     let known = |name, folder| {
@@ -369,7 +363,7 @@ mod tests {
             .unwrap()
         };
 
-        assert_eq!(check("| `serde` | for |\n").wrong.as_deref(), Some("no sentence for clap"));
+        assert_eq!(check("| `serde` | for |\n").wrong.as_deref(), Some("not explained: clap"));
         assert_eq!(check("`serde`, `clap`").wrong, None);
     }
 
@@ -410,7 +404,7 @@ mod tests {
             Some("did not print \"one … four\"\n    one two three")
         );
         assert_eq!(run("```sh\n$ echo a\nb\n```\n").as_deref(), Some("did not print \"b\"\n    a"));
-        assert_eq!(run("```sh\n$ exit 3\n```\n").as_deref(), Some("ended with exit status: 3"));
+        assert_eq!(run("```sh\n$ exit 3\n```\n").as_deref(), Some("failed with exit status: 3"));
         assert_eq!(run("```sh\n$ test \"$HOME\" = \"$TMPDIR/home\"\n```\n"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! The project's own chores, as `cargo xtask --help` lists them.
+//! The project's development tasks, which `cargo xtask --help` lists.
 
 mod bench;
 mod chaos;
@@ -22,7 +22,7 @@ use std::process::{Command, ExitCode};
 #[command(name = "cargo xtask", disable_help_subcommand = true)]
 struct Args {
     #[command(subcommand)]
-    chore: Chore,
+    task: Chore,
 }
 
 #[derive(Subcommand)]
@@ -55,7 +55,7 @@ enum Chore {
 
 fn main() -> ExitCode {
     let root = tree::root();
-    let done = match Args::parse().chore {
+    let done = match Args::parse().task {
         Chore::Test(options) => test::run(&root, &options),
         Chore::Bench(options) => bench::run(&root, &options),
         Chore::Chaos(options) => chaos::run(&root, &options),

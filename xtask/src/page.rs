@@ -1,4 +1,4 @@
-//! The types of the JavaScript on the page of `leasehold serve`.
+//! Type-checks the dashboard's JavaScript.
 
 use crate::processes::succeed;
 use crate::tree;
@@ -6,15 +6,14 @@ use std::path::Path;
 use std::process::Command;
 use std::{fs, io};
 
-/// The folder of the page's files.
 const PAGE: &str = "crates/leasehold-cli/src/commands/serve/page";
 
 const COMPILER: &str = "typescript@5.9.3";
 
-/// Checks the types, which stand in comments. Returns true if there are no findings.
+/// Checks the JSDoc types. Returns true if there are no type errors.
 ///
 /// # Errors
-/// Errors of `npm`, which installs the compiler if it is missing.
+/// Fails if the compiler is missing and `npm` cannot install it.
 pub fn check_types(root: &Path) -> io::Result<bool> {
     let folder = tree::target(root).join("page");
     let installed = folder.join("installed.txt");

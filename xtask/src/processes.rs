@@ -1,4 +1,4 @@
-//! Runs commands with a time limit, and ends the processes that a test run left behind.
+//! Runs commands with a timeout, and kills the processes that a test run has leaked.
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use std::cell::Cell;
@@ -11,7 +11,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::NamedTempFile;
 
-/// The interval for polling.
 const GLANCE: Duration = Duration::from_millis(50);
 
 /// The unit of the times in `/proc/PID/stat`.
@@ -24,11 +23,11 @@ thread_local! {
 /// The result of a command.
 #[derive(Debug)]
 pub struct Outcome {
-    /// `None` if it did not end within the limit.
+    /// `None` if the command timed out.
     pub status: Option<ExitStatus>,
-    /// The lines that it wrote to its stdout.
+    /// The lines of its standard output.
     pub lines: Vec<String>,
-    /// The lines that it wrote to its stderr.
+    /// The lines of its standard error.
     pub errors: Vec<String>,
 }
 
@@ -37,7 +36,7 @@ impl Outcome {
         self.status.is_some_and(|status| status.success())
     }
 
-    /// The last lines of its output, each indented on a line of its own.
+    /// Returns the last 20 lines of stdout and of stderr, indented for an error message.
     pub fn tail(&self) -> String {
         let last =
             [&self.lines, &self.errors].map(|lines| &lines[lines.len().saturating_sub(20)..]);
@@ -45,29 +44,27 @@ impl Outcome {
     }
 }
 
-/// Returns a command that heeds all signals, even those that we ignore. A shell makes its
-/// background jobs ignore interrupts, and `nohup` makes a program ignore hang-ups. Every process
-/// started by them inherits that, down to the processes to which tests send these signals.
+/// Returns a command that resets all signals to their default action. A shell's background jobs
+/// ignore SIGINT, and `nohup` ignores SIGHUP. Descendants inherit this, including the processes to
+/// which tests send these signals.
 pub fn heedful(program: &OsStr) -> Command {
     let mut command = Command::new("env");
     command.arg("--default-signal").arg(program);
     command
 }
 
-/// Runs `command` for `limit` at most, and collects its output.
-///
-/// Ends the processes that the command left running under `traces`, and returns them beside the
-/// outcome.
+/// Runs `command` for at most `timeout`, and collects its output. Then kills and returns the leaked
+/// processes: those that still refer to `temp_dir`.
 ///
 /// # Errors
-/// Errors of starting the command.
+/// Fails if the command cannot be started.
 pub fn run(
     command: &mut Command,
     limit: Duration,
     traces: &Path,
 ) -> io::Result<(Outcome, Vec<Process>)> {
     forget_package(command);
-    // A process that is left behind would keep a pipe open for good.
+    // Use files, because a leaked process would keep a pipe open forever.
     let (out, err) = (NamedTempFile::new()?, NamedTempFile::new()?);
     let append = |file: &NamedTempFile| fs::File::options().append(true).open(file);
     let mut child =
@@ -77,9 +74,8 @@ pub fn run(
     Ok((Outcome { status, lines: read_lines(out.path())?, errors: read_lines(err.path())? }, left))
 }
 
-/// Removes what `cargo run` has told this program about its package. Otherwise the build scripts of some
-/// dependencies run again, and all that needs them is compiled anew, as often as a build by `cargo` and
-/// one by `cargo xtask` follow each other.
+/// Removes the package variables that `cargo run` has set for xtask. Otherwise, each switch between
+/// `cargo` and `cargo xtask` reruns some build scripts and rebuilds all that depends on them.
 pub fn forget_package(command: &mut Command) {
     let of_package = |name: &OsString| {
         let name = name.to_string_lossy();
@@ -97,7 +93,7 @@ fn read_lines(file: &Path) -> io::Result<Vec<String>> {
 fn wait(child: &mut Child, limit: Duration) -> io::Result<Option<ExitStatus>> {
     let started = Instant::now();
     loop {
-        // The process is not reaped yet, so that its times can still be read.
+        // Do not reap the process yet, so that its CPU times can still be read.
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         if waitid(WaitId::Pid(Pid::from_child(child)), options)?.is_some() {
             let stat = fs::read_to_string(format!("/proc/{}/stat", child.id()));
@@ -113,8 +109,8 @@ fn wait(child: &mut Child, limit: Duration) -> io::Result<Option<ExitStatus>> {
     }
 }
 
-/// The CPU time of the commands that this thread has [`run`], with the descendants that they have
-/// waited for. Zero on a system without `/proc`.
+/// Returns the CPU time of the commands that this thread has [`run`], including the descendants
+/// that they have waited for. Zero on a system without `/proc`.
 pub fn cpu_time() -> Duration {
     CPU_TIME.get()
 }
@@ -129,14 +125,14 @@ fn cpu_time_in(stat: &str) -> Duration {
 /// Runs a command that must succeed.
 ///
 /// # Errors
-/// Names the command that did not.
+/// Fails with the command line if it does not.
 pub fn succeed(command: &mut Command) -> io::Result<()> {
     forget_package(command);
     let status = command.stdin(Stdio::null()).status()?;
     if status.success() {
         return Ok(());
     }
-    Err(io::Error::other(format!("{command:?} ended with {status}")))
+    Err(io::Error::other(format!("{command:?} failed ({status})")))
 }
 
 /// A process that a test run left behind.
@@ -146,8 +142,8 @@ pub struct Process {
     pub what: String,
 }
 
-/// Ends every process with traces of `dir`, after it had time to end by itself: a client whose store is
-/// gone tries for a whole ttl to release its locks. Returns the processes that had to be ended.
+/// Kills and returns every process that refers to `dir`. First gives them time to exit, because a
+/// client whose store is gone tries to release its locks for a whole TTL.
 pub fn sweep(dir: &Path) -> Vec<Process> {
     let started = Instant::now();
     let mut left = with_traces_of(dir);
@@ -155,7 +151,7 @@ pub fn sweep(dir: &Path) -> Vec<Process> {
         thread::sleep(GLANCE);
         left = with_traces_of(dir);
     }
-    // A process may start a child just before it is killed, so look again until none is left.
+    // A process may start a child just before it is killed, so scan again until none is left.
     for _ in 0..20 {
         let now = with_traces_of(dir);
         if now.is_empty() {
@@ -174,14 +170,14 @@ pub fn sweep(dir: &Path) -> Vec<Process> {
 
 fn end(pid: i32) {
     if let Some(pid) = Pid::from_raw(pid) {
-        // An error means that the process is gone already.
+        // An error means that the process has already exited.
         let _ = kill_process(pid, Signal::KILL);
     }
 }
 
 /// Returns every process whose command line, environment or working directory mentions `dir`.
 ///
-/// A server may rewrite its command line, so one of the three is not enough.
+/// A server may rewrite its command line, so checking only one of the three is not enough.
 fn with_traces_of(dir: &Path) -> Vec<Process> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<i32>().ok());
@@ -203,13 +199,13 @@ fn look_at(pid: i32, dir: &Path) -> Option<Process> {
     traces.then_some(Process { pid, what })
 }
 
-/// Lets the `cargo` of a command reuse what was compiled for the tests, but put its binaries elsewhere.
-/// They have other features, and would replace those that tests are running.
+/// Lets Cargo in `command` reuse the tests' build cache, but write its binaries elsewhere. They
+/// have different features, and would replace the binaries that tests are running.
 pub fn build_aside(command: &mut Command, target: &Path) {
     command.env("CARGO_BUILD_BUILD_DIR", target).env("CARGO_TARGET_DIR", target.join("aside"));
 }
 
-/// Returns the path of the cargo that runs this program.
+/// Returns the path of the Cargo that runs xtask.
 pub fn cargo() -> std::ffi::OsString {
     std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
 }
@@ -226,7 +222,7 @@ mod tests {
 
         run(&mut command, Duration::from_secs(300), dir.path()).unwrap();
 
-        // The limit counts timer ticks, so on a busy machine it ends the loop early.
+        // The CPU limit counts timer ticks, so on a busy machine it stops the loop early.
         assert!((0.3..1.7).contains(&cpu_time().as_secs_f64()), "{:?}", cpu_time());
     }
 
@@ -271,7 +267,7 @@ mod tests {
                 .args(["-c", "trap '' HUP INT QUIT; \"$@\"; exit 0", "sh"])
                 .arg(heeds.get_program())
                 .args(heeds.get_args());
-            background.args(["-c", "kill -$0 $$; echo heedless", signal]);
+            background.args(["-c", "kill -$0 $$; echo ignored", signal]);
             assert_eq!(
                 String::from_utf8_lossy(&background.output().unwrap().stdout),
                 "",

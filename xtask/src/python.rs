@@ -1,4 +1,4 @@
-//! The Python client: its environment, its lints, and the wheel with the program inside.
+//! The Python client's virtual environment, linters and wheel.
 
 use crate::processes::succeed;
 use crate::{cross, tree};
@@ -6,27 +6,25 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
 
-/// The folder of the package.
+/// The Python package's directory.
 pub const PACKAGE: &str = "clients/python";
 
-/// The minor version of the oldest glibc on which the wheel's program runs: 2.17.
+/// The wheel's binary must run on glibc 2.17.
 const GLIBC: u32 = 17;
 
-/// Returns the folder of the programs that test and check the client. Installs them if they are
-/// missing.
+/// Returns the `bin` directory of the client's test and lint tools, and installs them if needed.
 ///
 /// # Errors
-/// Errors of `python3`, which must be 3.11 or newer and have `venv`.
+/// Fails unless `python3` is 3.11 or newer and has `venv`.
 pub fn environment(root: &Path) -> io::Result<PathBuf> {
     let packages = fs::read_to_string(root.join(PACKAGE).join("requirements.txt"))?;
     install(root, "python", &packages)
 }
 
-/// Makes a virtual environment below `target/`, unless it has these packages already.
-/// Returns the folder of its programs.
+/// Creates a virtual environment in `target/` unless it is up to date. Returns its `bin` directory.
 ///
 /// # Errors
-/// Errors of `python3` and pip.
+/// Fails if `python3` or pip fails.
 pub fn install(root: &Path, name: &str, packages: &str) -> io::Result<PathBuf> {
     let folder = tree::target(root).join(name);
     let programs = folder.join("bin");
@@ -43,10 +41,10 @@ pub fn install(root: &Path, name: &str, packages: &str) -> io::Result<PathBuf> {
     Ok(programs)
 }
 
-/// Checks the style and the types of all Python files. Returns true if there are no findings.
+/// Checks the style and types of all Python files. Returns true if there are no findings.
 ///
 /// # Errors
-/// Errors of the installation.
+/// Fails if the tools cannot be installed or started.
 pub fn lint(root: &Path) -> io::Result<bool> {
     let programs = environment(root)?;
     let folders = [".", "../crates/leasehold-bench/rivals", "../chaos", "../docs/build.py"];
@@ -65,10 +63,10 @@ pub fn lint(root: &Path) -> io::Result<bool> {
     Ok(tidy)
 }
 
-/// Builds the wheel for this processor, with the program inside, into `target/wheel`.
+/// Builds the wheel for the host's architecture, including the binary, in `target/wheel`.
 ///
 /// # Errors
-/// Errors of the tools.
+/// Fails if a build tool fails, or the binary needs a newer glibc.
 pub fn wheel(root: &Path) -> io::Result<bool> {
     let architecture = env::consts::ARCH;
     let system = format!("{architecture}-unknown-linux-gnu");
@@ -79,17 +77,17 @@ pub fn wheel(root: &Path) -> io::Result<bool> {
     let program = target.join(&system).join("dist/leasehold");
     let glibc = newest_glibc(&fs::read(&program)?);
     if glibc > GLIBC {
-        return Err(io::Error::other(format!("the program needs glibc 2.{glibc}")));
+        return Err(io::Error::other(format!("the binary requires glibc 2.{glibc}")));
     }
     let platform = format!("manylinux_2_{GLIBC}_{architecture}.manylinux2014_{architecture}");
     pack(root, &program, &platform, &target.join("wheel"))?;
     Ok(true)
 }
 
-/// Puts the package and a program into a wheel for these platforms, in `folder`.
+/// Packs the Python package and `binary` into a wheel in `folder`, with the tags in `platform`.
 ///
 /// # Errors
-/// Errors of the tools.
+/// Fails if the tools cannot be installed, or Hatchling fails.
 pub fn pack(root: &Path, program: &Path, platform: &str, folder: &Path) -> io::Result<()> {
     let mut pack = Command::new(environment(root)?.join("python"));
     pack.args(["-m", "hatchling", "build", "--target", "wheel", "--directory"]).arg(folder);
@@ -97,7 +95,7 @@ pub fn pack(root: &Path, program: &Path, platform: &str, folder: &Path) -> io::R
     succeed(pack.current_dir(root.join(PACKAGE)))
 }
 
-/// Returns the largest minor version of glibc that a program names, as in `GLIBC_2.17`.
+/// Returns the highest minor version among the binary's symbol versions, such as `GLIBC_2.17`.
 fn newest_glibc(program: &[u8]) -> u32 {
     let mark = b"GLIBC_2.";
     let versions = program.windows(mark.len() + 2).filter(|text| text.starts_with(mark));

@@ -14,10 +14,10 @@ pub struct SimOptions {
     arguments: Vec<OsString>,
 }
 
-/// Returns true if no scene broke a promise.
+/// Returns true if no scene violated a guarantee.
 ///
 /// # Errors
-/// Errors of starting it.
+/// Fails if Cargo cannot be started.
 pub fn run(root: &Path, options: &SimOptions) -> io::Result<bool> {
     let mut command = Command::new(cargo());
     command.args(["run", "--profile", "sim", "--package", "leasehold-sim", "--"]);

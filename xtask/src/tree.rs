@@ -1,9 +1,8 @@
-//! Finds the project's files: all text files of the workspace, without build results.
+//! Locates the workspace, its build output and its text files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Folders without files of ours.
 const SKIPPED: [&str; 7] = [
     "target",
     ".git",
@@ -14,7 +13,7 @@ const SKIPPED: [&str; 7] = [
     ".ruff_cache",
 ];
 
-/// A text file. Its path is relative to the workspace's root, with `/` on every system.
+/// A text file. Its path is relative to the workspace root, and uses `/` on every system.
 #[derive(Clone, Debug)]
 pub struct TextFile {
     pub path: String,
@@ -31,41 +30,41 @@ impl TextFile {
     }
 }
 
-/// Returns the folder of the workspace's `Cargo.toml`.
+/// Returns the directory of the workspace's `Cargo.toml`.
 pub fn root() -> PathBuf {
-    // Cargo sets this when it runs a program or a test. The path of the build is only the fallback.
+    // Cargo sets this when it runs a binary or a test. The compile-time path is only a fallback.
     let manifest = std::env::var_os("CARGO_MANIFEST_DIR")
         .map_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")), PathBuf::from);
-    manifest.parent().expect("xtask lies in the workspace").to_path_buf()
+    manifest.parent().expect("xtask is inside the workspace").to_path_buf()
 }
 
-/// Returns the folder of build results.
+/// Returns Cargo's target directory.
 pub fn target(root: &Path) -> PathBuf {
     root.join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
 }
 
-/// Returns the debug build of the program.
+/// Returns the path of the CLI's debug build.
 pub fn program(root: &Path) -> PathBuf {
     target(root).join("debug/leasehold")
 }
 
-/// Returns every text file of the project, ordered by path.
+/// Returns every text file of the project, sorted by path.
 ///
 /// # Errors
-/// Errors of the file system.
+/// Fails on an I/O error.
 pub fn text_files(root: &Path) -> std::io::Result<Vec<TextFile>> {
     let mut found = Vec::new();
     let mut folders = vec![root.to_path_buf()];
     while let Some(folder) = folders.pop() {
         let entries = match fs::read_dir(folder) {
-            // A client's build that runs at the same time has removed it.
+            // A concurrent build of a client has removed the directory.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             entries => entries?,
         };
         for entry in entries {
             let path = entry?.path();
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            // A link gives a package the files of another folder, which are found there.
+            // Skip symlinks to directories, whose files are found at their real location.
             if SKIPPED.contains(&name.as_str()) || (path.is_symlink() && path.is_dir()) {
                 continue;
             }

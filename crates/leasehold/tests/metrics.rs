@@ -1,4 +1,4 @@
-//! Metrics of three processes with known traffic: every count is exact, and all sums agree.
+//! The metrics observer under known traffic: every count is exact, and all totals agree.
 #![cfg(unix)]
 
 use leasehold::engine::{Context, Engine};
@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 const WORKER: &str = "LEASEHOLD_TEST_METRICS";
 const LONG: Duration = Duration::from_secs(60);
 
-/// How often each process does each kind of attempt; 1000 attempts in all.
+/// The number of attempts of each kind per process. The three processes make 1000 in total.
 const PLAIN: [usize; 3] = [182, 181, 181];
 const REFUSED: usize = 60;
 const TIMED_OUT: usize = 20;
@@ -31,7 +31,6 @@ const NEAR_MAX_HOLD: usize = 2;
 const SHARED: usize = 30;
 const IN_LINE: usize = 20;
 
-/// The rendered metrics, parsed.
 struct Seen(Scrape);
 
 impl Seen {
@@ -39,7 +38,7 @@ impl Seen {
         Seen(Scrape::parse(text.lines().map(|line| Ok(line.to_owned()))).unwrap())
     }
 
-    /// The sum of all series of this name that have these labels.
+    /// Sums all series that have this name and these labels.
     fn sum(&self, name: &str, labels: &[(&str, &str)]) -> f64 {
         let has = |sample: &&prometheus_parse::Sample| {
             labels.iter().all(|(key, value)| sample.labels.get(key) == Some(*value))
@@ -57,7 +56,7 @@ impl Seen {
         sum as usize
     }
 
-    /// Checks the sums that must always agree while no attempt is under way.
+    /// Asserts the equations between the totals, which must hold unless an attempt is in progress.
     fn adds_up(&self) {
         let all = |name: &str| self.count(name, &[]);
         let (attempts, grants, failures) = (
@@ -96,16 +95,17 @@ fn prometheus() -> (Arc<Metrics>, PrometheusHandle) {
     (Arc::new(Metrics::on(Arc::new(recorder))), handle)
 }
 
-/// Renders the metrics again and again until they are as `wanted`.
+/// Polls the metrics until `condition` is true.
 async fn rendered(handle: &PrometheusHandle, wanted: impl Fn(&Seen) -> bool) -> Seen {
     let begun = Instant::now();
     loop {
         let seen = Seen::parse(&handle.render());
         if wanted(&seen) {
-            // The metrics are read one by one, so the sums agree only if nothing changed meanwhile.
+            // The metrics are read one by one, so the totals agree only if nothing changed
+            // meanwhile.
             return Seen::parse(&handle.render());
         }
-        assert!(begun.elapsed() < LONG, "waited in vain:\n{}", handle.render());
+        assert!(begun.elapsed() < LONG, "timed out with these metrics:\n{}", handle.render());
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -129,7 +129,7 @@ fn three_processes(url: &str) {
     let start = |number: usize| {
         let mut worker = Command::new(env::current_exe().unwrap());
         worker
-            .args(child::arguments(module_path!(), "a_process_at_work"))
+            .args(child::arguments(module_path!(), "worker_process"))
             .args(["--nocapture"])
             .env(WORKER, format!("{number} {url}"));
         worker.stdout(Stdio::piped()).spawn().unwrap()
@@ -141,7 +141,7 @@ fn three_processes(url: &str) {
         assert!(output.status.success(), "worker {number}: {}", output.status);
         // The output of the test harness comes before and after the metrics.
         let all = String::from_utf8(output.stdout).unwrap();
-        let own = all.split("-----").nth(1).expect("a worker hands its metrics back");
+        let own = all.split("-----").nth(1).expect("a worker prints its metrics");
         let seen = Seen::parse(own);
         seen.adds_up();
         assert_eq!(seen.sum("leasehold_success_ratio", &[]), seen.success());
@@ -176,8 +176,8 @@ fn all_of_them(seen: &Seen) {
     is("leasehold_acquire_seconds_count", &[("outcome", "cancelled")], 3 * CANCELLED);
     is("leasehold_acquire_seconds_count", &[], 1000);
     is("leasehold_hold_seconds_count", &[], releases + losses + 3 * DETACHED);
-    assert!(seen.count("leasehold_hand_offs_total", &[]) > 0, "a line passes its lock on");
-    // Each wait for a held lock took its time, and so did each fixed lease.
+    assert!(seen.count("leasehold_hand_offs_total", &[]) > 0, "no local hand-off was counted");
+    // Each timed-out wait and each fixed lease must have added a measurable duration.
     assert!(
         seen.sum("leasehold_acquire_seconds_sum", &[("outcome", "timeout")])
             >= 3.0 * TIMED_OUT as f64 * 0.005
@@ -185,7 +185,6 @@ fn all_of_them(seen: &Seen) {
     assert!(seen.sum("leasehold_hold_seconds_sum", &[]) >= 3.0 * ENDED as f64 * 0.3);
 }
 
-/// This is the code of each process that the tests above start.
 #[test]
 #[ignore = "the entry point of a child process"]
 fn a_process_at_work() {
@@ -263,7 +262,7 @@ async fn work(number: usize, url: &str) -> String {
     handle.render()
 }
 
-/// Many tasks of one client at one lock, which they pass on.
+/// Runs many tasks of one client, which hand the lock off in its local queue.
 async fn in_line(lock: &Mutex) {
     let task = |lock: Mutex| {
         tokio::spawn(async move {
@@ -278,7 +277,6 @@ async fn in_line(lock: &Mutex) {
     }
 }
 
-/// A client of a store that can be stopped.
 async fn client_of(store: &MemoryStore, observers: &[Arc<dyn Observer>]) -> Client {
     let engine = store.clone();
     let connect =
@@ -323,7 +321,7 @@ fn renewals_doubt_and_failures_are_counted_by_cause() {
         assert_eq!(
             seen.count("leasehold_releases_total", &[]),
             0,
-            "a hold that was lost is not released as well"
+            "a lost hold must not also count as released"
         );
         assert_eq!(seen.sum("leasehold_success_ratio", &[]), 0.5);
         seen.adds_up();
@@ -337,7 +335,7 @@ fn what_is_held_and_what_waits_is_shown_while_it_lasts() {
         let client = client_of(&MemoryStore::new(), &[metrics]).await;
         let lock = client.mutex("a").unwrap();
         let guard = lock.acquire().await.unwrap();
-        // Each gives back by itself: they may have come in another order than they were started.
+        // Each task releases the lock itself, since the tasks may queue in any order.
         let wait = |lock: Mutex| {
             tokio::spawn(async move { lock.acquire().await.unwrap().release().await })
         };
@@ -400,8 +398,7 @@ fn resources_are_counted_by_group_and_never_by_name() {
     });
 }
 
-/// One visit of one task, alone or in the local queue. It waits for the lock and uses it, or leaves
-/// before, and may outlast its lease.
+/// Makes one random attempt, which may be cancelled or outlast its lease. `random(n)` is below `n`.
 async fn visit(client: &Client, mut roll: impl FnMut(u64) -> u64) {
     let lock = client.mutex("a").unwrap().local_queue(roll(3) > 0);
     let lock = match roll(4) {
@@ -497,13 +494,13 @@ fn in_trouble_the_sums_agree_all_the_same() {
     });
 }
 
-/// Counts its events, and panics at each.
+/// Counts its events and panics on each. The flag is the value of `is_prompt`.
 struct Sick(AtomicUsize, bool);
 
 impl Observer for Sick {
     fn saw(&self, _: &Observed) {
         self.0.fetch_add(1, Ordering::SeqCst);
-        panic!("an observer that is sick, as it is to be");
+        panic!("this observer panics on purpose");
     }
 
     fn is_prompt(&self) -> bool {
@@ -526,7 +523,7 @@ fn a_sick_observer_harms_neither_the_lock_nor_the_other_observers() {
         seen.adds_up();
         // Panics are slow, so a lease may have been renewed too.
         let events = prompt.0.load(Ordering::SeqCst);
-        assert!(events >= 9, "prompt observers have seen what has happened: {events}");
+        assert!(events >= 9, "an inline observer must have seen every event, got {events}");
         rendered(&handle, |_| slow.0.load(Ordering::SeqCst) == prompt.0.load(Ordering::SeqCst))
             .await;
     });

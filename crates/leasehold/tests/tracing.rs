@@ -16,24 +16,24 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Instrument, Metadata, Subscriber};
 
-/// Writes each event down as `LEVEL message field=value …`.
+/// Records each event as `LEVEL message field=value …`.
 struct Notes;
 
 static NOTES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// Each span as `name field=value …`, with the name of its parent. Its id is its position, from 1.
+/// Each span's name, and its parent's name and fields. A span's id is its index plus one.
 static SPANS: Mutex<Vec<Line>> = Mutex::new(Vec::new());
 
 thread_local! {
     static ENTERED: RefCell<Vec<usize>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The name of the span that this thread is in.
 fn current_span() -> String {
     let at = ENTERED.with_borrow(|entered| entered.last().copied());
     at.map_or(String::new(), |at| SPANS.lock().unwrap()[at].0.clone())
 }
 
+/// An event's message or a span's name, and its formatted fields.
 struct Line(String, String);
 
 impl Visit for Line {
@@ -80,7 +80,7 @@ impl Subscriber for Notes {
     }
 }
 
-/// The lines about this resource, once the last of them has this in it.
+/// Returns the events of `resource`, once the latest one contains `last`.
 async fn lines(resource: &str, last: &str) -> Vec<String> {
     let begun = Instant::now();
     loop {
@@ -90,7 +90,7 @@ async fn lines(resource: &str, last: &str) -> Vec<String> {
         if lines.last().is_some_and(|line| line.contains(last)) {
             return lines;
         }
-        assert!(begun.elapsed() < Duration::from_secs(60), "waited in vain for {last}: {lines:#?}");
+        assert!(begun.elapsed() < Duration::from_secs(60), "timed out before {last}: {lines:#?}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -180,7 +180,7 @@ async fn a_task_that_waits_for_a_lock_which_it_holds_itself_is_warned_after_one_
     let client = client_of(&MemoryStore::new()).await;
     let lock = client.mutex("twice").unwrap().ttl(Duration::from_secs(2));
     let guard = lock.acquire().await.unwrap();
-    // Another task that waits for the same lock is no reason to warn.
+    // A different task that waits for the same lock causes no warning.
     let other = tokio::spawn({
         let lock = client.mutex("twice").unwrap().ttl(Duration::from_secs(3));
         async move { lock.acquire_timeout(Duration::from_millis(1000)).await }

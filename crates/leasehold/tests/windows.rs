@@ -1,6 +1,6 @@
-//! The engine suites on Windows, where `integration` cannot start its servers.
+//! The conformance suites on Windows, where the `integration` tests cannot start their servers.
 //!
-//! The tests `redis::` are ignored, since they need the server of `LEASEHOLD_TEST_REDIS_URL`.
+//! The `redis::` tests are ignored by default: they need a server at `LEASEHOLD_TEST_REDIS_URL`.
 #![cfg(windows)]
 
 #[path = "integration/support/memory.rs"]
@@ -11,7 +11,7 @@ mod sqlite_store;
 use leasehold::conformance::{Store, Suite};
 use leasehold::{Client, ErrorKind, for_each_suite};
 
-/// Makes a module for an engine, with one test per suite, each on a new store.
+/// Defines a module for an engine, with one test per suite, each on a fresh store.
 macro_rules! put_to_every_suite {
     ($engine:ident, $store:ident, $kind:meta, $($topic:ident: [$($suite:ident),* $(,)?])*) => {
         mod $engine {
@@ -47,7 +47,7 @@ mod redis_store {
     use leasehold::world::World;
     use std::sync::Arc;
 
-    /// A store of its own: a fresh prefix on the shared server.
+    /// Opens an isolated store: a fresh prefix on the shared server.
     pub fn open() -> impl Store {
         Fixture {
             url: std::env::var("LEASEHOLD_TEST_REDIS_URL").expect("LEASEHOLD_TEST_REDIS_URL"),

@@ -1,12 +1,12 @@
-//! The packages of the Java, Node.js and Go clients, with the program inside.
+//! Builds the Java, Node.js and Go packages that contain the `leasehold` binary.
 
 use crate::processes::succeed;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-/// Writes a Maven repository to `maven`, the npm tarballs to `npm` and a Go module proxy to `go`, all
-/// in `folder`. `programs` has the program of each platform, and `documents` the licences.
+/// Writes a Maven repository to `maven`, the npm tarballs to `npm` and a Go module proxy to `go`,
+/// all in `folder`. `binaries` has one binary per platform, and `docs_dir` contains the licences.
 pub fn pack(
     root: &Path,
     programs: &[(String, PathBuf)],

@@ -1,4 +1,4 @@
-//! The licences of the libraries in the program. Most of them ask to be handed on with it.
+//! Collects the licences of the CLI's dependencies, most of which must be distributed with it.
 
 use crate::cargo;
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,13 +6,13 @@ use std::path::Path;
 use std::process::Command;
 use std::{fs, io};
 
-/// The beginnings of the names of files with licences.
+/// The name prefixes of licence files.
 const NAMES: [&str; 6] = ["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE", "UNLICENSE"];
 
-/// Returns the text of each licence below the libraries that have it.
+/// Returns each distinct licence text, headed by the crates that use it.
 ///
 /// # Errors
-/// Errors of cargo and of the file system.
+/// Fails if Cargo fails or a licence cannot be read.
 pub fn collect(root: &Path) -> io::Result<String> {
     let used = printed(
         root,
@@ -47,10 +47,10 @@ pub fn collect(root: &Path) -> io::Result<String> {
     Ok(users.into_iter().map(entry).collect())
 }
 
-/// Returns the licences of the C libraries in a static program. `zig` is the folder of that compiler.
+/// Returns the licences of the statically linked C libraries, which come with Zig.
 ///
 /// # Errors
-/// Errors of the file system.
+/// Fails if a licence cannot be read.
 pub fn of_system(zig: &Path) -> io::Result<String> {
     let files = [
         ("musl", "lib/libc/musl/COPYRIGHT"),
@@ -74,7 +74,7 @@ fn printed(root: &Path, arguments: &[&str]) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Returns the name of the folder with the source of a library that is listed as `axum v0.8.9`.
+/// Converts a line of `cargo tree`, such as `axum v0.8.9`, to the name of the source directory.
 fn folder_of(listed: &str) -> Option<String> {
     let mut words = listed.split(' ');
     let (name, version) = (words.next()?, words.next()?);
@@ -106,6 +106,6 @@ mod tests {
             assert!(text.lines().any(|line| line.contains(library)), "{library}");
             assert!(text.contains(licence), "{licence}");
         }
-        assert!(!text.contains("proptest-"), "tests are not shipped");
+        assert!(!text.contains("proptest-"), "test dependencies must not be listed");
     }
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask dist`: the files of a release for Linux and Windows, in `target/dist`.
+//! `cargo xtask dist`: builds the release artifacts for Linux and Windows in `target/dist`.
 
 mod clients;
 mod licences;
@@ -9,22 +9,20 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
 
-/// The processors that get a program, each with its name for container images.
+/// The Linux architectures of a release, each with its name in container images.
 const PROCESSORS: [(&str, &str); 2] = [("x86_64", "amd64"), ("aarch64", "arm64")];
 
-/// The size in bytes that a shipped program may have.
 const PROGRAM_MAX: u64 = 25_000_000;
 
-/// The file with the licences of the program's libraries. A wheel gets the one beside its program.
+/// The file with the dependencies' licences. A wheel includes the copy next to its binary.
 const LICENCES: &str = "LICENSES-OF-LIBRARIES.txt";
 
-/// Builds an image that has the program and certificates.
 const CONTAINERFILE: &str = include_str!("Containerfile");
 
-/// Builds all files, and tries the program of this processor in an empty directory tree.
+/// Builds all artifacts, and smoke-tests the host's binary in an empty root directory.
 ///
 /// # Errors
-/// Errors of the tools.
+/// Fails if a build, the smoke test or a packaging tool fails.
 pub fn run(root: &Path) -> io::Result<bool> {
     let folder = tree::target(root).join("dist");
     remove_last_files(&folder)?;
@@ -58,13 +56,12 @@ pub fn run(root: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// The folder of the files for other platforms. `pip install target/dist/*.whl` accepts only
-/// wheels for this one.
+/// Artifacts for other platforms go here, since `pip install target/dist/*.whl` rejects them.
 fn other(folder: &Path) -> PathBuf {
     folder.join("other")
 }
 
-/// Removes the files of an earlier version, and leaves those of cargo in the same folder.
+/// Removes the artifacts of an earlier run, but not Cargo's output in the same directory.
 fn remove_last_files(folder: &Path) -> io::Result<()> {
     for folder in [folder.to_path_buf(), other(folder)] {
         fs::create_dir_all(&folder)?;
@@ -83,20 +80,19 @@ fn target(processor: &str) -> String {
     format!("{processor}-unknown-linux-musl")
 }
 
-/// Returns the path of the static program for a processor.
 fn program(root: &Path, processor: &str) -> PathBuf {
     tree::target(root).join(target(processor)).join("dist/leasehold")
 }
 
-/// Builds the shipped program for a processor, and returns its path.
+/// Builds the static Linux binary for an architecture, and returns its path.
 ///
 /// # Errors
-/// Errors of the tools, and a program that is too large.
+/// Fails if the build fails or the binary is too large.
 pub fn build(root: &Path, processor: &str) -> io::Result<PathBuf> {
     compile(root, &target(processor), program(root, processor))
 }
 
-/// Builds the program for `target`, which cargo puts at `program`.
+/// Builds the CLI for `target`, and checks the size of the resulting `binary`.
 fn compile(root: &Path, target: &str, program: PathBuf) -> io::Result<PathBuf> {
     let mut build = cross::cargo(root, "zigbuild", target)?;
     succeed(build.args(cross::PROGRAM).args(["--profile", "dist"]))?;
@@ -104,12 +100,12 @@ fn compile(root: &Path, target: &str, program: PathBuf) -> io::Result<PathBuf> {
     println!("{target}: {:.1} MB", size as f64 / 1e6);
     if size > PROGRAM_MAX {
         let most = PROGRAM_MAX / 1_000_000;
-        return Err(io::Error::other(format!("the program has more than {most} MB")));
+        return Err(io::Error::other(format!("the binary is larger than {most} MB")));
     }
     Ok(program)
 }
 
-/// Builds the Windows program, packs its zip and its wheel into `folder`, and returns its path.
+/// Builds the Windows binary, writes its zip and wheel to `folder`, and returns the binary's path.
 fn for_windows(root: &Path, folder: &Path) -> io::Result<PathBuf> {
     let program = tree::target(root).join(cross::WINDOWS).join("dist/leasehold.exe");
     let program = compile(root, cross::WINDOWS, program)?;
@@ -129,7 +125,7 @@ fn for_windows(root: &Path, folder: &Path) -> io::Result<PathBuf> {
     Ok(program)
 }
 
-/// Runs the program in a directory tree with nothing but itself and `/proc`.
+/// Runs the binary in a root directory that contains only the binary and `/proc`.
 fn run_alone(program: &Path) -> io::Result<()> {
     let place = tempfile::tempdir()?;
     let proc_folder = place.path().join("proc");
@@ -142,7 +138,7 @@ fn run_alone(program: &Path) -> io::Result<()> {
     succeed(run.env_clear().env("HOME", "/").env("PATH", env::var_os("PATH").unwrap_or_default()))
 }
 
-/// Writes the completions, the manual pages and the licences into `folder`.
+/// Writes the shell completions, man pages and licences to `folder`.
 fn write_documents(root: &Path, program: &Path, folder: &Path) -> io::Result<()> {
     let completions = folder.join("completions");
     fs::create_dir(&completions)?;
@@ -158,7 +154,6 @@ fn write_documents(root: &Path, program: &Path, folder: &Path) -> io::Result<()>
     write_licences(root, folder)
 }
 
-/// Writes the licences of the program and of its libraries into `folder`.
 fn write_licences(root: &Path, folder: &Path) -> io::Result<()> {
     for licence in ["LICENSE-APACHE", "LICENSE-MIT"] {
         fs::copy(root.join(licence), folder.join(licence))?;
@@ -171,7 +166,7 @@ fn archive_name(processor: &str) -> String {
     format!("leasehold-{}-{processor}-linux.tar.gz", env!("CARGO_PKG_VERSION"))
 }
 
-/// Packs a program and the documents, in a folder with the name of the archive.
+/// Packs the binary and `docs_dir` under a top-level directory that is named after the archive.
 fn archive(program: &Path, documents: &Path, archive: &Path) -> io::Result<()> {
     fs::copy(program, documents.join("leasehold"))?;
     let name = archive.file_name().unwrap_or_default().to_string_lossy();
@@ -181,13 +176,12 @@ fn archive(program: &Path, documents: &Path, archive: &Path) -> io::Result<()> {
     succeed(pack.arg("--file").arg(archive).arg("--directory").arg(documents).arg("."))
 }
 
-/// Returns the platforms of a wheel with a static program: every Linux of this processor.
+/// Returns the platform tags for a static binary, which runs on any Linux of this architecture.
 fn platforms(processor: &str) -> String {
     let systems = ["manylinux_2_17", "manylinux2014", "musllinux_1_1"];
     systems.map(|system| format!("{system}_{processor}")).join(".")
 }
 
-/// Writes the sum of each archive and wheel.
 fn write_sums(folder: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
@@ -198,7 +192,7 @@ fn write_sums(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes the SHA-256 of a file beside it, for `sha256sum --check`.
+/// Writes a file's SHA-256 next to it, for `sha256sum --check`.
 fn write_sum(folder: &Path, name: &str) -> io::Result<()> {
     let sum = fs::File::create(folder.join(format!("{name}.sha256")))?;
     succeed(Command::new("sha256sum").arg(name).current_dir(folder).stdout(sum))

@@ -1,6 +1,6 @@
 //! Builds the test binaries, and lists their tests.
 //!
-//! Groups run them directly: several `cargo test` would wait for each other's lock on `target`.
+//! Groups run the binaries directly, because concurrent `cargo test` runs would lock `target`.
 
 use crate::{cargo, processes};
 use serde_json::Value;
@@ -12,18 +12,18 @@ use std::process::{Command, Stdio};
 #[derive(Clone, Debug)]
 pub struct Binary {
     pub path: PathBuf,
-    /// The folder of its package.
+    /// The directory of its package.
     pub package: PathBuf,
-    /// The name of its target under `tests/`; `None` for unit tests.
+    /// The name of its target under `tests/`, or `None` for unit tests.
     pub target: Option<String>,
     /// The full names of its tests.
     pub tests: Vec<String>,
 }
 
-/// Builds all tests, the program and the examples. `None` if the build fails.
+/// Builds all tests, the CLI and the examples. Returns `None` if the build fails.
 ///
 /// # Errors
-/// Errors of starting Cargo or a test binary.
+/// Fails if Cargo or a test binary cannot be started.
 pub fn build(root: &Path) -> io::Result<Option<Vec<Binary>>> {
     let mut command = Command::new(cargo());
     command.args(["test", "--workspace", "--all-features", "--no-run"]);
@@ -42,7 +42,6 @@ pub fn build(root: &Path) -> io::Result<Option<Vec<Binary>>> {
     Ok(Some(binaries))
 }
 
-/// Reads a message of Cargo.
 fn test_binary(line: &str) -> Option<Binary> {
     let message: Value = serde_json::from_str(line).ok()?;
     let target = &message["target"];

@@ -1,4 +1,4 @@
-//! Runs the tests of the clients in other languages, with the program that was built.
+//! Runs the tests of the Python, Java, Node.js and Go clients against the built CLI.
 
 use super::packages;
 use super::report::Tally;
@@ -9,16 +9,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, io};
 
-/// A client whose own tools test it.
+/// A client that is tested with its language's own tools.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Client {
-    /// The name of its group, and of its folder under `clients`.
+    /// The name of its group, and of its directory under `clients`.
     pub name: &'static str,
-    /// The programs that it needs.
     toolchain: &'static [&'static str],
-    /// Shell commands, which run in its folder.
+    /// Shell commands, which run in its directory.
     steps: &'static [&'static str],
-    /// More of them for `--long`.
+    /// Additional commands for `--long`.
     long_steps: &'static [&'static str],
 }
 
@@ -53,7 +52,7 @@ pub const CLIENTS: [Client; 3] = [
     },
 ];
 
-/// Maven runs too briefly for the optimizing compiler to pay off.
+/// Maven runs too briefly for the JVM's optimizing compiler to pay off.
 const MAVEN_OPTIONS: &str = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC";
 
 impl GroupRun<'_> {
@@ -73,7 +72,7 @@ impl GroupRun<'_> {
             let tally = Tally::of_client(&outcome.lines);
             self.count(&outcome, Tally { skipped: 0, ..tally });
             if tally.skipped > 0 {
-                self.skip(&format!("a part of `{step}`"), "its output has the reason");
+                self.skip(&format!("a part of `{step}`"), "see its output for the reason");
             }
             if !outcome.success() {
                 self.remark(&format!("`{step}` failed"));
@@ -96,7 +95,6 @@ impl GroupRun<'_> {
         self.run_pytest(command.arg(tests))
     }
 
-    /// The command that runs the Python tests of a folder.
     pub(super) fn pytest(&self, folder: &str) -> io::Result<Command> {
         let root = self.setup.root;
         let mut command = processes::heedful(python::environment(root)?.join("python").as_os_str());
@@ -106,7 +104,7 @@ impl GroupRun<'_> {
     }
 
     pub(super) fn run_pytest(&mut self, command: &mut Command) -> io::Result<()> {
-        // Pytest cuts the reason for a skip at the width of the terminal.
+        // pytest truncates the reason for a skip to the terminal width.
         let outcome = self.execute(command.env("COLUMNS", "250"))?;
         self.count(&outcome, Tally::of_pytest(&outcome.lines));
         for line in &outcome.lines {
@@ -121,17 +119,17 @@ impl GroupRun<'_> {
     }
 }
 
-/// The variable that the long tests of a client need, if any.
+/// Returns the environment variable that a client's `--long` tests need, if any.
 fn long_environment(root: &Path, client: &Client) -> io::Result<Option<(&'static str, OsString)>> {
     Ok(match client.name {
         "go" => Some(("LEASEHOLD_SHIPPED_PROGRAM", dist::build(root, env::consts::ARCH)?.into())),
-        // Debian's Gradle is too old, so this one comes first.
+        // Debian's Gradle is too old, so put conda-forge's first.
         "java" => Some(("PATH", path_with(root, &[("gradle", "gradle")])?)),
         _ => None,
     })
 }
 
-/// Returns a `PATH` that begins with these programs, each from its package of conda-forge.
+/// Installs each program from its conda-forge package, and returns a `PATH` that starts with them.
 fn path_with(root: &Path, programs: &[(&str, &str)]) -> io::Result<OsString> {
     let (target, path) = (tree::target(root), env::var_os("PATH").unwrap_or_default());
     let installed = programs
@@ -140,8 +138,8 @@ fn path_with(root: &Path, programs: &[(&str, &str)]) -> io::Result<OsString> {
     env::join_paths(installed.chain(env::split_paths(&path))).map_err(io::Error::other)
 }
 
-/// The program under test, and a place outside of the sources where hundreds of Python processes
-/// share their bytecode.
+/// Names the binary under test, and a bytecode cache outside of the source tree that hundreds of
+/// Python processes share.
 fn environment(root: &Path) -> [(&'static str, PathBuf); 3] {
     [
         ("LEASEHOLD_PROGRAM", tree::program(root)),

@@ -1,4 +1,4 @@
-//! The groups of tests: their names, and how they are run.
+//! The test groups: their names, and how and when they run.
 
 use super::clients::{CLIENTS, Client};
 use super::packages::{OTHER_SERVERS, OtherServer};
@@ -9,7 +9,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-/// A part of the tests, with its own name and duration.
+/// A set of tests that is scheduled and reported as a unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
     pub name: String,
@@ -23,7 +23,7 @@ impl Job for Group {
 }
 
 impl Group {
-    /// True if it has this name, or is a part of it: `python/fence` is a part of `python`.
+    /// Returns true if the group is `name` or a part of it, as `python/fence` is of `python`.
     pub fn is(&self, name: &str) -> bool {
         self.name == name || self.name.split('/').next() == Some(name)
     }
@@ -38,12 +38,12 @@ impl Group {
         }
     }
 
-    /// True if its tests mostly wait, so that more of them than there are cores can run at once.
+    /// Returns true if its tests mostly wait, so that it can run more of them than there are cores.
     pub fn mostly_waits(&self, long: bool) -> bool {
         !self.is_busy() || !long && REPEATED.contains(&self.name.as_str())
     }
 
-    /// The longest groups start first, so that none of them runs alone at the end.
+    /// The slowest groups start first, so that none of them is left running alone at the end.
     pub fn start_order(&self) -> usize {
         LONGEST.iter().position(|name| *name == self.name).unwrap_or(LONGEST.len())
     }
@@ -52,25 +52,25 @@ impl Group {
 /// When a group runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// Beside other groups.
+    /// Concurrently with other groups.
     Shared,
-    /// Beside the shared lane, at a low priority.
+    /// Concurrently with the shared lane, at a low priority.
     Background,
-    /// At the end, with the machine to itself.
+    /// After all others, one group at a time.
     Alone,
 }
 
 const BUSY: [&str; 3] = ["cross_process", "kinds", "page"];
 
-/// These only compute, and no real clock decides their result.
+/// These groups only compute, and their result does not depend on real time.
 const BACKGROUND: [&str; 3] = ["builds", CROWDS, "simulation"];
 
-/// These compare speeds, renew hundreds of leases a second, or start so many processes that other
-/// groups would lose their leases.
+/// These groups compare speeds, renew hundreds of leases a second, or start so many processes that
+/// other groups would lose their leases.
 const ALONE: [&str; 8] = [
     "chaos",
     "faults",
-    "figures",
+    "performance",
     "many_locks",
     "redis_list",
     "redlock_speed",
@@ -78,7 +78,7 @@ const ALONE: [&str; 8] = [
     "windows",
 ];
 
-/// These run many copies of each test side by side, and far more with `--long`.
+/// These groups run many copies of each test concurrently, and far more with `--long`.
 const REPEATED: [&str; 2] = ["faults", "rivals"];
 
 const LONGEST: [&str; 12] = [
@@ -96,44 +96,44 @@ const LONGEST: [&str; 12] = [
     "doctor",
 ];
 
-/// How a group is run.
+/// What a group runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum How {
-    /// Runs some tests of the test binaries.
+    /// Runs selected tests of the test binaries.
     Rust(Selection),
     /// Runs the examples in the API documentation.
     DocTests,
-    /// Checks the completion scripts that the program prints for shells.
+    /// Checks the CLI's shell completion scripts and man page.
     Completions,
-    /// Runs the tests of the Python client in this file.
+    /// Runs one test file of the Python client.
     Python(String),
-    /// Runs the tests of another client.
+    /// Runs the tests of the Java, Node.js or Go client.
     Client(&'static Client),
     /// Checks the documents.
     Docs,
-    /// Installs the program and the libraries outside of the checkout.
+    /// Installs the CLI and the libraries outside of the checkout.
     Install,
-    /// Compiles the program and the library with the commands that users are given.
+    /// Compiles the CLI and the library with the documented commands.
     Builds,
-    /// Type-checks the program for macOS.
+    /// Type-checks the CLI for macOS.
     Macos,
     /// Runs the Windows build under Wine.
     Windows,
-    /// Runs the network test briefly, with its controls and scenes.
+    /// Runs the network test briefly, with its negative controls and scripted faults.
     Chaos,
 }
 
-/// A part of the test binaries.
+/// A filter over the tests of the test binaries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
-    /// The name of the binaries' target under `tests/`; `None` for unit tests.
+    /// The name of the binaries' target under `tests/`, or `None` for unit tests.
     pub target: Option<&'static str>,
-    /// Empty for all of them.
+    /// An empty list selects all modules.
     pub modules: Vec<String>,
-    /// Each test's name within its module contains one of these, unless there are none.
+    /// Unless this is empty, a test's name within its module must contain one of these strings.
     pub only: &'static [&'static str],
     pub skip: Option<&'static str>,
-    /// Another version of Redis.
+    /// A Redis or Valkey server to use instead of the system's.
     pub server: Option<OtherServer>,
 }
 
@@ -143,8 +143,8 @@ impl Selection {
         Selection { target: Some(INTEGRATION), modules, ..Selection::default() }
     }
 
-    /// True if the test with this full name is selected, and matches none of `skips`. The filters of
-    /// `cargo test` cannot tell the module `redis` from `conformance::redis`.
+    /// Returns true if the test with this full name is selected and matches none of `skips`. The
+    /// filters of `cargo test` cannot distinguish the module `redis` from `conformance::redis`.
     pub fn has(&self, target: Option<&str>, test: &str, skips: &[&str]) -> bool {
         let is_in_module = |(module, name): (&str, &str)| {
             self.modules.iter().any(|own| own == module)
@@ -156,41 +156,39 @@ impl Selection {
     }
 }
 
-/// The name of each crate's test binary.
 const INTEGRATION: &str = "integration";
 
-/// Tests that install a global recorder or subscriber, and so need a binary of their own.
+/// These tests install a global recorder or subscriber, so each needs its own binary.
 const SEPARATE: [&str; 2] = ["metrics", "tracing"];
 
-/// The tests that need the program of the last release. Its build takes minutes, so only `--long`
-/// runs them.
+/// These tests need the binaries of earlier releases, which take minutes to build (`--long` only).
 pub const MIXED_FLEET: &str = "mixed_fleet";
 
-/// The simulated crowds, which take minutes.
+/// Simulations with very many clients, which take minutes.
 const CROWDS: &str = "crowds";
 
-/// The modules whose tests only `--long` runs.
 const LONG: [&str; 4] = [CROWDS, MIXED_FLEET, "many_locks", "migrations"];
 
 /// The groups that repeat MariaDB's tests on Oracle's MySQL, which is a large download.
 pub const MYSQL: &str = "mysql-9";
 
-/// Parts of the names of the tests whose subject differs between versions of Redis: native releases,
-/// ACLs, full memory, replica roles and `WAITAOF`. Only `--long` runs the others on every version.
+/// Substrings of the names of tests whose subject differs between Redis versions: native releases,
+/// ACLs, out-of-memory errors, replica roles and `WAITAOF`. Only `--long` runs the other tests on
+/// every version.
 const VERSION_SPECIFIC: [&str; 7] = [
-    "a_cycle_without_contention",
-    "_right",
+    "uncontended_cycle",
+    "acl_",
     "full_memory",
-    "a_replica_is_unavailable",
-    "a_lock_is_reported_once_a_replica",
-    "what_cannot_be_confirmed",
-    "on_the_disk",
+    "replica_is_unavailable",
+    "grant_waits_for_replication",
+    "unattainable_durability",
+    "fsync_lock",
 ];
 
-/// Returns the groups: those of every run, and those that `--long` or `--builds` adds.
+/// Returns the default groups, followed by those that `--long` or `--builds` adds.
 ///
 /// # Errors
-/// Errors of the file system.
+/// Fails on an I/O error.
 pub fn all(root: &Path, long: bool, builds: bool) -> io::Result<Vec<Group>> {
     let modules = |name: &str, selection| Group { name: name.into(), how: How::Rust(selection) };
     let binary = |name, target| modules(name, Selection { target, ..Selection::default() });
@@ -202,7 +200,7 @@ pub fn all(root: &Path, long: bool, builds: bool) -> io::Result<Vec<Group>> {
     for other in OTHER_SERVERS {
         let tests =
             ["redis", "redis_faults", "redis_list", "redis_queue", "durable", "queue", "scripts"];
-        // The nodes of these tests have a port for each other, which Redis 7 introduced.
+        // The cluster tests set `cluster-port`, which Redis 7 introduced.
         let (skip, server) = ((other == OTHER_SERVERS[0]).then_some("cluster"), Some(other));
         let only: &[&str] = if long { &[] } else { &VERSION_SPECIFIC };
         groups.push(modules(other.name, Selection { only, skip, server, ..Selection::of(&tests) }));
@@ -231,7 +229,7 @@ pub fn all(root: &Path, long: bool, builds: bool) -> io::Result<Vec<Group>> {
     Ok(groups)
 }
 
-/// Returns a group for each file of the Python tests, since pytest runs one test at a time.
+/// Returns one group per Python test file, since pytest runs one test at a time.
 fn python_files(root: &Path, long: bool) -> io::Result<Vec<Group>> {
     let mut groups = Vec::new();
     for entry in fs::read_dir(root.join(python::PACKAGE).join("tests")).into_iter().flatten() {
@@ -248,7 +246,6 @@ fn python_files(root: &Path, long: bool) -> io::Result<Vec<Group>> {
     Ok(groups)
 }
 
-/// Returns the modules of every crate's test binary.
 fn integration_modules(root: &Path) -> io::Result<BTreeSet<String>> {
     let mut names = BTreeSet::new();
     for entry in fs::read_dir(root.join("crates"))? {
@@ -314,7 +311,7 @@ mod tests {
             })
         };
 
-        assert!(runs(false, "durable::a_lock_on_the_disk") && runs(false, "conformance::redis::a"));
+        assert!(runs(false, "durable::fsync_lock") && runs(false, "conformance::redis::a"));
         assert!(!runs(false, "redis::a_unix_socket") && runs(true, "redis::a_unix_socket"));
     }
 

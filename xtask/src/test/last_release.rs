@@ -1,4 +1,4 @@
-//! Builds the binaries of earlier releases from the history, for the tests of mixed fleets.
+//! Builds the binaries of earlier releases from the Git history, for the mixed-fleet tests.
 
 use crate::cargo;
 use crate::processes::succeed;
@@ -6,18 +6,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-/// The environment variable that names each binary for the tests, its commit, and its options for
-/// Cargo. Each release adds its own commit here.
+/// Each release's environment variable for the tests, commit and Cargo options. Add new ones here.
 const RELEASES: [(&str, &str, &[&str]); 3] = [
     ("LEASEHOLD_RELEASE_F572E2C", "f572e2c", &[]),
     ("LEASEHOLD_RELEASE_BEBB3F0", "bebb3f0", &["--all-features"]),
     ("LEASEHOLD_RELEASE_B25A8772", "b25a8772", &["--all-features"]),
 ];
 
-/// Returns the variable and the path of each binary. Builds it once for each `target` folder.
+/// Returns the variable and path of each release's binary, which is built once and then cached.
 ///
 /// # Errors
-/// The history lacks a commit, or it does not build.
+/// Fails if a commit is missing from the history, or does not build.
 pub fn programs(root: &Path) -> io::Result<Vec<(&'static str, PathBuf)>> {
     let built = |(variable, commit, options)| Ok((variable, program(root, commit, options)?));
     RELEASES.into_iter().map(built).collect()
@@ -29,7 +28,7 @@ fn program(root: &Path, commit: &str, options: &[&str]) -> io::Result<PathBuf> {
     if program.is_file() {
         return Ok(program);
     }
-    println!("building the release {commit}");
+    println!("building release {commit}");
     let (source, packed) = (folder.join("source"), folder.join("source.tar"));
     fs::create_dir_all(&source)?;
     let mut pack = Command::new("git");

@@ -22,7 +22,7 @@ use std::path::Path;
 use std::time::Instant;
 use std::{panic, thread};
 
-/// Gives the background lane a third of the processor time that another process gets.
+/// Gives the background lane a third of the CPU time that another process gets.
 const BACKGROUND_NICENESS: i32 = 5;
 
 /// The tests to run, and how often.
@@ -48,10 +48,10 @@ pub struct TestOptions {
     long: bool,
 }
 
-/// Runs the tests. Returns true if every one passed.
+/// Runs the tests. Returns true if all of them pass.
 ///
 /// # Errors
-/// The reason why the tests could not run at all.
+/// Fails if the tests cannot be run at all.
 pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
     let groups = chosen(groups::all(root, options.long, options.builds)?, &options.only)?;
     if options.list {
@@ -74,7 +74,7 @@ pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
     Ok(report.sum().failed == 0)
 }
 
-/// Installs what several groups need, before they run side by side.
+/// Installs the tools that several groups need, before the groups run concurrently.
 fn prepare(root: &Path, groups: &[Group]) -> io::Result<()> {
     for group in groups {
         match &group.how {
@@ -94,7 +94,7 @@ fn prepare(root: &Path, groups: &[Group]) -> io::Result<()> {
     Ok(())
 }
 
-/// Runs the groups, and prints the output of each when it ends.
+/// Runs the groups, and prints each one's output when it finishes.
 fn run_groups(setup: &Setup<'_>, mut groups: Vec<Group>, limits: Limits) -> Report {
     let started = Instant::now();
     groups.sort_by_key(Group::start_order);
@@ -104,7 +104,7 @@ fn run_groups(setup: &Setup<'_>, mut groups: Vec<Group>, limits: Limits) -> Repo
     };
     let mut rows = thread::scope(|scope| {
         let background = scope.spawn(|| {
-            // On Linux, the priority is that of this thread and of what it starts.
+            // On Linux, this affects only the current thread and the processes that it starts.
             let _ = rustix::process::nice(BACKGROUND_NICENESS);
             run(Lane::Background, Limits::ONE)
         });
@@ -122,7 +122,7 @@ fn run_lane(setup: &Setup<'_>, groups: &[Group], limits: Limits) -> Vec<Row> {
     schedule::run(groups, limits, work, |group, result| {
         let result = result.unwrap_or_else(|_| Err(io::Error::other("xtask panicked")));
         let row = result.unwrap_or_else(|error| Row::failed(&group.name, &error));
-        // The tests continue even if the reader of our output has gone away.
+        // Keep running the tests even if stdout has been closed.
         let _ = writeln!(io::stdout(), "\n=== {} ===\n{}", group.name, row.output.join("\n"));
         rows.push(row);
     });
@@ -133,7 +133,7 @@ fn chosen(all: Vec<Group>, only: &[String]) -> io::Result<Vec<Group>> {
     if let Some(unknown) = only.iter().find(|name| !all.iter().any(|group| group.is(name))) {
         let names: Vec<&str> = all.iter().map(|group| group.name.as_str()).collect();
         return Err(io::Error::other(format!(
-            "there is no group {unknown:?}, only: {}",
+            "unknown group {unknown:?}: expected one of {}",
             names.join(" ")
         )));
     }
@@ -153,7 +153,7 @@ mod tests {
     fn a_group_that_does_not_exist_is_an_error_that_names_those_that_do() {
         let error = chosen(vec![group("units"), group("docs")], &["unit".into()]).unwrap_err();
 
-        assert_eq!(error.to_string(), "there is no group \"unit\", only: units docs");
+        assert_eq!(error.to_string(), "unknown group \"unit\": expected one of units docs");
     }
 
     #[test]

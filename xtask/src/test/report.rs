@@ -1,4 +1,4 @@
-//! Counts the tests that passed and failed, and reports them in a table and one line.
+//! Parses test results from each tool's output, and formats the final report.
 
 use leasehold_testkit::skip;
 use std::fmt;
@@ -19,7 +19,7 @@ impl Tally {
         self.skipped += other.skipped;
     }
 
-    /// Adds up the summary lines of all test programs in the output of `cargo test`.
+    /// Adds up the summary lines of all test binaries in the output of `cargo test`.
     pub fn of_cargo(lines: &[String]) -> Tally {
         let mut sum = Tally::default();
         for line in lines.iter().filter(|line| line.contains("test result: ")) {
@@ -40,7 +40,7 @@ impl Tally {
                 let rest = line.split_once(label).map_or("", |(_, rest)| rest);
                 rest.split([',', ' ']).next().and_then(|digits| digits.parse().ok()).unwrap_or(0)
             };
-            // Surefire's lines for single classes have a time.
+            // Surefire's per-class lines have a time, and must not be counted twice.
             if line.contains("] Tests run: ") && !line.contains("Time elapsed") {
                 let (failed, skipped) =
                     (after("Failures: ") + after("Errors: "), after("Skipped: "));
@@ -57,7 +57,7 @@ impl Tally {
                     skipped: is("--- SKIP"),
                 });
             } else if line.starts_with(|c: char| c.is_ascii_digit()) && line.contains(" passed, ") {
-                // The suite skips only what a language does not have, such as `fork`.
+                // The conformance suite only skips features that a language lacks, such as `fork`.
                 let (passed, failed) = (before(line, " passed"), before(line, " failed"));
                 sum.add(Tally { passed, failed, skipped: 0 });
             }
@@ -65,7 +65,7 @@ impl Tally {
         sum
     }
 
-    /// Reads the last line of the output of `pytest`.
+    /// Parses the summary line of pytest.
     pub fn of_pytest(lines: &[String]) -> Tally {
         let is_last = |line: &&String| line.starts_with('=') && line.contains(" in ");
         lines.iter().rev().find(is_last).map_or(Tally::default(), |line| Tally {
@@ -86,7 +86,7 @@ pub fn failures(lines: &[String]) -> Vec<&str> {
         .collect()
 }
 
-/// Returns the names of the tests that are ignored with a reason that names `--long`.
+/// Returns the names of the ignored tests whose reason mentions `--long`.
 pub fn ignored_until_long(lines: &[String]) -> Vec<&str> {
     let ignored = lines.iter().filter_map(|line| line.split_once(" ... ignored, "));
     let long = ignored.filter(|(_, reason)| reason.contains("--long"));
@@ -98,11 +98,11 @@ pub fn skips(lines: &[String]) -> Vec<(&str, &str)> {
     lines.iter().filter_map(|line| line.split_once(skip::MARK)?.1.split_once(": ")).collect()
 }
 
-/// How the message of a fixture begins whose server did not start.
+/// The prefix of a fixture's panic message when its server did not start.
 const NO_SERVER: &str = "server did not start: ";
 
-/// True if `test` failed only because a fixture reported that its server did not start. No other
-/// failure may be retried: an assertion that fails once has found a fault.
+/// Returns true if `test` failed only because a fixture's server did not start. No other failure
+/// may be retried: an assertion that fails even once has found a bug.
 pub fn lacked_only_a_server(lines: &[String], test: &str) -> bool {
     let heading = format!("---- {test} stdout ----");
     let is_end = |line: &&String| line.starts_with("---- ") || *line == "failures:";
@@ -114,13 +114,12 @@ pub fn lacked_only_a_server(lines: &[String], test: &str) -> bool {
         panics.peek().is_some()
             && panics.all(|pair| is_fixture(pair[0]) && pair[1].starts_with(NO_SERVER))
     };
-    // Tests of several programs may have the same name.
+    // Tests in different binaries may have the same name.
     let outputs: Vec<usize> = (0..lines.len()).filter(|at| lines[*at] == heading).collect();
     let failed = failures(lines).iter().filter(|name| **name == test).count();
     outputs.len() == failed && outputs.into_iter().all(lacked)
 }
 
-/// Returns the number before `word`.
 fn before(line: &str, word: &str) -> u64 {
     let count = line.split(word).next().and_then(|text| text.rsplit(' ').next());
     count.and_then(|digits| digits.parse().ok()).unwrap_or(0)
@@ -134,16 +133,16 @@ pub struct Row {
     pub took: Duration,
     /// The CPU time of its commands, and of the servers that they have stopped.
     pub cpu: Duration,
-    /// What its commands printed.
+    /// The output of its commands.
     pub output: Vec<String>,
-    /// Its failures and skips.
+    /// Messages about its failures and skips.
     pub remarks: Vec<String>,
-    /// How many tests were run again because their server did not start.
+    /// The number of tests that were retried because their server did not start.
     pub retries: u64,
 }
 
 impl Row {
-    /// The result of a group that could not run.
+    /// Returns the result of a group that could not run.
     pub fn failed(group: &str, why: &dyn fmt::Display) -> Row {
         let (tally, remarks) =
             (Tally { failed: 1, ..Tally::default() }, vec![format!("{group}: {why}")]);
@@ -166,7 +165,7 @@ impl Report {
     }
 }
 
-/// Writes the table, the remarks, and a last line for programs.
+/// Writes the table, the notes, and a last line that scripts can parse.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let width =

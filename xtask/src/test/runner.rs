@@ -1,4 +1,4 @@
-//! Runs one group of tests in a temporary directory of its own, and collects its result.
+//! Runs one test group in its own temporary directory, and collects its result.
 
 use super::binaries::Binary;
 use super::groups::{Group, How, Lane};
@@ -12,10 +12,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{env, io};
 
-/// The time limit of a command: the usual one, and that for `--long` or a low priority.
+/// A command's timeout: the default, and the one for `--long` or a low priority.
 const COMMAND_MAX: [Duration; 2] = [Duration::from_secs(20 * 60), Duration::from_secs(3 * 3600)];
 
-/// What all groups share.
+/// The state that all groups share.
 pub struct Setup<'a> {
     pub root: &'a Path,
     pub long: bool,
@@ -23,12 +23,11 @@ pub struct Setup<'a> {
     pub binaries: Vec<Binary>,
 }
 
-/// A group while it runs.
+/// A running group.
 pub struct GroupRun<'a> {
     pub setup: &'a Setup<'a>,
     pub group: &'a Group,
-    /// The temporary directory of its tests. A process that still mentions it afterwards was left
-    /// behind.
+    /// The tests' temporary directory. A process that still refers to it afterwards has leaked.
     pub place: &'a Path,
     pub result: Row,
 }
@@ -36,7 +35,7 @@ pub struct GroupRun<'a> {
 /// Runs a group.
 ///
 /// # Errors
-/// Errors of the file system.
+/// Fails if the temporary directory cannot be created.
 pub fn run(setup: &Setup<'_>, group: &Group) -> io::Result<Row> {
     let place = tempfile::Builder::new().prefix("leasehold-test-").tempdir()?;
     let (started, cpu_before) = (Instant::now(), processes::cpu_time());
@@ -83,7 +82,7 @@ impl GroupRun<'_> {
         Ok(())
     }
 
-    /// Runs a command of the group, and keeps its output.
+    /// Runs one of the group's commands, and records its output.
     pub(super) fn execute(&mut self, command: &mut Command) -> io::Result<Outcome> {
         let own = command.get_envs().find_map(|(name, value)| value.filter(|_| name == "PATH"));
         let path = own.map(Into::into).or_else(|| env::var_os("PATH")).unwrap_or_default();
@@ -96,15 +95,15 @@ impl GroupRun<'_> {
         self.result.output.extend(outcome.errors.iter().chain(&outcome.lines).cloned());
         self.note_leftovers(left);
         if outcome.status.is_none() {
-            self.remark(&format!("did not end within {limit:?}"));
+            self.remark(&format!("timed out after {limit:?}"));
         }
         Ok(outcome)
     }
 
-    /// Adds the tests that a command has reported.
+    /// Adds the test counts that a command has reported.
     pub(super) fn count(&mut self, outcome: &Outcome, tally: Tally) {
         self.result.tally.add(tally);
-        // A program that crashed or did not build has no summary line.
+        // A test binary that crashed or did not build prints no summary line.
         if !outcome.success() && tally.failed == 0 {
             self.fail("a command failed without naming a test");
         }
@@ -130,12 +129,12 @@ impl GroupRun<'_> {
 
     fn note_leftovers(&mut self, left: Vec<Process>) {
         for Process { pid, what } in left {
-            self.fail(&format!("process {pid} was left running and had to be ended: {what}"));
+            self.fail(&format!("process {pid} was left running and had to be killed: {what}"));
         }
     }
 
-    /// Checks that the program prints each shell's script and the manual page, and that bash can
-    /// parse its script.
+    /// Checks that the CLI prints each shell's completions and the man page, and that Bash can
+    /// parse its completion script.
     fn check_completions(&self) -> io::Result<Vec<Check>> {
         let scripts = [
             ("completions bash", "bash -n <<<\"$text\" && grep -q 'complete ' <<<\"$text\""),

@@ -9,19 +9,17 @@ use crate::{cargo, processes, tree};
 use std::process::Command;
 use std::{env, io};
 
-/// How often `--long` repeats each decisive test.
 const LONG_RUNS: &str = "100";
 
-/// For how many seconds `--long` lets many processes contend for one lock.
 const LONG_CONTENTION: &str = "60";
 
-/// The seeds of randomized tests. Only `--long` leaves them to chance.
+/// The variables that seed randomized tests. Only `--long` uses random seeds.
 const SEEDS: [&str; 2] = ["LEASEHOLD_SEED", "PROPTEST_RNG_SEED"];
 
-/// How many tests of a group run at once, unless they keep the processors busy.
+/// How many tests of a group run concurrently, unless they are CPU-bound.
 const AT_ONCE: &str = "4";
 
-/// Suites that send thousands of requests, on stores where each takes milliseconds: for `--long`.
+/// Only `--long` runs these suites, which send thousands of requests that each take milliseconds.
 const SLOW: [&str; 4] = [
     "kubernetes::differential",
     "kubernetes::exclusion::never_two",
@@ -52,7 +50,7 @@ impl GroupRun<'_> {
             }
         }
         if is_empty {
-            return Err(io::Error::other("it has no test"));
+            return Err(io::Error::other("the group has no tests"));
         }
         Ok(())
     }
@@ -74,7 +72,7 @@ impl GroupRun<'_> {
         tests: &[&str],
         option: Option<&str>,
     ) -> io::Result<Vec<String>> {
-        // Without a name, a binary would run every test.
+        // Without a test name, the binary would run every test.
         if tests.is_empty() {
             return Ok(Vec::new());
         }
@@ -93,17 +91,17 @@ impl GroupRun<'_> {
                 self.result.tally.failed = self.result.tally.failed.saturating_sub(1);
             }
             let how = if passes { "passed" } else { "failed" };
-            self.remark(&format!("{failed} {how} after its server did not start"));
+            self.remark(&format!("{failed} {how} on a retry, after its server did not start"));
         }
         for (test, reason) in report::skips(&outcome.lines) {
-            // The test harness has no skips, and counted it as passed.
+            // The test harness cannot skip a test at run time, and counted it as passed.
             self.result.tally.passed = self.result.tally.passed.saturating_sub(1);
             self.skip(test, reason);
         }
         Ok(outcome.lines)
     }
 
-    /// The command for a binary. The names of tests follow.
+    /// Returns the command for a test binary. The caller appends the test names.
     fn command(&self, (binary, selection): (&Binary, &Selection)) -> io::Result<Command> {
         let root = self.setup.root;
         let mut command = processes::heedful(binary.path.as_os_str());

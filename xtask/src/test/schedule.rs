@@ -1,31 +1,31 @@
-//! Runs groups of tests side by side, as far as the machine has room for them.
+//! Runs test groups concurrently, as far as the machine has spare capacity.
 //!
 //! Most tests wait for a lease to expire, but some keep every core busy. So one job per core always
-//! runs, and more start only while the processors are partly idle.
+//! runs, and more start only while the CPUs are partly idle.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 use std::{fs, thread};
 
-/// How long the load is observed before an additional job starts.
+/// How long the CPU load is sampled before an additional job starts.
 const OBSERVATION: Duration = Duration::from_millis(600);
 
-/// An additional job starts if the processors were idle for this share of the time.
+/// An additional job starts if the CPUs were idle for more than this share of the time.
 const IDLE_PERCENT: u64 = 25;
 
-/// How many jobs run at once.
+/// How many jobs run concurrently.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Whatever the load.
+    /// The number at any load.
     pub always: usize,
-    /// On an idle machine.
+    /// The number on an idle machine.
     pub most: usize,
 }
 
 impl Limits {
     pub const ONE: Limits = Limits { always: 1, most: 1 };
 
-    /// The limits for this machine, with at most `most` jobs.
+    /// Returns the limits for this machine, with at most `max` jobs (default: two per core).
     pub fn of_machine(most: Option<usize>) -> Limits {
         let cores = thread::available_parallelism().map_or(1, usize::from);
         let most = most.unwrap_or(2 * cores).max(1);
@@ -33,13 +33,13 @@ impl Limits {
     }
 }
 
-/// Something to run.
+/// A unit of work for the scheduler.
 pub trait Job: Sync {
-    /// True if it keeps all processors busy. Two such jobs never run at once.
+    /// Returns true if the job keeps all CPUs busy. Two such jobs never run at once.
     fn is_busy(&self) -> bool;
 }
 
-/// Starts the jobs in their order, and passes each result to `done` on this thread.
+/// Starts the jobs in order, and passes each result to `on_done` on this thread.
 pub fn run<J: Job, R: Send>(
     jobs: &[J],
     limits: Limits,
@@ -79,10 +79,10 @@ pub fn run<J: Job, R: Send>(
     });
 }
 
-/// The time of all processors since the boot. Zero on a system without `/proc`.
+/// The time of all CPUs since boot. Zero on a system without `/proc`.
 #[derive(Clone, Copy, Debug)]
 struct Ticks {
-    /// Includes the time of processes with a low priority, which give way.
+    /// Includes the time of low-priority processes, which yield to others.
     idle: u64,
     total: u64,
 }
@@ -123,7 +123,7 @@ mod tests {
         let (events, pair) = (Mutex::new(Vec::new()), Barrier::new(2));
         let work = |job: &u32| {
             events.lock().unwrap().push(*job);
-            // The first busy job ends only once the light one has started.
+            // The first CPU-bound job finishes only after the light one has started.
             if *job != 101 {
                 pair.wait();
             }

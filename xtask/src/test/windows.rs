@@ -10,14 +10,15 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
-/// The unit tests and the engine suites. Those on Redis are ignored unless there is a server.
+/// Selects the unit tests and conformance suites, including those that need a Redis server.
 const RUST_TESTS: &str = "--no-fail-fast --lib --bins --test windows -- --include-ignored";
 
 impl GroupRun<'_> {
     pub(super) fn run_windows(&mut self) -> io::Result<()> {
         let root = self.setup.root;
         packages::install_missing(&packages::WINE)?;
-        // With a test among the targets, the dependencies get the same features as for all tests.
+        // With a test among the targets, the dependencies get the same features as in the test
+        // build.
         let mut build = cross::cargo(root, "zigbuild", cross::WINDOWS)?;
         succeed(build.args(cross::PORTABLE).args(["--bins", "--test", "windows"]))?;
         let built = tree::target(root).join(cross::WINDOWS).join("debug");
@@ -37,7 +38,7 @@ impl GroupRun<'_> {
         cargo.envs(wine).env("WINEDEBUG", "-all");
         cargo.env("CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER", "wine");
         cargo.env("LEASEHOLD_TEST_REDIS_URL", redis.url());
-        // Wine's server outlives its last program by some seconds.
+        // Wine's server outlives its last program by several seconds, so wait for it.
         let mut command = Command::new("sh");
         command.args(["-c", r#""$@"; code=$?; wineserver --wait; exit $code"#, "sh"]);
         command.arg(cargo.get_program()).args(cargo.get_args()).current_dir(root);
@@ -49,7 +50,7 @@ impl GroupRun<'_> {
     }
 }
 
-/// Builds the system library that Wine lacks into `folder`.
+/// Builds a replacement for the system library that Wine lacks, in `folder`.
 fn build_shim(root: &Path, folder: &Path) -> io::Result<()> {
     let mut zig = Command::new(cross::zig(root)?.join("zig"));
     zig.args(["cc", "-target", "x86_64-windows-gnu", "-shared", "-o"]);

@@ -10,8 +10,8 @@ const PARAMETERS_MAX: usize = 4;
 /// Functions whose parameters are set by a trait of another crate.
 const FOREIGN_SIGNATURES: [&str; 1] = ["verify_server_cert"];
 
-/// In the library, only `world` may use these. Clippy's `disallowed-methods` would also apply to
-/// the library's tests.
+/// In the library, only `world` may use these paths. Clippy's `disallowed-methods` would also apply
+/// to the library's tests.
 const WORLD_ONLY: &str = "std::time::Instant std::time::SystemTime std::thread::spawn \
     std::thread::sleep std::thread::Builder std::thread::scope std::thread::* tokio::time \
     tokio::spawn tokio::task::spawn tokio::task::spawn_blocking tokio::task::spawn_local \
@@ -21,7 +21,7 @@ const WORLD_ONLY: &str = "std::time::Instant std::time::SystemTime std::thread::
 const IMPURE: &str = "std::net std::fs std::env std::process std::thread std::io \
     std::time::Instant std::time::SystemTime";
 
-/// SQL with these beginnings belongs in a file of its own, if it has parameters or a condition.
+/// A statement with these keywords belongs in its own file if it has parameters or a condition.
 const SQL: [&str; 6] =
     ["SELECT ", "INSERT INTO ", "INSERT OR ", "UPDATE OR ", "DELETE FROM ", "CREATE TABLE "];
 
@@ -56,7 +56,7 @@ pub fn check(source: &Source) -> Vec<Violation> {
             report(*line, "SQL or Lua inside Rust", "move it to a file, and use `include_str!`");
         }
         if (is_library || is_pure) && text.starts_with("../") {
-            report(*line, "a file outside this folder", "a package has only its own files");
+            report(*line, "a file outside this crate", "a package contains only its own files");
         }
     }
     for (line, name) in source.undocumented_futures.iter().filter(|_| is_library) {
@@ -80,7 +80,6 @@ pub fn check(source: &Source) -> Vec<Violation> {
     found
 }
 
-/// Returns a note about a file over the soft limit.
 pub fn note(Source { path, lines, .. }: &Source) -> Option<String> {
     let is_over = (FILE_LINES_SOFT + 1..=FILE_LINES_MAX).contains(lines);
     is_over.then(|| format!("{path} has {lines} lines without tests, aim for {FILE_LINES_SOFT}"))

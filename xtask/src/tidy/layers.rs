@@ -1,10 +1,10 @@
-//! The dependencies between the modules of each crate: layers, and no cycle across folders.
+//! Checks that each crate's modules respect its layers, and form no cycle across directories.
 
 use super::Violation;
 use super::source::Source;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The top-level modules of a crate, top to bottom. A module uses only those that follow it.
+/// Each crate's top-level modules, highest layer first. A module may use only those after it.
 const LAYERS: [(&str, &str); 2] = [
     (
         "crates/leasehold/src/",
@@ -17,16 +17,16 @@ const LAYERS: [(&str, &str); 2] = [
     ),
 ];
 
-/// The library's modules that see an engine only through the contract in `engine`.
+/// The library's modules that may use an engine only through the trait in `engine`.
 const ENGINE_AGNOSTIC: [&str; 4] = ["blocking", "driver", "lock", "observers"];
 
-/// Folders whose children must not use each other, and the child that all of them may use.
+/// Directories whose children must not use each other, and the one child that all may use.
 const SIBLINGS: [(&str, &str); 2] = [("engines", "record"), ("commands", "")];
 
-/// A module: its crate's `src/` folder, and its path in the crate.
+/// A module: its crate's `src/` directory, and its path in the crate.
 type Module<'a> = (&'a str, Vec<&'a str>);
 
-/// For each file, the files that it uses, each with the first line that does.
+/// Maps each file to the files that it uses, each with the line of the first use.
 type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, usize>>;
 
 pub fn check(sources: &[Source]) -> Vec<Violation> {
@@ -46,7 +46,7 @@ pub fn check(sources: &[Source]) -> Vec<Violation> {
         for (&to, &line) in used {
             let is_cycle =
                 folder(from) != folder(to) && reach.get(to).is_some_and(|it| it.contains(from));
-            let cycle = "that closes a cycle across folders: move the shared part below both";
+            let cycle = "this forms a cycle across directories: move the shared part below both";
             let problem = forbidden(from, to).or(is_cycle.then_some(cycle));
             found.extend(problem.map(|fix| Violation::new(from, line, format!("uses {to}"), fix)));
         }
@@ -65,8 +65,8 @@ fn folder(file: &str) -> &str {
     file.rsplit_once('/').map_or("", |(folder, _)| folder)
 }
 
-/// Returns the file that defines `path`, following at most `hops` imports and re-exports. Returns
-/// `None` for a path into another crate.
+/// Returns the file that defines `path`, following at most `max_hops` imports and re-exports.
+/// Returns `None` for a path into another crate.
 fn resolve<'a>(
     modules: &BTreeMap<Module<'a>, &'a Source>,
     mut at: Module<'a>,
@@ -105,7 +105,7 @@ fn reachable<'a>(graph: &Graph<'a>, from: &'a str) -> BTreeSet<&'a str> {
     reached
 }
 
-/// Returns the rule that a dependency between two files breaks.
+/// Returns the rule that a dependency between two files violates, if any.
 fn forbidden(from: &str, to: &str) -> Option<&'static str> {
     let ((root, from), (_, to)) = (module(from)?, module(to)?);
     let (_, layers) = LAYERS.iter().find(|(folder, _)| *folder == root)?;
@@ -117,13 +117,13 @@ fn forbidden(from: &str, to: &str) -> Option<&'static str> {
         return Some("add the new module to the layers in xtask/src/tidy/layers.rs");
     };
     match (&from[..], &to[..]) {
-        _ if upper > lower => Some("a module uses only the layers below it"),
+        _ if upper > lower => Some("a module may use only the layers below it"),
         ([from, ..], ["engines", ..]) if ENGINE_AGNOSTIC.contains(from) => {
             Some("use the contract in `engine`, and let `client` choose the engine")
         }
         ([top, from, ..], [same, to, ..]) if top == same && from != to => {
             let are_apart = SIBLINGS.iter().any(|(folder, shared)| folder == top && shared != to);
-            are_apart.then_some("siblings do not use each other: move the shared part below both")
+            are_apart.then_some("siblings must not use each other: move the shared part below both")
         }
         _ => None,
     }
@@ -134,7 +134,6 @@ mod tests {
     use super::*;
     use crate::tree::TextFile;
 
-    /// Returns the files of a crate that break a rule.
     fn found(name: &str, files: &[(&str, &str)]) -> Vec<String> {
         let root = format!("crates/{name}/src/");
         let file = |(path, text): &(&str, &str)| TextFile::new(format!("{root}{path}"), *text);

@@ -1,10 +1,9 @@
-//! The dependencies between crates, read from their `Cargo.toml`.
+//! Checks the dependencies in each crate's `Cargo.toml`.
 
 use super::Violation;
 use crate::tree::TextFile;
 
-/// Each crate's folder, with the dependencies that it may have outside its tests. `*` stands for all
-/// crates that are not ours.
+/// Each crate's directory and allowed non-test dependencies. `*` allows all third-party crates.
 const RULES: [(&str, &[&str]); 7] = [
     ("crates/leasehold-core", &[]),
     ("crates/leasehold-wire", &["leasehold-core"]),
@@ -18,8 +17,7 @@ const RULES: [(&str, &[&str]); 7] = [
     ),
 ];
 
-/// The dependencies of the benchmark: the libraries that it compares, and those that it needs to
-/// run, to count and to draw.
+/// The libraries that the benchmarks compare, and those that run them, count and draw charts.
 const BENCH: [&str; 17] = [
     "leasehold",
     "leasehold-testkit",
@@ -50,14 +48,14 @@ pub fn check(file: &TextFile) -> Vec<Violation> {
         let is_free = allowed.contains(&"*") && !name.starts_with("leasehold");
         if !is_free && !allowed.contains(&name) {
             let what = format!("this crate may not depend on `{name}`");
-            let fix = "arrows point one way: see ARCHITECTURE.md";
+            let fix = "see the allowed dependencies in ARCHITECTURE.md";
             found.push(Violation::new(&file.path, line, what, fix));
         }
     }
     found
 }
 
-/// Returns the dependencies of a crate outside of its tests, each with its line number.
+/// Returns a crate's non-test dependencies, each with its line number.
 fn dependencies(manifest: &str) -> Vec<(usize, &str)> {
     let (mut section, mut found) = ("", Vec::new());
     for (number, line) in (1..).zip(manifest.lines().map(str::trim)) {

@@ -1,4 +1,4 @@
-//! Checks style and architecture: reports every line that breaks a rule, and how to correct it.
+//! Checks style and architecture: reports every line that violates a rule, and how to fix it.
 
 mod code;
 mod layers;
@@ -13,7 +13,7 @@ use source::Source;
 use std::fmt;
 use std::path::Path;
 
-/// A line that breaks a rule.
+/// A line that violates a rule.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Violation {
     pub path: String,
@@ -34,18 +34,18 @@ impl fmt::Display for Violation {
     }
 }
 
-/// The results of a check of the tree.
+/// The results of all checks.
 #[derive(Debug, Default)]
 pub struct Findings {
     pub violations: Vec<Violation>,
-    /// Notes for the reader, which are not failures.
+    /// Advice that does not fail the check.
     pub notes: Vec<String>,
 }
 
 /// Checks every rule on every file below `root`.
 ///
 /// # Errors
-/// Errors of the file system.
+/// Fails on an I/O error.
 pub fn check(root: &Path) -> std::io::Result<Findings> {
     Ok(check_files(&tree::text_files(root)?))
 }
@@ -74,10 +74,10 @@ fn check_files(files: &[TextFile]) -> Findings {
     Findings { violations, notes: sources.iter().filter_map(code::note).collect() }
 }
 
-/// Prints the findings. Returns true if the tree is tidy.
+/// Prints the findings. Returns true if there are no violations.
 ///
 /// # Errors
-/// Errors of the file system.
+/// Fails on an I/O error.
 pub fn run(root: &Path) -> std::io::Result<bool> {
     let findings = check(root)?;
     for note in &findings.notes {

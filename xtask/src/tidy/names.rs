@@ -1,12 +1,12 @@
-//! Type names: one name is one type in each crate.
+//! Checks that type names are unique within each crate.
 
 use super::Violation;
 use super::source::Source;
 
-/// The blocking twins of the library's types have the same names.
+/// The blocking API's types have the same names as their async counterparts.
 const TWINS: &str = "crates/leasehold/src/blocking";
 
-/// Each operating system has files for its own code in these folders.
+/// These directories have separate files for each operating system.
 const PLATFORMS: [&str; 3] = [
     "crates/leasehold/src/world/",
     "crates/leasehold-cli/src/os/",
@@ -15,7 +15,6 @@ const PLATFORMS: [&str; 3] = [
 
 const ENGINES: &str = "crates/leasehold/src/engines/";
 
-/// A type, and the place of its declaration.
 struct Type<'a> {
     name: &'a str,
     path: &'a str,
@@ -29,19 +28,18 @@ pub fn check(sources: &[Source]) -> Vec<Violation> {
         let earlier = types[..at].iter().find(|earlier| mixed_up(earlier, later));
         found.extend(earlier.map(|earlier| {
             let what = format!("`{}` is also a type of {}", later.name, earlier.path);
-            Violation::new(later.path, later.line, what, "give one a name of its own")
+            Violation::new(later.path, later.line, what, "rename one")
         }));
     }
     found
 }
 
-/// Returns the types that a file declares outside of functions, of types and of tests.
 fn types(source: &Source) -> impl Iterator<Item = Type<'_>> {
     source.types.iter().map(|(line, name)| Type { name, path: &source.path, line: *line })
 }
 
-/// Returns true if a reader can take one type for the other. Two types of one file and name are
-/// alternatives, or they would not compile.
+/// Returns true if a reader could confuse the two types. Two types with one name in one file are
+/// `cfg` alternatives, or they would not compile.
 fn mixed_up(one: &Type, other: &Type) -> bool {
     let exempt = one.path == other.path
         || [one, other].iter().any(|named| named.path.starts_with(TWINS))
@@ -49,13 +47,13 @@ fn mixed_up(one: &Type, other: &Type) -> bool {
     one.name == other.name && !exempt && sees(one.path, other.path)
 }
 
-/// Returns true if both files are of one crate, and not of two stores.
+/// Returns true if both files are in the same crate, and do not belong to different stores.
 fn sees(one: &str, other: &str) -> bool {
     let (one, other) = (name_space(one), name_space(other));
     one.starts_with(other) || other.starts_with(one)
 }
 
-/// Returns the folder in which a name has one meaning: that of a store, or of a crate.
+/// Returns the path within which a name must be unique: that of a store, or of a crate.
 fn name_space(path: &str) -> &str {
     let below = |folder: &str| {
         let end = path.strip_prefix(folder)?.find('/')?;
@@ -71,7 +69,7 @@ mod tests {
     use super::*;
     use crate::tree::TextFile;
 
-    /// Checks two files, given by path and code.
+    /// Checks two files, each given as path and code.
     fn found(one: (&str, &str), other: (&str, &str)) -> Vec<String> {
         let sources =
             [one, other].map(|(path, text)| Source::read(&TextFile::new(path, text)).unwrap());
@@ -88,8 +86,7 @@ mod tests {
 
         assert_eq!(
             found(("crates/a/src/x.rs", "pub struct Queue;"), ("crates/a/src/y/z.rs", other)),
-            ["crates/a/src/y/z.rs:3: `Queue` is also a type of crates/a/src/x.rs; \
-              give one a name of its own"]
+            ["crates/a/src/y/z.rs:3: `Queue` is also a type of crates/a/src/x.rs; rename one"]
         );
         assert!(!is_caught("crates/a/src/x.rs", "crates/b/src/x.rs"));
     }

@@ -1,15 +1,15 @@
-//! Lua and SQL files begin with a header that describes their input and output.
+//! Checks that Lua and SQL files start with a header that describes their input and output.
 
 use super::Violation;
 use crate::tree::TextFile;
 
-/// The parts of a Lua script's header besides its purpose, each with its possible wordings.
+/// The headings that a Lua header needs besides its purpose, each with its accepted wordings.
 const LUA_HEADER: [&[&str]; 4] = [&["keys"], &["argv"], &["returns"], &["complexity", "o("]];
 
-/// The parts of the header of a SQL statement with parameters, besides its purpose.
+/// The heading that the header of a SQL statement with parameters needs besides its purpose.
 const SQL_HEADER: [&[&str]; 1] = [&["params", "parameters", "arguments"]];
 
-/// A part of a script states that it is a part. Its header may leave the rest to the script.
+/// These words mark a file as a fragment of a script, whose header needs no headings.
 const FRAGMENT: [&str; 4] = ["fragment", "half", "put in front", "put behind"];
 
 pub fn check(file: &TextFile) -> Vec<Violation> {
@@ -29,16 +29,16 @@ pub fn check(file: &TextFile) -> Vec<Violation> {
     let mut found = Vec::new();
     let mut report = |what: &str, fix: &str| found.push(Violation::new(&file.path, 1, what, fix));
     if header.trim().is_empty() {
-        report("no purpose", "begin with a comment of one sentence on what it does");
+        report("no header", "begin with a one-sentence comment on what it does");
     }
     for heading in headings.iter().filter(|words| !has(words)) {
-        let what = format!("the header does not say `{}`", heading[0]);
-        report(&what, "say it in the header; `none` if there is none");
+        let what = format!("the header lacks `{}`", heading[0]);
+        report(&what, "add it, with `none` if it does not apply");
     }
     found
 }
 
-/// Returns the comment at the begin of the file. Skips a `#!` line and empty lines before it.
+/// Returns the comment at the start of the file, after any `#!` line and empty lines.
 fn header(text: &str) -> String {
     let lines = text.lines().skip_while(|line| line.starts_with("#!") || line.trim().is_empty());
     lines.map_while(|line| line.strip_prefix("--")).collect::<Vec<_>>().join("\n")

@@ -1,4 +1,4 @@
-//! What the checks need to know about a Rust file, collected with `syn`.
+//! Collects the facts about a Rust file that the checks need, using `syn`.
 
 use crate::tree::TextFile;
 use syn::punctuated::Punctuated;
@@ -6,7 +6,7 @@ use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
 use syn::{Attribute, Expr, FnArg, Item, Token, Type, UseTree};
 
-/// A path, a name or a text, with its line number.
+/// A line number with the path, name or string that is on that line.
 pub type Located = (usize, String);
 
 /// A parsed Rust file. Only `functions` and `lines` include anything from tests.
@@ -26,7 +26,6 @@ pub struct Source {
     pub calls: Vec<Located>,
     /// The public async functions that have no `# Cancel safety` section.
     pub undocumented_futures: Vec<Located>,
-    /// The line of each async function or block.
     pub asyncs: Vec<usize>,
     /// Each function with its number of parameters. `self` is not counted, and tuple fields are.
     pub functions: Vec<(Located, usize)>,
@@ -38,7 +37,7 @@ impl Source {
     /// Parses a file.
     ///
     /// # Errors
-    /// The first syntax error.
+    /// Returns the first syntax error.
     pub fn read(file: &TextFile) -> syn::Result<Source> {
         let (path, lines) = (file.path.clone(), file.text.lines().count());
         let mut source = Source { in_test: is_test_file(&path), path, lines, ..Source::default() };
@@ -143,7 +142,7 @@ impl Visit<'_> for Source {
         visit::visit_path(self, path);
     }
 
-    /// Looks into the macros whose arguments are expressions, such as `format!`.
+    /// Visits the arguments of macros that take expressions, such as `format!`.
     fn visit_macro(&mut self, call: &syn::Macro) {
         let arguments = call.parse_body_with(Punctuated::<Expr, Token![,]>::parse_terminated);
         arguments.iter().flatten().for_each(|argument| self.visit_expr(argument));
@@ -155,7 +154,7 @@ impl Visit<'_> for Source {
     fn visit_visibility(&mut self, _: &syn::Visibility) {}
 }
 
-/// Returns true for test files and their fixtures, and for the conformance suites, which are tests that ship.
+/// Returns true for tests, their fixtures, and the conformance suites, which are shipped tests.
 pub fn is_test_file(path: &str) -> bool {
     let names = ["tests", "benches", "examples", "conformance", "tests.rs", "conformance.rs"];
     path.split('/').any(|part| names.contains(&part) || part == "leasehold-testkit")

@@ -1,9 +1,9 @@
-//! The rules for the text of any file, and for its name.
+//! Checks the text and the name of every file.
 
 use super::Violation;
 use crate::tree::TextFile;
 
-/// Words that mark unfinished work. They are split here, so that this file does not report itself.
+/// Markers of unfinished work. They are split so that this file does not report itself.
 const UNFINISHED: [&str; 3] = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("X", "XX")];
 
 /// Paths and registries that are only valid on the machine where they were written.
@@ -52,7 +52,7 @@ pub fn check(file: &TextFile) -> Vec<Violation> {
     found
 }
 
-/// Finds each `foo.rs` under `src/` that has a folder `foo/` beside it.
+/// Reports each `foo.rs` under `src/` that has a sibling directory `foo/`.
 pub fn check_module_files(files: &[TextFile]) -> impl Iterator<Item = Violation> {
     files.iter().filter(|file| file.path.contains("/src/")).filter_map(|file| {
         let folder = format!("{}/", file.path.strip_suffix(".rs")?);

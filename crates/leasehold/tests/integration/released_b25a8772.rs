@@ -1,6 +1,6 @@
-//! A change that breaks this program breaks programs of users.
+//! Compatibility tests for the API that commit b25a8772 added after `released_bebb3f0`.
 //!
-//! It uses what the library offered at commit b25a8772 beyond `released_bebb3f0`. It is never edited.
+//! A change that breaks them breaks users' programs. Never edit an assertion or a library call.
 #![cfg(all(feature = "redis", feature = "sqlite"))]
 #![allow(deprecated, reason = "an old name still works")]
 
@@ -10,7 +10,7 @@ use leasehold::{
 };
 use std::time::Duration;
 
-/// No lease ends while a test runs.
+/// Long enough that no lease expires during a test.
 const HOUR: Duration = Duration::from_secs(3600);
 
 fn store() -> (tempfile::TempDir, String) {

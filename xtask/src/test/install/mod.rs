@@ -1,4 +1,4 @@
-//! Installs the program and the libraries as users do, outside of the checkout, and tries them.
+//! Installs the CLI and the libraries as users do, outside of the checkout, and smoke-tests them.
 
 use crate::docs::{self, Check};
 use crate::{processes, python, tree};
@@ -7,33 +7,32 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
 
-/// The time limit of one way.
 const WAY_MAX: Duration = Duration::from_secs(60 * 60);
 
-/// A way to install: its name, and a script that runs in an empty folder. `$SOURCE` is the address of
-/// the checkout, of which cargo takes the last commit.
+/// An installation method: its name, and a script that runs in an empty directory. `$SOURCE` is the
+/// checkout's URL, from which Cargo takes the last commit.
 type Way = (&'static str, &'static str);
 
-/// The way that compiles nothing.
+/// The only method that compiles nothing.
 pub const WHEEL: Way = ("pip install", include_str!("pip.sh"));
 
-/// The ways that compile our crates again, but reuse most dependencies.
+/// These methods recompile our crates, but reuse most dependencies.
 pub const FROM_GIT: [Way; 2] = [
     ("cargo install --git", include_str!("program.sh")),
     ("cargo add --git", include_str!("library.sh")),
 ];
 
-/// All of these but the wheel compile the dependencies again too.
+/// Except for the wheel, these methods also recompile the dependencies.
 pub const PACKAGES: [Way; 3] = [
     WHEEL,
     ("cargo package", include_str!("packages.sh")),
     ("pip install git", include_str!("pip_git.sh")),
 ];
 
-/// Tries the ways in `place`. The wheel gets the debug program, which was built already.
+/// Tests each method in `temp_dir`. The wheel contains the debug binary, which is already built.
 ///
 /// # Errors
-/// Errors of the file system, and of packing the wheel.
+/// Fails on an I/O error, or if the wheel cannot be packed.
 pub fn check(root: &Path, place: &Path, ways: &[Way]) -> io::Result<Vec<Check>> {
     let place = place.join("install");
     let target = tree::target(root);
@@ -55,7 +54,7 @@ pub fn check(root: &Path, place: &Path, ways: &[Way]) -> io::Result<Vec<Check>> 
         let wrong = if outcome.success() {
             left.first().map(|process| format!("left {} running", process.what))
         } else {
-            Some(format!("ended with {:?}{}", outcome.status, outcome.tail()))
+            Some(format!("failed with {:?}{}", outcome.status, outcome.tail()))
         };
         checks.push(Check { what: way.into(), wrong });
     }

@@ -1,4 +1,4 @@
-//! The same for code without async.
+//! The blocking API for semaphores, read-write locks, lock sets and elections.
 
 use crate::released_bebb3f0::{HOUR, LONG};
 use leasehold::Released;

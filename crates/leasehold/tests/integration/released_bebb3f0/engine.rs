@@ -1,4 +1,4 @@
-//! For authors of engines: the methods and the suites for permits and changes.
+//! The API for engine authors: the methods and conformance suites for permits and watches.
 
 use crate::released_bebb3f0::{HOUR, LONG};
 use leasehold::conformance::{Pending, SUITES, Store, permits, readers};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// An engine that has a warning, and leaves all else to a store in memory.
+/// An engine that reports a warning and delegates everything else to an in-memory store.
 #[derive(Debug)]
 struct OwnEngine(Arc<dyn Engine>);
 
@@ -93,7 +93,6 @@ fn what_an_engine_tells() {
     EventSender::new(|_| panic!("a capacity is not an event")).capacity(ClaimId::new(7, 1), 2);
 }
 
-/// A fixture for the suites.
 struct Fixture(MemoryStore, World);
 
 impl Store for Fixture {
@@ -115,7 +114,7 @@ impl Store for Fixture {
     }
 }
 
-/// Checks that each suite is a function of its topic, and is listed. `conformance` runs them all.
+/// Checks that each suite exists in its topic's module and in `SUITES`. `conformance` runs them.
 macro_rules! are_listed {
     ($store:expr, $topic:ident: $($suite:ident),*) => {$(
         drop($topic::$suite($store));

@@ -1,4 +1,4 @@
-//! `Fence`, and what refuses a late holder by it.
+//! `Fence`, and the checks that use it to reject writes from a stale holder.
 
 use crate::support::redis::RedisServer;
 use leasehold::fence::{Checker, Fence, FencedWrite, RedisFence, SqlFence};

@@ -1,4 +1,4 @@
-//! Semaphores, read-write locks, sets of locks and elections.
+//! Semaphores, read-write locks, lock sets and elections.
 
 use crate::released_bebb3f0::{HOUR, LONG};
 use leasehold::{
@@ -36,7 +36,7 @@ async fn a_semaphore() {
     assert_eq!(client.semaphore("a", 0).unwrap_err().kind(), ErrorKind::Config);
 }
 
-/// Sends the numbers of each `What::Capacity`.
+/// Sends the permit counts of each capacity event to a channel.
 struct Capacities(Sender<(u32, u32)>);
 
 impl Observer for Capacities {

@@ -1,7 +1,6 @@
-//! A change that breaks this program breaks programs of users.
+//! Compatibility tests for the API that commit bebb3f0 added after `released_f572e2c`.
 //!
-//! It uses all that the library offered at commit bebb3f0 beyond `released_f572e2c`. It is never
-//! edited.
+//! A change that breaks them breaks users' programs. Never edit an assertion or a library call.
 #![cfg(all(
     feature = "conformance",
     feature = "etcd",
@@ -28,5 +27,5 @@ use std::time::Duration;
 /// Longer than any step takes on a busy machine.
 const LONG: Duration = Duration::from_secs(60);
 
-/// No lease ends while a test runs.
+/// Long enough that no lease expires during a test.
 const HOUR: Duration = Duration::from_secs(3600);

@@ -1,4 +1,4 @@
-//! The URLs of other clients, buckets and Kubernetes.
+//! URLs in the syntax of other client libraries, object storage and Kubernetes.
 
 use crate::released_bebb3f0::HOUR;
 use crate::support::redis::RedisServer;
@@ -7,7 +7,7 @@ use leasehold::engines::{COMPILED, clean_url, kubernetes, objects};
 use leasehold::{Client, ErrorKind};
 use tokio::net::TcpSocket;
 
-/// URLs of one database of one Redis server.
+/// Equivalent URLs for one Redis database.
 const REDIS: [&str; 5] = [
     "valkey://HOST/2",
     "REDIS://HOST?DB=2",
@@ -16,7 +16,7 @@ const REDIS: [&str; 5] = [
     "redis://HOST/2?family=4&dial_timeout=3&maxRetriesPerRequest=2",
 ];
 
-/// URLs that are understood. No server listens there.
+/// Valid URLs at which no server listens.
 const URLS: [&str; 25] = [
     "redis://:p@s/s@HOST/2",
     "redis+socket:///no/such.sock",
@@ -45,7 +45,7 @@ const URLS: [&str; 25] = [
     "zk://me:p@HOST,HOST",
 ];
 
-/// URLs with a file that is read before the connection, and does not exist.
+/// URLs that name a missing CA file, which is read before connecting.
 const TLS_URLS: [&str; 7] = [
     "valkeys://HOST?ca=/no/ca.pem",
     "redis+tls://HOST?ssl_ca_certs=/no/ca.pem",
@@ -60,7 +60,7 @@ fn at(url: &str, port: u16) -> String {
     url.replace("HOST", "127.0.0.1:PORT").replace("PORT", &port.to_string())
 }
 
-/// Returns a port that refuses connections, and the socket that keeps others from taking it.
+/// Returns a port that refuses connections, and the socket that reserves it.
 fn closed_port() -> (u16, TcpSocket) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -106,7 +106,7 @@ fn the_url_of_another_client_becomes_the_usual_one() {
     assert_eq!(clean_url("\"redis://h\"").unwrap_err().kind(), ErrorKind::Config);
 }
 
-/// The CLI's test of the same name has the other URLs of these engines.
+/// The CLI's `released_bebb3f0::clouds` covers the other URLs of these engines.
 #[tokio::test]
 async fn buckets_and_kubernetes() {
     let (port, _socket) = closed_port();

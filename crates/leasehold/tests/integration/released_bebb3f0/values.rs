@@ -1,4 +1,4 @@
-//! Constants, old names, and the traits of the types.
+//! Constants, deprecated names, and the traits that public types implement.
 
 use leasehold::fence::{Checker, Fence, FencedWrite, RedisFence, SqlFence};
 use leasehold::world::World;
@@ -51,7 +51,7 @@ fn old_names() {
     assert_eq!(Failure::Spent, Failure::GrantTooLate);
 }
 
-/// The compiler checks these.
+/// Compile-time checks of trait bounds.
 const _: () = {
     const fn shared<T: Debug + Send + Sync + 'static>() {}
     const fn handle<T: Clone + Debug + Send + Sync + 'static>() {}

@@ -1,4 +1,4 @@
-//! The same for code without async.
+//! The blocking API for clients, mutexes, guards and detached holds.
 
 use crate::released_f572e2c::{HOUR, LONG};
 use leasehold::blocking::{Claimed, Client, Guard, Mutex};

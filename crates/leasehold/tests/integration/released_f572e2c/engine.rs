@@ -1,4 +1,4 @@
-//! For authors of engines: the contract, the clock and threads, and the suites.
+//! The API for engine authors: the `Engine` trait, clock and threads, and conformance suites.
 
 use crate::released_f572e2c::LONG;
 use leasehold::conformance::{Pending, Requester, SUITES, Store, Suite};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-/// An engine that refuses one lock, and leaves all others to a store in memory.
+/// An engine that rejects one lock and delegates all others to an in-memory store.
 #[derive(Debug)]
 struct OwnEngine(Arc<dyn Engine>);
 
@@ -32,7 +32,7 @@ impl OwnEngine {
     }
 }
 
-/// Without `_`: an event more would break engines that tell them apart.
+/// The match has no wildcard, because a new variant would break engines that match exhaustively.
 fn word(event: &Event) -> &'static str {
     match event {
         Event::Reply { claim: _, number: _, reply: _ } => "reply",
@@ -123,7 +123,7 @@ fn what_an_engine_can_do() {
 #[test]
 fn what_an_engine_shows() {
     let client = ClientInfo { host: "h".into(), pid: 7, program: "p".into(), label: None };
-    // Other versions read this in the store.
+    // Other versions read this JSON from the store.
     let text = r#"{"host":"h","pid":7,"program":"p"}"#;
     assert_eq!(serde_json::to_string(&client).unwrap(), text);
     assert_eq!(serde_json::from_str::<ClientInfo>(text).unwrap(), client);
@@ -148,7 +148,6 @@ fn what_an_engine_shows() {
     assert_eq!(lock.holders[0].state, ClaimState::default());
 }
 
-/// A fixture for the suites.
 struct Fixture(MemoryStore, World);
 
 impl Store for Fixture {
@@ -170,7 +169,7 @@ impl Store for Fixture {
     }
 }
 
-/// The names of the suites of a topic.
+/// Expands to an array of the suites' names, as `topic::suite`.
 macro_rules! names_of {
     ($($topic:ident: [$($suite:ident),* $(,)?])*) => {
         [$($(concat!(stringify!($topic), "::", stringify!($suite))),*),*]

@@ -84,7 +84,7 @@ async fn a_guard() {
     assert_eq!(guard.release().await.unwrap(), Released::Released);
 }
 
-/// Without `_`: a state more would break programs that tell them apart.
+/// The match has no wildcard, because a new variant would break programs that match exhaustively.
 fn word(state: GuardState) -> &'static str {
     match state {
         GuardState::Held => "held",

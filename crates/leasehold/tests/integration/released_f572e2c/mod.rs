@@ -1,7 +1,6 @@
-//! A change that breaks this program breaks programs of users.
+//! Compatibility tests for the whole API at commit f572e2c, in the order of its documentation.
 //!
-//! It uses all that the library offered at commit f572e2c, ordered as in its documentation. It is
-//! never edited, except to add what a later release offers.
+//! A change that breaks them breaks users' programs. Never edit an assertion or a library call.
 #![cfg(all(
     feature = "conformance",
     feature = "diagnose",
@@ -31,5 +30,5 @@ use std::time::Duration;
 /// Longer than any step takes on a busy machine.
 const LONG: Duration = Duration::from_secs(60);
 
-/// No lease ends while a test runs.
+/// Long enough that no lease expires during a test.
 const HOUR: Duration = Duration::from_secs(3600);

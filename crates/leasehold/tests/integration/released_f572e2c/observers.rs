@@ -1,4 +1,4 @@
-//! `Observer`, and those that are ready to use.
+//! The `Observer` trait and the built-in observers.
 
 use crate::released_f572e2c::LONG;
 use leasehold::observers::{Metrics, Tracing};
@@ -8,7 +8,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Sends one word for each event.
+/// Sends the name of each event to a channel.
 struct Words(Mutex<Sender<&'static str>>);
 
 impl Observer for Words {

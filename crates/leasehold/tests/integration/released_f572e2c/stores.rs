@@ -1,4 +1,4 @@
-//! The stores: all URLs with all their options, and the engines behind them.
+//! Every store's URLs with all their options, and the engines that they open.
 
 use crate::released_f572e2c::{HOUR, LONG};
 use crate::support::redis::RedisServer;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// URLs that are understood. No server listens there.
+/// Valid URLs at which no server listens.
 const URLS: [&str; 14] = [
     "redis://me:p%40ss@127.0.0.1:1/3?prefix=app%3A",
     "redis+unix:///no/such.sock?db=3&user=me&password=p&prefix=app%3A",
@@ -36,7 +36,7 @@ const URLS: [&str; 14] = [
     "zookeeper://me:p%40ss@127.0.0.1:1,127.0.0.1:2/app?tls=off",
 ];
 
-/// The same with TLS. They name a file that does not exist.
+/// Valid TLS URLs that name a missing CA file.
 const TLS_URLS: [&str; 12] = [
     "rediss://127.0.0.1:1?ca=/no/ca.pem",
     "rediss+sentinel://127.0.0.1:1/mymaster?ca=/no/ca.pem",
@@ -81,7 +81,6 @@ async fn engines() {
     assert_eq!(servers("redlock://a,b:2,c/3").unwrap()[1], "redis://b:2/3");
 }
 
-/// Connects by `engine`, where no server listens.
 async fn refuses<F>(engine: impl FnOnce(Context) -> F)
 where
     F: Future<Output = Result<Arc<dyn Engine>, Error>>,

@@ -13,7 +13,7 @@ fn names() {
     let name = ResourceName::of("order", "123", "pay").unwrap();
     assert_eq!((name.as_str(), name.to_string().as_str()), ("order:123:pay", name.as_ref()));
     assert_eq!(name.stripe("buyer 42", 1).unwrap().as_str(), "order:123:pay#0/1");
-    // Every process must find the same stripe, whatever its version.
+    // Every version must map a key to the same stripe.
     let stock = ResourceName::new("stock:7").unwrap();
     assert_eq!(stock.stripe("buyer 42", 16).unwrap().as_str(), "stock:7#2/16");
 
@@ -47,7 +47,7 @@ fn policies() {
     assert!(why.to_string().starts_with("ttl must be at least 400ms"), "{why}");
 }
 
-/// Without `_`: a choice more would break programs that tell them apart.
+/// The matches have no wildcard, because a new variant would break exhaustive matches by users.
 #[test]
 fn choices_of_a_policy() {
     let renewal = |renewal| match renewal {

@@ -1,4 +1,4 @@
-//! An engine over `memory` that breaks one rule. The suites must detect it.
+//! An in-memory engine with one deliberate bug, which the conformance suites must detect.
 
 use futures_util::FutureExt;
 use leasehold::conformance::{Pending, Store};
@@ -17,10 +17,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// The rule that is broken.
+/// The rule that the engine violates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
-    /// None: the wrapper itself must pass.
+    /// No bug: the wrapper itself must pass the suites.
     None,
     GrantsEverybody,
     BusyTakesAPlace,
@@ -65,7 +65,7 @@ pub enum Flaw {
     NeverSaysThatOthersWait,
 }
 
-/// A fresh store whose clients all break the same rule.
+/// Opens a fresh store whose clients all have the same flaw.
 pub fn open(flaw: Flaw) -> impl Store {
     let ledger = Arc::new(Mutex::new(Ledger::default()));
     Fixture {
@@ -83,18 +83,14 @@ struct Fixture {
     ledger: Arc<Mutex<Ledger>>,
 }
 
-/// The shared state of the broken clients of one store.
 #[derive(Default)]
 struct Ledger {
-    /// The last call of each claim.
     calls: BTreeMap<ClaimId, Request>,
-    /// The first token of each claim.
     first: BTreeMap<ClaimId, Token>,
     counters: BTreeMap<String, u64>,
-    /// When a lease ends that renewals shorten.
+    /// The lease expiry of each claim, for `RenewalShortens`.
     ends: BTreeMap<ClaimId, Instant>,
     grants: u64,
-    /// The first tokens that were set aside.
     block: Option<Block>,
 }
 
@@ -116,7 +112,7 @@ impl Store for Fixture {
     fn patience(&self) -> Duration {
         match self.flaw {
             Flaw::None => Duration::from_secs(30),
-            // Suites wait for events that this engine never sends, so keep the wait short.
+            // Suites wait for events that this engine never sends, so keep the timeout short.
             _ => Duration::from_secs(3),
         }
     }
@@ -134,7 +130,7 @@ struct Broken {
 
 impl std::fmt::Debug for Broken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Broken").field("flaw", &self.flaw).finish_non_exhaustive()
+        f.debug_struct("BrokenEngine").field("flaw", &self.flaw).finish_non_exhaustive()
     }
 }
 
@@ -197,7 +193,6 @@ impl Engine for Broken {
     }
 }
 
-/// Changes the events as the flaw demands.
 fn bent(events: EventSender, flaw: Flaw) -> EventSender {
     let outer = events.clone();
     let bent = EventSender::new(move |mut event| {
@@ -222,21 +217,21 @@ impl Broken {
     fn claim(&self, request: Request) -> Result<ClaimReply, Error> {
         match self.inner.send(request) {
             Some(Reply::Claim(reply)) => reply,
-            other => panic!("a store in memory answers at once, got {other:?}"),
+            other => panic!("the in-memory store must reply immediately, got {other:?}"),
         }
     }
 
     fn renew(&self, request: Request) -> Result<RenewReply, Error> {
         match self.inner.send(request) {
             Some(Reply::Renew(reply)) => reply,
-            other => panic!("a store in memory answers at once, got {other:?}"),
+            other => panic!("the in-memory store must reply immediately, got {other:?}"),
         }
     }
 
     fn release(&self, request: Request) -> Result<ReleaseReply, Error> {
         match self.inner.send(request) {
             Some(Reply::Release(reply)) => reply,
-            other => panic!("a store in memory answers at once, got {other:?}"),
+            other => panic!("the in-memory store must reply immediately, got {other:?}"),
         }
     }
 
@@ -244,7 +239,7 @@ impl Broken {
         self.inner
             .inspect(resource.clone(), Instant::FAR)
             .now_or_never()
-            .expect("a store in memory answers at once")
+            .expect("the in-memory store replies immediately")
     }
 
     fn broken_claim(&self, mut call: Request) -> Result<ClaimReply, Error> {
@@ -277,7 +272,6 @@ impl Broken {
         })
     }
 
-    /// Changes a grant as the flaw demands.
     fn bent(&self, call: &Request, mut grant: Grant, ttl: Duration) -> Grant {
         let mut ledger = self.ledger.lock().unwrap();
         grant.bound = LeaseSpan::FromSend(ttl);
@@ -385,7 +379,7 @@ impl Broken {
         })
     }
 
-    /// Keeps others out even though the lease is over.
+    /// Starts a cooldown even though the lease has already expired.
     fn haunt(&self, call: Request) -> Result<ReleaseReply, Error> {
         let mut again = self.ledger.lock().unwrap().calls[&call.claim].clone();
         self.release(ending(call.clone(), ReleaseMode::RevokeNow))?;
@@ -403,7 +397,7 @@ impl Broken {
         Ok(inspection.waiters.iter().any(|waiter| waiter.claim == Some(call.claim)))
     }
 
-    /// True if other claims hold the resource, with any number of permits.
+    /// Returns true if another claim holds the resource, with any number of permits.
     fn holds(&self, call: &Request) -> Result<bool, Error> {
         let holder = self.holder(&call.resource)?;
         Ok(holder.is_some_and(|holder| holder != call.claim))
@@ -414,7 +408,6 @@ impl Broken {
         Ok(inspection.holders.first().and_then(|holder| holder.claim))
     }
 
-    /// Ends all holds of this client.
     fn end_all(&self) {
         let ledger = self.ledger.lock().unwrap();
         for call in ledger.calls.values().filter(|call| call.claim.client() == self.client) {
@@ -429,7 +422,6 @@ impl Broken {
         Grant { claim: call.claim, token, spare: 0, bound: LeaseSpan::FromSend(call.terms.ttl) }
     }
 
-    /// The resource that this engine takes `resource` for.
     fn named(&self, resource: &ResourceName) -> ResourceName {
         let name = resource.as_str();
         let taken_for = match self.flaw {
@@ -450,7 +442,6 @@ fn waits(request: &Request) -> bool {
     matches!(request.operation, Operation::Claim(ask) if ask.wait)
 }
 
-/// The same claim, which waits or does not.
 fn waiting(mut request: Request, wait: bool) -> Request {
     if let Operation::Claim(ask) = &mut request.operation {
         ask.wait = wait;

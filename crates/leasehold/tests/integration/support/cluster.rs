@@ -1,4 +1,4 @@
-//! A Cluster of Redis: three shards, each with a replica if wanted.
+//! A Redis Cluster with three shards and optional replicas.
 
 use super::redis::RedisServer;
 use leasehold_testkit::process::free_port;
@@ -7,15 +7,14 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 pub struct RedisCluster {
-    /// The first three are the primaries at the start.
+    /// The first three are the initial primaries.
     pub nodes: Vec<RedisServer>,
 }
 
-/// How many shards there are.
 pub const SHARDS: usize = 3;
 
 impl RedisCluster {
-    /// Three primaries, each with so many replicas. A node counts as down after a second.
+    /// Starts three primaries with `replicas` replicas each. The node timeout is one second.
     pub fn start(replicas: usize) -> RedisCluster {
         let nodes: Vec<RedisServer> =
             (0..SHARDS * (1 + replicas)).map(|_| RedisCluster::start_node()).collect();
@@ -36,7 +35,7 @@ impl RedisCluster {
         });
         for (at, node) in cluster.nodes[SHARDS..].iter().enumerate() {
             let id: String = cluster.nodes[at % SHARDS].query(&["CLUSTER", "MYID"]);
-            // The node may not have heard of its primary's slots yet.
+            // The node may not know its primary's slots yet.
             cluster.wait_until_node(node, |node| {
                 redis::cmd("CLUSTER").arg("REPLICATE").arg(&id).exec(&mut node.connection()).is_ok()
             });
@@ -54,7 +53,7 @@ impl RedisCluster {
         cluster
     }
 
-    /// A node that knows no other.
+    /// Starts a node that has not joined a cluster.
     pub fn start_node() -> RedisServer {
         let bus = free_port().to_string();
         RedisServer::start_with(&[
@@ -87,14 +86,14 @@ impl RedisCluster {
         format!("redis+cluster://{}", hosts.join(","))
     }
 
-    /// A resource whose lock is on this shard, as long as no slot has moved.
+    /// Returns a resource name that maps to `shard`, unless slots have moved.
     pub fn name_on(&self, shard: usize, number: usize) -> String {
         let names = (0..).map(|at| format!("r{number}-{at}"));
         let on = |name: &String| usize::from(slot(&format!("leasehold:{name}"))) * SHARDS / SLOTS;
         names.into_iter().find(|name| on(name) == shard).unwrap()
     }
 
-    /// First and last slot of each range, and its node, as `seen_by` a node.
+    /// Returns each slot range as `node` sees it: first slot, last slot and index of the primary.
     fn ranges(&self, seen_by: &RedisServer) -> Vec<(u16, u16, usize)> {
         let ranges: Vec<(u16, u16, Vec<redis::Value>)> = seen_by
             .query::<Vec<Vec<redis::Value>>>(&["CLUSTER", "SLOTS"])
@@ -124,7 +123,7 @@ impl RedisCluster {
         self.move_keys(slot, from, to);
     }
 
-    /// From now on, each key of the slot may be on either node.
+    /// Starts a migration, during which each key of the slot may be on either node.
     pub fn begin_to_move(&self, slot: u16, from: usize, to: usize) {
         let id = |at: usize| self.nodes[at].query::<String>(&["CLUSTER", "MYID"]);
         let (slot, from_id, to_id) = (slot.to_string(), id(from), id(to));
@@ -133,7 +132,7 @@ impl RedisCluster {
         source.query::<()>(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &to_id]);
     }
 
-    /// Moves the keys, and then the slot.
+    /// Moves the keys, then assigns the slot to the target node.
     pub fn move_keys(&self, slot: u16, from: usize, to: usize) {
         let to_id: String = self.nodes[to].query(&["CLUSTER", "MYID"]);
         let (slot, source, target) = (slot.to_string(), &self.nodes[from], &self.nodes[to]);
@@ -147,7 +146,7 @@ impl RedisCluster {
                 source.query::<String>(&["MIGRATE", "127.0.0.1", &port, &key, "0", "5000"]);
             }
         }
-        // The new owner first. The others would hear of it later.
+        // Update the new owner first. The other nodes would only learn of the move later.
         let others = self.primaries().into_iter().filter(|node| ![from, to].contains(node));
         for node in [to, from].into_iter().chain(others) {
             self.nodes[node].query::<()>(&["CLUSTER", "SETSLOT", &slot, "NODE", &to_id]);

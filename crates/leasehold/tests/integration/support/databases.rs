@@ -42,7 +42,7 @@ impl Database {
         }
     }
 
-    /// Returns a proxy, and the URL that leads through it.
+    /// Returns a proxy, and a URL that connects through it.
     pub fn proxy(&self) -> (Proxy, String) {
         let url = self.url();
         let port = url.rsplit([':', '/']).nth(1).unwrap();
@@ -51,7 +51,7 @@ impl Database {
         (proxy, url)
     }
 
-    /// Runs a statement in which `{table}` stands for the table of the locks.
+    /// Runs a statement, with `{table}` replaced by the name of the lock table.
     pub fn query(&self, sql: &str) -> Vec<String> {
         match self {
             Database::Postgres(server) | Database::Pooled(_, server) => {
@@ -61,7 +61,7 @@ impl Database {
         }
     }
 
-    /// A counter that rises with each commit that writes.
+    /// Returns a counter that increases with each commit that writes.
     pub fn commits(&self) -> u64 {
         let rows = self.query(match self {
             Database::Mysql(_) => "SHOW GLOBAL STATUS LIKE 'Com_insert'",
@@ -70,8 +70,8 @@ impl Database {
         rows[0].rsplit('\t').next().unwrap().parse().unwrap()
     }
 
-    /// Runs the transaction check of each guard in a transaction, which stays open until the result
-    /// is dropped. On MySQL it also locks the gap in which the name `gap:` would lie.
+    /// Runs each guard's transaction check in a transaction that stays open until the result is
+    /// dropped. On MySQL, it also takes the gap lock that covers the name `gap:`.
     pub async fn block(&self, guards: &[Guard]) -> Box<dyn Any> {
         macro_rules! check_all {
             ($connection:expr) => {{

@@ -1,4 +1,4 @@
-//! A private etcd server, and the engine on it.
+//! The etcd fixture for the conformance suites.
 
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
@@ -9,7 +9,7 @@ pub use leasehold_testkit::etcd::EtcdServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// A store of its own: a fresh prefix on a server that this test process shares.
+/// Opens an isolated store: a fresh prefix on a server that all tests of this process share.
 pub fn open() -> impl Store {
     static SERVER: OnceLock<EtcdServer> = OnceLock::new();
     static PREFIXES: AtomicU32 = AtomicU32::new(0);

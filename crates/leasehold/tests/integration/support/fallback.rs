@@ -1,4 +1,4 @@
-//! Two private stores in this process's memory, one of them as the fallback of the other.
+//! The fallback fixture: two in-memory stores, one of which is the other's fallback.
 
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
@@ -8,7 +8,6 @@ use leasehold::world::World;
 use leasehold::{Instant, ResourceName, Timing};
 use std::sync::Arc;
 
-/// A fresh pair of stores.
 pub fn open() -> impl Store {
     Fixture {
         name: format!("fallback {:x}", World::unique()),
@@ -28,12 +27,12 @@ impl Store for Fixture {
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
         Box::pin(async move {
-            // The suites have leases of up to some hours.
+            // The suites use leases of up to several hours.
             let second = format!("memory:{} database?access_lease_ms=86400000", self.name);
             let first = format!("memory:{}", self.name);
             let engine =
                 open_with_fallback(&first, (second.into(), Timing::default()), context).await;
-            engine.unwrap_or_else(|error| panic!("both stores are there: {error}"))
+            engine.unwrap_or_else(|error| panic!("both stores must open: {error}"))
         })
     }
 

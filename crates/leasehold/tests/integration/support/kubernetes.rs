@@ -1,4 +1,4 @@
-//! A namespace of a private API server, and the engine on it.
+//! The Kubernetes fixture for the conformance suites.
 
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
@@ -8,7 +8,7 @@ use leasehold::world::World;
 pub use leasehold_testkit::kubernetes::KubeServer;
 use std::sync::{Arc, OnceLock};
 
-/// The namespace that this test process shares: each suite has locks of its own.
+/// Opens the namespace that all tests of this process share. Each suite uses its own lock names.
 pub fn open() -> impl Store {
     static SERVER: OnceLock<KubeServer> = OnceLock::new();
     let server = SERVER.get_or_init(KubeServer::start);

@@ -1,4 +1,4 @@
-//! A private store in this process's memory.
+//! The in-memory fixture for the conformance suites.
 
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
@@ -6,7 +6,6 @@ use leasehold::engines::memory::MemoryStore;
 use leasehold::world::World;
 use std::sync::Arc;
 
-/// A fresh store.
 pub fn open() -> impl Store {
     Fixture { store: MemoryStore::new(), world: World::with_thread("memory").unwrap() }
 }

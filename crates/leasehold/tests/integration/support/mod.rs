@@ -1,4 +1,4 @@
-//! The stores that the tests run against, one fixture per engine.
+//! Test fixtures, one per engine, and helpers that several test modules share.
 #![cfg_attr(not(feature = "_simulation"), allow(dead_code, reason = "not all engines are built"))]
 
 pub mod broken;

@@ -1,4 +1,4 @@
-//! A private MariaDB server, and the engine on it.
+//! The MySQL fixture for the conformance suites, on MariaDB by default.
 
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
@@ -9,7 +9,7 @@ pub use leasehold_testkit::mysql::MysqlServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// The statements by which an administrator creates a user, with the permissions from the documentation.
+/// Returns the SQL that creates the table, and a user with the privileges that the manual lists.
 fn statements(database: &str) -> String {
     let rights = include_str!("../../../../../docs/stores/mysql.md")
         .split("```sql\n")
@@ -24,7 +24,7 @@ fn statements(database: &str) -> String {
     )
 }
 
-/// A store of its own: a fresh database of a server that this test process shares.
+/// Opens an isolated store: a fresh database on a server that all tests of this process share.
 pub fn open() -> impl Store {
     static SERVER: OnceLock<MysqlServer> = OnceLock::new();
     static DATABASES: AtomicU32 = AtomicU32::new(0);

@@ -1,4 +1,4 @@
-//! A bucket of a private MinIO server, and the engine on it.
+//! The object storage fixture for the conformance suites, on MinIO.
 
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
@@ -8,7 +8,7 @@ pub use leasehold_testkit::minio::MinioServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// A store of its own: a fresh folder on a server that this test process shares.
+/// Opens an isolated store: a fresh folder on a server that all tests of this process share.
 pub fn open() -> impl Store {
     static SERVER: OnceLock<MinioServer> = OnceLock::new();
     static FOLDERS: AtomicU32 = AtomicU32::new(0);

@@ -1,4 +1,4 @@
-//! A private PostgreSQL server, and the engine on it.
+//! The PostgreSQL fixture for the conformance suites.
 
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
@@ -9,7 +9,7 @@ pub use leasehold_testkit::postgres::PostgresServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// The statements by which an administrator creates a user, with the permissions from the documentation.
+/// Returns the SQL that creates the schema and grants the privileges that the manual lists.
 fn statements(schema: &str) -> String {
     let rights = include_str!("../../../../../docs/stores/postgres.md")
         .split("```sql\n")
@@ -29,7 +29,7 @@ fn statements(schema: &str) -> String {
             .replace("leasehold.", &format!("{schema}."))
 }
 
-/// A store of its own: a fresh schema of a server that this test process shares.
+/// Opens an isolated store: a fresh schema on a server that all tests of this process share.
 pub fn open() -> impl Store {
     static SERVER: OnceLock<PostgresServer> = OnceLock::new();
     static SCHEMAS: AtomicU32 = AtomicU32::new(0);

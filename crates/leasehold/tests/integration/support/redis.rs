@@ -1,4 +1,4 @@
-//! The Redis engine on a private server.
+//! The Redis fixture for the conformance suites, and helpers that inspect a server.
 
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
@@ -10,7 +10,7 @@ use leasehold_wire::{Call, Space};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// A store of its own: a fresh server.
+/// Opens an isolated store on a fresh server.
 pub fn open() -> impl Store {
     Fixture { server: RedisServer::start(), world: World::with_thread("redis").unwrap() }
 }
@@ -44,14 +44,14 @@ impl Store for Fixture {
     }
 }
 
-/// Calls a script as it is, without an engine.
+/// Calls a script directly, without an engine.
 pub fn call_script(server: &RedisServer, call: &Call) -> redis::Value {
     let mut eval = redis::cmd("EVAL");
     eval.arg(call.script.source).arg(call.keys().len()).arg(call.keys()).arg(call.args());
     eval.query(&mut server.connection()).unwrap_or_else(|error| panic!("{call:?}: {error}"))
 }
 
-/// How often each command was called, by clients and by scripts.
+/// Returns how often each command was called, by clients and by scripts.
 pub fn requests(server: &RedisServer) -> HashMap<String, u64> {
     let text: String = server.query(&["INFO", "commandstats"]);
     let lines =
@@ -65,7 +65,7 @@ pub fn count(requests: &HashMap<String, u64>, command: &str) -> u64 {
     requests.get(command).copied().unwrap_or(0)
 }
 
-/// Keys that are not the counter's nor a registry's.
+/// Returns all keys except the token counter and the client registry.
 pub fn residue(server: &RedisServer) -> Vec<String> {
     let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
     let clients = space.clients();

@@ -1,4 +1,4 @@
-//! A client of a Redis server for tests of the engine alone.
+//! A test client that sends requests directly to the Redis engine, without the driver.
 
 use leasehold::conformance::Requester;
 use leasehold::engine::{ClientInfo, Engine, Event, Operation, Request};
@@ -12,12 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 
-/// How long a test waits for an event that must come.
+/// How long a test waits for an expected reply, event or condition.
 pub const PATIENCE: Duration = Duration::from_secs(20);
-/// A plain release.
 pub const PLAIN: ReleaseMode = ReleaseMode::Own { keep: Duration::ZERO };
 
-/// Terms under which nothing ends while a test runs.
+/// Returns lease terms under which nothing expires during a test.
 pub fn lasting() -> LeaseTerms {
     let second = Duration::from_secs(1);
     LeaseTerms {
@@ -32,7 +31,6 @@ pub fn name(text: &str) -> ResourceName {
     ResourceName::new(text).unwrap()
 }
 
-/// One client.
 pub struct Client {
     pub engine: Requester,
     pub redis: Arc<RedisEngine>,
@@ -62,7 +60,7 @@ impl Client {
             Ok(opened.insert(redis).clone() as Arc<dyn Engine>)
         };
         let (engine, inbox) = Requester::open((&world, id, about), open).await?;
-        let redis = opened.expect("it was opened");
+        let redis = opened.expect("the closure has opened the engine");
         Ok(Client { engine, redis, world, id, inbox })
     }
 
@@ -74,8 +72,7 @@ impl Client {
         self.world.now() + span
     }
 
-    /// Builds request number `no` of a claim. The first one is awaited by a task, the others are
-    /// repeats of the driver.
+    /// Builds claim request number `no`. A task awaits the first; later ones are driver retries.
     pub fn call(&self, resource: &str, claim: ClaimId, (no, wait): (u32, bool)) -> Request {
         let ask = ClaimOptions { no: ReqNo(no), first: no == 1, wait, spare: 0 };
         Request { awaited: no == 1, ..self.request(resource, claim, Operation::Claim(ask)) }
@@ -97,7 +94,7 @@ impl Client {
         self.engine.claim(self.call(resource, claim, (no, wait))).await
     }
 
-    /// A fresh claim that must be granted at once.
+    /// Sends a new claim, which must be granted immediately.
     pub async fn hold(&self, resource: &str) -> (ClaimId, Token) {
         let claim = self.fresh();
         match self.ask(resource, claim, (1, true)).await.unwrap() {
@@ -106,7 +103,7 @@ impl Client {
         }
     }
 
-    /// A fresh claim that must be queued; the number of its last ask.
+    /// Sends a new claim, which must be queued. Returns its id and the number of its last request.
     pub async fn wait_for(&self, resource: &str) -> (ClaimId, ReqNo) {
         let claim = self.fresh();
         for no in 1..=2 {
@@ -114,7 +111,7 @@ impl Client {
                 return (claim, ReqNo(no));
             }
         }
-        panic!("{resource} must be held, and the claim be queued");
+        panic!("{resource} must be held, so that the claim is queued");
     }
 
     pub async fn renew(&self, resource: &str, claim: ClaimId) -> Result<RenewReply, Error> {
@@ -136,7 +133,7 @@ impl Client {
         self.release_as(resource, claim, false).await
     }
 
-    /// `awaited` as by `guard.release().await`, otherwise as by a drop.
+    /// `awaited` is true for `guard.release().await`, and false for a dropped guard.
     pub async fn release_as(
         &self,
         resource: &str,
@@ -147,14 +144,14 @@ impl Client {
         self.engine.release(Request { awaited, ..request }).await
     }
 
-    /// Waits for a notice.
+    /// Waits for the first event that `filter` accepts.
     pub async fn hear<T>(&mut self, what: &str, pick: impl Fn(Event) -> Option<T>) -> T {
         let deadline = tokio::time::Instant::now() + PATIENCE;
         loop {
             let notice = tokio::time::timeout_at(deadline, self.inbox.recv()).await;
             let notice =
-                notice.unwrap_or_else(|_| panic!("{what} did not come within {PATIENCE:?}"));
-            if let Some(found) = pick(notice.expect("the engine lives, and so does its stream")) {
+                notice.unwrap_or_else(|_| panic!("timed out after {PATIENCE:?}: {what}"));
+            if let Some(found) = pick(notice.expect("the engine keeps the channel open")) {
                 return found;
             }
         }
@@ -165,17 +162,17 @@ impl Client {
             Event::Granted(grant) if grant.claim == claim => Some(grant),
             _ => None,
         };
-        self.hear("the push of a grant", pick).await
+        self.hear("a pushed grant", pick).await
     }
 
-    /// Waits until the engine has connected again, which it reports to each of its claims.
+    /// Waits until the engine has reconnected, which it reports to each of its claims.
     pub async fn hear_reconnect(&mut self) {
-        self.hear("the connection", |event| matches!(event, Event::AskAgain(_)).then_some(()))
+        self.hear("a reconnect", |event| matches!(event, Event::AskAgain(_)).then_some(()))
             .await;
     }
 }
 
-/// Looks until `condition` holds.
+/// Polls until `condition` is true.
 pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = tokio::time::Instant::now() + PATIENCE;
     while !condition() {

@@ -1,4 +1,4 @@
-//! Several private Redis servers, and the engine that locks on a majority of them.
+//! The Redlock fixture for the conformance suites, and a set of servers for other tests.
 
 use super::redis::RedisServer;
 use leasehold::ResourceName;
@@ -11,7 +11,7 @@ use leasehold_wire::quorum::QuorumKeys;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A store of its own: three fresh servers.
+/// Opens an isolated store on three fresh servers.
 pub fn open() -> impl Store {
     Fixture { servers: Servers::start(3), world: World::with_thread("redlock").unwrap() }
 }
@@ -28,7 +28,7 @@ impl Store for Fixture {
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
         Box::pin(async move {
-            // The suites use leases of up to some hours.
+            // The suites use leases of up to several hours.
             let engine = RedlockEngine::connect(&self.servers.url("?max_ttl=24h"), context).await;
             engine.unwrap_or_else(|error| panic!("the servers must be reachable: {error}"))
                 as Arc<dyn Engine>
@@ -37,7 +37,7 @@ impl Store for Fixture {
 
     fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
         Box::pin(async {
-            // A release succeeds once a majority has answered, so the last server may get it later.
+            // A release succeeds once a majority has replied, so the last server may get it later.
             for _ in 0..1_000 {
                 if self.servers.residue(resource).is_empty() {
                     return Vec::new();
@@ -49,7 +49,7 @@ impl Store for Fixture {
     }
 }
 
-/// Independent servers that are used together.
+/// Independent Redis servers that form one Redlock store.
 pub struct Servers(pub Vec<RedisServer>);
 
 impl Servers {
@@ -57,14 +57,13 @@ impl Servers {
         Servers((0..count).map(|_| RedisServer::start()).collect())
     }
 
-    /// The URL of all, with options.
+    /// Returns the `redlock://` URL of the servers, followed by `options`.
     pub fn url(&self, options: &str) -> String {
         let hosts: Vec<String> =
             self.0.iter().map(|server| format!("127.0.0.1:{}", server.port())).collect();
         format!("redlock://{}{options}", hosts.join(","))
     }
 
-    /// Returns the remaining keys of a resource on the servers.
     pub fn residue(&self, resource: &ResourceName) -> Vec<String> {
         let QuorumKeys { lock, gate, .. } =
             QuorumKeys::new(&Space::new(Space::DEFAULT_PREFIX).unwrap(), resource);

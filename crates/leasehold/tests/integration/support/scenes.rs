@@ -1,4 +1,4 @@
-//! What must hold on every store while its connections are broken.
+//! Scenarios that the tests of several stores share, most of them with injected faults.
 
 use leasehold::{Client, ErrorKind, Guard, GuardState, Observed, Observer, What};
 use leasehold_testkit::proxy::Proxy;
@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 
 pub const TTL: Duration = Duration::from_secs(2);
 
-/// Why a client cannot connect.
+/// Returns the kind and message of the error with which connecting to `url` must fail.
 pub async fn refused(url: &str) -> (ErrorKind, String) {
     let error = Client::connect(url).await.expect_err("the client must not connect");
     (error.kind(), error.to_string())
@@ -21,10 +21,10 @@ pub async fn refused(url: &str) -> (ErrorKind, String) {
 pub async fn acquire(client: &Client, name: &str) -> Guard {
     let lock = client.mutex(name).unwrap().ttl(TTL);
     let granted = lock.acquire_timeout(Duration::from_secs(60)).await.unwrap();
-    granted.unwrap_or_else(|| panic!("no grant of {name} in a minute"))
+    granted.unwrap_or_else(|| panic!("{name} was not granted within a minute"))
 }
 
-/// Waits until no claim holds or waits any more; a lock without an owner would last longer.
+/// Waits until the store has no holders or waiters. An orphaned lock would outlast the timeout.
 pub async fn nothing_is_left(url: &str) {
     let client = Client::connect(url).await.unwrap();
     let begun = Instant::now();
@@ -38,7 +38,7 @@ pub async fn nothing_is_left(url: &str) {
     }
 }
 
-/// Waits until `is_so`, for a while.
+/// Polls `condition` until it is true. Panics with `message` after 20 seconds.
 pub async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     let begun = Instant::now();
     while !is_so().await {
@@ -47,7 +47,7 @@ pub async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     }
 }
 
-/// A reader dies while short readers come and go. Each client is new, so none can measure its lease.
+/// A dead reader expires although every writing client is too short-lived to time its lease.
 pub async fn a_dead_reader_expires_while_short_lived_clients_write(url: &str) {
     let lock = async || Client::connect(url).await.unwrap().rw_lock("prices").unwrap();
     let dead = lock().await.read().ttl(TTL * 2).acquire().await.unwrap().detach().await.unwrap();
@@ -64,8 +64,8 @@ pub async fn a_dead_reader_expires_while_short_lived_clients_write(url: &str) {
     assert!(leasehold_testkit::clock::now() >= dead.deadline.as_nanos());
 }
 
-/// Four clients take turns while `disturb` is called every 100 ms: never two at once, each has its
-/// turn, nothing stays behind.
+/// Four clients contend for one lock while `inject_fault` is called every 100 ms. The lock never
+/// has two holders, every client gets it, and nothing is left in the store.
 pub fn take_turns(url: &str, disturb: impl Fn()) {
     let runtime = Runtime::new().unwrap();
     let (inside, over) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
@@ -82,13 +82,12 @@ pub fn take_turns(url: &str, disturb: impl Fn()) {
     over.store(true, Ordering::Release);
     for task in tasks {
         let grants = runtime.block_on(task).unwrap();
-        assert!(grants > 0, "each client has its turn");
+        assert!(grants > 0, "every client must get the lock");
     }
     runtime.block_on(nothing_is_left(url));
 }
 
-/// Disturbs once: freezes the leader of some servers for a second. Then there is time for all to go
-/// on.
+/// Returns a fault that freezes the leader for a second, once, and then waits for recovery.
 pub fn freeze_the_leader(leader: impl Fn() -> usize, signal: impl Fn(usize, Signal)) -> impl Fn() {
     let begun = Cell::new(false);
     move || {
@@ -110,10 +109,10 @@ async fn hold_again_and_again(
     let mut grants = 0;
     while !over.load(Ordering::Acquire) {
         let guard = acquire(&client, "a").await;
-        assert!(!inside.swap(true, Ordering::AcqRel), "two hold at once");
+        assert!(!inside.swap(true, Ordering::AcqRel), "two clients hold the lock");
         tokio::time::sleep(Duration::from_millis(1)).await;
         inside.store(false, Ordering::Release);
-        // A release whose connection was killed is repeated in the background.
+        // A release whose connection was killed is retried in the background.
         let _ = guard.release().await;
         grants += 1;
     }
@@ -121,18 +120,18 @@ async fn hold_again_and_again(
     grants
 }
 
-/// A server is frozen: callers keep their timeouts, the guard reports its loss in time, and
-/// locks go on after the thaw.
+/// While the server is frozen, timeouts still apply and the guard reports its loss in time. Locking
+/// works again once the server resumes.
 pub async fn freeze(url: &str, signal: impl Fn(Signal)) {
     let client = Client::connect(url).await.unwrap();
     let guard = acquire(&client, "a").await;
     signal(Signal::STOP);
-    // The last of its threads stops a moment later.
+    // The server's last thread stops slightly later.
     tokio::time::sleep(Duration::from_millis(100)).await;
     let begun = Instant::now();
     let refused = client.mutex("b").unwrap().acquire_timeout(Duration::from_millis(500)).await;
     assert!(refused.is_err() || refused.unwrap().is_none());
-    assert!(begun.elapsed() < Duration::from_secs(1), "the caller's timeout holds");
+    assert!(begun.elapsed() < Duration::from_secs(1), "the caller's timeout must apply");
     tokio::time::sleep(TTL).await;
     assert_eq!(guard.state(), GuardState::Lost);
     signal(Signal::CONT);
@@ -142,8 +141,7 @@ pub async fn freeze(url: &str, signal: impl Fn(Signal)) {
     nothing_is_left(url).await;
 }
 
-/// A holder behind a proxy is cut off: its guard says that it is lost before a rival can get the
-/// lock.
+/// A partitioned holder's guard reports the loss before another client can acquire the lock.
 pub fn lose_a_holder(url: &str, through_proxy: &str, proxy: &Proxy) {
     let runtime = Runtime::new().unwrap();
     let holder = runtime.block_on(Client::connect(through_proxy)).unwrap();
@@ -166,16 +164,16 @@ pub fn lose_a_holder(url: &str, through_proxy: &str, proxy: &Proxy) {
     runtime.block_on(nothing_is_left(url));
 }
 
-/// A renewal is executed, and its reply is lost with the connection: the lock stays held.
+/// The store executes a renewal, but the connection is reset before the reply. The lock stays held.
 pub async fn lose_a_renewal(url: &str, through_proxy: &str, proxy: &Proxy) {
     let label = "worker of the renewal";
     let holder = Client::builder().label(label.to_owned()).connect(through_proxy).await.unwrap();
     let other = Client::connect(url).await.unwrap();
     let guard = holder.mutex("a").unwrap().ttl(TTL * 3).acquire().await.unwrap();
-    // Only a write has it.
+    // Only write requests contain the label.
     proxy.lose_answer_to(label.as_bytes());
     until("no renewal", async || proxy.has_lost_it()).await;
-    // Until the renewed lease would have ended.
+    // Wait until the lease from that renewal would have expired.
     tokio::time::sleep(TTL * 3).await;
     assert_eq!(guard.state(), GuardState::Held);
     assert!(other.mutex("a").unwrap().try_acquire().await.unwrap().is_none());
@@ -183,11 +181,11 @@ pub async fn lose_a_renewal(url: &str, through_proxy: &str, proxy: &Proxy) {
     nothing_is_left(url).await;
 }
 
-/// A lock is held and waited for while its server ends at once and starts again with its data.
+/// A holder and a waiter survive when the server stops abruptly and restarts with its data.
 pub async fn outlive_a_restart(url: &str, restart: impl AsyncFnOnce()) {
     let (holder, waiter) =
         (Client::connect(url).await.unwrap(), Client::connect(url).await.unwrap());
-    // A server may take seconds to start; then the next renewal shows that the lock is still held.
+    // A server may take seconds to start. The next renewal then shows that the lock is still held.
     let guard = holder.mutex("a").unwrap().ttl(Duration::from_secs(24)).acquire().await.unwrap();
     let waiting = tokio::spawn(async move { acquire(&waiter, "a").await.token() });
     until("no waiter", async || holder.inspect("a").await.unwrap().waiters.len() == 1).await;
@@ -207,8 +205,7 @@ pub async fn outlive_a_restart(url: &str, restart: impl AsyncFnOnce()) {
     assert!(waiting.await.unwrap() > token);
 }
 
-/// The server has no room for more until `free` is called: a claim is told so, and the lock that is
-/// held stays.
+/// While the disk is full, a new claim fails with that cause and an existing lock stays held.
 pub async fn fill_the_disk(url: &str, fill: impl Fn(), free: impl Fn()) {
     let client = Client::connect(url).await.unwrap();
     let guard = client.mutex("a").unwrap().ttl(Duration::from_secs(60)).acquire().await.unwrap();
@@ -225,13 +222,13 @@ pub async fn fill_the_disk(url: &str, fill: impl Fn(), free: impl Fn()) {
     nothing_is_left(url).await;
 }
 
-/// Requests that come too late for their lock cost no other lock on the same connection.
+/// Requests that miss their deadline do not affect other locks on the same connection.
 pub async fn be_late(through_proxy: &str, proxy: &Proxy) {
     let client = Client::connect(through_proxy).await.unwrap();
     let guard = client.mutex("a").unwrap().ttl(TTL * 2).acquire().await.unwrap();
-    // It has the other connection, so the next name shares that of the first.
+    // This lock occupies the second connection, so the next one shares the first with "a".
     let _other = client.mutex("b").unwrap().ttl(TTL * 20).acquire().await.unwrap();
-    // A request with a TTL of 400 ms is late after 100 ms.
+    // With a TTL of 400 ms, a request times out after 100 ms.
     proxy.delay(Duration::from_millis(80));
     let begun = Instant::now();
     while begun.elapsed() < TTL * 3 {
@@ -241,8 +238,7 @@ pub async fn be_late(through_proxy: &str, proxy: &Proxy) {
     }
 }
 
-/// The commit of a claim stalls, its connection is lost, and the caller gives up: no lock without
-/// an owner appears later.
+/// A stalled commit leaves no orphaned lock after its connection is lost and the caller cancels.
 pub async fn stall_a_commit(
     url: &str,
     through_proxy: &str,
@@ -255,11 +251,11 @@ pub async fn stall_a_commit(
     until("the commit does not stall", async || stalls()).await;
     waiting.abort();
     proxy.cut();
-    until("the commit stalls for ever", async || !stalls()).await;
+    until("the commit stays stalled", async || !stalls()).await;
     nothing_is_left(url).await;
 }
 
-/// A record of a format that this version does not know stays as it is.
+/// A record in an unknown, newer format is left unchanged.
 pub async fn meet_a_newer_record(url: &str, write: impl Fn(&str), read: impl Fn() -> String) {
     let client = Client::connect(url).await.unwrap();
     acquire(&client, "a").await.release().await.unwrap();
@@ -275,7 +271,7 @@ pub async fn meet_a_newer_record(url: &str, write: impl Fn(&str), read: impl Fn(
     assert!(listed[0].holders[0].foreign.as_ref().unwrap().contains("newer version"), "{listed:?}");
 }
 
-/// Collects the errors of requests that are tried again.
+/// Collects the errors of requests that are retried.
 #[derive(Default)]
 struct Failures(Mutex<Vec<String>>);
 
@@ -287,8 +283,8 @@ impl Observer for Failures {
     }
 }
 
-/// While the store answers each write with an error that no version knows, a claim goes on, and its
-/// observer is told. `code` is a part of the message.
+/// While the store rejects every write with an unknown error, a claim keeps retrying and its
+/// observer is notified. The error's message must contain `code`.
 pub async fn meet_an_unknown_error(url: &str, code: &str, (begin, end): (impl Fn(), impl Fn())) {
     let failures = Arc::new(Failures::default());
     let client = Client::builder().observer(failures.clone()).connect(url).await.unwrap();
@@ -306,7 +302,7 @@ pub async fn meet_an_unknown_error(url: &str, code: &str, (begin, end): (impl Fn
     nothing_is_left(url).await;
 }
 
-/// A client that has one lock after the other needs one connection, whatever their names.
+/// A client that holds one lock at a time needs only one connection, whatever the lock names.
 pub async fn use_one_connection(url: &str, connections: impl Fn() -> usize) {
     let client = Client::connect(url).await.unwrap();
     for name in ["a", "b", "deploy:prod", "migrate"] {
@@ -317,12 +313,12 @@ pub async fn use_one_connection(url: &str, connections: impl Fn() -> usize) {
         guard.release().await.unwrap();
     }
     let _guards = [acquire(&client, "a").await, acquire(&client, "b").await];
-    assert_eq!(connections(), 2, "locks that are held at once do not wait for each other");
+    assert_eq!(connections(), 2, "locks that are held together must use separate connections");
 }
 
-/// Short processes that use each name once leave no growing table behind. `add` adds so many free
-/// records of long ago: some whose names are like those in use, and as many before them. `count`
-/// counts the first kind.
+/// Short-lived processes that use each name once do not make the table grow. `add(n)` inserts `n`
+/// old, free records with names like those used here, and `n` records that sort before them.
+/// `count` counts the first kind.
 pub async fn sweep_old_names(url: &str, add: impl Fn(u32), count: impl Fn() -> usize) {
     Client::connect(url).await.unwrap();
     add(1500);
@@ -330,7 +326,7 @@ pub async fn sweep_old_names(url: &str, add: impl Fn(u32), count: impl Fn() -> u
     for run in 0..60 {
         let client = Client::connect(url).await.unwrap();
         acquire(&client, &format!("upload:{:04}", run * 25)).await.release().await.unwrap();
-        // The sweep follows the request.
+        // The sweep runs after the request.
         tokio::time::sleep(Duration::from_millis(50)).await;
         if count() < before / 2 {
             return;

@@ -1,4 +1,4 @@
-//! A lock database in a temporary directory, and clients of it in this process and in others.
+//! The SQLite fixture: a lock database in a temporary directory.
 
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
@@ -10,19 +10,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tempfile::TempDir;
 
-/// A fresh store.
+/// Opens a fresh store.
 pub fn open() -> Database {
     Database::new()
 }
 
-/// A lock database that is removed with its directory.
+/// A lock database that is deleted with its directory on drop.
 pub struct Database {
     directory: TempDir,
     world: World,
 }
 
 impl Database {
-    /// A directory without a database yet.
+    /// Creates the directory. The first client creates the database.
     pub fn new() -> Database {
         Database {
             directory: TempDir::new().unwrap(),
@@ -30,22 +30,22 @@ impl Database {
         }
     }
 
-    /// Where the database is, or will be.
+    /// Returns the path of the database file, which may not exist yet.
     pub fn path(&self) -> PathBuf {
         self.directory.path().join("locks.db")
     }
 
-    /// The directory that it is in.
+    /// Returns the directory that contains the database.
     pub fn directory(&self) -> &Path {
         self.directory.path()
     }
 
-    /// Its URL.
+    /// Returns the `sqlite:` URL of the database.
     pub fn url(&self) -> String {
         format!("sqlite:{}", self.path().display())
     }
 
-    /// A look at the rows that no engine gives.
+    /// Opens the database directly, without an engine.
     pub fn raw(&self) -> Connection {
         Connection::open(self.path()).unwrap()
     }

@@ -1,4 +1,4 @@
-//! A private ZooKeeper server, and the engine on it.
+//! The ZooKeeper fixture for the conformance suites.
 
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
@@ -9,7 +9,7 @@ pub use leasehold_testkit::zookeeper::ZookeeperServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// A store of its own: a fresh path on a server that this test process shares.
+/// Opens an isolated store: a fresh path on a server that all tests of this process share.
 pub fn open() -> impl Store {
     static SERVER: OnceLock<ZookeeperServer> = OnceLock::new();
     static PATHS: AtomicU32 = AtomicU32::new(0);
