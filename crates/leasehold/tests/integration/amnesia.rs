@@ -1,4 +1,4 @@
-//! A server forgets a lock: the holder learns it at its next renewal, and tokens keep rising.
+//! Redis loses a lock: the holder finds out at its next renewal, and tokens keep rising.
 #![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
@@ -6,10 +6,9 @@ use leasehold::{Client, Guard, LostWhy};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Renewed every second; its end by time is far away.
+/// A renewal is due every second, long before the lease expires.
 const TTL: Duration = Duration::from_secs(3);
 
-/// More than any of this takes on a loaded machine.
 const SOON: Duration = Duration::from_secs(60);
 
 #[tokio::test]
@@ -27,7 +26,7 @@ async fn an_evicted_lock_is_told_lost_at_the_next_renewal() {
     let server = RedisServer::start();
     let guard = held(&server).await;
 
-    // Does the same as an eviction: removes the key without a notice.
+    // Like an eviction, this removes the key silently.
     server.query::<()>(&["DEL", "leasehold:a"]);
 
     is_told_and_followed(&server, &guard, LostWhy::Store).await;
@@ -55,7 +54,7 @@ async fn a_restarted_server_that_kept_its_data_keeps_the_lock() {
 
     let rival = Client::connect(&server.url()).await.unwrap();
     let asked = rival.mutex("a").unwrap().ttl(TTL).acquire_timeout(TTL * 2).await.unwrap();
-    assert!(asked.is_none(), "nobody else got it");
+    assert!(asked.is_none(), "the lock must still be held");
     assert!(guard.check(Duration::ZERO).is_ok());
 }
 
@@ -65,11 +64,9 @@ async fn held(server: &RedisServer) -> Guard {
 }
 
 async fn is_told_and_followed(server: &RedisServer, guard: &Guard, why: LostWhy) {
-    assert_eq!(timeout(SOON, guard.lost()).await.expect("the loss is told"), why);
+    assert_eq!(timeout(SOON, guard.lost()).await.expect("the loss is reported"), why);
     let rival = Client::connect(&server.url()).await.unwrap();
-    let next = timeout(SOON, rival.mutex("a").unwrap().ttl(TTL).acquire())
-        .await
-        .expect("the lock is free")
-        .unwrap();
+    let lock = rival.mutex("a").unwrap().ttl(TTL);
+    let next = timeout(SOON, lock.acquire()).await.expect("the lock is free").unwrap();
     assert!(next.token() > guard.token());
 }

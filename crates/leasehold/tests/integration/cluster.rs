@@ -19,10 +19,8 @@ async fn acquire(client: &Client, name: &str) -> Guard {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locks_on_every_shard_are_handed_on_and_listed() {
     let cluster = RedisCluster::start(0);
-    let (one, other) = (
-        Client::connect(&cluster.url()).await.unwrap(),
-        Client::connect(&cluster.url()).await.unwrap(),
-    );
+    let one = Client::connect(&cluster.url()).await.unwrap();
+    let other = Client::connect(&cluster.url()).await.unwrap();
     for shard in 0..SHARDS {
         let name = cluster.name_on(shard, 1);
         let held = acquire(&one, &name).await;
@@ -35,7 +33,7 @@ async fn locks_on_every_shard_are_handed_on_and_listed() {
         let released = Instant::now();
         held.release().await.unwrap();
         let guard = waiter.await.unwrap();
-        println!("handed on after {:?}", released.elapsed());
+        println!("handed off after {:?}", released.elapsed());
         assert!(guard.token() > token);
         // The registry is written in the background.
         while !one.list().await.unwrap().iter().any(|seen| seen.resource.as_str() == name) {
@@ -48,12 +46,10 @@ async fn locks_on_every_shard_are_handed_on_and_listed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slots_move_while_locks_are_held_and_waited_for() {
     let cluster = RedisCluster::start(0);
-    let (one, other) = (
-        Client::connect(&cluster.url()).await.unwrap(),
-        Client::connect(&cluster.url()).await.unwrap(),
-    );
+    let one = Client::connect(&cluster.url()).await.unwrap();
+    let other = Client::connect(&cluster.url()).await.unwrap();
     let names: Vec<String> = (0..60).map(|at| format!("r{at}")).collect();
-    // Renewed many times while the slots move.
+    // Short, so that the locks are renewed many times while the slots move.
     let short = Duration::from_secs(2);
     let held = join_all(
         names
@@ -71,7 +67,7 @@ async fn slots_move_while_locks_are_held_and_waited_for() {
     let slots: Vec<u16> = names.iter().map(|name| slot(&format!("leasehold:{name}"))).collect();
     let cluster = tokio::task::spawn_blocking(move || {
         let until = Instant::now() + short * 3;
-        // All to the second shard, then all to the third, and so on.
+        // Move all slots to one shard, then all to the next, and so on.
         let owner = |slot: u16| usize::from(slot) * SHARDS / leasehold_wire::SLOTS;
         let mut at: std::collections::BTreeMap<u16, usize> =
             slots.iter().map(|slot| (*slot, owner(*slot))).collect();
@@ -109,7 +105,7 @@ async fn while_a_slot_moves_its_holds_are_renewed_and_new_locks_wait() {
     let cluster = RedisCluster::start(0);
     let client = Client::connect(&cluster.url()).await.unwrap();
     let ttl = Duration::from_secs(1);
-    // Both are in the slot of their tag.
+    // The hash tag puts both locks in the same slot.
     let (moving, from) = (slot("x"), usize::from(slot("x")) * SHARDS / leasehold_wire::SLOTS);
     let to = (from + 1) % SHARDS;
     let held = client.mutex("{x}held").unwrap().ttl(ttl).acquire().await.unwrap();
@@ -118,7 +114,7 @@ async fn while_a_slot_moves_its_holds_are_renewed_and_new_locks_wait() {
     let waits = tokio::spawn(async move { lock.acquire().await.unwrap() });
     tokio::time::sleep(ttl * 2).await;
     assert!(!held.remaining().is_zero() && !waits.is_finished());
-    // This fails if a key was made at the new node that still exists at the old one.
+    // This fails if a key was created on the new node while it still exists on the old one.
     cluster.move_keys(moving, from, to);
     assert!(waits.await.unwrap().token() > held.token());
     held.release().await.unwrap();
@@ -132,7 +128,7 @@ async fn a_dead_shard_delays_no_renewal_of_the_others_and_its_locks_are_shown_as
     }
     let client = Client::connect(&cluster.url()).await.unwrap();
     let ttl = Duration::from_secs(8);
-    // The registries of all clients are on one shard, which stays.
+    // The registries of all clients are on one shard, which must stay up.
     let dead = (0..SHARDS)
         .find(|shard| usize::from(slot("{r}")) * SHARDS / leasehold_wire::SLOTS != *shard)
         .unwrap();
@@ -175,10 +171,8 @@ async fn a_dead_shard_delays_no_renewal_of_the_others_and_its_locks_are_shown_as
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiters_go_on_at_the_promoted_replica_after_a_primary_was_killed() {
     let mut cluster = RedisCluster::start(1);
-    let (one, other) = (
-        Client::connect(&cluster.url()).await.unwrap(),
-        Client::connect(&cluster.url()).await.unwrap(),
-    );
+    let one = Client::connect(&cluster.url()).await.unwrap();
+    let other = Client::connect(&cluster.url()).await.unwrap();
     let name = cluster.name_on(0, 1);
     let held = acquire(&one, &name).await;
     let waits = other.mutex(&*name).unwrap().ttl(TTL);
@@ -208,7 +202,7 @@ async fn waiters_go_on_at_the_promoted_replica_after_a_primary_was_killed() {
 async fn each_slot_has_its_own_tokens() {
     let cluster = RedisCluster::start(0);
     let client = Client::connect(&cluster.url()).await.unwrap();
-    // The clock of this shard was a day ahead.
+    // Simulate a shard whose clock was a day ahead.
     let ahead = cluster.name_on(0, 1);
     let first = acquire(&client, &ahead).await;
     let token = first.token().counter();
@@ -226,7 +220,7 @@ async fn each_slot_has_its_own_tokens() {
 async fn what_is_wrong_with_a_cluster_or_its_url_is_said_with_the_remedy() {
     let cluster = RedisCluster::start(0);
     let refused = async |url: String| {
-        let error = Client::connect(&url).await.expect_err("it must be refused");
+        let error = Client::connect(&url).await.expect_err("the URL must be rejected");
         (error.kind(), error.to_string())
     };
     let (kind, text) = refused(format!("redis://127.0.0.1:{}", cluster.nodes[0].port())).await;
@@ -328,7 +322,7 @@ async fn a_diagnosis_checks_the_slots_and_each_node() {
     }
 }
 
-/// Ends all connections of clients, as a failover does.
+/// Closes all client connections, as a failover does.
 fn disconnect_clients(node: &RedisServer) {
     for kind in ["pubsub", "normal"] {
         node.query::<u32>(&["CLIENT", "KILL", "TYPE", kind]);
@@ -343,7 +337,7 @@ async fn tokens_rise_though_a_promoted_replica_takes_no_writes_at_first() {
     let first = acquire(&client, &name).await;
     let token = first.token().counter();
     first.release().await.unwrap();
-    // It lacks the last grants, and has no replica of its own yet.
+    // Simulate a promoted replica that lacks the last grants and has no replica of its own yet.
     let counter: Vec<String> = node.query(&["KEYS", "leasehold:\u{1}token*"]);
     node.query::<()>(&["SET", &counter[0], &(token - 5).to_string()]);
     node.query::<()>(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
@@ -356,7 +350,7 @@ async fn tokens_rise_though_a_promoted_replica_takes_no_writes_at_first() {
     assert!(acquire(&client, &name).await.token().counter() > token);
 }
 
-/// They write `?` for the host then, and the address elsewhere or not at all.
+/// Such nodes report `?` as their host, and their address in another field or not at all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_prefer_host_names_and_have_none_are_found() {
     let cluster = RedisCluster::start(0);

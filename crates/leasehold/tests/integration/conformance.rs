@@ -4,8 +4,7 @@
 use leasehold::conformance::{SUITES, Store, Suite};
 use leasehold::{engines, for_each_suite};
 
-/// Makes a module for an engine, with one test per suite, each on a new store, and the list of
-/// these suites.
+/// Generates an engine's module: one test per suite, each on a new store, and their names.
 macro_rules! put_to_every_suite {
     ($engine:ident, $($topic:ident: [$($suite:ident),* $(,)?])*) => {
         mod $engine {
@@ -17,7 +16,7 @@ macro_rules! put_to_every_suite {
                 })*
             })*
 
-            pub const SUITES_PUT_TO_IT: &[&str] = &[$($(concat!(stringify!($topic), "::", stringify!($suite))),*),*];
+            pub const SUITE_NAMES: &[&str] = &[$($(concat!(stringify!($topic), "::", stringify!($suite))),*),*];
         }
     };
 }
@@ -48,26 +47,26 @@ for_each_suite!(put_to_every_suite! { redlock, });
 for_each_suite!(put_to_every_suite! { fallback, });
 
 const ENGINES_UNDER_TEST: &[(&str, &[&str])] = &[
-    ("memory", memory::SUITES_PUT_TO_IT),
+    ("memory", memory::SUITE_NAMES),
     #[cfg(feature = "sqlite")]
-    ("sqlite", sqlite::SUITES_PUT_TO_IT),
+    ("sqlite", sqlite::SUITE_NAMES),
     #[cfg(all(feature = "redis", feature = "_servers"))]
-    ("redis", redis::SUITES_PUT_TO_IT),
+    ("redis", redis::SUITE_NAMES),
     #[cfg(all(feature = "postgres", feature = "_servers"))]
-    ("postgres", postgres::SUITES_PUT_TO_IT),
+    ("postgres", postgres::SUITE_NAMES),
     #[cfg(all(feature = "mysql", feature = "_servers"))]
-    ("mysql", mysql::SUITES_PUT_TO_IT),
+    ("mysql", mysql::SUITE_NAMES),
     #[cfg(all(feature = "etcd", feature = "_servers"))]
-    ("etcd", etcd::SUITES_PUT_TO_IT),
+    ("etcd", etcd::SUITE_NAMES),
     #[cfg(all(feature = "zookeeper", feature = "_servers"))]
-    ("zookeeper", zookeeper::SUITES_PUT_TO_IT),
+    ("zookeeper", zookeeper::SUITE_NAMES),
     #[cfg(all(feature = "objects", feature = "_servers"))]
-    ("objects", objects::SUITES_PUT_TO_IT),
+    ("objects", objects::SUITE_NAMES),
     #[cfg(all(feature = "kubernetes", feature = "_servers"))]
-    ("kubernetes", kubernetes::SUITES_PUT_TO_IT),
+    ("kubernetes", kubernetes::SUITE_NAMES),
     #[cfg(all(feature = "redis", feature = "_servers"))]
-    ("redlock", redlock::SUITES_PUT_TO_IT),
-    ("fallback", fallback::SUITES_PUT_TO_IT),
+    ("redlock", redlock::SUITE_NAMES),
+    ("fallback", fallback::SUITE_NAMES),
 ];
 
 #[test]
@@ -77,9 +76,9 @@ fn every_engine_runs_every_suite() {
         let (_, put) = ENGINES_UNDER_TEST
             .iter()
             .find(|(name, _)| name == engine)
-            .unwrap_or_else(|| panic!("{engine} is not put to any suite"));
+            .unwrap_or_else(|| panic!("{engine} does not run any suite"));
         for (suite, _) in SUITES {
-            assert!(put.contains(suite), "{engine} is not put to {suite}");
+            assert!(put.contains(suite), "{engine} does not run {suite}");
         }
     }
     assert_eq!(ENGINES_UNDER_TEST.len(), engines::COMPILED.len());
@@ -90,7 +89,7 @@ fn run(suite: Suite, store: &dyn Store) {
     runtime.block_on(suite(store));
 }
 
-/// The suite for `watch` accepts an engine without it. These must have it.
+/// The `watch` suite also passes for an engine without `watch`. These engines must support it.
 mod follows_by_notification {
     use leasehold::conformance::{Requester, Store};
     use leasehold::engine::{ClaimInfo, ClientInfo, Inspection};

@@ -1,4 +1,4 @@
-//! Each flaw of a broken engine is caught by the suites that are named beside it.
+//! Each flaw of a broken engine is detected by the conformance suites listed beside it.
 #![cfg(feature = "conformance")]
 
 use crate::support::broken::{self, Flaw};
@@ -13,8 +13,8 @@ macro_rules! caught {
         $(#[test]
         fn $name() {
             for suite in [$($suite),+] {
-                assert!(panics(Flaw::$flaw, suite), "{suite} must notice {:?}", Flaw::$flaw);
-                // This shows that the suite catches the flaw, not the wrapper.
+                assert!(panics(Flaw::$flaw, suite), "{suite} must detect {:?}", Flaw::$flaw);
+                // Control: the suite fails because of the flaw, not because of the wrapper.
                 assert!(!panics(Flaw::None, suite), "{suite} must pass the wrapper without a flaw");
             }
         })+
@@ -142,7 +142,6 @@ caught! {
     the_number_in_use_is_not_reported: CapacityIsNotReported by ["permits::claims_follow_the_number_in_use"],
 }
 
-/// True if the suite panics on a store with this flaw.
 fn panics(flaw: Flaw, name: &str) -> bool {
     let (_, suite) = SUITES
         .iter()

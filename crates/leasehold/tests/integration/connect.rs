@@ -1,4 +1,4 @@
-//! Errors of a URL that does not lead to a store.
+//! Errors for URLs that do not lead to a store.
 #![cfg(feature = "redis")]
 
 use leasehold::{Client, Error, ErrorKind};
@@ -10,7 +10,7 @@ async fn refused(url: &str) -> Error {
     Client::connect(url).await.expect_err("there is no store")
 }
 
-/// Starts a server that sends this text to each client, at once or after the client's first bytes.
+/// Starts a server that sends `reply` to each client, on connect or after the client's first bytes.
 fn server(says: &'static str, at_once: bool) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("redis://{}", listener.local_addr().unwrap());
@@ -21,7 +21,7 @@ fn server(says: &'static str, at_once: bool) -> String {
                 let _ = stream.read(&mut [0; 1024]);
             }
             let _ = stream.write_all(says.as_bytes());
-            // The client ends it.
+            // Wait for the client to close the connection.
             let _ = stream.read_to_end(&mut Vec::new());
         }
     });
@@ -47,7 +47,7 @@ async fn a_refused_port_is_named_with_its_cause() {
 
 #[tokio::test]
 async fn an_unknown_host_is_named_with_its_cause() {
-    // Two dots in a row are refused by the resolver itself, so no server is asked.
+    // The resolver itself rejects two dots in a row, so it sends no DNS query.
     let error = refused("redis://no..host").await;
 
     assert_eq!(
@@ -79,7 +79,7 @@ async fn a_server_that_is_no_redis_is_told_from_one_that_is_down() {
     }
 }
 
-/// A server in protected mode sends this to clients of other hosts, and a test has no other host.
+/// Faked, since Redis in protected mode only sends this to clients on other hosts.
 #[tokio::test]
 async fn protected_mode_is_named_with_its_remedy() {
     let url = server("-DENIED Redis is running in protected mode because ...\r\n", false);

@@ -9,8 +9,8 @@ use std::time::Duration;
 /// Needs percent-encoding in a URL, as an IAM token does.
 const NEW: &str = "new/?=%40";
 
-/// `rotate` changes the password of `url`'s user from `right` to [`NEW`], and ends all connections.
-/// The provider learns of it only later.
+/// `rotate` changes the password of `url`'s user from `right` to [`NEW_PASSWORD`], and closes all
+/// connections. The credentials provider gets the new password only later.
 async fn locks_outlast_a_rotation(url: &str, rotate: impl FnOnce()) {
     let password = Arc::new(Mutex::new("right"));
     let connect = async || {
@@ -87,17 +87,15 @@ mod redis {
 async fn locks_in_postgres_outlast_a_rotation() {
     let server = leasehold_testkit::postgres::PostgresServer::start();
     server.query("CREATE ROLE app LOGIN SUPERUSER PASSWORD 'right'");
-    // SCRAM takes a debug build seconds on a busy machine.
+    // SCRAM takes seconds in a debug build on a busy machine.
     server.begin_rules_with("host all app 127.0.0.1/32 password");
     let proxy = Proxy::to(server.port());
-    locks_outlast_a_rotation(
-        &format!("postgres://app@127.0.0.1:{}/postgres", proxy.port()),
-        || {
-            server.query(&format!("ALTER ROLE app PASSWORD '{NEW}'"));
-            proxy.cut();
-        },
-    )
-    .await;
+    let url = format!("postgres://app@127.0.0.1:{}/postgres", proxy.port());
+    let rotate = || {
+    server.query(&format!("ALTER ROLE app PASSWORD '{NEW}'"));
+    proxy.cut();
+    };
+    locks_outlast_a_rotation(&url, rotate).await;
 }
 
 #[cfg(feature = "mysql")]

@@ -22,7 +22,7 @@ struct Held {
     to: u64,
 }
 
-/// How long the processes contend; the release check runs it longer.
+/// How long the processes contend. `cargo xtask test --long` sets a longer time.
 fn contention() -> Duration {
     let seconds = env::var("LEASEHOLD_CONTENTION_SECONDS").ok().and_then(|text| text.parse().ok());
     Duration::from_secs(seconds.unwrap_or(5))
@@ -92,7 +92,7 @@ fn take_turns(url: &str) {
         holds.extend(String::from_utf8(output.stdout).unwrap().lines().filter_map(parse));
     }
     holds.sort_by_key(|held: &Held| held.from);
-    println!("{} grants, {} looks at the queue", holds.len(), queues.len());
+    println!("{} grants, {} queue snapshots", holds.len(), queues.len());
     assert!(holds.len() > PROCESSES * TASKS_EACH, "every task had its turn");
     check_no_overlap(&holds);
     check_order(&holds, &queues);
@@ -109,7 +109,6 @@ fn spawn_worker(url: &str) -> Child {
         .unwrap()
 }
 
-/// This is the code of each process.
 #[test]
 #[ignore = "the entry point of a child process"]
 fn worker() {
@@ -135,7 +134,7 @@ fn worker() {
     }
 }
 
-/// Half of the tasks share a local queue, the others each have a place in the store's queue.
+/// Half of the tasks share a local queue. Each of the others has an entry in the store's queue.
 async fn contend(client: Client, shared: bool, end: u64) -> Vec<Held> {
     let lock = client.mutex("contended:by:all").unwrap().local_queue(shared);
     let mut holds = Vec::new();
@@ -146,7 +145,7 @@ async fn contend(client: Client, shared: bool, end: u64) -> Vec<Held> {
         let (claim, token) = (guard.claim().to_string(), guard.token().as_u64());
         guard.check(Duration::ZERO).unwrap();
         let to = clock::now();
-        // An overloaded store may answer too late. The client then repeats the release by itself.
+        // An overloaded store may reply too late. The client then retries the release by itself.
         if let Err(error) = guard.release().await {
             assert_eq!(error.kind(), leasehold::ErrorKind::Unavailable, "{error}");
         }
@@ -156,13 +155,12 @@ async fn contend(client: Client, shared: bool, end: u64) -> Vec<Held> {
 }
 
 fn parse(line: &str) -> Option<Held> {
-    // The harness writes to the same stream, now and then on the same line.
+    // The test harness writes to the same stream, sometimes on the same line.
     let fields: Vec<&str> = line.split("held ").nth(1)?.split(' ').collect();
     let number = |n: usize| fields[n].parse().unwrap();
     Some(Held { claim: fields[0].into(), token: number(1), from: number(2), to: number(3) })
 }
 
-/// Looks at the queue again and again while the processes run.
 async fn watch_the_queue(url: &str) -> Vec<Vec<String>> {
     let client = Client::connect(url).await.unwrap();
     let end = clock::now() + contention().as_nanos() as u64;
@@ -178,22 +176,18 @@ async fn watch_the_queue(url: &str) -> Vec<Vec<String>> {
 }
 
 fn claims(seen: &Inspection) -> Vec<String> {
-    seen.holders
-        .iter()
-        .chain(&seen.waiters)
-        .filter_map(|party| party.claim)
-        .map(|claim| claim.to_string())
-        .collect()
+    let parties = seen.holders.iter().chain(&seen.waiters);
+    parties.filter_map(|party| party.claim).map(|claim| claim.to_string()).collect()
 }
 
 fn check_no_overlap(holds: &[Held]) {
     for pair in holds.windows(2) {
-        assert!(pair[0].to <= pair[1].from, "two held at once: {pair:?}");
+        assert!(pair[0].to <= pair[1].from, "two holders at once: {pair:?}");
         assert!(pair[0].token < pair[1].token, "a later grant has a smaller token: {pair:?}");
     }
 }
 
-/// Checks that the claims of one queue got the lock in the order of the queue.
+/// Checks that the claims in each snapshot were granted in queue order.
 fn check_order(holds: &[Held], queues: &[Vec<String>]) {
     let token: HashMap<&str, u64> =
         holds.iter().map(|held| (held.claim.as_str(), held.token)).collect();
@@ -204,7 +198,7 @@ fn check_order(holds: &[Held], queues: &[Vec<String>]) {
         compared += tokens.len().saturating_sub(1);
         assert!(tokens.is_sorted(), "served out of order: {queue:?} had tokens {tokens:?}");
     }
-    assert!(compared > 100, "too few looks at the queue to say anything: {compared}");
+    assert!(compared > 100, "too few pairs of claims were compared: {compared}");
 }
 
 async fn check_nothing_left(url: &str) {

@@ -9,15 +9,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
-/// The job of a started process: `hold` or `wait`, the URL and the resource.
+/// The job of a child process: `hold` or `wait`, the URL and the resource.
 const JOB: &str = "LEASEHOLD_TEST_DEATH";
 const TTL: Duration = Duration::from_secs(1);
 const BEAT: Duration = Duration::from_millis(250);
-/// The delay that the promise allows for the machine, and an extra for a busy one.
+/// The documented allowance for scheduling delays, and an extra one for a busy machine.
 const PROMISED: Duration = Duration::from_millis(250);
 const SLACK: Duration = Duration::from_millis(1_500);
 
-/// This is the code of each killed process.
 #[test]
 #[ignore = "the entry point of a child process"]
 fn doomed() {
@@ -38,7 +37,7 @@ fn doomed() {
 }
 
 fn say(word: &str) {
-    // The harness writes to the same stream, so the word has a line of its own.
+    // The test harness writes to the same stream, so start a new line.
     let mut out = std::io::stdout().lock();
     writeln!(out, "\n{word}").unwrap();
     out.flush().unwrap();
@@ -55,13 +54,13 @@ impl Doomed {
     fn start(what: &str, url: &str, name: &str) -> Doomed {
         let mut command = Command::new(env::current_exe().unwrap());
         command
-            .args(child::arguments(module_path!(), "doomed"))
+            .args(child::arguments(module_path!(), "child_process"))
             .args(["--nocapture", "--test-threads=1"])
             .env(JOB, format!("{what} {url} {name}"));
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let said = lines.map_while(Result::ok).any(|line| line == "held" || line == "waiting");
-        assert!(said, "the process died by itself");
+        assert!(said, "the child process exited early");
         Doomed(child)
     }
 
@@ -121,9 +120,10 @@ fn holders_die(url: &str) {
         .collect();
     let mut spans: Vec<Duration> = dying.into_iter().map(|dying| dying.join().unwrap()).collect();
     spans.sort_unstable();
-    println!("after the death of a holder: {spans:?}");
-    assert!(spans[spans.len() / 2] <= TTL + BEAT + PROMISED, "the median of {spans:?}");
-    assert!(spans.iter().all(|span| *span <= TTL + BEAT + PROMISED + SLACK), "{spans:?}");
+    println!("recovery times: {spans:?}");
+    let limit = TTL + BEAT + PROMISED;
+    assert!(spans[spans.len() / 2] <= limit, "the median of {spans:?}");
+    assert!(spans.iter().all(|span| *span <= limit + SLACK), "{spans:?}");
 }
 
 #[cfg(feature = "redis")]
@@ -159,8 +159,7 @@ fn the_next_is_granted_soon_after_a_holders_death_on_sqlite() {
     holders_die(&database.url());
 }
 
-/// Kills the first waiter of the queue and releases the lock. Checks how long the next waiter
-/// waits, and how many requests `count` shows.
+/// Kills the first waiter and releases the lock. Checks the next waiter's delay and request count.
 fn a_waiter_dies(url: &str, count: impl Fn() -> u64) {
     runtime().block_on(async {
         let client = Client::connect(url).await.unwrap();
@@ -175,7 +174,7 @@ fn a_waiter_dies(url: &str, count: impl Fn() -> u64) {
         let (made, span) = (count() - before, at - begun);
         println!("behind a dead waiter: {span:?}, {made} requests");
         assert!(span <= BEAT * 3 + PROMISED + SLACK, "{span:?}");
-        // Beats, registries, and the wait for the dead one's end.
+        // Heartbeats, registry writes, and requests while the dead waiter expires.
         assert!(made <= 40, "{made} requests in {span:?}");
         guard.release().await.unwrap();
         client.shutdown().await;
@@ -212,10 +211,8 @@ fn a_dead_waiter_at_the_head_costs_three_beats_on_sqlite() {
 fn a_hundred_acquires_dropped_anywhere_leave_nothing_behind_on_sqlite() {
     let database = crate::support::sqlite::open();
     runtime().block_on(async {
-        let (holder, dropper) = (
-            Client::connect(&database.url()).await.unwrap(),
-            Client::connect(&database.url()).await.unwrap(),
-        );
+        let holder = Client::connect(&database.url()).await.unwrap();
+        let dropper = Client::connect(&database.url()).await.unwrap();
         let guard = holder.mutex("held").unwrap().acquire().await.unwrap();
         for n in 0..100u64 {
             let lock = dropper.mutex(if n % 3 == 0 { "free" } else { "held" }).unwrap();
@@ -237,10 +234,8 @@ fn a_hundred_acquires_dropped_anywhere_leave_nothing_behind_on_sqlite() {
         dropper.shutdown().await;
     });
     let rows = |table: &str| {
-        database
-            .raw()
-            .query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get::<_, u32>(0))
-            .unwrap()
+        let sql = format!("SELECT count(*) FROM {table}");
+        database.raw().query_row(&sql, [], |row| row.get::<_, u32>(0)).unwrap()
     };
     assert_eq!((rows("holder"), rows("waiter")), (0, 0));
 }

@@ -105,18 +105,16 @@ async fn without_its_replica_a_lock_is_refused_in_time_and_other_locks_go_on() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn while_a_replica_is_silent_others_have_the_lock() {
     let (primary, replica) = with_replica();
-    let (one, other) = (
-        Client::connect(&primary.url()).await.unwrap(),
-        Client::connect(&primary.url()).await.unwrap(),
-    );
+    let one = Client::connect(&primary.url()).await.unwrap();
+    let other = Client::connect(&primary.url()).await.unwrap();
     replica.freeze();
-    // With this TTL, a lock that was taken and not given back would be closed until the test ends.
+    // With this TTL, an unconfirmed grant that is not released would outlast the test.
     let long = |client: &Client| client.mutex("a").unwrap().ttl(Duration::from_secs(600));
     let durable = long(&one).durable(Durability::Replicas(1));
     let waiter = tokio::spawn(async move { durable.acquire().await.unwrap() });
     for _ in 0..10 {
         let guard = long(&other).acquire_timeout(Duration::from_secs(20)).await.unwrap();
-        guard.expect("it is given back").release().await.unwrap();
+        guard.expect("the unconfirmed grant is released").release().await.unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(!waiter.is_finished());
@@ -132,7 +130,7 @@ async fn a_primary_that_becomes_a_replica_ends_no_wait_for_a_durable_lock() {
     let durable = lock(&client, "a", Durability::Replicas(1));
     let waiter = tokio::spawn(async move { durable.acquire().await });
     for _ in 0..10 {
-        // It answers what waits for replicas with an error of its own.
+        // On demotion, Redis fails a pending `WAIT` with a special error.
         tokio::time::sleep(Duration::from_millis(200)).await;
         primary.query::<()>(&["REPLICAOF", "127.0.0.1", "1"]);
         primary.query::<()>(&["REPLICAOF", "NO", "ONE"]);
@@ -148,7 +146,7 @@ async fn a_lock_that_is_not_durable_yet_says_who_has_it() {
     replica.freeze();
     let until = Instant::now() + Duration::from_secs(60);
     loop {
-        // Only the first claim of a client takes the lock before the replica answers.
+        // Only a client's first claim takes the lock before the replica responds.
         let client = Client::connect(&primary.url()).await.unwrap();
         let lock = lock(&client, "a", Durability::Replicas(1));
         let claiming = tokio::spawn(async move { lock.try_acquire().await.is_err() });
@@ -158,17 +156,15 @@ async fn a_lock_that_is_not_durable_yet_says_who_has_it() {
                 return;
             }
         }
-        assert!(claiming.await.unwrap() && Instant::now() < until, "the holder has no name");
+        assert!(claiming.await.unwrap() && Instant::now() < until, "no client info");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiter_too_gets_the_lock_only_once_a_replica_has_it() {
     let (primary, replica) = with_replica();
-    let (one, other) = (
-        Client::connect(&primary.url()).await.unwrap(),
-        Client::connect(&primary.url()).await.unwrap(),
-    );
+    let one = Client::connect(&primary.url()).await.unwrap();
+    let other = Client::connect(&primary.url()).await.unwrap();
     let held = lock(&one, "a", Durability::Server).acquire().await.unwrap();
     let waits = lock(&other, "a", Durability::Replicas(1));
     let waiter = tokio::spawn(async move { waits.acquire().await.unwrap() });
@@ -186,10 +182,8 @@ async fn a_waiter_too_gets_the_lock_only_once_a_replica_has_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reader_and_a_mutex_that_waits_for_it_are_durable_too() {
     let (primary, replica) = with_replica();
-    let (one, other) = (
-        Client::connect(&primary.url()).await.unwrap(),
-        Client::connect(&primary.url()).await.unwrap(),
-    );
+    let one = Client::connect(&primary.url()).await.unwrap();
+    let other = Client::connect(&primary.url()).await.unwrap();
     let read = one.rw_lock("a").unwrap().read().ttl(TTL).durable(Durability::Replicas(1));
     let reader = read.acquire().await.unwrap();
     let copy: String = replica.query(&["GET", "leasehold:a"]);
@@ -242,7 +236,6 @@ async fn what_cannot_be_confirmed_is_refused_with_the_remedy() {
     assert_eq!(error.kind(), ErrorKind::Unsupported);
 }
 
-/// The installed server may be too old.
 fn can_wait_for_disk(server: &RedisServer) -> bool {
     !server.query::<Vec<redis::Value>>(&["COMMAND", "INFO", "WAITAOF"]).contains(&redis::Value::Nil)
 }
@@ -264,7 +257,7 @@ async fn a_lock_on_the_disk_fits_how_often_the_server_writes() {
         error.to_string()
     };
     assert!(refused().await.contains("a TTL of at least 9s"));
-    // Each of them has to wait for those before it.
+    // The confirmation of each lock has to wait for the earlier ones.
     let held = (0..8).map(|number| {
         let lock = client.mutex(format!("held:{number}")).unwrap().ttl(Duration::from_secs(9));
         async move {
@@ -273,7 +266,7 @@ async fn a_lock_on_the_disk_fits_how_often_the_server_writes() {
             let ends_at = || Instant::now() + guard.remaining();
             let renewed_twice = ends_at() + Duration::from_secs(4);
             while ends_at() < renewed_twice {
-                assert!(!guard.remaining().is_zero(), "a lock is lost on a server that is well");
+                assert!(!guard.remaining().is_zero(), "a lock was lost on a healthy server");
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             guard.release().await.unwrap();

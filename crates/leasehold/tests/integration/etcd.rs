@@ -1,4 +1,4 @@
-//! etcd with wrong passwords, broken connections, lost leaders, and leases that end.
+//! etcd with wrong passwords, broken connections, lost leaders and expiring leases.
 #![cfg(feature = "etcd")]
 
 use crate::support::scenes::{self, TTL, acquire, refused};
@@ -14,20 +14,12 @@ async fn connect(server: &EtcdServer) -> Client {
     Client::connect(&server.url()).await.unwrap()
 }
 
-/// Leaves a lock without a holder that renews or releases it.
+/// Acquires a lock that is then neither renewed nor released.
 async fn abandon(server: &EtcdServer, name: &str) -> Detached {
     let client = connect(server).await;
-    // It has locks of any length.
-    client
-        .mutex("long")
-        .unwrap()
-        .ttl(Duration::from_secs(3600))
-        .acquire()
-        .await
-        .unwrap()
-        .release()
-        .await
-        .unwrap();
+    // The same client has also used a much longer TTL.
+    let long_lock = client.mutex("long").unwrap().ttl(Duration::from_secs(3600));
+    long_lock.acquire().await.unwrap().release().await.unwrap();
     acquire(&client, name).await.detach().await.unwrap()
 }
 
@@ -61,7 +53,7 @@ async fn a_port_without_etcd_is_named_without_the_names_of_types() {
     let nobody = refused("etcd://127.0.0.1:1").await;
     let told = "etcd: no connection to 127.0.0.1:1: no server listens there";
     assert_eq!(nobody, (ErrorKind::Unavailable, told.to_owned()));
-    // As Redis answers the first words of an etcd client.
+    // What Redis replies to the first bytes of an etcd client.
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     let place = other.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
@@ -110,8 +102,7 @@ async fn an_expired_login_is_renewed_without_an_error() {
     acquire(&client, "a").await.release().await.unwrap();
 }
 
-/// A waiter writes to the record all the time: its own measure of the lease must follow each
-/// renewal.
+/// A waiter keeps writing to the record, and its own measure of the lease must follow each renewal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiter_never_ends_the_lease_of_a_holder_that_renews() {
     let server = EtcdServer::start();
@@ -121,7 +112,7 @@ async fn a_waiter_never_ends_the_lease_of_a_holder_that_renews() {
     let begun = Instant::now();
     while begun.elapsed() < TTL * 3 {
         assert_eq!(guard.state(), GuardState::Held);
-        assert!(!waiting.is_finished(), "two hold after {:?}", begun.elapsed());
+        assert!(!waiting.is_finished(), "two holders after {:?}", begun.elapsed());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let token = guard.token();
@@ -153,7 +144,7 @@ async fn a_lock_that_min_hold_keeps_closed_opens_in_time_for_clients_that_look_o
     let lock = connect(&server).await.mutex("nightly").unwrap().ttl(TTL).min_hold(min_hold);
     let begun = Instant::now();
     lock.acquire().await.unwrap().release().await.unwrap();
-    // A client that sees the record for the first time is told how much is left.
+    // A client that reads the record for the first time still gets the remaining time.
     scenes::until("the time left does not shrink", async || {
         let seen = connect(&server).await.inspect("nightly").await.unwrap();
         seen.holders[0].lease_left.unwrap() < min_hold / 2
@@ -163,9 +154,9 @@ async fn a_lock_that_min_hold_keeps_closed_opens_in_time_for_clients_that_look_o
 
     while connect(&server).await.mutex("nightly").unwrap().try_acquire().await.unwrap().is_none() {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        assert!(begun.elapsed() < min_hold + Duration::from_secs(5), "it is closed for too long");
+        assert!(begun.elapsed() < min_hold + Duration::from_secs(5), "the cooldown is too long");
     }
-    assert!(begun.elapsed() >= min_hold, "it opened after {:?}", begun.elapsed());
+    assert!(begun.elapsed() >= min_hold, "the cooldown lasted only {:?}", begun.elapsed());
 }
 
 #[tokio::test]
@@ -291,7 +282,7 @@ async fn the_requests_of_a_waiter_do_not_pile_up_under_a_long_lease() {
     let held = lock(&one).acquire().await.unwrap();
     let waiter = lock(&two);
     let waiting = tokio::spawn(async move { waiter.acquire().await.unwrap() });
-    // It repeats its request every two seconds.
+    // The waiter sends a heartbeat every two seconds.
     tokio::time::sleep(Duration::from_secs(7)).await;
     let keys = server.ctl(&["get", "leasehold/r/", "--prefix", "--keys-only"]);
     let requests = keys.iter().filter(|key| key.contains('.')).count();

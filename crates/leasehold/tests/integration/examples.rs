@@ -66,7 +66,7 @@ fn a_stock_is_sold_once() {
 #[test]
 fn a_stock_in_stripes_is_sold_exactly_and_sooner() {
     on_each_store(async |url| {
-        // A busy machine may delay one of them.
+        // A busy machine may delay either run.
         for tries_left in (0..5).rev() {
             let (sold, by_one) = striped_stock::sell(&url, 1).await.unwrap();
             assert_eq!(sold, 160, "{url}");
@@ -75,7 +75,7 @@ fn a_stock_in_stripes_is_sold_exactly_and_sooner() {
             if by_sixteen < by_one {
                 return;
             }
-            assert!(tries_left > 0, "{url}: {by_sixteen:?} by sixteen locks, {by_one:?} by one");
+            assert!(tries_left > 0, "{url}: {by_sixteen:?} with 16 locks, {by_one:?} with one");
         }
     });
 }
@@ -167,11 +167,8 @@ fn two_programs_count_exactly_in_one_file() {
 #[test]
 fn a_hold_goes_from_step_to_step() {
     on_each_store(async |url| {
-        assert_eq!(
-            ci_steps::pipeline(&url).await.unwrap(),
-            (false, true, Released::Released),
-            "{url}"
-        );
+        let outcome = ci_steps::pipeline(&url).await.unwrap();
+        assert_eq!(outcome, (false, true, Released::Released), "{url}");
     });
 }
 
@@ -199,10 +196,9 @@ fn an_order_is_paid_once_however_often_it_is_asked_for() {
     });
 }
 
-/// Names the store of a web service that runs as a process of its own.
 const SERVICE: &str = "LEASEHOLD_TEST_SERVICE";
 
-/// This is that process. Beside the orders, it does a job under a lock.
+/// A web service that takes orders, and also holds the lock of a long job.
 #[test]
 #[ignore = "the entry point of a child process"]
 fn service_process() {
@@ -215,7 +211,7 @@ fn service_process() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         println!("http://{}", listener.local_addr().unwrap());
         web_orders::serve(listener, locks).await.unwrap();
-        // The job does not end, so the lock is not released by its guard.
+        // The job never finishes, so its guard does not release the lock.
         std::mem::forget(guard);
     });
 }
@@ -232,7 +228,7 @@ fn start_service(url: &str) -> (Child, BufReader<ChildStdout>) {
     let mut line = String::new();
     while !line.contains("http://") {
         line.clear();
-        assert!(output.read_line(&mut line).unwrap() > 0, "the service ended");
+        assert!(output.read_line(&mut line).unwrap() > 0, "the service exited");
     }
     let mut socket = TcpStream::connect(line.trim().rsplit('/').next().unwrap()).unwrap();
     let request = b"POST /orders/1/pay HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n";
@@ -256,7 +252,7 @@ fn a_service_that_ends_by_sigterm_releases_its_locks_at_once() {
 
         kill_process(Pid::from_child(&service), Signal::TERM).unwrap();
 
-        // Its lease lasts for an hour.
+        // The service's lease lasts an hour, so only a release can free the lock in time.
         let next = job.acquire_timeout(Duration::from_secs(60)).await.unwrap();
         assert!(next.is_some(), "{url}");
         assert!(service.wait().unwrap().success(), "{url}");
@@ -268,7 +264,7 @@ fn an_example_is_read_at_a_glance() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
     let files: Vec<_> =
         std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
-    assert_eq!(files.len(), 14, "each has its test above");
+    assert_eq!(files.len(), 14, "each example needs a test above");
     for file in files {
         let lines = std::fs::read_to_string(&file).unwrap().lines().count();
         assert!(lines < 60, "{} has {lines} lines", file.display());

@@ -1,4 +1,4 @@
-//! A store with a fallback: servers that fail and return, and clients that do not fit.
+//! A store with a fallback: outages, recoveries and incompatible configurations.
 #![cfg(all(
     feature = "redis",
     feature = "postgres",
@@ -27,15 +27,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// Short, so that the tests need not wait a minute.
+/// The duration of an access lease. Short, so that the tests need not wait a minute.
 const ACCESS_LEASE: Duration = Duration::from_secs(4);
 const TTL: Duration = Duration::from_secs(1);
 
-/// So long that a test fails if it must wait for the end of an access lease.
+/// So long that a test fails if it has to wait for an access lease to expire.
 const LONG_ACCESS_LEASE: Duration = Duration::from_secs(120);
 
-/// The URL of a fallback with this access lease; `first_store` names the first store, which has
-/// several addresses here.
+/// `first_store` names the first store, since these tests reach it at several addresses.
 fn with_access_lease(span: Duration, database: &str, first_store: &str) -> String {
     format!("{database}?access_lease_ms={}&first_store={first_store}", span.as_millis())
 }
@@ -62,7 +61,7 @@ async fn token(client: &Client) -> Token {
     token
 }
 
-/// The store that gave a token, by its epoch: odd ones are those of the first store.
+/// The first store issues the tokens with odd epochs.
 fn is_from_first(token: Token) -> bool {
     token.epoch() % 2 == 1
 }
@@ -75,7 +74,6 @@ async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     }
 }
 
-/// Two stores in memory, as one test has them.
 struct Pair {
     first: MemoryStore,
     second: MemoryStore,
@@ -122,11 +120,7 @@ async fn move_to_the_database_and_back(database: &str) {
     redis.kill();
     let second = acquire(&client, "b").await;
     assert!(!is_from_first(second.token()) && second.token() > first.token());
-    assert_eq!(
-        first.state(),
-        GuardState::Lost,
-        "a store is used only after all holds in the other have ended"
-    );
+    assert_eq!(first.state(), GuardState::Lost, "holds must be lost before the store switches");
     let listed = client.list().await.unwrap();
     assert_eq!(listed[0].holders[0].token, Some(second.token()));
     second.release().await.unwrap();
@@ -169,10 +163,7 @@ async fn a_redis_that_answers_but_is_full_counts_as_down() {
     redis.query::<String>(&["CONFIG", "SET", "maxmemory", "1"]);
     assert!(!is_from_first(token(&client).await));
     tokio::time::sleep(ACCESS_LEASE * 3).await;
-    assert!(
-        !is_from_first(token(&client).await),
-        "locks do not move to a server that cannot take them"
-    );
+    assert!(!is_from_first(token(&client).await), "locks moved back to a full server");
     redis.query::<String>(&["CONFIG", "SET", "maxmemory", "0"]);
     until("locks do not move back", async || is_from_first(token(&client).await)).await;
 }
@@ -183,12 +174,12 @@ async fn a_process_that_ends_after_redis_died_does_not_keep_the_others_from_the_
     let (mut redis, database) = (RedisServer::start(), PostgresServer::start());
     let holder = connect_for_long(&redis.url(), &database.url()).await;
     let waiter = connect_for_long(&redis.url(), &database.url()).await;
-    // The release is repeated for one TTL, which is longer than the shutdown lasts.
+    // The release is retried for one TTL, which is longer than the shutdown takes.
     let ttl = Duration::from_secs(10);
     let guard = holder.mutex("a").unwrap().ttl(ttl).acquire().await.unwrap();
     let lock = waiter.mutex("a").unwrap().ttl(ttl);
     let next = tokio::spawn(async move { lock.acquire_timeout(Duration::from_secs(60)).await });
-    until("nobody waits", async || {
+    until("no waiter appears", async || {
         holder.list().await.unwrap().iter().any(|lock| !lock.waiters.is_empty())
     })
     .await;
@@ -221,7 +212,7 @@ async fn an_access_lease_is_given_up_again_if_the_database_did_not_answer() {
     token(&idle).await;
     pair.first.fail(down());
     pair.second.fail(down());
-    // By then, the process has noticed, and the database has refused its request.
+    // By then the client has detected the outage, and its request to the database has failed.
     tokio::time::sleep(LONG_ACCESS_LEASE / 15).await;
 
     pair.second.fail(None);
@@ -249,7 +240,7 @@ async fn short_processes_in_turns_with_and_without_redis_stay_in_one_store() {
         assert_eq!(epoch(&redis.url(), "redis").await, 2);
     }
 
-    // All have ended, so another first store is no mistake.
+    // All clients have shut down, so a different first store is accepted.
     assert_eq!(epoch(&redis.url(), "another").await, 3);
 }
 
@@ -271,7 +262,7 @@ async fn after_the_last_change_of_store_locks_need_no_wait() {
     }
 }
 
-/// Changes the store in use as often as possible.
+/// Switches between the stores until no epochs are left.
 async fn use_up_changes(database: &MemoryStore) {
     let world = World::with_thread("changes").unwrap();
     let (about, events) = (ClientInfo::this_process(None), EventSender::new(|_| {}));
@@ -295,15 +286,13 @@ async fn use_up_changes(database: &MemoryStore) {
 async fn a_process_that_is_cut_off_is_told_so_and_the_others_notice_nothing() {
     let (redis, database) = (RedisServer::start(), PostgresServer::start());
     let proxy = Proxy::to(redis.port());
-    let (near, far) = (
-        connect(&redis.url(), &database.url()).await,
-        connect(&proxy.url(), &database.url()).await,
-    );
+    let near = connect(&redis.url(), &database.url()).await;
+    let far = connect(&proxy.url(), &database.url()).await;
     let (before, _) = (token(&near).await, token(&far).await);
     proxy.refuse(true);
     proxy.cut();
 
-    until("the client is not told", async || {
+    until("the client reports no partition", async || {
         let refused = far.mutex("b").unwrap().ttl(TTL).try_acquire().await;
         assert!(is_from_first(token(&near).await));
         refused.is_err_and(|error| {
@@ -324,7 +313,7 @@ async fn all_guards_report_a_loss_before_the_access_lease_ends_if_the_database_d
     let guard = acquire(&client, "a").await;
     pair.second.fail(down());
     tokio::time::sleep(ACCESS_LEASE / 2).await;
-    assert_eq!(guard.state(), GuardState::Held, "for a while nothing happens");
+    assert_eq!(guard.state(), GuardState::Held, "the access lease is still valid");
     tokio::time::sleep(ACCESS_LEASE / 2).await;
     assert_eq!(guard.state(), GuardState::Lost);
     let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
@@ -342,10 +331,8 @@ async fn all_guards_report_a_loss_before_the_access_lease_ends_if_the_database_d
 async fn after_a_fail_over_of_the_database_no_store_is_used_before_all_old_access_leases_have_ended()
  {
     let (redis, mut database) = (RedisServer::start(), PostgresServer::start());
-    let [client, other] = [
-        connect(&redis.url(), &database.url()).await,
-        connect(&redis.url(), &database.url()).await,
-    ];
+    let client = connect(&redis.url(), &database.url()).await;
+    let other = connect(&redis.url(), &database.url()).await;
     let guard = acquire(&client, "a").await;
 
     database.fail_over();
@@ -425,7 +412,7 @@ async fn the_unsafe_mode_goes_on_alone_and_warns_at_each_use() {
     for _ in 0..3 {
         token(&client).await;
     }
-    until("each use is told", async || seen.0.load(Ordering::Relaxed) == 3).await;
+    until("not every use is reported", async || seen.0.load(Ordering::Relaxed) == 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

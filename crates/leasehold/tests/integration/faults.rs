@@ -13,7 +13,7 @@ use tokio::runtime::{Builder, Runtime};
 
 const TTL: Duration = Duration::from_secs(3);
 
-/// A holder behind a proxy, and a rival with its own connection. Each has its own runtime.
+/// A holder behind a proxy, and a contender with a direct connection. Each has its own runtime.
 struct Scene {
     server: RedisServer,
     proxy: Proxy,
@@ -22,7 +22,7 @@ struct Scene {
     guard: Guard,
 }
 
-/// The rival's observations at its grant.
+/// The contender's grant, and the state of the old guard at that time.
 struct Grant {
     rival: Guard,
     at: u64,
@@ -35,7 +35,7 @@ impl Scene {
         Scene::of(RedisServer::start(), "")
     }
 
-    /// `user` is `name:password@`, or nothing.
+    /// `user` is `name:password@`, or empty.
     fn of(server: RedisServer, user: &str) -> Scene {
         let proxy = Proxy::to(server.port());
         let holder_runtime =
@@ -56,41 +56,36 @@ impl Scene {
         })
     }
 
-    /// Causes a fault while a rival waits.
+    /// Injects a fault while the contender waits.
     fn play(mut self, break_it: impl FnOnce(&mut Scene)) {
         let lock = self.rival();
         let old = self.guard.clone();
         let (told, lost) = channel();
         self.guard.on_lost(move |why| told.send((why, clock::now())).unwrap());
         let (granted, grant) = channel();
-        let waiting = self.rival_runtime.handle().clone();
-        let rival_thread = thread::spawn({
-            let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-            drop(waiting);
-            move || {
-                let rival = runtime.block_on(lock.acquire()).unwrap();
-                let seen = Grant {
-                    at: clock::now(),
-                    old_state: old.state(),
-                    old_deadline: old.deadline().as_nanos(),
-                    rival,
-                };
-                granted.send(seen).unwrap();
-            }
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        let rival_thread = thread::spawn(move || {
+        let rival = runtime.block_on(lock.acquire()).unwrap();
+        let seen = Grant {
+        at: clock::now(),
+        old_state: old.state(),
+        old_deadline: old.deadline().as_nanos(),
+        rival,
+        };
+        granted.send(seen).unwrap();
         });
         self.await_waiter();
         assert_ne!(self.guard.state(), GuardState::Lost, "nothing is broken yet");
         break_it(&mut self);
-        let (why, lost_at) =
-            lost.recv_timeout(TTL * 20).expect("the guard tells its loss by itself");
-        let grant = grant.recv_timeout(TTL * 40).expect("the rival is granted");
+        let (why, lost_at) = lost.recv_timeout(TTL * 20).expect("the loss is reported");
+        let grant = grant.recv_timeout(TTL * 40).expect("the contender is granted");
         rival_thread.join().unwrap();
         assert_eq!(grant.old_state, GuardState::Lost);
-        assert!(grant.old_deadline <= grant.at, "the old deadline was over");
+        assert!(grant.old_deadline <= grant.at, "the old deadline must have passed");
         // The callback has run by then, unless a busy machine delays its thread.
         assert!(
             lost_at <= grant.at + 1_000_000_000,
-            "the loss was told {} µs after the rival's grant",
+            "the loss was reported {} µs after the contender's grant",
             (lost_at - grant.at) / 1_000
         );
         assert_eq!(why, LostWhy::Expired);
@@ -135,7 +130,7 @@ fn the_runtimes_threads_are_blocked_and_nothing_else_so_the_lock_stays_held() {
     let lock = scene.rival();
     let _blocked = block_every_thread(&scene.holder_runtime);
     let waited = scene.rival_runtime.block_on(lock.acquire_timeout(TTL * 2)).unwrap();
-    assert!(waited.is_none(), "nobody else got it");
+    assert!(waited.is_none(), "the lock must still be held");
     assert_ne!(scene.guard.state(), GuardState::Lost);
     scene.holder_runtime.shutdown_background();
 }
@@ -149,8 +144,7 @@ fn block_every_thread(runtime: &Runtime) -> Sender<()> {
         let (blocked, inside) = (Arc::clone(&blocked), inside.clone());
         runtime.spawn(async move {
             inside.send(()).unwrap();
-            // The first thread waits until the sender is dropped, the second one waits for the
-            // mutex.
+            // The first thread waits until the sender is dropped, the second for the mutex.
             let _ = blocked.lock().unwrap().recv();
         });
     }

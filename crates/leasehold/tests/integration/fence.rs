@@ -1,4 +1,4 @@
-//! What is protected by a lock refuses a late holder: databases, Redis, and services.
+//! Fencing: databases, Redis and services reject the writes of a stale holder.
 #![cfg(all(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite"))]
 
 use crate::support::redis::RedisServer;
@@ -13,8 +13,8 @@ fn fence(token: u64, claim: u64) -> Fence {
     Fence { token: Token::new(0, token).unwrap(), claim: ClaimId::new(7, claim) }
 }
 
-/// Writers in the order in which they come, and whether each may write. The largest tokens differ by
-/// less than a double can show.
+/// Writers in order of arrival, and whether each may write. The largest tokens differ by less than
+/// the precision of an `f64`.
 fn writers() -> [(Fence, bool); 9] {
     let large = Token::MAX_COUNTER;
     [
@@ -30,7 +30,7 @@ fn writers() -> [(Fence, bool); 9] {
     ]
 }
 
-/// Writes in a transaction by each writer, on a server of either kind.
+/// Runs one transaction per writer, on PostgreSQL or MySQL.
 macro_rules! only_newer_holders_write {
     ($pool:expr, $call:ident) => {
         let pool = $pool;
@@ -60,7 +60,7 @@ async fn rows_of_postgres_refuse_a_late_holder() {
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn rows_of_mysql_refuse_a_late_holder() {
-    // Without its strict mode, the server stores some wrong values instead of refusing them.
+    // Without strict mode, the server stores some invalid values instead of rejecting them.
     let server = MysqlServer::start_with(&["--sql-mode="]);
     server.query("CREATE DATABASE app");
     only_newer_holders_write!(MySqlPool::connect(&server.url("app")).await.unwrap(), mysql);

@@ -1,4 +1,4 @@
-//! The cost of a lock by the server's counters, and the speed of hand-offs as a ratio.
+//! The cost of a lock according to the server's counters, and the latency of hand-offs.
 #![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
@@ -26,13 +26,13 @@ fn calls(server: &RedisServer) -> HashMap<String, u64> {
     stats.lines().filter_map(line).collect()
 }
 
-/// Requests since the last reset, a native claim or a top-level script call each; the registries'
-/// own writes apart. Never too few.
+/// Counts native claims and top-level script calls since the last reset, except for registry
+/// writes. It never undercounts.
 fn requests(server: &RedisServer) -> u64 {
     let calls = calls(server);
     let sum = |names: &[&str]| names.iter().filter_map(|name| calls.get(*name)).sum::<u64>();
-    // A native claim is counted by its `INCR`, which no script calls. A write of a registry says
-    // once in the set of clients until when it lives; nothing else touches that set.
+    // A native claim is counted by its `INCR`, which no script calls. Each registry write stores
+    // its expiry in the set of clients with one `ZADD`; nothing else touches that set.
     sum(&["evalsha", "eval", "incr"]) - sum(&["zadd"])
 }
 
@@ -50,8 +50,7 @@ fn an_uncontended_cycle_is_two_requests() {
             let lock = client.mutex(format!("order:{n}:pay")).unwrap();
             lock.acquire().await.unwrap().release().await.unwrap();
         }
-        // On a slow machine the test takes some seconds, so the search for ended clients adds
-        // requests.
+        // On a slow machine this takes seconds, so the sweep for dead clients adds requests.
         assert!((1_000..1_010).contains(&requests(&server)), "in 500 cycles: {:?}", calls(&server));
     });
 }
@@ -84,10 +83,8 @@ fn an_uncontended_cycle_executes_one_command_more_than_the_textbook() {
 fn a_hand_off_takes_three_requests_at_most() {
     let server = RedisServer::start();
     runtime().block_on(async {
-        let (one, two) = (
-            Client::connect(&server.url()).await.unwrap(),
-            Client::connect(&server.url()).await.unwrap(),
-        );
+        let one = Client::connect(&server.url()).await.unwrap();
+        let two = Client::connect(&server.url()).await.unwrap();
         let one = one.mutex("stock:shoes:sell").unwrap();
         let two = two.mutex("stock:shoes:sell").unwrap();
         // The first contention costs one more request, until both clients know of it.
@@ -104,7 +101,7 @@ fn a_hand_off_takes_three_requests_at_most() {
     });
 }
 
-/// Two contenders, each always waiting for the other.
+/// Passes the lock back and forth between two clients.
 async fn ping_pong(one: &Mutex, two: &Mutex, hand_offs: usize) {
     let mut held = one.acquire().await.unwrap();
     for n in 0..hand_offs {
@@ -122,10 +119,8 @@ async fn ping_pong(one: &Mutex, two: &Mutex, hand_offs: usize) {
 fn idle_waiters_send_nothing_but_beats() {
     let server = RedisServer::start();
     runtime().block_on(async {
-        let (holder, waiters) = (
-            Client::connect(&server.url()).await.unwrap(),
-            Client::connect(&server.url()).await.unwrap(),
-        );
+        let holder = Client::connect(&server.url()).await.unwrap();
+        let waiters = Client::connect(&server.url()).await.unwrap();
         let guard =
             holder.mutex("a").unwrap().ttl(Duration::from_secs(60)).acquire().await.unwrap();
         let waiting: Vec<_> =
@@ -142,7 +137,7 @@ fn idle_waiters_send_nothing_but_beats() {
         tokio::time::sleep(Duration::from_secs(5)).await;
         let beats = requests(&server);
         let seconds = (clock::now() - began) as f64 / 1e9;
-        // A heartbeat each 2 s to 2.2 s, and the holder's own renewals, none of which is due.
+        // One heartbeat per waiter every 2 s to 2.2 s. No renewal of the holder is due.
         let most = 32.0 * (seconds / 2.0).ceil();
         assert!((beats as f64) <= most, "{beats} requests in {seconds} s, at most {most}");
         drop(guard);
@@ -150,7 +145,6 @@ fn idle_waiters_send_nothing_but_beats() {
     });
 }
 
-/// How many locks one client holds.
 const HELD: u64 = 100_000;
 
 #[test]
@@ -172,7 +166,6 @@ fn a_held_lock_costs_its_clients_registry_at_most_130_bytes() {
     assert!(bytes <= 130.0, "{bytes}");
 }
 
-/// A hold as a registry shows it.
 fn held(n: u64) -> Change {
     // Digits that look random, as those of a real claim do.
     let claim = ClaimId::new(7, (n + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -186,11 +179,9 @@ fn held(n: u64) -> Change {
     }
 }
 
-/// How long each holder holds before it hands over.
 const HOLD: Duration = Duration::from_millis(20);
 
-/// Measures hand-offs by a list and `BLPOP`, with the same client crate. No hand-off through this
-/// server can be faster.
+/// Measures hand-offs through a list and `BLPOP`. No hand-off through this server can be faster.
 async fn blpop_hand_offs(server: &RedisServer, count: usize) -> Vec<u64> {
     let client = redis::Client::open(server.url()).unwrap();
     let patient = redis::AsyncConnectionConfig::new().set_response_timeout(None);
@@ -249,9 +240,9 @@ fn median(spans: &mut [u64]) -> u64 {
 fn a_hand_off_comes_soon_after_that_of_a_popped_list() {
     let server = RedisServer::start();
     let runtime = runtime();
-    // In turns, so that both meet the same machine; a run that the machine disturbed is repeated,
-    // and one that passes is enough. A waiter that polls takes more than a hundred times as long.
-    // `cargo xtask bench` measures the ratio itself.
+    // The two alternate, so that both see the same load. Load can disturb a run, so one passing run
+    // is enough: a waiter that polls takes more than a hundred times as long. `cargo xtask bench`
+    // measures the ratio itself.
     let passes = || {
         let (mut floor, mut ours) = (Vec::new(), Vec::new());
         for _ in 0..4 {
@@ -259,7 +250,7 @@ fn a_hand_off_comes_soon_after_that_of_a_popped_list() {
             ours.extend(runtime.block_on(our_hand_offs(&server.url(), 50)));
         }
         let (floor, ours) = (median(&mut floor), median(&mut ours));
-        println!("release to grant: {} µs, popped list {} µs", ours / 1_000, floor / 1_000);
+        println!("release to grant: {} µs, BLPOP {} µs", ours / 1_000, floor / 1_000);
         ours as f64 / floor as f64 <= 10.0
     };
     assert!((0..4).any(|_| passes()), "see above");
@@ -275,7 +266,7 @@ fn a_hand_off_between_clients_of_a_file_takes_at_most_20_ms() {
     assert!(median <= 20_000_000, "{median} ns");
 }
 
-/// Returns the connections of the library, which differ from the test's own by their name.
+/// Returns the library's connections, which differ from the test's own by their name.
 fn connections(server: &RedisServer) -> Vec<String> {
     let list: String = server.query(&["CLIENT", "LIST"]);
     list.lines().filter(|line| line.contains("name=leasehold")).map(str::to_owned).collect()
@@ -310,11 +301,8 @@ fn a_thousand_locks_and_128_waiters_share_three_connections_also_after_100_recon
         }
         drop(guards);
         for task in waiting {
-            let _ = tokio::time::timeout(Duration::from_secs(60), task)
-                .await
-                .unwrap()
-                .unwrap()
-                .unwrap();
+            let result = tokio::time::timeout(Duration::from_secs(60), task).await;
+            let _ = result.unwrap().unwrap().unwrap();
         }
         assert!(connections(&server).len() <= 3);
         client.shutdown().await;
@@ -326,13 +314,11 @@ fn a_thousand_locks_and_128_waiters_share_three_connections_also_after_100_recon
 fn a_hundred_acquires_dropped_anywhere_leave_nothing_behind() {
     let server = RedisServer::start();
     runtime().block_on(async {
-        let (holder, dropper) = (
-            Client::connect(&server.url()).await.unwrap(),
-            Client::connect(&server.url()).await.unwrap(),
-        );
+        let holder = Client::connect(&server.url()).await.unwrap();
+        let dropper = Client::connect(&server.url()).await.unwrap();
         let guard = holder.mutex("held").unwrap().acquire().await.unwrap();
         for n in 0..100u64 {
-            // Some on a free lock, some on a held one; after nothing up to a few round trips.
+            // Cancel acquires of a free and a held lock, after zero to a few round trips.
             let lock = dropper.mutex(if n % 3 == 0 { "free" } else { "held" }).unwrap();
             let wait = Duration::from_micros(n * n * 37 % 1_500);
             let acquire = async move { lock.acquire().await };

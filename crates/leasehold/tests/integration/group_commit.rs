@@ -1,4 +1,4 @@
-//! Many locks of one client share a commit on PostgreSQL and MySQL, and none harms another.
+//! Many locks of one client share a commit on PostgreSQL and MySQL, without affecting each other.
 
 use crate::support::databases::Database;
 use crate::support::scenes::{nothing_is_left, until};
@@ -94,7 +94,7 @@ async fn each_lock_of_a_batch_gets_its_own_result(database: &Database) {
     }
 }
 
-/// Clients ask for the same new and old names at once, in opposite orders.
+/// Clients acquire the same new and existing names concurrently, in opposite orders.
 async fn overlapping_batches_exclude_each_other(database: &Database) {
     // By name: whether it is held, and its last token.
     let grants: Arc<Mutex<BTreeMap<String, (bool, Token)>>> = Arc::default();
@@ -123,7 +123,7 @@ async fn overlapping_batches_exclude_each_other(database: &Database) {
     nothing_is_left(&database.url()).await;
 }
 
-/// One after the other, the waits for these rows would outlast the TTL of the healthy locks.
+/// Waiting for the blocked rows in sequence would outlast the TTL of the healthy locks.
 async fn blocked_rows_delay_no_other_renewal(database: &Database) {
     let client = Client::connect(&database.url()).await.unwrap();
     let with_ttl = |prefix, seconds| -> Vec<Lock> {

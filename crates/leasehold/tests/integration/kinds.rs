@@ -34,9 +34,9 @@ macro_rules! every_kind {
                 let (one, two) = (connect(&store).await, connect(&store).await);
                 permits_are_shared(&one, &two).await;
                 readers_share_and_wait_behind_a_writer(&one, &two).await;
-                // In a bucket, a waiter asks every 2 s.
-                let most = if stringify!($store) == "objects" { SOON } else { MIN_HOLD * 20 };
-                the_rate_is_limited_and_reached(&one, &two, most).await;
+                // On object storage, a waiter polls every 2 s.
+                let limit = if stringify!($store) == "objects" { SOON } else { MIN_HOLD * 20 };
+                the_rate_is_limited_and_reached(&one, &two, limit).await;
                 only_one_holds_alone([&one, &two], &Alone::ALL).await;
                 each_claim_shows_its_label(&one, &two, one.mutex("labelled").unwrap()).await;
                 each_claim_shows_its_label(&one, &two, one.rw_lock("rw").unwrap().write()).await;
@@ -88,7 +88,7 @@ async fn connect(store: &dyn Store) -> Client {
     Client::builder().connect_with(engine).await.unwrap()
 }
 
-/// `lock` is a lock of `own` that has one holder at a time.
+/// `lock` is an exclusive lock of `owner`.
 async fn each_claim_shows_its_label(own: &Client, other: &Client, lock: Lock) {
     let holder_shows = async |label: Option<&str>| {
         let shown = async |client: &Client| {
@@ -136,12 +136,12 @@ async fn permits_are_shared(one: &Client, two: &Client) {
     assert!(here.try_acquire().await.unwrap().is_none());
 
     assert_eq!(one.resize("s", 4).await.unwrap(), Some(3));
-    let fourth = there.try_acquire().await.unwrap().expect("there is a permit more");
+    let fourth = there.try_acquire().await.unwrap().expect("the resize added a permit");
     assert!(here.try_acquire().await.unwrap().is_none());
     let held = one.inspect("s").await.unwrap().holders;
     assert_eq!(held.iter().filter_map(|holder| holder.permits).sum::<u32>(), 4, "{held:?}");
 
-    // With a fallback, no hold outlives its client, and this one is released.
+    // With a fallback, `detach` fails and the hold is released.
     if let Ok(detached) = last.detach().await {
         let claimed = one.claimed("s", detached.claim).unwrap();
         assert!(claimed.renew(TTL).await.unwrap().is_some());
@@ -150,7 +150,7 @@ async fn permits_are_shared(one: &Client, two: &Client) {
         }
     }
     let again = timeout(SOON, here.acquire()).await.unwrap().unwrap();
-    assert!(there.try_acquire().await.unwrap().is_none(), "one permit was given back once");
+    assert!(there.try_acquire().await.unwrap().is_none(), "two releases free only one permit");
     drop((pair, fourth, again));
     assert!(timeout(SOON, there.acquire_many(3)).await.unwrap().is_ok());
 }
@@ -171,13 +171,13 @@ async fn readers_share_and_wait_behind_a_writer(one: &Client, two: &Client) {
     let writer = timeout(SOON, writing).await.unwrap().unwrap();
     assert!(read().try_acquire().await.unwrap().is_none());
     writer.downgrade().await.unwrap();
-    let reader = read().try_acquire().await.unwrap().expect("the writer reads now");
+    let reader = read().try_acquire().await.unwrap().expect("the writer has downgraded");
     assert!(there.write().try_acquire().await.unwrap().is_none());
     drop((writer, reader));
     assert!(timeout(SOON, here.write().acquire()).await.unwrap().is_ok());
 }
 
-/// With two permits, two jobs may begin in each such span.
+/// With two permits, two jobs may start in each such period.
 const MIN_HOLD: Duration = Duration::from_millis(400);
 
 async fn the_rate_is_limited_and_reached(one: &Client, two: &Client, most: Duration) {
@@ -192,11 +192,11 @@ async fn the_rate_is_limited_and_reached(one: &Client, two: &Client, most: Durat
     }
 
     let taken = begun.elapsed();
-    // A waiter that did not learn of a release would ask again after 2 s.
+    // A waiter that missed a release would only retry after 2 s.
     assert!((MIN_HOLD * 5..most).contains(&taken), "{taken:?} for six pairs");
 }
 
-/// The locks that exclude all others of their name.
+/// The kinds of lock that have one holder at a time.
 #[derive(Clone, Copy, Debug)]
 enum Alone {
     Mutex,
@@ -207,7 +207,7 @@ enum Alone {
 }
 
 impl Alone {
-    /// Each of them comes before and behind another kind.
+    /// An order in which each kind is next to different kinds.
     const ALL: [Alone; 7] = [
         Alone::Mutex,
         Alone::Writer,
@@ -236,7 +236,7 @@ impl Alone {
     }
 }
 
-/// Each way waits for the one before, on the other client.
+/// Each kind waits for the previous one, which the other client holds.
 async fn only_one_holds_alone(clients: [&Client; 2], ways: &[Alone]) {
     let is_held = Arc::new(AtomicBool::new(true));
     let mut holder = ways[0].acquire(clients[0]).await;
@@ -244,7 +244,7 @@ async fn only_one_holds_alone(clients: [&Client; 2], ways: &[Alone]) {
         let (client, held) = (clients[turn % 2].clone(), Arc::clone(&is_held));
         let waiting = tokio::spawn(async move {
             let guard = way.acquire(&client).await;
-            assert!(!held.swap(true, Ordering::SeqCst), "{way:?} holds beside another");
+            assert!(!held.swap(true, Ordering::SeqCst), "{way:?} overlaps another holder");
             guard
         });
         sleep(Duration::from_millis(50)).await;
@@ -340,11 +340,11 @@ fn followers_learn_the_token_of_a_leader_that_had_waited_on_redis() {
                 != Some(term.token())
             {}
         };
-        timeout(SOON, learned).await.expect("no change brings the token");
+        timeout(SOON, learned).await.expect("no change reported the token");
     });
 }
 
-/// How often each of two locks is acquired by [`thousands_of_cycles`].
+/// How often [`run_cycles`] acquires each of its two locks.
 const CYCLES: usize = 2_500;
 
 /// Two clients use one lock as readers and as a mutex, and another as a semaphore.
@@ -361,8 +361,7 @@ fn thousands_of_cycles(url: &str) {
     });
 }
 
-/// Acquires the locks in turns, each with so many permits, and checks that never more than `most`
-/// are held.
+/// Contends for the locks, each with its weight, and checks that at most `max_permits` are held.
 async fn cycle(locks: Vec<(Lock, i64)>, most: i64) {
     let (held, turns) = (Arc::new(AtomicI64::new(0)), CYCLES.div_ceil(locks.len()));
     let tasks = locks.into_iter().map(|(lock, permits)| {
@@ -395,10 +394,10 @@ fn never_too_many_hold_in_thousands_of_cycles_on_redis() {
     thousands_of_cycles(&crate::support::redis::RedisServer::start().url());
 }
 
-/// The job of a started process, and the URL.
+/// The job of a child process, and the URL.
 const JOB: &str = "LEASEHOLD_TEST_KINDS";
 
-/// How long processes contend; `cargo xtask test --long` lets them do so for longer.
+/// How long the processes contend. `cargo xtask test --long` sets a longer time.
 fn contention() -> Duration {
     let seconds = env::var("LEASEHOLD_CONTENTION_SECONDS").ok().and_then(|text| text.parse().ok());
     Duration::from_secs(seconds.unwrap_or(5))
@@ -415,9 +414,9 @@ struct Held {
 }
 
 impl Held {
-    /// Reads a line, unless its process was killed while it wrote.
+    /// Returns `None` for a line that a killed process left incomplete.
     fn read(line: &str) -> Option<Held> {
-        // The harness writes to the same stream, now and then on the same line.
+        // The test harness writes to the same stream, sometimes on the same line.
         let fields: Vec<&str> = line.split("held ").nth(1)?.split(' ').collect();
         let [claim, token, from, to, permits, "."] = fields[..] else { return None };
         Some(Held {
@@ -430,7 +429,6 @@ impl Held {
     }
 }
 
-/// This is the code of each process.
 #[test]
 #[ignore = "the entry point of a child process"]
 fn worker() {
@@ -459,7 +457,7 @@ fn worker() {
     });
 }
 
-/// A writer counts as more than all readers.
+/// The weight of a writer: more than all readers together, which weigh 1 each.
 const WRITER: i64 = 1000;
 
 async fn contend((lock, permits): (Lock, i64), end: u64) {
@@ -467,7 +465,7 @@ async fn contend((lock, permits): (Lock, i64), end: u64) {
         let guard = lock.acquire().await.unwrap();
         let from = clock::now();
         sleep(Duration::from_millis(1)).await;
-        // In this order, the hold lasted until `to`, even if the process is paused in between.
+        // In this order, the hold lasted until `end`, even if the process is paused in between.
         let to = clock::now();
         if guard.check(Duration::ZERO).is_ok() {
             let (claim, token) = (guard.claim(), guard.token());
@@ -514,7 +512,7 @@ fn collect(worker: &mut Child) -> std::thread::JoinHandle<Vec<Held>> {
     })
 }
 
-/// Checks that no more than `most` permits were held at any time.
+/// Checks that no more than `max_permits` were held at any time.
 fn check_permits(holds: &[Held], most: i64) {
     let ends = holds.iter().map(|held| (held.to, -held.permits));
     let mut changes: Vec<_> =
@@ -527,8 +525,8 @@ fn check_permits(holds: &[Held], most: i64) {
     }
 }
 
-/// 64 readers and 4 writers in 4 processes: no writer holds beside others, and each claim gets the
-/// lock in the order of the queue, so neither side starves.
+/// 64 readers and 4 writers in 4 processes: a writer excludes all others, and claims are granted in
+/// queue order, so neither side starves.
 fn read_and_write(url: &str) {
     let mut workers: Vec<Child> = (0..4).map(|_| spawn("read-write", url)).collect();
     let outputs: Vec<_> = workers.iter_mut().map(collect).collect();
@@ -551,7 +549,7 @@ fn read_and_write(url: &str) {
     assert!(writes >= 4 && holds.len() >= 68, "each task had its turn");
     check_permits(&holds, WRITER);
     let served: HashMap<ClaimId, &Held> = holds.iter().map(|held| (held.claim, held)).collect();
-    // A claim whose process was late, on a busy machine, is passed over until it asks again.
+    // On a busy machine, a claim whose heartbeat is late is skipped until its next one.
     let (mut overtaken, mut pairs) = (0, 0);
     for queue in queues {
         let queue: Vec<&Held> =
@@ -565,7 +563,7 @@ fn read_and_write(url: &str) {
 }
 
 /// Eight processes share three permits while some of them are killed or paused for longer than a
-/// lease. Then all permits are there.
+/// lease. Afterwards, all permits must be available.
 fn share_permits_under_faults(url: &str) {
     let (begun, mut outputs) = (Instant::now(), Vec::new());
     let mut start = || {
@@ -601,7 +599,7 @@ fn share_permits_under_faults(url: &str) {
 }
 
 fn signal(worker: &Child, signal: rustix::process::Signal) {
-    // It may have ended by itself.
+    // The process may have exited already.
     let _ = rustix::process::kill_process(rustix::process::Pid::from_child(worker), signal);
 }
 
@@ -613,12 +611,12 @@ fn all_permits_are_there(url: &str, count: u32) {
     });
 }
 
-/// Processes are killed while each has ten permits.
+/// Kills processes that each hold ten permits.
 fn kill_holders(url: &str) {
     for _ in 0..leasehold_testkit::rounds::runs() {
         let mut holder = spawn("hold", url);
         let lines = BufReader::new(holder.stdout.take().unwrap()).lines();
-        assert!(lines.map_while(Result::ok).any(|line| line == "holds"), "it died by itself");
+        assert!(lines.map_while(Result::ok).any(|line| line == "holds"), "the child exited early");
         holder.kill().unwrap();
         holder.wait().unwrap();
     }

@@ -1,4 +1,4 @@
-//! Clusters that refuse a client, elections of other clients, and servers that fail.
+//! Kubernetes with missing permissions, Leases of other programs, and failing API servers.
 #![cfg(feature = "kubernetes")]
 
 use crate::support::scenes::{self, TTL, acquire, refused};
@@ -13,7 +13,6 @@ async fn connect(space: &Namespace) -> Client {
     Client::connect(&space.url()).await.unwrap()
 }
 
-/// What `kubectl get lease` would show.
 fn spec(space: &Namespace, name: &str) -> serde_json::Value {
     let lease: serde_json::Value =
         serde_json::from_str(&space.leases("GET", &format!("/{name}"), "")).unwrap();
@@ -42,13 +41,13 @@ async fn a_diagnosis_gives_the_commands_for_rights_that_are_missing() {
     assert!(remedy.ends_with("--role=leasehold --user=app"), "{remedy}");
 }
 
-/// Waiting needs most of them.
+/// Uses a waiter, since waiting needs the most permissions.
 #[tokio::test]
 async fn the_manifest_gives_the_rights_that_are_needed() {
     let space = Namespace::create();
     space.server.apply(&space.name, include_str!("../../../../docs/stores/kubernetes.yml"));
     let url = space.url_as(&space.server.token_of(&space.name, "leasehold"));
-    scenes::until("the rights do not arrive", async || Client::connect(&url).await.is_ok()).await;
+    scenes::until("access is still denied", async || Client::connect(&url).await.is_ok()).await;
     let (one, two) = (Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap());
     let guard = acquire(&one, "a").await;
     let waiting = tokio::spawn(async move { acquire(&two, "a").await.release().await });
@@ -71,7 +70,7 @@ async fn kubectl_shows_who_holds_a_lock_and_nothing_of_a_free_one() {
     assert!(!space.leases("GET", "", "").contains("\"deploy\""));
 }
 
-/// The program that has created it wants to find it again.
+/// The Lease survives a release, since the program that created it expects to find it again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_lease_of_another_election_is_respected_and_taken_over_when_it_ends() {
     let space = Namespace::create();
@@ -92,9 +91,9 @@ async fn the_lease_of_another_election_is_respected_and_taken_over_when_it_ends(
 
     assert!(begun.elapsed() >= TTL, "{:?}", begun.elapsed());
     assert_ne!(spec(&space, "controller")["holderIdentity"], "pod-7_uuid");
-    // That program looks at the holder and the time only.
+    // The other program only considers the holder and the time.
     space.leases("PATCH", "/controller", r#"{"spec":{"holderIdentity":"pod-8_uuid"}}"#);
-    scenes::until("the loss is not told", async || guard.state() == GuardState::Lost).await;
+    scenes::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
     space.leases("PATCH", "/controller", r#"{"spec":{"holderIdentity":null}}"#);
     lock.acquire().await.unwrap().release().await.unwrap();
     assert_eq!(spec(&space, "controller")["holderIdentity"], serde_json::Value::Null);
@@ -124,7 +123,7 @@ async fn a_name_that_ends_like_a_hash_gets_a_warning_and_its_literal_lease_on_re
     assert!(spec(&space, name)["holderIdentity"].is_string());
 }
 
-/// Counts how often a waiter was told to wait on.
+/// Counts the replies that make a waiter keep waiting.
 #[derive(Default)]
 struct Refusals(AtomicU32);
 
@@ -159,7 +158,7 @@ async fn a_waiter_asks_rarely_while_another_election_holds_and_is_told_of_its_en
     waiting.await.unwrap().release().await.unwrap();
 }
 
-/// It sends its next request in half a second at the earliest, if nobody tells it.
+/// Without a notification, the waiter's next request is at least half a second away.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiter_is_told_at_once() {
     let space = Namespace::create();
@@ -168,7 +167,7 @@ async fn a_waiter_is_told_at_once() {
     assert!(fastest < Duration::from_millis(500), "{fastest:?}");
 }
 
-/// As load balancers do. The waiter hears of that only by its own next request.
+/// Load balancers drop connections like this. The waiter only finds out at its next request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiter_is_told_at_once_again_after_its_connections_were_forgotten() {
     let space = Namespace::create();
@@ -183,7 +182,7 @@ async fn a_waiter_is_told_at_once_again_after_its_connections_were_forgotten() {
     assert!(fastest < Duration::from_millis(500), "{fastest:?}");
 }
 
-/// The shortest time of some, from the release of `one` to the grant of `two`.
+/// Returns the shortest of five times from a release by `one` to the grant to `two`.
 async fn fastest_hand_off(one: &Client, two: &Client, ttl: Duration) -> Duration {
     let mut fastest = Duration::MAX;
     for _ in 0..5 {
@@ -267,7 +266,7 @@ async fn a_dead_foreign_holders_lease_goes_to_a_non_blocking_acquire() {
     .await;
 }
 
-/// Its name is not used again.
+/// The Lease is swept even though its name is never used again.
 #[tokio::test]
 async fn the_lease_of_a_dead_holder_is_removed() {
     let space = Namespace::create();
@@ -287,7 +286,7 @@ async fn a_holder_whose_lease_is_deleted_is_told_and_tokens_rise() {
     space.leases("DELETE", "/a", "");
     let next = acquire(&late, "a").await;
     assert!(next.token() > guard.token());
-    scenes::until("the loss is not told", async || guard.state() == GuardState::Lost).await;
+    scenes::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
     assert_eq!(next.state(), GuardState::Held);
 }
 

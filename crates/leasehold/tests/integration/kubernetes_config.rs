@@ -1,4 +1,4 @@
-//! The forms of a kubeconfig that kubectl accepts, and its permanent mistakes, on a real API server.
+//! The kubeconfig forms that kubectl accepts, and permanent errors in one, on a real API server.
 #![cfg(feature = "kubernetes")]
 
 use crate::support::scenes::{acquire, refused};
@@ -10,7 +10,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::{fs, thread};
 
-/// A CA, a server's certificate for `api.internal` alone, and a client's of version 1.
+/// Creates two CAs, a server certificate for `api.internal` only, and a v1 client certificate.
 const CERTIFICATES: &str = "
     key='-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
     sign='openssl x509 -req -days 2 -CA ca.crt -CAkey ca.key -CAcreateserial'
@@ -42,7 +42,7 @@ impl Scene {
         Scene { folder, server }
     }
 
-    /// Returns the URL of two files, of which the first has an empty current context.
+    /// Returns a URL with two kubeconfig files, of which the first has an empty current context.
     fn url(&self, cluster: &str, user: &str) -> String {
         let [first, second] = ["first", "second"].map(|name| self.folder.join(name));
         fs::write(&first, "current-context: ''").unwrap();
@@ -62,7 +62,7 @@ impl Scene {
     }
 }
 
-/// Starts a proxy that leads every `CONNECT` to a port. Reports each one.
+/// Starts a proxy that tunnels every `CONNECT` to `port`, and reports each request.
 fn proxy_to(port: u16) -> (u16, std::sync::mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (own, (report, requests)) =

@@ -1,4 +1,4 @@
-//! The promises of the library, on the in-memory engine that can expire, freeze and fail.
+//! The guarantees of the client API, on the in-memory engine, which can expire, freeze and fail.
 
 use leasehold::engines::memory::MemoryStore;
 use leasehold::{
@@ -167,17 +167,11 @@ async fn a_fixed_lease_is_not_renewed_and_is_told_lost_at_its_end() {
 async fn max_hold_lets_the_lease_in_force_run_out() {
     let store = MemoryStore::new();
     let client = client_of(&store).await;
-    let guard = client
-        .mutex("a")
-        .unwrap()
-        .ttl(TTL)
-        .max_hold(Duration::from_millis(500))
-        .acquire()
-        .await
-        .unwrap();
+    let lock = client.mutex("a").unwrap().ttl(TTL).max_hold(Duration::from_millis(500));
+    let guard = lock.acquire().await.unwrap();
     let first = guard.deadline();
     assert_eq!(timeout(SOON, guard.lost()).await.unwrap(), LostWhy::Ended);
-    assert!(guard.deadline() > first, "it was renewed until then");
+    assert!(guard.deadline() > first, "the lease is renewed until max_hold");
 }
 
 #[tokio::test]
@@ -197,7 +191,7 @@ async fn an_owner_enters_again_without_a_word_to_the_store() {
     let me = Owner::new();
     let lock = client.mutex("a").unwrap().owner(me);
     let outer = lock.acquire().await.unwrap();
-    store.fail(Some(Error::unavailable("not to be asked")));
+    store.fail(Some(Error::unavailable("no request is expected")));
     let inner = lock.clone().ttl(TTL).acquire().await.unwrap();
     store.fail(None);
     assert_eq!(inner.token(), outer.token());
@@ -295,15 +289,13 @@ async fn a_store_that_is_down_is_an_error_at_once_for_a_try_and_at_the_end_for_a
     assert_eq!(lock.try_acquire().await.unwrap_err().kind(), ErrorKind::Unavailable);
     let error = lock.acquire_timeout(Duration::from_millis(100)).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
-    store.fail(Some(Error::permission("no rights")));
-    assert_eq!(
-        timeout(SOON, lock.acquire()).await.unwrap().unwrap_err().kind(),
-        ErrorKind::Permission
-    );
+    store.fail(Some(Error::permission("access denied")));
+    let error = timeout(SOON, lock.acquire()).await.unwrap().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Permission);
     store.fail(None);
     store.freeze();
-    let error =
-        timeout(SOON, lock.acquire_timeout(Duration::from_millis(100))).await.unwrap().unwrap_err();
+    let acquire = lock.acquire_timeout(Duration::from_millis(100));
+    let error = timeout(SOON, acquire).await.unwrap().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(error.outcome_unknown());
     store.thaw();
@@ -312,8 +304,8 @@ async fn a_store_that_is_down_is_an_error_at_once_for_a_try_and_at_the_end_for_a
 
 #[test]
 fn the_blocking_face_needs_no_runtime() {
-    let client = blocking::Client::connect("memory:the-blocking-face").unwrap();
-    let rival = blocking::Client::connect("memory:the-blocking-face").unwrap();
+    let client = blocking::Client::connect("memory:blocking-api").unwrap();
+    let rival = blocking::Client::connect("memory:blocking-api").unwrap();
     let lock = client.mutex("a").unwrap().owner(Owner::current_thread());
     let guard = lock.acquire().unwrap();
     let again = lock.acquire().unwrap();
@@ -340,7 +332,7 @@ fn a_loss_is_told_though_the_runtime_is_blocked() {
         let guard = client.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap();
         guard.on_lost(move |why| told.send(why).unwrap());
         store.freeze();
-        // The one thread of the runtime is blocked here.
+        // This blocks the runtime's only thread.
         assert_eq!(loss.recv_timeout(SOON).unwrap(), LostWhy::Expired);
         store.thaw();
     });
@@ -380,10 +372,8 @@ async fn a_shut_down_client_has_released_all_and_ended_its_waits() {
     }
     one.shutdown().await;
     assert_eq!(guard.state(), GuardState::Released);
-    assert_eq!(
-        timeout(SOON, waiting).await.unwrap().unwrap().unwrap_err().kind(),
-        ErrorKind::Unavailable
-    );
+    let error = timeout(SOON, waiting).await.unwrap().unwrap().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert_eq!(residue(&two).await, 0);
 }
 
@@ -391,7 +381,7 @@ struct Recorder(Mutex<Sender<Observed>>);
 
 impl Observer for Recorder {
     fn saw(&self, event: &Observed) {
-        // The test may have ended.
+        // The test may have finished.
         let _ = self.0.lock().unwrap().send(event.clone());
     }
 }
@@ -399,11 +389,8 @@ impl Observer for Recorder {
 #[tokio::test]
 async fn an_observer_sees_attempt_grant_and_release_in_order() {
     let (sender, seen) = channel();
-    let client = Client::builder()
-        .observer(Arc::new(Recorder(Mutex::new(sender))))
-        .connect("memory:")
-        .await
-        .unwrap();
+    let recorder = Arc::new(Recorder(Mutex::new(sender)));
+    let client = Client::builder().observer(recorder).connect("memory:").await.unwrap();
     let lock = client.mutex("a").unwrap();
     let guard = lock.acquire().await.unwrap();
     assert!(lock.try_acquire().await.unwrap().is_none());
@@ -436,7 +423,8 @@ async fn a_shutdown_ends_the_work_under_a_lock_and_keeps_min_hold() {
     let work = tokio::spawn(async move { guard.run(std::future::pending::<()>()).await });
     tokio::task::yield_now().await;
     one.shutdown().await;
-    assert_eq!(timeout(SOON, work).await.unwrap().unwrap().unwrap_err().kind(), ErrorKind::Lost);
+    let error = timeout(SOON, work).await.unwrap().unwrap().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Lost);
     assert!(two.mutex("a").unwrap().try_acquire().await.unwrap().is_none());
 }
 
@@ -491,10 +479,8 @@ async fn a_renewal_by_claim_does_not_let_a_live_hold_be_released_under_its_holde
     assert!(claimed.renew(Duration::from_secs(60)).await.unwrap().is_some());
     claimed.release().await.unwrap();
     assert_eq!(timeout(SOON, guard.lost()).await.unwrap(), LostWhy::Revoked);
-    assert!(
-        two.mutex("a").unwrap().try_acquire().await.unwrap().is_none(),
-        "its holder has not let go yet"
-    );
+    let acquired = two.mutex("a").unwrap().try_acquire().await.unwrap();
+    assert!(acquired.is_none(), "the holder has not released the lock yet");
 }
 
 #[test]
@@ -513,10 +499,7 @@ fn the_blocking_face_goes_on_for_long_inside_one_poll_of_a_task() {
             told.send(work.await.is_ok()).unwrap();
         });
     });
-    assert!(
-        done.recv_timeout(SOON)
-            .expect("it must not wait for the scheduler that it keeps from running")
-    );
+    assert!(done.recv_timeout(SOON).expect("a call waits for the scheduler that it blocks"));
 }
 
 async fn a_claim_that_the_store_executes_late(shared: bool) {
@@ -530,7 +513,7 @@ async fn a_claim_that_the_store_executes_late(shared: bool) {
     store.thaw();
     let left = std::time::Instant::now();
     nothing_left(&client_of(&store).await).await;
-    assert!(left.elapsed() < Duration::from_millis(2_500), "only its lease ended it");
+    assert!(left.elapsed() < Duration::from_millis(2_500), "expired instead of released");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -36,7 +36,7 @@ async fn keeps_its_locks(database: &Database, url: &str, count: usize) {
 
     let cycles: u32 = figures.iter().map(|(cycles, _)| cycles).sum();
     let slowest = figures.iter().map(|(_, slowest)| slowest).max().unwrap();
-    println!("{count} locks held beside {cycles} cycles, the slowest of {slowest:.2?}");
+    println!("{count} locks held during {cycles} cycles; the slowest took {slowest:.2?}");
     let is_lost = |guard: &&Guard| guard.state() == GuardState::Lost;
     assert_eq!(guards.iter().filter(is_lost).count(), 0);
     assert!(*slowest < DURATION / 8, "a cycle waited {slowest:?} for the transaction");

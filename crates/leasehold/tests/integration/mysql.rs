@@ -39,7 +39,7 @@ async fn a_refused_client_is_told_what_to_change() {
         told(&server.url("nowhere")).await,
         (ErrorKind::Config, "has no database \"nowhere\": create it, or name another".to_owned())
     );
-    // It does not tell an ordinary user whether the database exists.
+    // The server does not reveal to an ordinary user whether the database exists.
     assert_eq!(
         told(&server.url("nowhere").replace("root@", "app:right@")).await,
         (
@@ -73,7 +73,7 @@ async fn an_administrator_pastes_the_statements_of_the_error() {
     acquire(&client, "a").await.release().await.unwrap();
 }
 
-/// A log of statements cannot hold those of locks, since they read what was committed.
+/// A statement-based binary log cannot record the lock statements, which use `READ COMMITTED`.
 #[tokio::test]
 async fn a_log_that_refuses_locks_is_named_with_its_setting() {
     let server = MysqlServer::start_with(&["--log-bin", "--binlog-format=STATEMENT"]);
@@ -103,7 +103,7 @@ fn killed_connections_leave_no_lock_behind_and_no_two_holders() {
     let server = start();
     let ids = "SELECT id FROM information_schema.processlist WHERE db = 'app'";
     scenes::take_turns(&server.url("app"), || {
-        // One may have ended by itself.
+        // A connection may have closed already.
         server.query(ids).iter().for_each(|id| drop(server.try_query(&format!("KILL {id}"))));
     });
 }
@@ -176,7 +176,7 @@ async fn a_record_of_a_newer_version_is_left_alone() {
     scenes::meet_a_newer_record(&server.url("app"), write, read).await;
 }
 
-/// The host's name may lead to another server by then.
+/// The host name may resolve to another server by then.
 #[tokio::test]
 async fn a_client_leaves_a_server_that_became_a_replica() {
     let server = start();
@@ -189,18 +189,18 @@ async fn a_client_leaves_a_server_that_became_a_replica() {
         || server.query("SELECT id FROM information_schema.processlist WHERE user = 'app'").len();
     assert_eq!(connections(), 1);
     server.query("SET GLOBAL read_only = 1");
-    // This name uses the connection that is open.
+    // This name uses the connection that is already open.
     let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
     assert!(
         error.kind() == ErrorKind::Unavailable && error.to_string().contains("no writes"),
         "{error}"
     );
-    scenes::until("the client stays", async || connections() == 0).await;
+    scenes::until("the client stays connected", async || connections() == 0).await;
     server.query("SET GLOBAL read_only = 0");
     acquire(&client, "b").await.release().await.unwrap();
 }
 
-/// `read_only` does not bind an administrator, so each write checks it.
+/// `read_only` does not apply to an administrator, so each write checks it.
 #[tokio::test]
 async fn an_administrator_loses_its_lock_on_a_server_that_became_a_replica() {
     let server = start();
@@ -212,13 +212,13 @@ async fn an_administrator_loses_its_lock_on_a_server_that_became_a_replica() {
         error.kind() == ErrorKind::Unavailable && error.to_string().contains("no writes"),
         "{error}"
     );
-    scenes::until("the lock stays", async || guard.state() == GuardState::Lost).await;
+    scenes::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
     let names = server.query("SELECT name FROM app.leasehold_lock");
     assert!(!names.contains(&"b".to_owned()), "{names:?}");
 }
 
-/// 1047 comes from a Galera node that has lost its cluster; MariaDB 1969 and MySQL 3101 from limits
-/// of the server, and no version knows them all.
+/// 1047 comes from a Galera node that has lost its cluster; 1969 (MariaDB) and 3101 (MySQL) come
+/// from server limits. No version knows all such codes.
 #[tokio::test]
 async fn an_error_that_passes_does_not_end_a_wait() {
     let server = start();
@@ -266,7 +266,7 @@ async fn a_frozen_server_ends_the_hold_in_time_and_serves_again_after_the_thaw()
     scenes::freeze(&server.url("app"), |signal| server.signal(signal)).await;
 }
 
-/// One statement per round trip would renew 2 × 10 s / 0.25 s = 80 of them in a TTL.
+/// One statement per round trip would renew only 2 × 10 s / 0.25 s = 80 locks per TTL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_renews_more_locks_than_round_trips_fit_into_the_ttl() {
     let server = start();

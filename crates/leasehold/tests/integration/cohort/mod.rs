@@ -17,33 +17,32 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-/// An upper bound for any wait that must end.
 const SOON: Duration = Duration::from_secs(30);
 
-/// Runs each scene on every engine, with clients of one store.
+/// Runs each test on the memory, SQLite and Redis stores.
 macro_rules! scenes {
-    ($($scene:ident),* $(,)?) => {
+    ($($test:ident),* $(,)?) => {
         mod memory {
             $(#[test]
-            fn $scene() {
+            fn $test() {
                 static STORES: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
                 let n = STORES.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                crate::cohort::play(crate::cohort::$scene(&format!("memory:{}{n}", stringify!($scene))));
+                super::play(super::$test(&format!("memory:{}{n}", stringify!($test))));
             })*
         }
         mod sqlite {
             $(#[test]
-            fn $scene() {
+            fn $test() {
                 let database = crate::support::sqlite::open();
-                crate::cohort::play(crate::cohort::$scene(&database.url()));
+                super::play(super::$test(&database.url()));
             })*
         }
         #[cfg(feature = "_servers")]
         mod redis {
             $(#[test]
-            fn $scene() {
+            fn $test() {
                 let server = crate::support::redis::RedisServer::start();
-                crate::cohort::play(crate::cohort::$scene(&server.url()));
+                super::play(super::$test(&server.url()));
             })*
         }
     };
@@ -72,7 +71,7 @@ scenes! {
 fn play(scene: impl Future<Output = ()>) {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    runtime.block_on(async { timeout(SOON * 2, scene).await.expect("a scene comes to its end") });
+    runtime.block_on(async { timeout(SOON * 2, scene).await.expect("the test timed out") });
 }
 
 async fn client(url: &str) -> Client {
@@ -101,7 +100,7 @@ async fn in_line(lock: Mutex) -> JoinHandle<Guard> {
 }
 
 async fn got(task: JoinHandle<Guard>) -> Guard {
-    timeout(SOON, task).await.expect("whoever stands in line is granted").unwrap()
+    timeout(SOON, task).await.expect("the queued task was not granted").unwrap()
 }
 
 async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
@@ -111,14 +110,12 @@ async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
         }
         sleep(Duration::from_millis(10)).await;
     }
-    panic!("waited in vain for {what}");
+    panic!("timed out waiting for {what}");
 }
 
 async fn waiters(looker: &Client, count: usize) {
-    until("the line in the store", async || {
-        looker.inspect("a").await.unwrap().waiters.len() == count
-    })
-    .await;
+    let is_queued = async || looker.inspect("a").await.unwrap().waiters.len() == count;
+    until("the waiters in the store", is_queued).await;
 }
 
 async fn nothing_left(looker: &Client) {
@@ -141,21 +138,14 @@ async fn a_hold_is_passed_along_the_line_in_order(url: &str) {
         assert_eq!(held.state(), GuardState::Held);
         same_claim += usize::from(held.claim() == claim);
         let seen = other.inspect("a").await.unwrap();
-        assert_eq!(
-            seen.holders[0].claim,
-            Some(held.claim()),
-            "the store knows by which claim it is held"
-        );
+        assert_eq!(seen.holders[0].claim, Some(held.claim()), "the store has the same claim");
     }
     // On a busy machine the first tenure is over before the queue is full, so all claims count.
     assert!(same_claim >= 16, "only {same_claim} hand-offs stayed in the process");
     let last = held.token();
     held.release().await.unwrap();
     let next = lock(&other).acquire().await.unwrap();
-    assert!(
-        next.token() > last,
-        "a later grant of the store has a larger token than all of the process"
-    );
+    assert!(next.token() > last, "the store's next token exceeds all local ones");
     next.release().await.unwrap();
     nothing_left(&other).await;
 }
@@ -198,13 +188,13 @@ async fn other_terms_are_another_cohort(url: &str) {
     }
     waiters(&other, 2).await;
     held.release().await.unwrap();
-    // Either of the two may reach the store first. All of them get the lock, one after the other.
+    // Either queue may reach the store first. All tasks get the lock, one after the other.
     let all = line.into_iter().map(|next| async { got(next).await.release().await.unwrap() });
     assert_eq!(join_all(all).await.len(), 6);
     nothing_left(&other).await;
 }
 
-/// A resource that checks its lock: the present holder, and the largest token so far.
+/// A protected resource that asserts mutual exclusion and rising tokens.
 #[derive(Default)]
 struct Resource {
     inside: AtomicUsize,
@@ -213,7 +203,7 @@ struct Resource {
 
 impl Resource {
     async fn used_under(&self, guard: &Guard) {
-        assert_eq!(self.inside.fetch_add(1, Ordering::SeqCst), 0, "two hold at once");
+        assert_eq!(self.inside.fetch_add(1, Ordering::SeqCst), 0, "two holders at once");
         let before = self.token.swap(guard.token().as_u64(), Ordering::SeqCst);
         assert!(before < guard.token().as_u64(), "tokens rise: {before}, then {}", guard.token());
         tokio::task::yield_now().await;
@@ -245,7 +235,7 @@ async fn processes_and_tasks_never_hold_at_once_and_take_turns(url: &str) {
     }
     let turns: Vec<_> = turns.iter().map(|turns| turns.load(Ordering::SeqCst)).collect();
     let (least, most) = (turns.iter().min().unwrap(), turns.iter().max().unwrap());
-    assert!(least * 3 >= *most, "no process is left behind: {turns:?}");
+    assert!(least * 3 >= *most, "a client is starved: {turns:?}");
     nothing_left(&clients[0]).await;
 }
 
@@ -271,10 +261,8 @@ async fn whoever_leaves_the_line_takes_no_grant_along(url: &str) {
     for task in tasks {
         timeout(SOON, task).await.unwrap().unwrap();
     }
-    let guard = timeout(SOON, lock(&clients[0]).acquire())
-        .await
-        .expect("the lock is free in the end")
-        .unwrap();
+    let lock = lock(&clients[0]);
+    let guard = timeout(SOON, lock.acquire()).await.expect("a grant was leaked").unwrap();
     resource.used_under(&guard).await;
     guard.release().await.unwrap();
     nothing_left(&clients[1]).await;
@@ -301,11 +289,8 @@ async fn a_wait_in_line_ends_in_time(url: &str) {
     let held = lock(&one).acquire().await.unwrap();
     let patient = in_line(lock(&one)).await;
     let begun = std::time::Instant::now();
-    let none = timeout(SOON, lock(&one).acquire_timeout(Duration::from_millis(80)))
-        .await
-        .unwrap()
-        .unwrap();
-    assert!(none.is_none());
+    let none = timeout(SOON, lock(&one).acquire_timeout(Duration::from_millis(80))).await;
+    assert!(none.unwrap().unwrap().is_none());
     assert!(begun.elapsed() >= Duration::from_millis(80));
     held.release().await.unwrap();
     let held = got(patient).await;
@@ -340,10 +325,10 @@ async fn a_fixed_lease_begins_anew_with_each_hand_off(url: &str) {
         let next = in_line(fixed()).await;
         let before = held.deadline();
         sleep(Duration::from_millis(20)).await;
-        assert_eq!(held.deadline(), before, "a fixed lease is not renewed under its holder");
+        assert_eq!(held.deadline(), before, "a fixed lease is not renewed while it is held");
         held.release().await.unwrap();
         held = got(next).await;
-        assert!(held.deadline() >= before + Duration::from_millis(15), "each has its own");
+        assert!(held.deadline() >= before + Duration::from_millis(15), "each hold has a new lease");
     }
     held.release().await.unwrap();
     nothing_left(&one).await;
@@ -392,13 +377,13 @@ async fn a_revoked_hold_is_lost_to_its_holder_and_the_line_asks_anew(url: &str) 
     assert_eq!(other.revoke("a", false).await.unwrap(), 1);
     timeout(SOON, second.lost()).await.unwrap();
     assert!(second.cancellation_token().is_cancelled());
-    assert!(!third.is_finished(), "the next waits for the release of who lost it");
+    assert!(!third.is_finished(), "the next task waits until the lost guard is released");
     let lost = second.token();
     drop(second);
     let third = got(third).await;
     assert!(third.token() > lost);
     third.release().await.unwrap();
-    assert_eq!(passed.load(Ordering::SeqCst), 0, "who gave its hold back lost nothing");
+    assert_eq!(passed.load(Ordering::SeqCst), 0, "a released guard reports no loss");
     assert!(!cancelled.is_cancelled());
     nothing_left(&other).await;
 }
@@ -409,16 +394,13 @@ async fn a_shutdown_ends_the_line(url: &str) {
     let waits = join_all((0..4).map(|_| impatient(lock(&one), SOON))).await;
     one.shutdown().await;
     for wait in waits {
-        assert_eq!(
-            timeout(SOON, wait).await.unwrap().unwrap().unwrap_err().kind(),
-            ErrorKind::Unavailable
-        );
+        let error = timeout(SOON, wait).await.unwrap().unwrap().unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Unavailable);
     }
     assert_eq!(held.state(), GuardState::Released);
     nothing_left(&other).await;
 }
 
-/// Counts events by kind.
 #[derive(Default)]
 struct Counts {
     attempts: AtomicUsize,
@@ -444,11 +426,8 @@ impl Observer for Counts {
 
 async fn every_attempt_is_seen_to_its_end(url: &str) {
     let counts = Arc::new(Counts::default());
-    let one = Client::builder()
-        .observer(Arc::clone(&counts) as Arc<dyn Observer>)
-        .connect(url)
-        .await
-        .unwrap();
+    let observer = Arc::clone(&counts) as Arc<dyn Observer>;
+    let one = Client::builder().observer(observer).connect(url).await.unwrap();
     let held = lock(&one).acquire().await.unwrap();
     let mut line = Vec::new();
     for _ in 0..20 {
@@ -467,31 +446,28 @@ async fn every_attempt_is_seen_to_its_end(url: &str) {
     };
     until("every event", async || all() == [23, 21, 1, 1, 21]).await;
     nothing_left(&one).await;
-    assert_eq!(all(), [23, 21, 1, 1, 21], "attempts, grants, refusals, cancelled, releases");
+    assert_eq!(all(), [23, 21, 1, 1, 21], "attempts, grants, timeouts, cancelled, releases");
 }
 
 async fn a_shutdown_is_no_fault_of_the_store(url: &str) {
     let counts = Arc::new(Counts::default());
-    let one = Client::builder()
-        .observer(Arc::clone(&counts) as Arc<dyn Observer>)
-        .connect(url)
-        .await
-        .unwrap();
+    let observer = Arc::clone(&counts) as Arc<dyn Observer>;
+    let one = Client::builder().observer(observer).connect(url).await.unwrap();
     let other = client(url).await;
     let held = lock(&one).acquire().await.unwrap();
     let waits = join_all((0..4).map(|_| impatient(lock(&one), SOON))).await;
     let alone = impatient(lock(&one).local_queue(false), SOON).await;
-    until("the fifth to ask", async || !other.inspect("a").await.unwrap().waiters.is_empty()).await;
+    until("a waiter", async || !other.inspect("a").await.unwrap().waiters.is_empty()).await;
     one.shutdown().await;
     let seen = |count: &AtomicUsize| count.load(Ordering::SeqCst);
-    until("every end", async || {
+    until("all outcomes", async || {
         [&counts.attempts, &counts.grants, &counts.cancelled].map(seen) == [6, 1, 5]
     })
     .await;
     drop((held, waits, alone));
 }
 
-/// Counts how often a future is polled: once at first, then each time that it was woken.
+/// Counts how often a future is polled: once at first, then once per wake-up.
 async fn polls<T>(future: impl Future<Output = T>) -> (T, usize) {
     let (mut future, mut polls) = (std::pin::pin!(future), 0);
     let output = std::future::poll_fn(|cx| {
@@ -503,7 +479,7 @@ async fn polls<T>(future: impl Future<Output = T>) -> (T, usize) {
 
 async fn a_lock_that_is_free_wakes_its_task_once_to_acquire_and_once_to_release(url: &str) {
     let lock = lock(&client(url).await);
-    // One more poll would schedule the task for nothing, and wake another worker.
+    // An extra poll would schedule the task needlessly, and wake another worker.
     let mut most = (0, 0);
     for _ in 0..20 {
         let (guard, acquired) = polls(lock.acquire()).await;
@@ -511,22 +487,16 @@ async fn a_lock_that_is_free_wakes_its_task_once_to_acquire_and_once_to_release(
         assert_eq!(released.unwrap(), Released::Released);
         most = (most.0.max(acquired), most.1.max(given_back));
     }
-    assert!(
-        most.0 <= 2 && most.1 <= 2,
-        "polled {} times to acquire and {} times to release",
-        most.0,
-        most.1
-    );
+    assert!(most.0 <= 2 && most.1 <= 2, "polls to acquire and release: {most:?}");
 }
 
-/// A client of a store that can be stopped.
 async fn client_of(store: &MemoryStore) -> Client {
     let engine = store.clone();
     let connect = |context: leasehold::engine::Context| async move { Ok(engine.engine(context)) };
     Client::builder().connect_with(connect).await.unwrap()
 }
 
-/// Starts a wait in the queue that ends after `patience`, and returns its task.
+/// Like [`enqueue`], for a task that waits at most `max_wait`.
 async fn impatient(
     lock: Mutex,
     patience: Duration,
@@ -547,8 +517,7 @@ fn a_wait_that_ends_as_the_line_asks_anew_says_that_others_held() {
     play(async {
         let store = MemoryStore::new();
         let one = client_of(&store).await;
-        // A hold with `min_hold` or a short lease goes back to the store, and the queue makes a new
-        // claim.
+        // With `min_hold` or a short lease, the store gets a release and the queue a new claim.
         let kept = || lock(&one).min_hold(SOON);
         let held = kept().acquire().await.unwrap();
         let waits = impatient(kept(), Duration::from_millis(400)).await;
@@ -573,7 +542,7 @@ fn a_wait_that_ends_while_the_store_is_down_says_so() {
         assert_eq!(kind(timeout(SOON, waits).await.unwrap().unwrap()), ErrorKind::Unavailable);
         store.thaw();
         drop(held);
-        // The next task should get the lock, but the store gives no token for it.
+        // The next task should get the lock, but the store issues no token for it.
         let held = lock(&one).acquire().await.unwrap();
         store.fail(Some(leasehold::Error::unavailable("the store is loading")));
         let waits = impatient(lock(&one), Duration::from_millis(400)).await;
@@ -603,7 +572,7 @@ fn a_hold_that_ran_out_is_not_passed_on() {
         assert_ne!(held.release().await.unwrap(), Released::Released);
         let next = got(next).await;
         assert!(next.token() > late && next.state() == GuardState::Held);
-        // If the store ends a hold by itself, the holder reports it lost, and the queue continues.
+        // If the lease expires in the store, the holder reports a loss and the queue continues.
         let third = in_line(brief()).await;
         store.expire(&ResourceName::new("a").unwrap());
         timeout(SOON, next.lost()).await.unwrap();
@@ -641,7 +610,7 @@ fn a_line_of_sixteen_asks_the_store_once_in_eight_hand_offs_at_most() {
             timeout(SOON, task).await.unwrap().unwrap();
         }
         let made = requests(&server) - before;
-        // On a slow machine the last reply may be too old. Then the lock goes back to the store.
+        // On a slow machine the last reply may be too old, so the lock is released in the store.
         assert!(made <= 4_000 / 8, "{made} requests in 4000 cycles");
     });
 }
@@ -695,11 +664,11 @@ fn tokens_rise_along_a_line_whose_store_loses_its_counter() {
 fn an_ask_ends_with_the_runtime_that_carried_it_and_the_line_asks_by_the_driver() {
     // A request without a connection fails after two seconds. A slow machine gets several tries.
     let soon = (0..5).any(|_| wait_behind_a_runtime_that_ends() < Duration::from_millis(1_900));
-    assert!(soon, "whoever waits behind it does not wait for its answer");
+    assert!(soon, "the second task waited for the reply to the dropped request");
 }
 
-/// Returns how long the second task waits after the runtime of the first has ended, and their
-/// common request with it.
+/// Returns how long the second task waits after the first task's runtime has shut down and dropped
+/// their shared request.
 fn wait_behind_a_runtime_that_ends() -> Duration {
     let runtime = || {
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
@@ -708,7 +677,7 @@ fn wait_behind_a_runtime_that_ends() -> Duration {
     let store = MemoryStore::new();
     let one = home.block_on(client_of(&store));
     store.freeze();
-    // Its request is on its way, for all tasks of the queue.
+    // The first task's request is in flight, on behalf of the whole queue.
     let first = home.block_on(in_line(lock(&one)));
     let second = other.block_on(in_line(lock(&one)));
     home.shutdown_timeout(SOON);

@@ -1,9 +1,9 @@
-//! Local queues whose tasks come and go at any time, on a store that stops, fails and forgets.
+//! Stress tests: tasks join and leave local queues while the store hangs, fails and loses data.
 
 use super::*;
 
-/// Runs threads that join the queue for a moment, so that the last one often leaves while another
-/// comes. `visit` gets the result of each acquire, which was polled a few times.
+/// Runs threads that join the queue briefly, so that the last one often leaves while another joins.
+/// `check` gets the result of each acquire after a few polls, if there is one.
 fn coming_and_going(one: &Client, visit: impl Fn(Option<Result<Guard, leasehold::Error>>) + Sync) {
     std::thread::scope(|scope| {
         for thread in 0..4u32 {
@@ -27,15 +27,13 @@ fn coming_and_going(one: &Client, visit: impl Fn(Option<Result<Guard, leasehold:
 #[test]
 fn whoever_comes_as_the_last_in_line_leaves_is_not_refused() {
     play(async {
-        let (one, other) = (
-            client("memory:comes_as_last_leaves").await,
-            client("memory:comes_as_last_leaves").await,
-        );
+        let url = "memory:join_as_last_leaves";
+        let (one, other) = (client(url).await, client(url).await);
         let held = lock(&other).acquire().await.unwrap();
         let line = one.clone();
         let visits = tokio::task::spawn_blocking(move || {
             coming_and_going(&line, |answer| {
-                assert!(answer.is_none(), "another holds: {answer:?}")
+                assert!(answer.is_none(), "the lock is held: {answer:?}")
             });
         });
         visits.await.unwrap();
@@ -48,7 +46,7 @@ fn whoever_comes_as_the_last_in_line_leaves_is_not_refused() {
 #[test]
 fn a_hold_that_was_told_is_not_withdrawn_with_the_last_in_line() {
     play(async {
-        let one = client("memory:told_is_not_withdrawn").await;
+        let one = client("memory:delivered_grant").await;
         let line = one.clone();
         let visits = tokio::task::spawn_blocking(move || {
             coming_and_going(&line, |answer| {
@@ -63,7 +61,7 @@ fn a_hold_that_was_told_is_not_withdrawn_with_the_last_in_line() {
     });
 }
 
-/// A small random source, so that a seed repeats a run.
+/// A xorshift generator, so that a seed reproduces a run.
 struct Dice(u64);
 
 impl Dice {
@@ -75,13 +73,11 @@ impl Dice {
     }
 }
 
-/// Counts the attempts that began, and those that ended.
 #[derive(Default)]
 struct Attempts {
     begun: AtomicUsize,
     ended: AtomicUsize,
-    /// Ends without a beginning. They are counted, since a panic in an observer does not fail a
-    /// test.
+    /// Outcomes without a start. Counted, since a panic in an observer does not fail the test.
     early: AtomicUsize,
 }
 
@@ -101,7 +97,7 @@ impl Observer for Attempts {
     }
 }
 
-/// One visit of one task: it waits for the lock and uses it, or leaves before.
+/// Acquires and uses the lock with random options, or gives up while waiting.
 async fn visit(client: &Client, resource: Option<&Resource>, mut dice: Dice) {
     let policies = [
         lock(client).ttl(Duration::from_millis(400)),
@@ -135,7 +131,7 @@ async fn visit(client: &Client, resource: Option<&Resource>, mut dice: Dice) {
     }
 }
 
-/// Makes the store stop and fail at any time. If it is `forgetful`, it also forgets holders.
+/// Freezes and fails the store at random times. With `loses_data`, it also loses its holders.
 async fn trouble(store: &MemoryStore, mut dice: Dice, forgetful: bool) {
     let resource = ResourceName::new("a").unwrap();
     for _ in 0..15 {
@@ -196,14 +192,13 @@ fn a_run_in_trouble(forgetful: bool) {
         trouble(&store, Dice(seed * 31 + 5), forgetful).await;
         over.store(1, Ordering::SeqCst);
         for task in tasks {
-            timeout(SOON, task).await.expect("no line is forgotten").unwrap();
+            timeout(SOON, task).await.expect("a queue is stuck").unwrap();
         }
         nothing_left(&clients[0]).await;
         let count = |count: &AtomicUsize| count.load(Ordering::SeqCst);
-        until("every attempt's end", async || count(&attempts.begun) == count(&attempts.ended))
-            .await;
+        until("outcomes", async || count(&attempts.begun) == count(&attempts.ended)).await;
         assert!(count(&attempts.begun) > 100);
-        assert_eq!(count(&attempts.early), 0, "nothing ends that did not begin");
+        assert_eq!(count(&attempts.early), 0, "an outcome was reported without an attempt");
     });
 }
 
@@ -220,20 +215,18 @@ fn every_attempt_is_seen_to_its_end_by_a_shutdown_too() {
                 .await;
         one.shutdown().await;
         for wait in waits {
-            assert_eq!(
-                timeout(SOON, wait).await.unwrap().unwrap().unwrap_err().kind(),
-                ErrorKind::Unavailable
-            );
+            let error = timeout(SOON, wait).await.unwrap().unwrap().unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Unavailable);
         }
         assert_eq!(first.acquire().await.unwrap_err().kind(), ErrorKind::Unavailable);
         drop(held);
         let count = |count: &AtomicUsize| count.load(Ordering::SeqCst);
-        until("every attempt's end", async || count(&attempts.ended) == 5).await;
+        until("all outcomes", async || count(&attempts.ended) == 5).await;
         assert_eq!((count(&attempts.begun), count(&attempts.early)), (5, 0));
     });
 }
 
-/// Records the events that end a hold, and how long the store took to reply.
+/// Records the events that end a hold, and whether each reports a release latency.
 #[derive(Default)]
 struct Ends(std::sync::Mutex<Vec<(String, bool)>>);
 
@@ -242,7 +235,7 @@ impl Observer for Ends {
         let what = match &event.what {
             What::Released(_) => "released",
             What::Lost(_) => "lost",
-            What::LetGo(_) => "let go",
+            What::LetGo(_) => "after loss",
             _ => return,
         };
         self.0.lock().unwrap().push((what.into(), event.took.is_some()));
@@ -264,8 +257,7 @@ fn only_a_release_that_the_store_answers_takes_time() {
         let lost = fixed.acquire().await.unwrap();
         lost.lost().await;
         drop(lost);
-        let expected =
-            [("released", false), ("released", true), ("lost", false), ("let go", false)];
+        let expected = [("released", false), ("released", true), ("lost", false), ("after loss", false)];
         let expected = expected.map(|(what, took)| (what.to_owned(), took));
         until("the end of each hold", async || *ends.0.lock().unwrap() == expected).await;
     });
