@@ -1,6 +1,6 @@
-//! Every store at the default TTL, far away and through an outage.
+//! Every store at the default TTL, with high latency and during an outage.
 //!
-//! A network store is reached over TLS and through several hosts, where it has them.
+//! Network stores use TLS and several hosts where they support them.
 #![cfg(all(feature = "_simulation", feature = "tls"))]
 
 use crate::support::scenes::until;
@@ -23,7 +23,7 @@ const OUTAGE: Duration = Duration::from_secs(15);
 /// Longer than any step takes on a busy machine.
 const LONG: Duration = Duration::from_secs(90);
 
-/// Runs the scenes on a store whose `url` leads through the proxies.
+/// Checks a store whose `url` points to the proxies.
 async fn check(url: &str, proxies: &[Proxy]) {
     proxies.iter().for_each(|proxy| proxy.delay(ROUND_TRIP / 2));
     let client = connect(url).await;
@@ -60,7 +60,7 @@ async fn two_locks_work(client: &Client) {
     drop(guards);
 }
 
-/// Checks the sockets of this process that lead to the proxies.
+/// Checks that this process's sockets to the proxies limit their retransmissions.
 #[cfg(target_os = "linux")]
 fn retransmissions_are_limited(proxies: &[Proxy]) {
     use rustix::net::{getpeername, sockopt};
@@ -82,7 +82,7 @@ async fn acquire_after_a_wait(client: &Client, rival: &Client) -> Guard {
     let lock = client.mutex("waited").unwrap();
     let waiter = tokio::spawn(async move { lock.acquire().await.unwrap() });
     let is_queued = async || rival.inspect("waited").await.is_ok_and(|it| !it.waiters.is_empty());
-    until("the waiter is queued", is_queued).await;
+    until("the waiter is not queued", is_queued).await;
     drop(held);
     waiter.await.unwrap()
 }
@@ -94,7 +94,7 @@ async fn is_renewed(guard: Guard) {
     }
 }
 
-/// Two proxies for one server, and their part of a URL.
+/// Returns two proxies for one server, and their host list for a URL.
 fn two_hosts(port: u16) -> ([Proxy; 2], String) {
     let proxies = [Proxy::to(port), Proxy::to(port)];
     let hosts = hosts(&proxies);

@@ -1,4 +1,4 @@
-//! Buckets that are missing, refuse a client or ask for a pause, and servers that fail.
+//! Object storage with missing buckets, rejected credentials, throttling and failing servers.
 #![cfg(feature = "objects")]
 
 use crate::support::scenes::{self, TTL, acquire, refused};
@@ -37,7 +37,7 @@ async fn a_refused_client_is_told_what_to_change() {
     );
 }
 
-/// Each program that logs in again writes new credentials into the same file.
+/// Login tools write the refreshed credentials to the same file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn credentials_that_end_and_are_renewed_keep_the_lock() {
@@ -53,10 +53,10 @@ async fn credentials_that_end_and_are_renewed_keep_the_lock() {
     tokio::time::sleep(TTL * 2).await;
     assert_eq!(guard.state(), GuardState::Held);
     server.write_credentials("wrong");
-    scenes::until("the loss is not told", async || guard.state() == GuardState::Lost).await;
+    scenes::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
 }
 
-/// Two clients could hold one lock there.
+/// Such a store would allow two holders.
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_store_that_ignores_conditions_is_refused_by_the_first_client() {
@@ -128,7 +128,7 @@ fn refuse_quoted_etags(contents: &mut Contents, request: &WebRequest) -> WebResp
     if is_quoted { status(412) } else { contents.execute(request) }
 }
 
-/// Some versions of Ceph do.
+/// Some versions of Ceph reject them. An older Leasehold has already probed this bucket.
 #[tokio::test]
 async fn locks_work_on_a_store_that_refuses_quoted_etags_also_after_an_earlier_version() {
     let bucket = FakeBucket::start();
@@ -246,7 +246,7 @@ async fn a_store_that_asks_for_a_pause_keeps_its_locks() {
     for refusal in ["503 Slow Down", "429 Too Many Requests\r\nRetry-After: 1"] {
         proxy.lead_to(answer_all(refusal, refusal));
         proxy.cut();
-        scenes::until("the reason is not told", async || {
+        scenes::until("the throttling is not reported", async || {
             let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
             assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
             error.to_string().contains("too many requests")
@@ -260,7 +260,7 @@ async fn a_store_that_asks_for_a_pause_keeps_its_locks() {
     client.mutex("b").unwrap().acquire().await.unwrap().release().await.unwrap();
 }
 
-/// A client that looks once can take over, since the store's clock ends the lease.
+/// A non-blocking acquire can take over, since leases expire by the store's clock.
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_dead_holders_lock_is_free_soon_for_a_client_that_looks_once() {
@@ -310,7 +310,7 @@ async fn a_proxy_that_changes_the_times_never_gives_two_holders_and_is_diagnosed
     }
 }
 
-/// By hand, or by a rule of the bucket.
+/// An operator or a lifecycle rule may delete it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn a_holder_whose_object_is_deleted_is_told_and_tokens_rise() {
@@ -320,7 +320,7 @@ async fn a_holder_whose_object_is_deleted_is_told_and_tokens_rise() {
     server.delete("leasehold/a");
     let next = acquire(&late, "a").await;
     assert!(next.token() > guard.token());
-    scenes::until("the loss is not told", async || guard.state() == GuardState::Lost).await;
+    scenes::until("no loss is reported", async || guard.state() == GuardState::Lost).await;
     assert_eq!(next.state(), GuardState::Held);
 }
 
@@ -337,7 +337,7 @@ async fn an_object_of_another_program_is_left_alone() {
     assert!(client.list().await.unwrap().is_empty());
 }
 
-/// They have the same names. A list that goes on behind the last name would never end.
+/// They repeat a lock's name, so a listing that resumes after the last name would loop forever.
 #[tokio::test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 async fn locks_of_a_prefix_below_and_copied_objects_are_not_listed() {
@@ -362,7 +362,7 @@ async fn a_lock_and_its_release_take_two_requests() {
     let lock = client.mutex("a").unwrap();
     let before = proxy.trips();
     lock.acquire().await.unwrap().release().await.unwrap();
-    assert_eq!(proxy.trips() - before, 3, "the first one looks whether the lock is free");
+    assert_eq!(proxy.trips() - before, 3, "the first acquire also reads the lock");
     for _ in 0..10 {
         lock.acquire().await.unwrap().release().await.unwrap();
     }

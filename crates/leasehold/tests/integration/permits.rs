@@ -1,4 +1,4 @@
-//! Semaphores, read-write locks, sets of locks and elections, on the in-memory engine.
+//! Semaphores, read-write locks, lock sets and elections on the in-memory engine.
 
 use leasehold::engine::{Answer, Capabilities, Context, Engine, Inspection, Reply, Request};
 use leasehold::engines::memory::MemoryStore;
@@ -32,7 +32,7 @@ async fn until(mut is_so: impl AsyncFnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    timeout(SOON, wait).await.expect("what is waited for never comes");
+    timeout(SOON, wait).await.expect("the condition becomes true");
 }
 
 async fn waiters(client: &Client, name: &str, count: usize) {
@@ -76,7 +76,7 @@ async fn several_permits_are_acquired_at_once_and_never_more_than_there_are() {
         assert_eq!(error.kind(), ErrorKind::Config);
     }
     assert_eq!(client.semaphore("s", 0).unwrap_err().kind(), ErrorKind::Config);
-    assert!(timeout(SOON, lock.acquire_many(5)).await.unwrap().is_ok(), "all were given back");
+    assert!(timeout(SOON, lock.acquire_many(5)).await.unwrap().is_ok(), "all were released");
 }
 
 #[tokio::test]
@@ -152,7 +152,7 @@ async fn an_owner_that_reads_and_asks_to_write_gets_an_error_at_once() {
 
     let writer = timeout(SOON, write.acquire()).await.unwrap().unwrap();
     let inner = lock.read().owner(owner).acquire().await.unwrap();
-    assert_eq!(inner.token(), writer.token(), "all permits include one");
+    assert_eq!(inner.token(), writer.token(), "a write lock includes the read lock");
     drop(inner);
     writer.downgrade().await.unwrap();
     assert_eq!(write.try_acquire().await.unwrap_err().kind(), ErrorKind::Config);
@@ -191,13 +191,13 @@ async fn a_permit_that_is_released_twice_is_given_back_once() {
     assert!(next.is_some() && lock.try_acquire().await.unwrap().is_none());
 }
 
-/// Sends the two numbers of each [`What::Capacity`].
+/// Sends the fields of each [`What::Capacity`].
 struct Capacities(Mutex<Sender<(u32, u32)>>);
 
 impl Observer for Capacities {
     fn saw(&self, event: &Observed) {
         if let What::Capacity { in_use, wanted } = event.what {
-            // The test may have ended.
+            // The test may have finished.
             let _ = self.0.lock().unwrap().send((in_use, wanted));
         }
     }
@@ -220,9 +220,9 @@ async fn clients_that_disagree_about_the_permits_follow_those_in_use_and_are_tol
     drop((first, second));
     nothing_left(&newer).await;
 
-    assert!(lock.acquire_many(5).await.is_ok(), "the first that comes brings its number");
+    assert!(lock.acquire_many(5).await.is_ok(), "the first claim sets the capacity");
     newer.shutdown().await;
-    assert!(capacities.try_recv().is_err(), "once is enough");
+    assert!(capacities.try_recv().is_err(), "the mismatch is reported only once");
 }
 
 #[tokio::test]
@@ -308,7 +308,7 @@ async fn a_set_that_loses_one_lock_ends_its_work_and_gives_all_back() {
     assert_eq!(two.revoke("a", true).await.unwrap(), 1);
 
     let error = timeout(SOON, waiting).await.unwrap().unwrap().unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Lost, "the wait for the other ends");
+    assert_eq!(error.kind(), ErrorKind::Lost, "the wait for the other lock is cancelled");
     drop(last);
     nothing_left(&two).await;
 
@@ -316,7 +316,8 @@ async fn a_set_that_loses_one_lock_ends_its_work_and_gives_all_back() {
     let work = tokio::spawn(async move { guards.run(pending::<()>()).await });
     tokio::task::yield_now().await;
     two.revoke("b", false).await.unwrap();
-    assert_eq!(timeout(SOON, work).await.unwrap().unwrap().unwrap_err().kind(), ErrorKind::Lost);
+    let error = timeout(SOON, work).await.unwrap().unwrap().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Lost);
     nothing_left(&two).await;
 }
 
@@ -339,7 +340,7 @@ async fn sets_with_the_same_locks_never_wait_for_each_other_in_a_circle() {
     }
 }
 
-/// Waits for a leader whose client is known, and returns its label.
+/// Waits for a leader with client info, and returns its label.
 async fn next_label(leaders: &mut leasehold::LeaderChanges) -> String {
     loop {
         let leader = timeout(SOON, leaders.next()).await.unwrap().unwrap();
@@ -376,7 +377,7 @@ async fn others_see_the_leader_and_the_next_one() {
     assert_eq!(next_label(&mut leaders).await, "two");
     follower.revoke("e", false).await.unwrap();
     let ended = timeout(SOON, stands).await.unwrap().unwrap();
-    assert_eq!(ended.unwrap_err().kind(), ErrorKind::Lost, "the work ends on a loss");
+    assert_eq!(ended.unwrap_err().kind(), ErrorKind::Lost, "a loss cancels the work");
 }
 
 #[tokio::test]
@@ -412,7 +413,7 @@ async fn a_follower_waits_while_the_store_is_down_and_ends_with_its_client() {
     assert!(timeout(SOON, leaders.next()).await.unwrap().is_err());
 }
 
-/// A store in memory whose requests cost money, as those of a bucket. Counts the looks at a lock.
+/// An in-memory engine whose requests cost money, as on object storage. Counts `inspect` calls.
 #[derive(Debug)]
 struct CostlyEngine {
     inner: Arc<dyn Engine>,
@@ -459,7 +460,7 @@ async fn a_follower_looks_rarely_where_requests_cost_money() {
     let following = tokio::spawn(async move { leaders.next().await });
     until(async || looks.load(Ordering::Relaxed) >= 3).await;
 
-    assert!(began.elapsed() > Duration::from_secs(1), "one look follows the other");
+    assert!(began.elapsed() > Duration::from_secs(1), "the follower polls too often");
     following.abort();
 }
 

@@ -55,7 +55,7 @@ async fn a_refused_client_is_told_what_to_change() {
     }
 }
 
-/// None of them has found the tables, and one creates them.
+/// All of them find the tables missing, and one creates them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_clients_of_a_database_may_come_at_once() {
     let server = PostgresServer::start();
@@ -106,7 +106,7 @@ async fn a_user_that_may_create_no_schema_has_locks_in_its_own() {
     acquire(&client, "a").await.release().await.unwrap();
 }
 
-/// A proxy that refuses start-up options, as that of Amazon RDS does.
+/// Starts a proxy that rejects startup options, like Amazon RDS Proxy. Returns its port.
 fn without_options(server: u16) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -194,7 +194,7 @@ async fn a_hold_outlives_a_restart_of_the_server_and_its_waiter_is_served() {
     scenes::outlive_a_restart(&server.url(), async || server.restart()).await;
 }
 
-/// As at an address that leads to a synchronous standby once that is promoted.
+/// Simulates an address that points to a synchronous standby after its promotion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hold_outlives_a_fail_over_that_loses_nothing_and_its_waiter_is_served() {
     let mut server = PostgresServer::start_with(&["synchronous_commit=on"]);
@@ -250,7 +250,7 @@ async fn a_claim_whose_commit_stalls_leaves_no_lock_behind() {
     scenes::stall_a_commit(&server.url(), &through(&proxy), &proxy, stalls).await;
 }
 
-/// The place was written before the statement that fails.
+/// The queue entry is written before the statement that fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiter_that_gives_up_after_an_error_leaves_no_place_behind() {
     let server = PostgresServer::start();
@@ -270,7 +270,7 @@ async fn a_waiter_that_gives_up_after_an_error_leaves_no_place_behind() {
          CREATE TRIGGER refuse BEFORE UPDATE ON leasehold.lock
          FOR EACH ROW WHEN (NEW.token_base IS NULL AND NEW.body <> '') EXECUTE FUNCTION refuse()",
     );
-    scenes::until("the lease does not end", async || {
+    scenes::until("the lease does not expire", async || {
         clock::now() > dead.deadline.as_nanos() + 100_000_000
     })
     .await;
@@ -297,7 +297,7 @@ async fn a_queue_has_a_thousand_waiters_at_most() {
     let waiting = tokio::spawn(async move { lock.acquire().await });
     let waiters = async || client.inspect("a").await.unwrap().waiters.len();
     let was_there = || server.query("SELECT version FROM leasehold.lock") != version;
-    scenes::until("one more waits", async || was_there() && waiters().await == 1000).await;
+    scenes::until("the limit is not met", async || was_there() && waiters().await == 1000).await;
     assert!(!waiting.is_finished());
     waiting.abort();
 }
@@ -318,7 +318,7 @@ async fn of_two_servers_that_take_writes_all_clients_use_the_one_that_was_promot
     for _ in 0..5 {
         Client::connect(&url).await.unwrap();
     }
-    assert!(is_used(&old) && !is_used(&new), "the URL's order counts");
+    assert!(is_used(&old) && !is_used(&new), "the order in the URL breaks the tie");
     new.fail_over();
     let clients = [Client::connect(&url).await.unwrap(), Client::connect(&url).await.unwrap()];
     let _guard = acquire(&clients[0], "a").await;
@@ -340,7 +340,7 @@ async fn a_client_leaves_a_server_that_became_a_replica() {
     .await;
 }
 
-/// Transaction pooling loses notifications, and prepared statements in this version.
+/// The pooler drops notifications and, in this version, prepared statements.
 #[test]
 fn locks_work_through_a_pooler_that_gives_each_transaction_another_connection() {
     let server = PostgresServer::start();
@@ -383,14 +383,14 @@ async fn names_that_were_used_once_do_not_stay() {
             ))
         };
         rows("upload:", "3600000000");
-        // In use, and before the others.
+        // These are in use, and sort before the others.
         rows("in-use:", "0");
     };
     let count = || server.query("SELECT name FROM leasehold.lock WHERE name LIKE 'upload:%'").len();
     scenes::sweep_old_names(&server.url(), add, count).await;
 }
 
-/// A statement with a name would stay on the server's connection, and break the next client's.
+/// A named prepared statement would stay on the pooled connection and break the next client.
 #[cfg(feature = "diagnose")]
 #[tokio::test]
 async fn a_diagnosis_through_a_pooler_harms_nobody_and_sees_what_the_pooler_drops() {

@@ -1,4 +1,4 @@
-//! What a client costs a database: connections, and requests while its waiters are idle.
+//! The load that a client puts on a database: its connections, and the requests of idle waiters.
 
 use leasehold::{Client, Guard};
 use leasehold_testkit::clock;
@@ -10,7 +10,7 @@ use leasehold_testkit::zookeeper::ZookeeperServer;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// Waits for a lock with so many claims.
+/// Starts `count` claims for a lock, and returns once they are queued.
 async fn wait_in_line(client: &Client, name: &str, count: usize) -> JoinSet<Guard> {
     let mut waiting = JoinSet::new();
     for _ in 0..count {
@@ -26,6 +26,7 @@ async fn wait_in_line(client: &Client, name: &str, count: usize) -> JoinSet<Guar
     waiting
 }
 
+/// Checks that 1000 held locks and 128 waiters share three connections.
 async fn a_thousand_locks_and_128_waiters_share_three_connections(url: &str, proxy: &Proxy) {
     let client = Client::connect(url).await.unwrap();
     let mut guards = Vec::new();
@@ -86,7 +87,7 @@ async fn a_client_of_zookeeper_has_three_connections_at_most() {
     .await;
 }
 
-/// Locks and releases a free lock again and again: a round trip each.
+/// Checks that an uncontended acquire and its release take one round trip each.
 async fn a_free_lock_and_its_release_take_a_round_trip_each(url: &str, count: impl Fn() -> u64) {
     let lock = Client::connect(url).await.unwrap().mutex("a").unwrap();
     lock.acquire().await.unwrap().release().await.unwrap();
@@ -95,11 +96,11 @@ async fn a_free_lock_and_its_release_take_a_round_trip_each(url: &str, count: im
         lock.acquire().await.unwrap().release().await.unwrap();
     }
     let trips = count() - before;
-    // Now and then the client also removes old records.
+    // The client occasionally sweeps old records too.
     assert!(trips <= cycles * 5 / 2, "{trips} round trips");
 }
 
-/// How many round trips a second there are while 32 claims wait for a lock that is held.
+/// Returns the round trips per second while 32 claims wait for a held lock.
 async fn trips_of_idle_waiters(url: &str, through_proxy: &str, count: impl Fn() -> u64) -> f64 {
     let (holder, client) =
         (Client::connect(url).await.unwrap(), Client::connect(through_proxy).await.unwrap());
@@ -118,7 +119,7 @@ async fn a_client_costs_little(url: &str, port: u16, most: f64) {
     assert!(trips <= most, "{trips} round trips per second");
 }
 
-/// One request in two seconds for each of 32 waiters, and half as many for all else, such as pings.
+/// One request per two seconds for each of 32 waiters, plus 50 % for other traffic such as pings.
 const IDLE: f64 = 32.0 / 2.0 * 1.5;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -127,7 +128,7 @@ async fn a_client_costs_postgres_little() {
     a_client_costs_little(&server.url(), server.port(), IDLE).await;
 }
 
-/// The first waiter looks for its turn 100 times a second.
+/// The first waiter polls 100 times per second.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_costs_mysql_little() {
     let server = MysqlServer::start();
@@ -135,7 +136,7 @@ async fn a_client_costs_mysql_little() {
     a_client_costs_little(&server.url("app"), server.port(), 100.0 + 2.0 * IDLE).await;
 }
 
-/// The server counts, since a proxy cannot tell requests from the pings of HTTP/2.
+/// The server does the counting, since a proxy cannot distinguish requests from HTTP/2 pings.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_costs_etcd_little() {
     let server = EtcdServer::start();
@@ -147,7 +148,7 @@ async fn a_client_costs_etcd_little() {
     assert!(requests > 0.0 && requests <= IDLE, "{requests} requests per second");
 }
 
-/// It reads before it writes, since nothing can be appended there.
+/// The client reads before it writes, since ZooKeeper cannot append.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_costs_zookeeper_little() {
     let server = ZookeeperServer::start();

@@ -36,11 +36,10 @@ async fn a_cycle_without_contention_is_two_requests() {
     assert_eq!((count(&requests, "set"), count(&requests, "incr")), (100, 100), "{requests:?}");
     // Valkey 9 deletes the lock without a script.
     let deletes = count(&requests, "delifeq");
-    // The release script calls `GET`, and one more may come before the other connection takes over
-    // the channel.
+    // The release script calls `GET`. One more may come before the other connection subscribes.
     let reads = count(&requests, "get") + deletes;
     assert!((100..=101).contains(&reads), "{requests:?}");
-    // The registry is written besides, once a second.
+    // The registry is also written once per second.
     let scripts = count(&requests, "evalsha");
     assert!((100..=130).contains(&(scripts + deletes)), "{requests:?}");
     let is_new = server.query::<String>(&["INFO", "server"]).contains("valkey_version:9");
@@ -78,7 +77,7 @@ async fn a_hand_off_is_two_requests_once_contention_was_met() {
     let (mut one, mut other) =
         (Client::join(&server.url()).await, Client::join(&server.url()).await);
     let (mut holder, _) = one.hold("r").await;
-    // Each client meets contention once.
+    // Each client encounters contention once.
     let (mut waiter, _) = other.wait_for("r").await;
     let (third, _) = one.wait_for("r").await;
     one.release("r", third).await.unwrap();
@@ -203,7 +202,7 @@ async fn a_first_ask_by_script_marks_a_claims_lock_and_leaves_a_foreign_clients(
     let server = RedisServer::start();
     let (client, other) = (Client::join(&server.url()).await, Client::join(&server.url()).await);
     let first_ask = async |resource: &str| {
-        // The client met contention here, so its next claim uses the script at once.
+        // After contention on this lock, the client's next claim uses the script immediately.
         let (met, _) = client.wait_for(resource).await;
         client.release(resource, met).await.unwrap();
         server.query::<u64>(&["DEL", &format!("leasehold:{resource}")]);
@@ -214,10 +213,8 @@ async fn a_first_ask_by_script_marks_a_claims_lock_and_leaves_a_foreign_clients(
     let (holder, _) = other.hold("ours").await;
     assert!(matches!(client.ask("ours", waiter, (1, true)).await.unwrap(), ClaimReply::Queued(_)));
     assert_eq!(other.release("ours", holder).await.unwrap(), ReleaseReply::Released);
-    assert!(
-        matches!(client.renew("ours", waiter).await.unwrap(), RenewReply::Renewed(_)),
-        "the lock was handed over"
-    );
+    let renewal = client.renew("ours", waiter).await.unwrap();
+    assert!(matches!(renewal, RenewReply::Renewed(_)), "the lock was handed off");
     client.release("ours", waiter).await.unwrap();
 
     other.hold("theirs").await;
@@ -236,14 +233,12 @@ async fn a_hold_whose_value_has_no_plus_is_renewed_and_passed_on_by_its_owner_al
     let client = Client::join(&server.url()).await;
     let (holder, _) = client.hold("r").await;
     let (waiter, _) = client.wait_for("r").await;
-    // As the first schema wrote it.
+    // The first schema version wrote the value like this.
     server.query::<()>(&["SET", "leasehold:r", &holder.to_string(), "KEEPTTL"]);
     assert!(matches!(client.renew("r", holder).await.unwrap(), RenewReply::Renewed(_)));
     assert_eq!(client.release("r", holder).await.unwrap(), ReleaseReply::Released);
-    assert!(
-        matches!(client.renew("r", waiter).await.unwrap(), RenewReply::Renewed(_)),
-        "the lock was handed over"
-    );
+    let renewal = client.renew("r", waiter).await.unwrap();
+    assert!(matches!(renewal, RenewReply::Renewed(_)), "the lock was handed off");
     assert_eq!(client.release("r", waiter).await.unwrap(), ReleaseReply::Released);
     assert!(residue(&server).is_empty());
 }
@@ -253,8 +248,7 @@ async fn a_name_in_use_by_another_kind_of_key_is_a_config_error() {
     let server = RedisServer::start();
     let client = Client::join(&server.url()).await;
     server.query::<()>(&["HSET", "leasehold:r", "a", "b"]);
-    // A waiter gets this error from its second request, which would queue and follows the first one
-    // at once.
+    // A waiter gets this error from its second request, which would queue and is sent at once.
     for ask in [(1, false), (2, true)] {
         let error = client.ask("r", client.fresh(), ask).await.unwrap_err();
         assert_eq!((error.kind(), error.outcome_unknown()), (ErrorKind::Config, false), "{error}");
@@ -270,7 +264,7 @@ async fn missing_rights_are_named() {
         ("~other:* &* +@all", 1, &["the keys ~leasehold:*"][..]),
         ("~* &* +@all -evalsha -eval", 1, &["the command EVALSHA"]),
         ("~* &* +@all -incr", 1, &["the command INCR"]),
-        // The second request uses a script. Only newer servers say which command it may not use.
+        // The second request uses a script. Only newer servers name the denied command.
         ("~* &* +@all -incrby", 2, &["The user executing the script", "the command INCRBY"]),
         ("~* &* +@all -set", 1, &["The user executing the script", "the command SET"]),
     ];
@@ -292,9 +286,9 @@ async fn missing_rights_are_named() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_the_right_to_publish_nothing_is_taken_away_at_once() {
     let server = RedisServer::start();
-    add_user(&server, "mute", "~* &* +@all -publish");
+    add_user(&server, "app", "~* &* +@all -publish");
     let holder = Client::join(&server.url()).await;
-    let mute = Client::join(&format!("redis://mute:secret@127.0.0.1:{}", server.port())).await;
+    let mute = Client::join(&format!("redis://app:secret@127.0.0.1:{}", server.port())).await;
     let (claim, _) = holder.hold("r").await;
     let error = mute
         .engine
@@ -341,15 +335,15 @@ async fn the_documented_rights_are_enough() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_the_right_to_subscribe_or_publish_asking_finds_the_grant() {
     let server = RedisServer::start();
-    for (user, rights) in [("mute", "-subscribe"), ("deaf", "resetchannels"), ("dumb", "-publish")]
-    {
+    let users = [("nosub", "-subscribe"), ("nochan", "resetchannels"), ("nopub", "-publish")];
+    for (user, rights) in users {
         if rights == "resetchannels" && !has_channel_permissions(&server) {
             continue;
         }
         add_user(&server, user, &format!("~* &* +@all {rights}"));
         let url = format!("redis://{user}:secret@127.0.0.1:{}", server.port());
         let (first, second) = (Client::join(&url).await, Client::join(&url).await);
-        assert_eq!(second.engine.capabilities().push, user == "dumb");
+        assert_eq!(second.engine.capabilities().push, user == "nopub");
         let (holder, _) = first.hold("r").await;
         let (waiter, ask) = second.wait_for("r").await;
         assert_eq!(first.release("r", holder).await.unwrap(), ReleaseReply::Released);
@@ -389,7 +383,7 @@ async fn existing_connections_can_be_handed_in() {
     assert_eq!(server.query::<u32>(&["EXISTS", "app:r"]), 1);
 }
 
-/// A stream that notes which tasks write to it.
+/// A stream that records which tasks write to it.
 struct Noted(tokio::net::TcpStream, Arc<Mutex<HashSet<Option<Id>>>>);
 
 impl AsyncRead for Noted {
@@ -456,7 +450,7 @@ async fn a_wrong_or_missing_password_is_a_permission_error_without_the_password(
         format!("redis://:wr0ng@127.0.0.1:{port}"),
         format!("redis://u:wr0ng@127.0.0.1:{port}"),
     ] {
-        let error = Client::try_join(&url).await.err().expect("the server refuses it");
+        let error = Client::try_join(&url).await.err().expect("the server rejects it");
         assert_eq!(error.kind(), ErrorKind::Permission, "{error}");
         assert!(!format!("{error} {error:?}").contains("wr0ng"));
     }
@@ -487,7 +481,7 @@ async fn a_server_that_is_too_old_is_named_with_its_version() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_of_a_cluster_is_refused_before_a_lock_is_taken_there() {
     let server = RedisServer::start_with(&["--cluster-enabled", "yes"]);
-    let error = Client::try_join(&server.url()).await.err().expect("its scripts would be refused");
+    let error = Client::try_join(&server.url()).await.err().expect("its scripts would fail");
     assert_eq!(error.kind(), ErrorKind::Unsupported);
     let told = "is a node of a cluster: write redis+cluster://";
     assert_eq!(error.to_string(), format!("redis: 127.0.0.1:{} {told}", server.port()));
@@ -547,11 +541,7 @@ async fn a_client_shows_what_it_holds_until_it_closes_and_what_it_detached_longe
     let (kept, _) = first.hold("kept").await;
     first.hold("left").await;
     first.renew_as("kept", kept, true).await.unwrap();
-    assert_eq!(
-        names().await[0],
-        (name("kept"), ClaimState::Detached, 0),
-        "written before the answer"
-    );
+    assert_eq!(names().await[0], (name("kept"), ClaimState::Detached, 0), "listed before the reply");
     let until = tokio::time::Instant::now() + Duration::from_secs(20);
     while names().await.len() < 2 {
         assert!(tokio::time::Instant::now() < until);
@@ -599,7 +589,7 @@ async fn dropped_claims_leave_nothing_once_they_are_released() {
             let claim = client.fresh();
             let no = 1 + u32::try_from(at % 2).unwrap();
             let ask = client.ask(resource, claim, (no, true));
-            // Dropped before it was polled, after its first poll, or somewhere on its way.
+            // Dropped before its first poll, after it, or while in flight.
             let _ = tokio::time::timeout(Duration::from_micros(at * 3), ask).await;
             client.release_as(resource, claim, no == 1).await.unwrap();
         }
@@ -613,7 +603,7 @@ async fn a_shutdown_waits_for_no_claim_that_was_dropped() {
     let server = RedisServer::start();
     let holder = leasehold::Client::connect(&server.url()).await.unwrap();
     let guard = holder.mutex("held").unwrap().acquire().await.unwrap();
-    // After its first poll; later, with the ask under way; both.
+    // Dropped after the first poll, with the request in flight, or a mix of both.
     for spans in [[0, 0], [100, 300], [0, 200]] {
         for resource in ["free", "held"] {
             let client = leasehold::Client::connect(&server.url()).await.unwrap();
@@ -628,7 +618,7 @@ async fn a_shutdown_waits_for_no_claim_that_was_dropped() {
     assert_eq!(residue(&server), Vec::<String>::new());
 }
 
-/// Drops twenty acquires, each so many microseconds after its first poll.
+/// Drops twenty acquires. The `delays` after the first poll alternate, and are in microseconds.
 async fn drop_acquires(client: &leasehold::Client, resource: &str, spans: [u64; 2]) {
     for at in 0..20 {
         let lock = client.mutex(resource).unwrap();
@@ -646,7 +636,7 @@ fn a_verb_may_be_polled_without_any_runtime() {
     let server = RedisServer::start();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let client = runtime.block_on(Client::join(&server.url()));
-    // The runtime that connected does not run now, so the engine must not use its connection.
+    // The runtime that connected is not running, so the engine must not use its connection.
     let claim = client.fresh();
     let reply = block_on(client.engine.claim(client.call("r", claim, (1, true)))).unwrap();
     assert!(matches!(reply, ClaimReply::Granted(_)));
@@ -663,13 +653,13 @@ fn a_verb_may_be_polled_without_any_runtime() {
             .filter(|line| line.contains("name=leasehold"))
             .count()
     };
-    // The server notices a closed socket in its own time.
+    // The server takes a moment to notice a closed socket.
     leasehold_testkit::process::wait_until("a dead runtime keeps no connection open", || {
         connections() == 1
     });
 }
 
-/// Polls a future on this thread alone.
+/// Runs a future on this thread, without a runtime.
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     struct Unpark(std::thread::Thread);
     impl std::task::Wake for Unpark {
@@ -712,7 +702,7 @@ async fn there_are_never_more_than_two_connections() {
             .count()
             <= 2
     };
-    eventually("no connection stays behind", back).await;
+    eventually("no connection is leaked", back).await;
     drop(client);
     eventually("the last client closes its connections", || connections() == 0).await;
 }

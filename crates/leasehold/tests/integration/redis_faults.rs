@@ -115,11 +115,10 @@ fn a_release_goes_out_by_the_driver_while_the_callers_runtime_is_blocked() {
         };
         let mut release = Box::pin(client.engine.release(call));
         assert!(is_pending(&mut release).await);
-        // This thread is the runtime of the caller's connection, which stands still while the
-        // thread waits here.
+        // This thread runs the caller's connection, which makes no progress during this wait.
         let until = std::time::Instant::now() + Duration::from_secs(20);
         while exists(&server, "r") {
-            assert!(std::time::Instant::now() < until, "the release must go out by the driver");
+            assert!(std::time::Instant::now() < until, "the driver must send the release");
             std::thread::sleep(Duration::from_millis(20));
         }
         assert_eq!(release.await.unwrap(), ReleaseReply::Released);
@@ -145,7 +144,7 @@ fn a_release_whose_caller_went_away_before_it_was_written_goes_out_all_the_same(
     // The runtime has stopped, so it never writes the requests that are still in its buffer.
     let until = std::time::Instant::now() + Duration::from_secs(20);
     while exists(&server, "r") {
-        assert!(std::time::Instant::now() < until, "the release must go out");
+        assert!(std::time::Instant::now() < until, "the release must be sent");
         std::thread::sleep(Duration::from_millis(20));
     }
     drop(client);
@@ -173,10 +172,10 @@ async fn a_push_with_a_token_below_the_floor_is_no_grant() {
     first.release("r", holder).await.unwrap();
     let pick = |event| match event {
         Event::AskAgain(claim) => Some(claim),
-        Event::Granted(grant) => panic!("{grant:?} is no grant"),
+        Event::Granted(grant) => panic!("{grant:?} must not be accepted"),
         _ => None,
     };
-    assert_eq!(second.hear("the hint to ask again", pick).await, waiter);
+    assert_eq!(second.hear("the hint to retry", pick).await, waiter);
     assert!(token(second.ask("r", waiter, (ask.0 + 1, true)).await.unwrap()) > before);
 }
 
@@ -228,7 +227,7 @@ async fn with_full_memory_nothing_new_is_granted_and_holds_are_renewed_handed_ov
     assert_eq!(second.renew("r", waiter).await.unwrap().bound(), RENEWED());
     assert_eq!(second.release("r", waiter).await.unwrap(), ReleaseReply::Released);
     assert!(!exists(&server, "r"));
-    // A new connection comes up as well.
+    // New clients can still connect.
     Client::join(&server.url()).await;
 }
 
@@ -239,7 +238,7 @@ async fn a_replica_is_unavailable_and_says_why() {
     let (claim, _) = client.hold("r").await;
     // This primary does not exist, so the server is a read-only replica from now on.
     server.query::<()>(&["REPLICAOF", "127.0.0.1", "1"]);
-    // A refused write of the registry closes the connection too, perhaps under this renewal.
+    // A rejected registry write also closes the connection, possibly during this renewal.
     assert_eq!(client.renew("r", claim).await.unwrap_err().kind(), ErrorKind::Unavailable);
     for error in [
         client.renew("r", claim).await.unwrap_err(),
@@ -317,14 +316,14 @@ async fn an_answer_that_a_proxy_made_up_ends_no_wait_and_no_hold() {
         // The next request that names the claim is a renewal.
         proxy.answer_instead(guard.claim().to_string().as_bytes(), reply);
         eventually("it is renewed", || proxy.has_answered()).await;
-        // The renewal is repeated at once, and the next one comes a second later.
+        // The renewal is retried immediately, and the next one comes a second later.
         let is_renewed = || guard.remaining() > Duration::from_millis(2_500);
-        eventually("the renewal is repeated", is_renewed).await;
+        eventually("the renewal is retried", is_renewed).await;
         proxy.answer_instead(guard.claim().to_string().as_bytes(), reply);
-        // The client's entry for `list` names the claim too, and may get the answer instead.
+        // The client's registry entry also names the claim, and may get the reply instead.
         let released = guard.release().await.map_err(|error| error.kind());
         assert!(matches!(released, Ok(_) | Err(ErrorKind::Unavailable)), "{released:?}");
-        eventually("the release is repeated", || !exists(&server, "r")).await;
+        eventually("the release is retried", || !exists(&server, "r")).await;
     }
 }
 
@@ -353,7 +352,7 @@ async fn of_connections_that_died_without_a_word_only_the_first_costs_a_request(
     lock.acquire().await.unwrap().release().await.unwrap();
     proxy.forget_connections();
     assert_eq!(lock.try_acquire().await.unwrap_err().kind(), ErrorKind::Unavailable);
-    // Until the next connection is there, the client says at once that there is none.
+    // Until it has reconnected, the client fails fast.
     let mut waited = std::time::Instant::now();
     while let Err(error) = lock.try_acquire().await {
         assert!(waited.elapsed() < Duration::from_millis(500), "{error}");

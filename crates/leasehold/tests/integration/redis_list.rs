@@ -1,4 +1,4 @@
-//! What clients let each other see on a Redis server, also of many thousand locks.
+//! The registry through which Redis clients list each other's locks, also with thousands of them.
 #![cfg(feature = "redis")]
 
 use crate::support::redis::{RedisServer, call_script, count, requests};
@@ -8,7 +8,6 @@ use leasehold::ClaimId;
 use leasehold_wire::{Change, ClientRegistry, Detach, HoldState, Space, detach, registry};
 use std::time::{Duration, Instant};
 
-/// How many writes to hashes there were.
 fn hash_writes(server: &RedisServer) -> u64 {
     let stats: String = server.query(&["INFO", "commandstats"]);
     let calls = stats.lines().find_map(|line| line.strip_prefix("cmdstat_hset:calls="));
@@ -30,7 +29,7 @@ async fn a_list_of_many_locks_is_kept_alive_without_writing_it_again_and_mended_
     let reader = leasehold::Client::connect(&server.url()).await.unwrap();
     let listed = async || {
         let mut locks = Vec::new();
-        until("the server answers", async || reader.list().await.map(|it| locks = it).is_ok())
+        until("listing keeps failing", async || reader.list().await.map(|it| locks = it).is_ok())
             .await;
         locks.iter().filter(|seen| seen.holders[0].about.is_some()).count()
     };
@@ -45,7 +44,7 @@ async fn a_list_of_many_locks_is_kept_alive_without_writing_it_again_and_mended_
         panic!("{} of 1200 locks are listed", listed().await);
     };
     all_listed().await;
-    // A reconnect, as on a busy machine, writes the whole list again. An extension never does.
+    // A reconnect, as on a busy machine, rewrites the whole registry. An extension never does.
     let (begun, mut before, mut extensions) = (Instant::now(), hash_writes(&server), 0);
     while extensions < 3 {
         assert!(begun.elapsed() < Duration::from_secs(120), "no three small writes in a row");
@@ -63,7 +62,7 @@ async fn a_list_of_many_locks_is_kept_alive_without_writing_it_again_and_mended_
     all_listed().await;
 }
 
-/// Servers end the connection of a client that gets messages and reads too much at once.
+/// Redis disconnects a subscribed client whose pending replies exceed that limit.
 #[tokio::test]
 async fn a_list_may_be_larger_than_what_a_server_keeps_for_a_subscribed_client() {
     const LOCKS: u64 = 20_000;
@@ -134,11 +133,8 @@ fn what_is_known_of_clients_ends_with_the_longest_life_and_never_before() {
     std::thread::sleep(brief * 2);
     write(3);
     let clients: Vec<String> = server.query(&["ZRANGE", &space.clients(), "0", "-1"]);
-    assert_eq!(
-        clients,
-        ["0000000000000003", "0000000000000001"],
-        "the living, though one of them wrote a shorter life since"
-    );
+    // These two are alive, although client 1 has since written a shorter TTL.
+    assert_eq!(clients, ["0000000000000003", "0000000000000001"]);
 }
 
 #[tokio::test]
@@ -161,7 +157,7 @@ async fn a_registry_forgets_cooldowns_and_detached_holds_that_have_ended_and_no_
     let registry = Space::new(Space::DEFAULT_PREFIX).unwrap();
     let registry = registry.client(held.claim().client());
 
-    until("the description and three entries", async || {
+    until("more than the client info and three entries remain", async || {
         server.query::<u64>(&["HLEN", &registry]) <= 4
     })
     .await;
@@ -185,7 +181,7 @@ async fn a_client_that_holds_nothing_reports_each_hold_also_of_its_local_queue()
 
     tokio::join!(work(), work(), work());
 
-    until("the report", async || {
+    until("the holds are not reported", async || {
         let usage = client.survey().await.unwrap().usage.unwrap();
         let mut locks = usage.clients.iter().flat_map(|(_, report)| &report.locks);
         locks.any(|lock| (&*lock.name, lock.holds) == ("hot", 300) && lock.waited_us > 0)
@@ -209,8 +205,8 @@ async fn a_client_of_an_earlier_version_has_no_report() {
     assert_eq!(usage.clients, []);
 }
 
-/// Follows a free lock for 3 s, and then sees its first holder. Returns how often the follower read
-/// the lock, and how often it asked for tracking.
+/// Follows a free lock for 3 s, until it gets a holder. Returns how often the follower read the
+/// lock and requested tracking in those 3 s.
 async fn follow(server: &RedisServer) -> (u64, u64) {
     let follower = leasehold::Client::connect(&server.url()).await.unwrap();
     let seen = follower.inspect("a").await.unwrap();

@@ -1,6 +1,6 @@
 //! The queue of a lock on a Redis server, as its clients see it.
 //!
-//! `tests/queue.rs` of `leasehold-wire` tests the scripts alone.
+//! The module `queue` of the tests of `leasehold-wire` covers the scripts in isolation.
 #![cfg(feature = "redis")]
 
 use crate::support::redis::{RedisServer, count, requests, residue};
@@ -9,7 +9,6 @@ use leasehold::ClaimId;
 use leasehold_core::{ClaimReply, ReleaseReply, RenewReply};
 use leasehold_wire::{Keys, Space};
 
-/// The keys of the lock in all of these tests.
 fn keys() -> Keys {
     Space::new(Space::DEFAULT_PREFIX).unwrap().keys(&name("r"))
 }
@@ -34,7 +33,7 @@ async fn a_queue_full_of_dead_entries_is_passed_in_bounded_steps() {
     let (holder, _) = client.hold("r").await;
     let (waiter, _) = client.wait_for("r").await;
     for at in 0..450 {
-        // Some places have ended, and some are gone.
+        // Half of the entries have expired, and the others are missing.
         let dead = format!("{at:032x}");
         server.query::<u64>(&["LPUSH", &queue(), &dead]);
         if at % 2 == 0 {
@@ -42,10 +41,8 @@ async fn a_queue_full_of_dead_entries_is_passed_in_bounded_steps() {
         }
     }
     assert_eq!(client.release("r", holder).await.unwrap(), ReleaseReply::Released);
-    assert!(
-        matches!(client.renew("r", waiter).await.unwrap(), RenewReply::Renewed(_)),
-        "the waiter behind them is granted"
-    );
+    let renewal = client.renew("r", waiter).await.unwrap();
+    assert!(matches!(renewal, RenewReply::Renewed(_)), "the waiter behind them is granted");
     client.release("r", waiter).await.unwrap();
     assert!(residue(&server).is_empty());
 }
@@ -56,17 +53,14 @@ async fn a_newcomer_that_passed_the_queue_hands_over_to_it_once_a_waiter_has_ask
     let (client, newcomer) = (Client::join(&server.url()).await, Client::join(&server.url()).await);
     client.hold("r").await;
     let (waiter, _) = client.wait_for("r").await;
-    // This has the effect of an ended lease. The new client uses native commands, which ignore the
-    // queue.
+    // Simulates an expired lease. The new client uses native commands, which ignore the queue.
     server.query::<u64>(&["DEL", "leasehold:r"]);
     let (passed, _) = newcomer.hold("r").await;
     let beat = client.ask("r", waiter, (2, true)).await.unwrap();
     assert!(matches!(beat, ClaimReply::Queued(_)), "{beat:?}");
     assert_eq!(newcomer.release("r", passed).await.unwrap(), ReleaseReply::Released);
-    assert!(
-        matches!(client.renew("r", waiter).await.unwrap(), RenewReply::Renewed(_)),
-        "the lock was handed over"
-    );
+    let renewal = client.renew("r", waiter).await.unwrap();
+    assert!(matches!(renewal, RenewReply::Renewed(_)), "the lock was handed off");
     client.release("r", waiter).await.unwrap();
     assert!(residue(&server).is_empty());
 }
@@ -105,12 +99,9 @@ async fn waiters_that_are_all_late_are_passed_in_bounded_steps_and_keep_their_or
         let looked_at = count(&requests(&server), "lindex");
         assert!((1..=101).contains(&looked_at), "{looked_at}");
         assert_eq!(entries(), before);
-        assert_eq!(server.query::<u32>(&["EXISTS", "leasehold:r"]), 0, "nobody was granted");
+        assert_eq!(server.query::<u32>(&["EXISTS", "leasehold:r"]), 0, "no waiter is granted");
         for key in [queue(), places()] {
-            assert!(
-                server.query::<i64>(&["PTTL", &key]) > 30_000,
-                "{key:?} lives longer than the places"
-            );
+            assert!(server.query::<i64>(&["PTTL", &key]) > 30_000, "{key:?} expires too early");
         }
     }
 }
@@ -123,11 +114,11 @@ async fn a_queue_lives_a_ttl_longer_than_its_latest_place_but_not_for_ever() {
     let life = u64::try_from(lasting().place_life.as_micros()).unwrap();
     let ttl = u64::try_from(lasting().ttl.as_micros()).unwrap();
     let end = || {
-        // Redis 6.2 has no PEXPIRETIME. A pause of the server between the two calls makes the sum larger.
+        // Redis 6.2 has no PEXPIRETIME. A server pause between the two calls increases the sum.
         let time = "local left, t = redis.call('PTTL', KEYS[1]), redis.call('TIME') return t[1] * 1000 + math.floor(t[2] / 1000) + left";
         let [queue, places] =
             [queue(), places()].map(|key| server.query::<u64>(&["EVAL", time, "1", &key]));
-        assert!(queue.abs_diff(places) <= 900, "they end together");
+        assert!(queue.abs_diff(places) <= 900, "both keys expire together");
         (queue + 1) * 1_000
     };
     let mut waiter = None;
@@ -140,7 +131,7 @@ async fn a_queue_lives_a_ttl_longer_than_its_latest_place_but_not_for_ever() {
         }
         assert!(end() >= before + life + ttl, "{before} {}", end());
         assert!(end() <= now_us(&server) + 2 * life + ttl + 1_000_000, "{}", end());
-        // This has the effect of time that passes, until the next place ends later than these.
+        // Simulates the passing of time, so that the next entry expires later than these keys.
         for key in [queue(), places()] {
             server.query::<()>(&["PEXPIRE", &key, &(life / 1_000 - 1_000).to_string()]);
         }
@@ -185,10 +176,8 @@ async fn withdrawals_leave_nothing_in_the_queue() {
     for waiter in waiters {
         assert_eq!(client.release("r", waiter).await.unwrap(), ReleaseReply::Released);
     }
-    assert_eq!(
-        (server.query::<u32>(&["LLEN", &queue()]), server.query::<u32>(&["HLEN", &places()])),
-        (1, 1)
-    );
+    assert_eq!(server.query::<u32>(&["LLEN", &queue()]), 1);
+    assert_eq!(server.query::<u32>(&["HLEN", &places()]), 1);
     client.release("r", holder).await.unwrap();
     assert_eq!(client.release("r", last).await.unwrap(), ReleaseReply::Released);
     assert!(residue(&server).is_empty());
@@ -196,7 +185,7 @@ async fn withdrawals_leave_nothing_in_the_queue() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_queue_that_was_lost_takes_every_waiter_in_again() {
-    // A server that is short of memory may evict one key of the two.
+    // A server that is low on memory may evict either key.
     for lost in [queue(), places()] {
         let server = RedisServer::start();
         let mut client = Client::join(&server.url()).await;
@@ -218,8 +207,7 @@ async fn a_queue_that_was_lost_takes_every_waiter_in_again() {
     }
 }
 
-/// Puts a claim into the queue, with the remaining time of its place, and the minimum of it for a
-/// grant, in µs.
+/// Queues a claim whose entry has `remaining` µs left, and needs `margin` µs to be granted.
 fn enter(server: &RedisServer, serial: u64, (left, margin): (u64, u64)) {
     let (id, until) = (ClaimId::new(1, serial).to_string(), now_us(server) + left);
     server.query::<u64>(&["RPUSH", &queue(), &id]);

@@ -1,4 +1,4 @@
-//! Races between a runtime that is blocked or ends, the driver's thread, and the server.
+//! Races between a blocked or stopping runtime, the driver thread and the server.
 #![cfg(feature = "redis")]
 
 use crate::support::redis::{RedisServer, residue};
@@ -11,17 +11,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
 
-/// Longer than any test: only a release ends these holds.
+/// Longer than any test, so that only a release frees these locks.
 const LONG_TTL: Duration = Duration::from_secs(600);
 
-/// The URL that the process of a test gets.
 const URL: &str = "LEASEHOLD_TEST_URL";
 
 fn one_thread() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-/// Waits until the server has no key of a lock.
+/// Waits until the server has no lock keys.
 fn nothing_left_within(server: &RedisServer, patience: Duration) {
     let until = Instant::now() + patience;
     while !residue(server).is_empty() {
@@ -79,7 +78,7 @@ fn a_waiter_on_another_runtime_keeps_its_place_while_the_first_is_blocked() {
         let waiters = rival.inspect("a").await.unwrap().waiters;
         held.release().await.unwrap();
         let first = first.await.unwrap();
-        assert!(!second.is_finished(), "it came later");
+        assert!(!second.is_finished(), "the second waiter queued later");
         let order = (waiters.first().and_then(|waiter| waiter.claim), first.claim());
         first.release().await.unwrap();
         second.await.unwrap().release().await.unwrap();
@@ -101,7 +100,7 @@ async fn dropped_acquires_leave_no_lock_while_the_server_forgets_its_scripts() {
         }
     });
     let acquires = (0..200_u64).map(|at| {
-        // Some tasks have a lock for themselves, others wait behind another task.
+        // Some tasks have their own claim, and others wait in the local queue.
         let lock =
             client.mutex(format!("r{}", at % 70)).unwrap().ttl(LONG_TTL).local_queue(at % 3 == 0);
         let patience = Duration::from_micros(at.wrapping_mul(0x9e37_79b9) % 4_000);
@@ -121,7 +120,7 @@ async fn dropped_acquires_leave_no_lock_while_the_server_forgets_its_scripts() {
 #[test]
 fn no_claim_of_a_runtime_that_was_blocked_is_left_after_it_wakes_up() {
     let server = RedisServer::start();
-    // Less and more than the time after which a request of these locks is overdue.
+    // Shorter and longer than the request timeout of these locks.
     for blocked in [Duration::from_millis(700), Duration::from_millis(2_600)] {
         one_thread().block_on(async {
             let client = Client::connect(&server.url()).await.unwrap();
@@ -129,8 +128,7 @@ fn no_claim_of_a_runtime_that_was_blocked_is_left_after_it_wakes_up() {
                 let lock = client.mutex(format!("r{at}")).unwrap().ttl(LONG_TTL);
                 async move { drop(lock.acquire_timeout(Duration::from_millis(100)).await) }
             });
-            // Only the first of these requests leaves at once: the others wait for the connection's
-            // task.
+            // Only the first request is sent immediately. The rest wait for the connection's task.
             let mut acquires = Box::pin(join_all(acquires));
             assert!((&mut acquires).now_or_never().is_none());
             thread::sleep(blocked);

@@ -1,4 +1,4 @@
-//! The replies and messages of a Redis server to our scripts, read from plain sockets.
+//! The replies and messages that the scripts produce on a Redis server, read from plain sockets.
 #![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
@@ -50,7 +50,6 @@ impl Bare {
         self.send(&words);
     }
 
-    /// Reads until `text` has come.
     fn wait_for(&mut self, text: &str) {
         let mut read = Vec::new();
         while !String::from_utf8_lossy(&read).contains(text) {
@@ -58,17 +57,16 @@ impl Bare {
             let count = self
                 .stream
                 .read(&mut some)
-                .unwrap_or_else(|error| panic!("{text} must come: {error}"));
-            assert!(count > 0, "{text} must come before the end");
+                .unwrap_or_else(|error| panic!("{text} did not arrive: {error}"));
+                assert!(count > 0, "the connection closed before {text} arrived");
             read.extend(&some[..count]);
         }
     }
 
-    /// Sleeps until something can be read.
     fn is_written_to(&self) {
         let patience = rustix::event::Timespec { tv_sec: 20, tv_nsec: 0 };
         let ready = poll(&mut [PollFd::new(&self.stream, PollFlags::IN)], Some(&patience)).unwrap();
-        assert_eq!(ready, 1, "client {} must be written to", self.client);
+        assert_eq!(ready, 1, "client {} received nothing", self.client);
     }
 }
 
@@ -116,8 +114,7 @@ fn the_next_holder_is_written_to_before_the_releaser() {
     releaser.wait_for(":1\r\n");
 }
 
-/// Returns the address of the client that releases the lock `key` next, from the output of
-/// `MONITOR`.
+/// Returns the address of the next client that releases `key`, from the output of `MONITOR`.
 fn releaser_of(monitor: &mut impl BufRead, key: &str) -> String {
     for line in monitor.lines() {
         let line = line.unwrap();
@@ -128,9 +125,10 @@ fn releaser_of(monitor: &mut impl BufRead, key: &str) -> String {
             return line.split(['[', ']']).nth(1).unwrap().split(' ').nth(1).unwrap().to_owned();
         }
     }
-    panic!("the monitor must not end")
+    panic!("the monitor connection closed")
 }
 
+/// This must hold even though the driver sent the waiter's second request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_waited_releases_by_the_connection_that_hears_though_its_second_ask_went_by_the_driver()
 {
@@ -146,10 +144,9 @@ async fn who_waited_releases_by_the_connection_that_hears_though_its_second_ask_
     let mut monitor = BufReader::new(monitor);
 
     let mut last = String::new();
-    // On a busy machine the driver may not have read the reply to its request yet, but this does
-    // not happen in every round.
+    // On a busy machine, the driver may not have read its reply yet, but not in every round.
     for round in 0..20 {
-        // It sends two requests where it meets the other client for the first time.
+        // The first time that a client finds a lock held, it sends two requests.
         let text = format!("met for the first time {round}");
         let (key, queue) = (space().lock(&name(&text)), space().keys(&name(&text)).queue);
         let held = one.mutex(&*text).unwrap().acquire().await.unwrap();
@@ -166,13 +163,13 @@ async fn who_waited_releases_by_the_connection_that_hears_though_its_second_ask_
         last = clients
             .lines()
             .find(|client| client.contains(&format!(" addr={releaser} ")))
-            .expect("it is there")
+            .expect("the releaser is connected")
             .to_owned();
         if last.contains(" sub=1 ") {
             return;
         }
     }
-    panic!("20 times by another connection than that which hears: {last}");
+    panic!("none of 20 releases used the subscribed connection: {last}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -193,19 +190,19 @@ async fn a_renewal_finds_queue_and_counter_whatever_the_name_and_prefix() {
             };
             let (holder, token) = one.hold(text).await;
             let RenewReply::Renewed(alone) = renew(holder, 3).await else {
-                panic!("{about}: nobody took it away")
+                panic!("{about}: the lock must be held")
             };
-            let block = alone.block.unwrap_or_else(|| panic!("{about}: tokens must be set aside"));
+            let block = alone.block.unwrap_or_else(|| panic!("{about}: tokens must be reserved"));
             assert!(
                 block.first > token && block.count == 3 && !alone.others_wait,
                 "{about}: {alone:?}"
             );
             let (waiter, _) = other.wait_for(text).await;
             let RenewReply::Renewed(watched) = renew(holder, 0).await else {
-                panic!("{about}: it is still held")
+                panic!("{about}: the lock must still be held")
             };
             assert!(watched.block.is_none() && watched.others_wait, "{about}: {watched:?}");
-            // A hold that expired while others wait: the first waiter is next.
+            // If a hold expires while others wait, the first waiter is granted.
             server.query::<()>(&["DEL", &space.lock(&name(text))]);
             assert_eq!(renew(holder, 0).await, RenewReply::Lost, "{about}");
             assert!(other.hear_grant(waiter).await.token > block.first, "{about}");

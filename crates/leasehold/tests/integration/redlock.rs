@@ -1,4 +1,4 @@
-//! Locks on several servers: wrong set-ups, and the promises while some of the servers fail.
+//! Redlock: misconfigurations, and the guarantees while some of the servers fail.
 #![cfg(feature = "redis")]
 
 use crate::support::redis::{RedisServer, count, requests};
@@ -12,20 +12,19 @@ use leasehold_core::{ClaimOptions, ReqNo, Want};
 use std::time::{Duration, Instant};
 
 const TTL: Duration = Duration::from_secs(1);
-/// The longest lease that a server may have forgotten, so that its quarantine is short.
+/// Limits the leases that a restarted server may have lost, so that its quarantine is short.
 const SHORT: &str = "?max_ttl=1500ms";
 
 async fn connect(servers: &Servers) -> Client {
     connect_to(&servers.url(SHORT)).await
 }
 
-/// A server that restarts does not vote until the test is over.
+/// With the default `max_ttl`, a restarted server does not vote before the test is over.
 async fn connect_for_long(servers: &Servers) -> Client {
     connect_to(&servers.url("")).await
 }
 
-/// On a busy machine a server may not answer in time, and a quorum is created once all have
-/// answered.
+/// On a busy machine a server may reply too late, and creating a quorum needs all of them.
 async fn connect_to(url: &str) -> Client {
     let begun = Instant::now();
     loop {
@@ -40,7 +39,6 @@ fn lock(client: &Client) -> Mutex {
     client.mutex("a").unwrap().ttl(TTL)
 }
 
-/// The error of a URL or a server that is wrong.
 async fn refused(url: &str) -> Error {
     let begun = Instant::now();
     let error = Client::connect(url).await.unwrap_err();
@@ -54,7 +52,7 @@ async fn a_lock_is_granted_refused_to_a_rival_and_released() {
     let (one, two) = (connect_for_long(&servers).await, connect_for_long(&servers).await);
     let (one, two) = (one.mutex("a").unwrap(), two.mutex("a").unwrap());
 
-    let guard = one.try_acquire().await.unwrap().expect("nobody holds");
+    let guard = one.try_acquire().await.unwrap().expect("the lock is free");
     assert!(two.try_acquire().await.unwrap().is_none());
     let first = guard.token();
     assert_eq!(guard.release().await.unwrap(), Released::Released);
@@ -94,7 +92,7 @@ async fn a_minority_that_is_killed_or_frozen_changes_nothing() {
     servers.0[3].kill();
     servers.0[4].freeze();
     tokio::time::sleep(ttl * 5 / 4).await;
-    assert_eq!(before.state(), GuardState::Held, "renewals go on with two of five servers gone");
+    assert_eq!(before.state(), GuardState::Held, "renewals succeed with two of five servers down");
     assert_eq!(before.release().await.unwrap(), Released::Released);
 
     let late = connect_for_long(&servers).await;
@@ -116,12 +114,12 @@ async fn waiters_are_served_though_any_of_the_servers_cannot_write() {
         let waiting = tokio::spawn(async move { waiter.acquire().await.unwrap() });
         tokio::time::sleep(TTL / 4).await;
         holder.release().await.unwrap();
-        let next = tokio::time::timeout(TTL * 20, waiting).await.expect("the waiter is served");
+        let next = tokio::time::timeout(TTL * 20, waiting).await.expect("the waiter is granted");
         next.unwrap().release().await.unwrap();
     }
 }
 
-/// Where the waiters of a resource stand, if there are any.
+/// Returns the index of the server that has the lock's queue, if there are waiters.
 fn queue_of(servers: &Servers, name: &str) -> Option<usize> {
     let gate = format!("leasehold:\u{1}gate:{name}");
     servers.0.iter().position(|server| server.query::<u32>(&["EXISTS", &gate]) == 1)
@@ -149,7 +147,7 @@ async fn the_next_waiter_is_told_though_the_server_of_the_queue_does_not_vote() 
             break;
         }
     }
-    // One that rests on the waiter's timer takes 2 s.
+    // A hand-off that relies on the waiter's timer takes 2 s.
     assert!(hand_offs.iter().sum::<Duration>() < Duration::from_secs(5), "{hand_offs:?}");
 }
 
@@ -166,11 +164,8 @@ async fn a_waiter_whose_server_is_free_does_not_hurry_while_the_others_are_held(
     let before = count(&requests(other), "evalsha");
     tokio::time::sleep(Duration::from_secs(5)).await;
     let sent = count(&requests(other), "evalsha") - before;
-    assert!(sent < 50, "{sent} requests in 5 s, and it repeats its own every 2 s");
-    assert!(
-        !waiting.is_finished() && holder.state() == GuardState::Held,
-        "one server is no majority"
-    );
+    assert!(sent < 50, "{sent} requests in 5 s, with a heartbeat every 2 s");
+    assert!(!waiting.is_finished() && holder.state() == GuardState::Held, "one is not a majority");
     holder.release().await.unwrap();
     waiting.await.unwrap().release().await.unwrap();
 }
@@ -207,7 +202,7 @@ async fn before_the_first_use_all_servers_must_answer_once() {
     );
     servers.0[1].restart();
     let guard = lock(&connect(&servers).await).try_acquire().await.unwrap();
-    assert!(guard.is_some(), "nobody holds");
+    assert!(guard.is_some(), "the lock is free");
 }
 
 #[tokio::test]
@@ -219,9 +214,8 @@ async fn a_server_is_refused_that_cannot_be_part_of_the_quorum() {
         format!("redlock://{},{},127.0.0.1:{}{SHORT}", hosts[0], hosts[1], third.port())
     };
 
-    let twice =
-        refused(&format!("redlock://{},{},localhost:{}", hosts[0], hosts[1], servers.0[0].port()))
-            .await;
+    let twins = format!("redlock://{},{},localhost:{}", hosts[0], hosts[1], servers.0[0].port());
+    let twice = refused(&twins).await;
     assert_eq!(twice.kind(), ErrorKind::Config);
     assert!(twice.to_string().contains("are the same server"), "{twice}");
 
@@ -257,7 +251,7 @@ async fn a_server_is_refused_that_cannot_be_part_of_the_quorum() {
     let error = refused(&servers.url("?max_ttl=1m")).await;
     assert!(error.to_string().contains("?max_ttl=1500ms"), "{error}");
 
-    // With the old list and with this one, two clients could have a majority each.
+    // Clients with the old list and with this one could each have a majority.
     let in_its_place = RedisServer::start();
     let error = refused(&url(&in_its_place)).await;
     assert_eq!(error.kind(), ErrorKind::Config);
@@ -270,7 +264,7 @@ async fn a_name_belongs_to_one_server_or_to_the_quorum() {
     let single = Client::connect(&servers.0[1].url()).await.unwrap();
     let _guard = single.mutex("a").unwrap().acquire().await.unwrap();
     let client = connect(&servers).await;
-    // A majority may grant before the server in question has answered: then the next claim is told.
+    // A majority may grant before that server has replied. The next claim then gets the error.
     let error = loop {
         if let Err(error) = lock(&client).acquire().await {
             break error;
@@ -283,7 +277,7 @@ async fn a_name_belongs_to_one_server_or_to_the_quorum() {
 #[tokio::test]
 async fn a_new_client_does_not_wait_for_a_frozen_server() {
     let servers = Servers::start(3);
-    // The quickest of some, since other work on this machine delays the others.
+    // The fastest of ten, since other load on the machine delays the rest.
     let quickest = async || {
         let mut times = Vec::new();
         for _ in 0..10 {
@@ -299,7 +293,7 @@ async fn a_new_client_does_not_wait_for_a_frozen_server() {
     assert!(frozen < whole * 3 + Duration::from_millis(50), "{frozen:?}, and {whole:?} before");
 }
 
-/// The client that creates a quorum may reach the servers in another way than those that use it.
+/// The client that creates a quorum may use other host names than later clients.
 #[tokio::test]
 async fn a_server_that_has_several_names_comes_back_under_any() {
     let mut servers = Servers::start(3);
@@ -348,8 +342,7 @@ async fn an_uncontended_cycle_is_two_requests_to_each_server() {
     drop(lock.acquire().await.unwrap().release().await);
     let scripts =
         || servers.0.iter().map(|server| count(&requests(server), "evalsha")).collect::<Vec<u64>>();
-    // What the client lets others see of itself is written in the background, at most once a
-    // second.
+    // The client's registry is written in the background, at most once per second.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     let (before, begun) = (scripts(), Instant::now());
     for _ in 0..100 {

@@ -1,4 +1,4 @@
-//! The control for Redlock's quarantine: without it, a restart allows two holders.
+//! The negative control for Redlock's quarantine: without it, a restart allows two holders.
 #![cfg(feature = "redis")]
 
 use crate::support::redlock::Servers;
@@ -16,7 +16,7 @@ async fn without_a_quarantine_two_hold_at_once() {
     let lock = async || Client::connect(&url).await.unwrap().mutex("a").unwrap().ttl(TTL);
     let (first, second) = (lock().await, lock().await);
     let guard = first.acquire().await.unwrap();
-    until("all votes", async || {
+    until("a server has not voted", async || {
         servers.0.iter().all(|server| server.query::<bool>(&["EXISTS", "leasehold:a"]))
     })
     .await;

@@ -1,4 +1,4 @@
-//! The speed of locks on several servers, also far away, and against the published algorithm.
+//! Redlock's speed with high latency, and its fairness compared with the published algorithm.
 #![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
@@ -8,10 +8,10 @@ use leasehold_testkit::crowd::{self, Cycle, contend, textbook};
 use leasehold_testkit::proxy::Proxy;
 use std::time::{Duration, Instant};
 
-/// How long each direction takes: much longer than other work on this machine delays it.
+/// Much longer than the delays that other load on the machine causes.
 const AWAY: Duration = Duration::from_millis(25);
 
-/// Servers behind proxies.
+/// Servers behind proxies that add latency.
 struct Distant {
     servers: Servers,
     client: Client,
@@ -30,7 +30,7 @@ impl Distant {
         Distant { servers, client, _proxies: proxies }
     }
 
-    /// The time of a cycle that nothing else on this machine disturbed: one in ten at least.
+    /// Returns the second fastest of 11 cycles, to exclude other load on the machine.
     async fn cycle(&self) -> Duration {
         let mut times = Vec::new();
         for _ in 0..11 {
@@ -45,8 +45,8 @@ impl Distant {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_distant_servers_take_hardly_longer_than_one() {
-    let (one, five) =
-        (Distant::start(1).await.cycle().await, Distant::start(5).await.cycle().await);
+    let one = Distant::start(1).await.cycle().await;
+    let five = Distant::start(5).await.cycle().await;
     println!("one server: {one:?}, five: {five:?}");
     assert!(five < one * 12 / 10, "one server: {one:?}, five: {five:?}");
 }
@@ -60,16 +60,14 @@ async fn a_server_that_is_frozen_or_killed_slows_nothing_down() {
     distant.servers.0[0].thaw();
     distant.servers.0[0].kill();
     let killed = distant.cycle().await;
-    println!("whole: {whole:?}, one frozen: {frozen:?}, killed: {killed:?}");
-    assert!(
-        frozen.max(killed) < whole * 12 / 10,
-        "whole: {whole:?}, one frozen: {frozen:?}, killed: {killed:?}"
-    );
+    let times = format!("healthy: {whole:?}, one frozen: {frozen:?}, killed: {killed:?}");
+    println!("{times}");
+    assert!(frozen.max(killed) < whole * 12 / 10, "{times}");
 }
 
 const MEASURED: Duration = Duration::from_secs(4);
 
-/// What it takes in seconds is measured by `cargo xtask bench`.
+/// `cargo xtask bench` measures the wait times.
 #[test]
 fn a_client_that_waits_is_overtaken_less_often_than_with_textbook_rounds() {
     let clients =
@@ -87,7 +85,6 @@ fn a_client_that_waits_is_overtaken_less_often_than_with_textbook_rounds() {
     assert!(holds, "see the figures above");
 }
 
-/// A client of this library.
 fn ours(url: &str) -> Cycle {
     let client = leasehold::blocking::Client::connect(url).unwrap();
     let lock = client.mutex("ours").unwrap();

@@ -45,7 +45,7 @@ async fn a_resumed_guard_learns_of_a_revocation_long_before_a_third_of_its_ttl()
 
     client.revoke("a", false).await.unwrap();
 
-    until("the loss", async || guard.remaining().is_zero()).await;
+    until("no loss is reported", async || guard.remaining().is_zero()).await;
     assert!(matches!(guard.lost().await, LostWhy::Store | LostWhy::Revoked));
 }
 

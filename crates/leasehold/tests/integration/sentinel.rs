@@ -1,4 +1,4 @@
-//! Locks on a primary that sentinels watch.
+//! Locks on a Redis primary that Sentinel monitors.
 #![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
@@ -11,12 +11,12 @@ const TTL: Duration = Duration::from_secs(30);
 
 async fn refused(url: &str) -> (ErrorKind, String) {
     let asked = Instant::now();
-    let error = Client::connect(url).await.expect_err("it must be refused");
+    let error = Client::connect(url).await.expect_err("the client must not connect");
     assert!(asked.elapsed() < Duration::from_secs(10));
     (error.kind(), error.to_string())
 }
 
-/// Waits until most sentinels name another primary than `old`.
+/// Waits until a majority of the sentinels report a primary other than `old_port`.
 async fn after_switch(deployment: Deployment, old: u16) -> Deployment {
     let waits = tokio::task::spawn_blocking(move || {
         deployment.wait_for_switch(old);
@@ -70,8 +70,7 @@ async fn nobody_stays_on_an_old_primary_that_wakes_up() {
     let mut deployment = after_switch(deployment, old).await;
     deployment.server(old).thaw();
     let rival = Client::connect(&deployment.url()).await.unwrap();
-    // The new primary does not know the hold. The holder learns of that, though the old primary
-    // would still renew it.
+    // The new primary lacks the hold. The holder finds out, though the old one would renew it.
     assert_eq!(guard.lost().await, LostWhy::Store);
     rival.mutex("a").unwrap().acquire().await.unwrap().release().await.unwrap();
 }
@@ -88,7 +87,7 @@ async fn one_silent_sentinel_of_three_does_not_matter_and_two_are_named() {
     for sentinel in &deployment.sentinels[1..] {
         assert!(text.contains(&format!("127.0.0.1:{} did not answer", sentinel.port)), "{text}");
     }
-    // This client has its primary already.
+    // This client is already connected to the primary.
     client.mutex("a").unwrap().acquire().await.unwrap().release().await.unwrap();
 }
 
@@ -160,7 +159,7 @@ async fn a_diagnosis_checks_the_sentinels_and_their_primary() {
     };
     assert_eq!(severities("sentinel.answer"), [Severity::Ok, Severity::Ok, Severity::Warning]);
     assert_eq!(severities("redis.role"), [Severity::Ok]);
-    // A primary that was cut off would go on granting.
+    // A partitioned primary would keep granting locks.
     assert_eq!(severities("redis.min_replicas"), [Severity::Warning]);
 }
 
@@ -173,7 +172,7 @@ async fn a_client_that_is_cut_off_with_the_old_primary_holds_beside_another() {
     let url = format!("redis+sentinel://{}/{NAME}", hosts.join(","));
     let cut_off = Client::connect(&url).await.unwrap();
     let old = deployment.primary().unwrap();
-    // The replica lacks the lock, and no sentinel reaches this client any more.
+    // The replica misses the lock, and this client loses contact with all sentinels.
     let replica = deployment.servers.iter().find(|server| server.port() != old).unwrap();
     replica.freeze();
     deployment.server(old).query::<u32>(&["CLIENT", "KILL", "TYPE", "replica"]);
@@ -185,5 +184,5 @@ async fn a_client_that_is_cut_off_with_the_old_primary_holds_beside_another() {
     deployment.server(old).thaw();
     let rival = Client::connect(&deployment.url()).await.unwrap();
     let _held = rival.mutex("a").unwrap().acquire().await.unwrap();
-    assert!(!guard.remaining().is_zero(), "two hold until the lease of the first ends");
+    assert!(!guard.remaining().is_zero(), "both hold until the first lease expires");
 }

@@ -12,7 +12,7 @@ use leasehold_testkit::process::free_port;
 use leasehold_testkit::zookeeper::ZookeeperServer;
 use std::process::Command;
 
-/// A certificate authority of the test's own, and a key pair for `localhost`.
+/// A private certificate authority, and a key pair for `localhost`.
 pub struct Certificates(Folder);
 
 impl Certificates {
@@ -42,7 +42,7 @@ impl Certificates {
 }
 
 /// Checks that a lock works at `url`, which names `localhost` and ends with the option `ca`, that
-/// the client refuses a server that it cannot verify, and that an opt-out goes only as far as it says.
+/// an unverifiable server is rejected, and that each opt-out disables only its own check.
 async fn serves_those_who_can_verify_it(url: &str) {
     let client = Client::connect(url).await.unwrap_or_else(|error| panic!("{url}: {error:?}"));
     acquire(&client, "a").await.release().await.unwrap();
@@ -69,8 +69,7 @@ async fn serves_those_who_can_verify_it(url: &str) {
     }
 }
 
-/// A server, and the port where it takes TLS. It asks clients for a certificate unless told
-/// otherwise.
+/// Returns a server and its TLS port. By default, the server requires a client certificate.
 fn redis_with(certificates: &Certificates, more: &[&str]) -> (RedisServer, u16) {
     let port = free_port();
     let [key, certificate, ca] =
@@ -169,7 +168,7 @@ async fn a_certificate_that_may_sign_no_others_vouches_for_itself_only() {
     acquire(&client, "a").await.release().await.unwrap();
 }
 
-/// As PostgreSQL's manual makes them. Server and client show the same ones.
+/// PostgreSQL's manual creates such certificates. Server and client present the same chain.
 #[tokio::test]
 async fn certificates_of_version_1_are_followed_to_their_root_and_shown_to_a_server() {
     let certificates = Certificates::made_by(
@@ -195,7 +194,7 @@ async fn certificates_of_version_1_are_followed_to_their_root_and_shown_to_a_ser
 #[tokio::test]
 async fn redlock_over_tls() {
     let certificates = Certificates::new();
-    let servers = [redis(&certificates), redis(&certificates), redis(&certificates)];
+    let servers = [(); 3].map(|()| redis(&certificates));
     let hosts = servers.each_ref().map(|(_, port)| format!("localhost:{port}")).join(",");
     serves_those_who_can_verify_it(&format!(
         "redlocks://{hosts}?ca={}",
@@ -204,10 +203,9 @@ async fn redlock_over_tls() {
     .await;
 }
 
-/// A server with this certificate and its key.
 pub fn postgres(certificates: &Certificates) -> PostgresServer {
     let [key, certificate] = ["server.key", "server.crt"].map(|file| certificates.path(file));
-    // The server takes no key that another user owns.
+    // The server rejects a key that another user owns.
     let owned = Command::new("chown").args(["postgres", &key]).status().unwrap().success();
     assert!(owned || !rustix::process::geteuid().is_root());
     PostgresServer::start_with(&[
@@ -224,7 +222,7 @@ async fn postgres_over_tls() {
     let url = format!("postgres+tls://postgres@localhost:{}/postgres?ca={ca}", server.port());
     serves_those_who_can_verify_it(&url).await;
 
-    // A string that prefers TLS works whether the server requires or rejects it.
+    // A connection string that prefers TLS works whether the server requires or rejects it.
     server.query("CREATE ROLE only_tls LOGIN SUPERUSER; CREATE ROLE no_tls LOGIN SUPERUSER");
     server.begin_rules_with("hostnossl all only_tls all reject\nhostssl all no_tls all reject");
     for user in ["only_tls", "no_tls"] {
@@ -233,7 +231,7 @@ async fn postgres_over_tls() {
     }
 }
 
-/// As `psql` has them: one checks no name, the other binds the login to the certificate.
+/// `verify-ca` skips the host name check, and channel binding ties the login to the certificate.
 #[tokio::test]
 async fn postgres_with_the_modes_of_its_own_client() {
     let certificates = Certificates::new();
@@ -265,8 +263,8 @@ async fn postgres_with_the_modes_of_its_own_client() {
     assert!(message.contains("add sslcert=FILE&sslkey=FILE"), "{message}");
 }
 
-/// The commands of PostgreSQL's manual. The certificates have their host in the subject alone, and
-/// some versions of OpenSSL make the second one in the oldest format.
+/// These certificates name their host only in the subject, and some versions of OpenSSL create the
+/// second one as X.509 version 1.
 #[tokio::test]
 async fn postgres_with_the_certificates_of_its_manual() {
     let alone = "openssl req -new -x509 -days 2 -nodes -out server.crt -keyout server.key -subj /CN=localhost";
@@ -299,7 +297,7 @@ async fn mysql_over_tls() {
     ))
     .await;
 
-    // MySQL makes a certificate for itself that is for no host.
+    // The certificate that MySQL generates for itself matches no host.
     let place = format!("127.0.0.1:{}/app", server.port());
     let (_, message) = refused(&format!("mysql://root@{place}?ssl-mode=REQUIRED&ca={ca}")).await;
     assert!(message.contains("ssl-mode=VERIFY_CA"), "{message}");

@@ -9,7 +9,7 @@ use rusqlite::Connection;
 use sqlx::{AssertSqlSafe, MySqlPool, PgPool};
 use std::time::Duration;
 
-/// Sells one piece under a lock, by a client for either database.
+/// Sells one piece under a lock, with a PostgreSQL or MySQL pool.
 macro_rules! sell {
     ($pool:expr, $check:expr, $before_commit:expr) => {
         async {
@@ -27,8 +27,7 @@ macro_rules! sell {
     };
 }
 
-/// Tests the same on each server: a sale under the lock is committed, and a sale after its loss is
-/// not.
+/// Checks that a sale under the lock commits, and that a sale after its loss fails.
 macro_rules! only_holders_sell {
     ($url:expr, $pool:expr) => {
         let (url, pool) = ($url, $pool);
@@ -40,9 +39,8 @@ macro_rules! only_holders_sell {
 
         sell!(pool, guard.transaction_check().unwrap(), async {}).await.unwrap();
 
-        let rival =
-            sell!(pool, guard.transaction_check().unwrap(), nobody_else_gets(&other, &guard));
-        rival.await.unwrap();
+        let revoke = nobody_else_gets(&other, &guard);
+        sell!(pool, guard.transaction_check().unwrap(), revoke).await.unwrap();
 
         other.revoke("it's one", true).await.unwrap();
         let next = acquire(&other, "it's one").await;
@@ -50,17 +48,17 @@ macro_rules! only_holders_sell {
             .await
             .expect_err("the lock was lost");
         sell!(pool, next.transaction_check().unwrap(), async {}).await.unwrap();
-        let left: (i32,) =
-            sqlx::query_as("SELECT pieces FROM stock").fetch_one(&pool).await.unwrap();
-        assert_eq!(left, (7,));
+        let stock: (i32,) =
+        sqlx::query_as("SELECT pieces FROM stock").fetch_one(&pool).await.unwrap();
+        assert_eq!(stock, (7,));
     };
 }
 
-/// While a transaction is open, even an operator cannot pass the lock on.
+/// While a transaction is open, even an operator cannot revoke the lock.
 async fn nobody_else_gets(other: &Client, guard: &Guard) {
     let forced = other.revoke(guard.resource(), true);
     let taken = tokio::time::timeout(Duration::from_millis(500), forced).await;
-    assert!(!matches!(taken, Ok(Ok(_))), "the lock was taken away during the transaction");
+    assert!(!matches!(taken, Ok(Ok(_))), "the lock was revoked during the transaction");
 }
 
 #[tokio::test]
@@ -89,7 +87,7 @@ async fn a_transaction_that_is_open_for_long_is_safe_and_blocks_no_other_lock() 
         .await
         .unwrap();
 
-    // Beside the lock that is held, another one uses a connection of its own.
+    // While the first lock is held, a second one uses its own connection.
     lock("b").acquire().await.unwrap().release().await.unwrap();
     let before = connections("");
     wait_until("no renewal waits for the transaction", || {
@@ -97,7 +95,7 @@ async fn a_transaction_that_is_open_for_long_is_safe_and_blocks_no_other_lock() 
     });
     lock("c").acquire().await.unwrap().release().await.unwrap();
 
-    assert_eq!(connections(""), before, "a connection was given up");
+    assert_eq!(connections(""), before, "a connection was replaced");
     transaction.commit().await.unwrap();
 }
 
@@ -108,7 +106,7 @@ async fn a_transaction_on_mysql_fails_if_the_lock_was_lost() {
     only_holders_sell!(&server.url("app"), MySqlPool::connect(&server.url("app")).await.unwrap());
 }
 
-/// The names that a client binds have the collation of its connection, and the record has none.
+/// Bound parameters have the collation of the client's connection, and the record has none.
 #[tokio::test]
 async fn the_check_on_mysql_works_with_the_collation_of_any_client() {
     let server = MysqlServer::start();

@@ -1,4 +1,4 @@
-//! The library while its server fails: timely answers, correct recovery, and no keys left.
+//! The library while its Redis server fails: timely returns, correct recovery, and no leaked keys.
 #![cfg(feature = "redis")]
 
 use crate::support::redis::RedisServer;
@@ -15,9 +15,8 @@ use tokio::time::{sleep, timeout};
 const TTL: Duration = Duration::from_secs(2);
 /// A quarter of the TTL.
 const BEAT: Duration = Duration::from_millis(500);
-/// The delay that a busy machine may add to any time.
+/// The delay that a busy machine may add to any step.
 const SLACK: Duration = Duration::from_millis(1_500);
-/// An upper bound for any wait that must end.
 const LONG: Duration = Duration::from_secs(30);
 
 async fn join(url: &str) -> Client {
@@ -33,19 +32,19 @@ fn lock(client: &Client) -> Mutex {
 async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let begun = Instant::now();
     while !condition().await {
-        assert!(begun.elapsed() < LONG, "waited in vain for {what}");
+        assert!(begun.elapsed() < LONG, "timed out waiting for {what}");
         sleep(Duration::from_millis(10)).await;
     }
 }
 
 async fn waiters(client: &Client, count: usize) {
-    until("the line", async || {
+    until("the waiters to queue", async || {
         client.inspect("a").await.is_ok_and(|seen| seen.waiters.len() == count)
     })
     .await;
 }
 
-/// Keys that are neither the counter nor a living client's registry.
+/// Returns all keys except the token counter and the client registry.
 fn residue(server: &RedisServer) -> Vec<String> {
     server
         .keys()
@@ -58,7 +57,6 @@ fn nothing_left(server: &RedisServer) -> bool {
     residue(server).is_empty()
 }
 
-/// Starts a waiter as a task.
 async fn in_line(client: &Client) -> tokio::task::JoinHandle<Guard> {
     let lock = lock(client);
     let waiting = tokio::spawn(async move { lock.acquire().await.unwrap() });
@@ -70,7 +68,7 @@ async fn granted(waiting: tokio::task::JoinHandle<Guard>) -> Guard {
     timeout(LONG, waiting).await.expect("the waiter is granted").unwrap()
 }
 
-/// A fault, with its name: it breaks a server or the connection to it.
+/// A named fault that breaks a server or the connection to it.
 type Fault = (&'static str, fn(&mut RedisServer, &Proxy));
 
 const SILENCES: [Fault; 5] = [
@@ -86,7 +84,7 @@ const SILENCES: [Fault; 5] = [
 
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// All of them side by side.
+/// Runs `test` with all outages concurrently.
 async fn all_silences(test: impl Fn(&'static str, fn(&mut RedisServer, &Proxy)) -> Task) {
     let tasks: Vec<_> =
         SILENCES.into_iter().map(|(fault, break_it)| tokio::spawn(test(fault, break_it))).collect();
@@ -109,24 +107,19 @@ async fn calls_return(fault: &'static str, break_it: fn(&mut RedisServer, &Proxy
         let begun = Instant::now();
         let error = lock(&client).acquire_timeout(timeout).await.expect_err(fault);
         assert_eq!(error.kind(), ErrorKind::Unavailable, "{fault}: {error}");
-        assert!(
-            begun.elapsed() < timeout + SLACK,
-            "{fault}: {timeout:?} took {:?}",
-            begun.elapsed()
-        );
+        let elapsed = begun.elapsed();
+        assert!(elapsed < timeout + SLACK, "{fault}: {timeout:?} took {elapsed:?}");
     }
     let begun = Instant::now();
     let error = lock(&client).try_acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{fault}: {error}");
-    assert!(begun.elapsed() < BEAT + SLACK, "{fault}: a try took {:?}", begun.elapsed());
+    let elapsed = begun.elapsed();
+    assert!(elapsed < BEAT + SLACK, "{fault}: try_acquire took {elapsed:?}");
     let begun = Instant::now();
     let error = client.inspect("a").await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{fault}: {error}");
-    assert!(
-        begun.elapsed() < Duration::from_secs(2) + SLACK,
-        "{fault}: a look took {:?}",
-        begun.elapsed()
-    );
+    let elapsed = begun.elapsed();
+    assert!(elapsed < Duration::from_secs(2) + SLACK, "{fault}: inspect took {elapsed:?}");
     server.thaw_if_frozen();
 }
 
@@ -150,32 +143,22 @@ async fn goodbyes_end(fault: &'static str, break_it: fn(&mut RedisServer, &Proxy
     break_it(&mut server, &proxy);
     let begun = Instant::now();
     let answer = released.release().await;
-    assert!(
-        begun.elapsed() < BEAT + SLACK,
-        "{fault}: a release took {:?}: {answer:?}",
-        begun.elapsed()
-    );
+    let elapsed = begun.elapsed();
+    assert!(elapsed < BEAT + SLACK, "{fault}: release took {elapsed:?}: {answer:?}");
     let begun = Instant::now();
     drop(dropped);
-    assert!(
-        begun.elapsed() < Duration::from_millis(200) + SLACK,
-        "{fault}: a drop took {:?}",
-        begun.elapsed()
-    );
+    let elapsed = begun.elapsed();
+    assert!(elapsed < Duration::from_millis(200) + SLACK, "{fault}: drop took {elapsed:?}");
     let begun = Instant::now();
     shut.shutdown().await;
-    assert!(
-        begun.elapsed() < Duration::from_secs(2) + SLACK,
-        "{fault}: a shutdown took {:?}",
-        begun.elapsed()
-    );
+    let elapsed = begun.elapsed();
+    assert!(elapsed < Duration::from_secs(2) + SLACK, "{fault}: shutdown took {elapsed:?}");
     drop(held);
     server.thaw_if_frozen();
 }
 
-/// Takes the lock away from `acquiring` between the server's `SET` and `INCR`, and lets another
-/// client acquire it. `acquiring` gets the lock, with the larger token, only after the other
-/// client's hold has ended.
+/// Revokes the claim of `acquiring` between its `SET` and `INCR`, and lets another client acquire.
+/// `acquiring` must get the lock, with a larger token, only after that client has released it.
 async fn a_claim_is_cut_in_two(
     acquiring: impl Future<Output = Guard>,
     server: &RedisServer,
@@ -197,14 +180,14 @@ async fn a_claim_is_cut_in_two(
     };
     let acquiring = async {
         let guard = acquiring.await;
-        assert_eq!(over.load(Ordering::SeqCst), 1, "{} is told while another holds", guard.token());
+        assert_eq!(over.load(Ordering::SeqCst), 1, "{} overlaps another holder", guard.token());
         guard
     };
     let (first, second) = tokio::join!(acquiring, meanwhile);
-    assert!(first.token() > second, "{} behind {second}", first.token());
+    assert!(first.token() > second, "{} is not above {second}", first.token());
     assert_ne!(first.state(), GuardState::Lost);
     first.release().await.unwrap();
-    until("the end of all holds", async || nothing_left(server)).await;
+    until("all keys to be deleted", async || nothing_left(server)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -219,9 +202,9 @@ async fn a_hold_that_is_taken_away_before_its_token_is_counted_is_never_told() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nor_is_it_where_no_word_of_it_is_heard() {
     let server = RedisServer::start();
-    server.query::<()>(&["ACL", "SETUSER", "deaf", "on", ">x", "~*", "+@all", "resetchannels"]);
+    server.query::<()>(&["ACL", "SETUSER", "app", "on", ">x", "~*", "+@all", "resetchannels"]);
     let proxy = Proxy::to(server.port());
-    let client = join(&proxy.url().replace("//", "//deaf:x@")).await;
+    let client = join(&proxy.url().replace("//", "//app:x@")).await;
     let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(60));
     a_claim_is_cut_in_two(async { lock.acquire().await.unwrap() }, &server, &proxy).await;
 }
@@ -277,12 +260,12 @@ async fn a_server_that_became_a_replica_is_waited_for_and_the_holder_is_told_in_
     let server = RedisServer::start();
     let client = join(&server.url()).await;
     let guard = lock(&client).acquire().await.unwrap();
-    // A primary that is not there: the server is a read-only replica from now on.
+    // This primary does not exist, so the server is a read-only replica from now on.
     server.query::<()>(&["REPLICAOF", "127.0.0.1", "1"]);
     let error = client.mutex("b").unwrap().ttl(TTL).try_acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     assert!(error.to_string().contains("replica"), "{error}");
-    assert_eq!(timeout(TTL + SLACK, guard.lost()).await.expect("told in time"), LostWhy::Expired);
+    assert_eq!(timeout(TTL + SLACK, guard.lost()).await.expect("in time"), LostWhy::Expired);
     let waiting = tokio::spawn({
         let lock = lock(&client);
         async move { lock.acquire().await.unwrap() }
@@ -315,8 +298,8 @@ async fn with_full_memory_holds_go_on_and_new_ones_are_refused_until_there_is_ro
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_the_right_to_subscribe_a_waiter_is_granted_by_its_beat() {
     let server = RedisServer::start();
-    for (user, rights) in [("mute", "-subscribe"), ("deaf", "resetchannels"), ("dumb", "-publish")]
-    {
+    let users = [("nosub", "-subscribe"), ("nochan", "resetchannels"), ("nopub", "-publish")];
+    for (user, rights) in users {
         server.query::<()>(&["ACL", "SETUSER", user, "on", ">secret", "~*", "&*", "+@all", rights]);
         let url = format!("redis://{user}:secret@127.0.0.1:{}", server.port());
         let (one, two) = (join(&url).await, join(&url).await);
@@ -330,7 +313,7 @@ async fn without_the_right_to_subscribe_a_waiter_is_granted_by_its_beat() {
     }
 }
 
-/// Requests by scripts and transactions so far.
+/// Counts the scripts and transactions so far.
 fn requests(server: &RedisServer) -> u64 {
     let stats: String = server.query(&["INFO", "commandstats"]);
     let calls = |name: &str| {
@@ -350,7 +333,7 @@ async fn a_foreign_clients_key_without_expiry_is_polled_at_a_bounded_rate() {
     let (begun, before) = (Instant::now(), requests(&server));
     sleep(Duration::from_secs(4)).await;
     let made = requests(&server) - before;
-    // A poll each 0.1 s, a heartbeat each 0.4 to 0.5 s, the registry once per second, and the edges.
+    // A poll per 0.1 s, a heartbeat per 0.4 to 0.5 s, a registry write per second, and rounding.
     let most = begun.elapsed().as_secs_f64() * (1.0 / 0.1 + 1.0 / 0.4 + 1.0) + 3.0;
     assert!(made as f64 <= most, "{made} requests in {:?}", begun.elapsed());
     let seen = client.inspect("a").await.unwrap();
@@ -373,7 +356,7 @@ async fn plain_set_nx_px_and_we_exclude_each_other() {
         || server.query::<Option<String>>(&["SET", "leasehold:a", "foreign", "NX", "PX", "1500"]);
     let guard = lock(&client).acquire().await.unwrap();
     for _ in 0..10 {
-        assert_eq!(set(), None, "the key is ours");
+        assert_eq!(set(), None, "Leasehold holds the key");
         sleep(TTL / 5).await;
     }
     guard.release().await.unwrap();
@@ -381,16 +364,13 @@ async fn plain_set_nx_px_and_we_exclude_each_other() {
     let begun = Instant::now();
     assert!(lock(&client).try_acquire().await.unwrap().is_none());
     let guard = lock(&client).acquire().await.unwrap();
-    assert!(
-        begun.elapsed() >= Duration::from_millis(1_300),
-        "the foreign lease was cut short: {:?}",
-        begun.elapsed()
-    );
-    assert!(begun.elapsed() < Duration::from_millis(1_500) + BEAT + SLACK, "{:?}", begun.elapsed());
+    let elapsed = begun.elapsed();
+    assert!(elapsed >= Duration::from_millis(1_300), "the foreign lease lasted only {elapsed:?}");
+    assert!(elapsed < Duration::from_millis(1_500) + BEAT + SLACK, "{elapsed:?}");
     guard.release().await.unwrap();
 }
 
-/// A proxy that refuses `HELLO` with arguments, with its own error message.
+/// Starts a proxy that rejects `HELLO` with arguments, replying `rejection`. Returns its port.
 fn without_hello(server_port: u16, refusal: &'static str) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -409,7 +389,7 @@ fn without_hello(server_port: u16, refusal: &'static str) -> u16 {
 fn refuse_hello(mut client: TcpStream, mut server: TcpStream, refusal: &str) {
     let mut buffer = [0; 65536];
     while let Ok(read @ 1..) = client.read(&mut buffer) {
-        // It comes first on a connection, and alone.
+        // `HELLO` is the first command on a connection, and is not pipelined.
         let refused = buffer[..read].starts_with(b"*2\r\n$5\r\nHELLO")
             || buffer[..read].starts_with(b"*5\r\n$5\r\nHELLO");
         let passed = if refused {
@@ -441,7 +421,8 @@ async fn a_proxy_that_refuses_hello_in_its_own_words_is_polled() {
         guard.release().await.unwrap();
         let begun = Instant::now();
         let next = granted(waiting).await;
-        assert!(begun.elapsed() < BEAT + SLACK, "{refusal}: {:?}", begun.elapsed());
+        let elapsed = begun.elapsed();
+        assert!(elapsed < BEAT + SLACK, "{refusal}: {elapsed:?}");
         next.release().await.unwrap();
     }
 }
@@ -465,8 +446,7 @@ fn a_blocked_worker_thread_holds_back_no_request_of_the_others() {
 
 const BLOCKED: Duration = Duration::from_millis(800);
 
-/// Starts acquires on one worker thread, before and after a task that blocks it. Returns the time
-/// of the slowest one.
+/// Spawns acquires on one worker, before and after a task that blocks it. Returns the longest time.
 async fn beside_a_blocker(client: Client, round: u32) -> Duration {
     let mut tasks = Vec::new();
     for n in 0..6 {
@@ -495,18 +475,17 @@ async fn a_waiter_whose_server_stood_still_past_its_place_stands_in_line_once() 
     server.query::<()>(&["SET", "leasehold:a", "foreign"]);
     let client = join(&server.url()).await;
     let waiting = in_line(&client).await;
-    // The server executes the delayed requests after the place has ended, and then those of the
-    // next connection.
+    // The server runs the delayed requests after the entry expires, then the next connection's.
     server.freeze();
     sleep(BEAT * 5).await;
     server.thaw();
-    until("a place", async || client.inspect("a").await.is_ok_and(|seen| !seen.waiters.is_empty()))
-        .await;
+    let is_queued = async || client.inspect("a").await.is_ok_and(|seen| !seen.waiters.is_empty());
+    until("a queue entry", is_queued).await;
     for _ in 0..20 {
         sleep(BEAT / 5).await;
         let seen = client.inspect("a").await.unwrap();
         assert!(seen.waiters.len() <= 1, "{:?}", seen.waiters);
     }
     waiting.abort();
-    until("its place to be given up", async || residue(&server) == ["leasehold:a"]).await;
+    until("the entry to be removed", async || residue(&server) == ["leasehold:a"]).await;
 }

@@ -1,9 +1,9 @@
-//! URLs as the clients and frameworks of each store write them: all lead to the same locks.
+//! The URL forms of each store's clients and frameworks, which must all reach the same locks.
 
 use crate::support::scenes::acquire;
 use leasehold::Client;
 
-/// Connects by each of these URLs, in which `PORT` stands for the server's.
+/// `PORT` in a URL is replaced by `port`.
 async fn all_lead_to_the_same_lock(port: u16, urls: &[&str]) {
     let connect = async |url: &str| {
         let url = url.replace("PORT", &port.to_string());
@@ -13,7 +13,7 @@ async fn all_lead_to_the_same_lock(port: u16, urls: &[&str]) {
     let _guard = acquire(&holder, "a").await;
     for url in &urls[1..] {
         let other = connect(url).await.mutex("a").unwrap().try_acquire().await.unwrap();
-        assert!(other.is_none(), "{url} leads to another lock");
+        assert!(other.is_none(), "{url} reaches a different lock");
     }
 }
 

@@ -43,7 +43,7 @@ async fn a_refused_client_is_told_what_to_change() {
     }
 }
 
-/// A client that looks once can take over, since the servers' clock ends the lease.
+/// A non-blocking acquire can take over, since leases expire by the servers' clock.
 #[tokio::test]
 async fn a_dead_holders_lock_is_free_after_its_ttl_for_a_client_that_looks_once() {
     let server = ZookeeperServer::start();
@@ -54,8 +54,7 @@ async fn a_dead_holders_lock_is_free_after_its_ttl_for_a_client_that_looks_once(
     assert!(next.unwrap().token() > dead.token);
 }
 
-/// The sweep removes nodes that were free for long. Their versions count from 0 again, and a client
-/// may know an old one.
+/// The sweep deletes idle nodes. Their versions restart at 0, and a client may cache an old one.
 #[tokio::test]
 async fn a_removed_node_never_lets_a_second_holder_in() {
     let server = ZookeeperServer::start();
@@ -67,7 +66,7 @@ async fn a_removed_node_never_lets_a_second_holder_in() {
         tokio::time::sleep(TTL / 3 * renewals + TTL / 10).await;
         assert!(
             early.mutex("a").unwrap().try_acquire().await.unwrap().is_none(),
-            "two hold after {renewals} renewals"
+            "two holders after {renewals} renewals"
         );
         guard.release().await.unwrap();
     }
@@ -118,7 +117,7 @@ async fn a_renewal_whose_reply_is_lost_keeps_the_lock() {
 async fn a_hold_outlives_its_session_and_a_restart_of_the_server() {
     let mut server = ZookeeperServer::start_with("maxSessionTimeout=1000");
     scenes::outlive_a_restart(&server.url(), async || {
-        // All sessions expire while no server runs, and in the pause.
+        // All sessions expire during the pause and while the server is down.
         server.signal(Signal::STOP);
         tokio::time::sleep(Duration::from_secs(2)).await;
         server.signal(Signal::CONT);
@@ -159,7 +158,7 @@ fn a_change_of_leader_leaves_no_lock_behind_and_no_two_holders() {
     );
 }
 
-/// A server takes 60 connections of one host by default.
+/// By default, a server accepts 60 connections per host.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_holder_gets_one_of_few_connections_back_before_others_do() {
     let server = ZookeeperServer::start_with("maxClientCnxns=3");
@@ -177,7 +176,7 @@ async fn a_holder_gets_one_of_few_connections_back_before_others_do() {
         }
     });
     for _ in 0..3 {
-        // Connections that lasted for a while.
+        // Let the connections live for a while.
         tokio::time::sleep(TTL).await;
         proxy.cut();
     }

@@ -18,17 +18,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant as StdInstant};
 
-/// A generous upper bound: on an idle machine, these events come at once.
+/// A generous upper bound: on an idle machine, the awaited events are immediate.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 fn renewal(resource: &str, claim: ClaimId) -> Request {
-    Request::new(name(resource), claim, lasting(), Operation::Renew { detached: false, tokens: 0 })
+    let operation = Operation::Renew { detached: false, tokens: 0 };
+    Request::new(name(resource), claim, lasting(), operation)
 }
 
-/// Where child processes find their entry point.
+/// The module of the child processes' entry point.
 const MODULE: &str = module_path!();
 
-/// The other processes run this function, with a job in their environment.
+/// Child processes run this function, with a job in their environment.
 #[test]
 #[ignore = "the entry point of a child process"]
 fn a_process_of_its_own_does_its_job() {
@@ -40,8 +41,8 @@ fn processes_never_hold_at_once() {
     let site = Site::new();
     let mut workers: Vec<Process> = (0..4).map(|_| site.spawn("contend", "2000")).collect();
     let turns: Vec<u64> = workers.iter_mut().map(|worker| worker.told_number("turns")).collect();
-    assert!(workers.iter_mut().all(Process::is_well), "no worker met another inside");
-    assert!(turns.iter().all(|turns| *turns > 0), "everybody had a turn: {turns:?}");
+    assert!(workers.iter_mut().all(Process::is_well), "no two workers held at once");
+    assert!(turns.iter().all(|turns| *turns > 0), "every worker had a turn: {turns:?}");
     site.assert_no_residue();
 }
 
@@ -71,7 +72,7 @@ fn a_kill_at_any_point_harms_nobody_else() {
     }
     for survivor in &mut survivors {
         assert!(survivor.told_number("turns") > 0);
-        assert!(survivor.is_well(), "nobody met another inside");
+        assert!(survivor.is_well(), "no two workers held at once");
     }
     let check: String =
         site.raw().query_row("PRAGMA integrity_check", [], |row| row.get(0)).unwrap();
@@ -143,7 +144,7 @@ async fn the_socket_of_a_killed_waiter_is_removed_by_whoever_would_wake_it() {
     assert_eq!(site.sockets(), 2);
     waiter.kill();
     client.release("a", claim).await;
-    // The reply comes before the message is sent.
+    // The reply arrives before the wake-up is sent.
     site.eventually("the dead socket is gone", || site.sockets() == 1);
 }
 
@@ -154,10 +155,7 @@ fn nobody_starves_while_all_hammer_the_same_file() {
     let cycles: Vec<u64> = workers.iter_mut().map(|worker| worker.told_number("cycles")).collect();
     let mean = cycles.iter().sum::<u64>() / 4;
     println!("cycles in 3 s by four processes: {cycles:?}");
-    assert!(
-        cycles.iter().all(|cycles| cycles * 4 >= mean),
-        "someone had less than a quarter of the mean: {cycles:?}"
-    );
+    assert!(cycles.iter().all(|cycles| cycles * 4 >= mean), "a process starved: {cycles:?}");
 }
 
 #[tokio::test]
@@ -172,10 +170,7 @@ async fn a_deleted_database_is_told_as_lost_and_made_anew() {
     assert_eq!(holder.engine.renew(renewal).await.unwrap(), RenewReply::Lost);
     let call = asking(call, ReqNo(2));
     assert!(matches!(waiter.engine.claim(call).await, Ok(ClaimReply::Granted(_))));
-    assert!(
-        matches!(waiter.notices.recv().await, Some(Event::AskAgain(_))),
-        "waiters are told to ask again"
-    );
+    assert!(matches!(waiter.notices.recv().await, Some(Event::AskAgain(_))), "waiters must retry");
     // Both are on the same new file.
     assert!(matches!(holder.try_claim("a", lasting()).await, ClaimReply::Busy(_)));
     assert_eq!(site.mode(&site.path()), 0o600);
@@ -202,13 +197,13 @@ async fn a_database_without_its_log_or_index_never_keeps_two_holders() {
     }
 }
 
-/// Checks that a new client is refused, or that it gets the lock and the holder's renewal is lost.
-/// Afterwards all clients see the same locks.
+/// Checks that a new client finds the lock busy, or gets it while the holder's renewal reports a
+/// loss. Afterwards all clients see the same locks.
 async fn two_never_hold(site: &Site, holder: &Client, claim: ClaimId) {
     let granted = site.spawn("try", "a").told("reply") == "granted";
     let renewal = renewal("a", claim);
     let lost = holder.engine.renew(renewal).await.unwrap() == RenewReply::Lost;
-    assert_eq!(granted, lost, "either the one holds or the other");
+    assert_eq!(granted, lost, "exactly one of them holds");
     assert!(matches!(holder.try_claim("a", lasting()).await, ClaimReply::Busy(_)));
     assert_eq!(site.spawn("try", "a").told("reply"), "busy");
 }
@@ -305,7 +300,7 @@ fn a_file_with_two_names_is_refused() {
 
 #[tokio::test]
 async fn what_this_user_may_not_write_is_a_permission_error() {
-    // The last needs two users, hence root.
+    // The last case needs two users, and therefore root.
     let cases = [(0o444, 0o777), (0o666, 0o555), (0o600, 0o777)];
     for (file, directory) in cases.into_iter().take(if is_root() { 3 } else { 2 }) {
         let site = Site::new();
@@ -331,7 +326,7 @@ async fn what_is_made_belongs_to_this_user_alone() {
     }
     fs::set_permissions(site.directory(), Permissions::from_mode(0o755)).unwrap();
     site.client();
-    assert_eq!(site.mode(site.directory()), 0o755, "a directory that was there keeps its mode");
+    assert_eq!(site.mode(site.directory()), 0o755, "an existing directory keeps its mode");
 }
 
 #[tokio::test]
@@ -406,10 +401,7 @@ async fn a_database_that_does_not_get_free_in_time_is_unavailable_and_nothing_wa
     let (claim, release) = (client.engine.claim(claim), client.engine.release(release));
     let error = release.await.unwrap_err();
     assert_eq!((error.kind(), error.outcome_unknown()), (ErrorKind::Unavailable, false));
-    assert!(
-        begun.elapsed() < Duration::from_secs(3),
-        "it is not kept waiting for the verb before it"
-    );
+    assert!(begun.elapsed() < Duration::from_secs(3), "the release waited for the earlier claim");
     let error = claim.await.unwrap_err();
     assert_eq!((error.kind(), error.outcome_unknown()), (ErrorKind::Unavailable, false));
     raw.execute_batch("ROLLBACK").unwrap();
@@ -424,7 +416,8 @@ async fn a_dropped_claim_leaves_nothing_behind_its_release() {
         let call = client.call("a", lasting());
         let claim = call.claim;
         drop(client.engine.claim(call));
-        drop(client.engine.release(release("a", claim, ReleaseMode::Own { keep: Duration::ZERO })));
+        let mode = ReleaseMode::Own { keep: Duration::ZERO };
+        drop(client.engine.release(release("a", claim, mode)));
     }
     assert_eq!(client.engine.list(client.soon()).await.unwrap(), []);
     client.granted("a", lasting()).await;
@@ -438,7 +431,7 @@ fn an_engine_answers_without_any_runtime() {
         client.engine.claim(client.call("a", lasting())),
     );
     assert!(reply.is_none_or(|reply| reply.is_ok()));
-    let shown = processes::block_on(client.engine.inspect(name("a"), client.soon())).unwrap();
+    let shown = block_on(client.engine.inspect(name("a"), client.soon())).unwrap();
     assert!(shown.holders.len() <= 1);
     let capabilities = client.engine.capabilities();
     assert_eq!((capabilities.name, capabilities.reach), ("sqlite", Reach::Host));
@@ -451,15 +444,12 @@ async fn a_row_of_another_boot_ends_after_it_was_seen_unchanged_for_its_full_spa
     let client = site.client();
     client.granted("a", brief()).await;
     site.make_foreign("holder");
-    // The row's own clock does not count here.
+    // The row's own expiry time is ignored, since it is from another boot.
     tokio::time::sleep(brief().ttl * 2).await;
     let seen = client.world.now();
     assert!(matches!(client.try_claim("a", brief()).await, ClaimReply::Busy(_)));
     client.until_granted("a", brief()).await;
-    assert!(
-        client.world.now().since(seen) >= brief().ttl,
-        "it was seen unchanged for its full span first"
-    );
+    assert!(client.world.now().since(seen) >= brief().ttl, "the row expired too early");
 }
 
 #[tokio::test]
@@ -504,7 +494,7 @@ async fn a_waiter_of_another_boot_keeps_nobody_waiting() {
     assert_eq!(waiter.hear_grant().await.claim, call.claim);
 }
 
-/// A program that knows no other kind renews one permit of one, and must not get one of several.
+/// A client that only knows mutexes renews 1 permit of 1, and must not end up with 1 of several.
 #[tokio::test]
 async fn a_mutex_that_waited_for_readers_has_one_permit_of_one_in_the_file() {
     let site = Site::new();
@@ -570,11 +560,11 @@ async fn thousands_of_tasks_take_turns_under_a_semaphore() {
     site.eventually("a long queue", || site.rows() > 2500);
     all.release().await.unwrap();
 
-    tokio::time::timeout(PATIENCE * 4, tasks.join_all()).await.expect("every task is served");
+    tokio::time::timeout(PATIENCE * 4, tasks.join_all()).await.expect("every task is granted");
     assert_eq!(site.rows(), 0);
 }
 
-/// An unreadable row shows which rows a request reads, without a measurement of time.
+/// An unreadable row reveals which rows a request reads, without relying on timing.
 #[test]
 fn a_request_does_not_read_the_middle_of_a_long_queue() {
     let site = Site::new();

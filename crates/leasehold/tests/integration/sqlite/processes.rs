@@ -34,7 +34,7 @@ const JOB: &str = "LEASEHOLD_TEST_JOB";
 const DATABASE: &str = "LEASEHOLD_TEST_DATABASE";
 const NOBODY: u32 = 65_534;
 
-/// Terms under which nothing ends while a test runs.
+/// Returns terms under which nothing expires during a test.
 pub fn lasting() -> LeaseTerms {
     let second = Duration::from_secs(1);
     LeaseTerms {
@@ -45,7 +45,6 @@ pub fn lasting() -> LeaseTerms {
     }
 }
 
-/// Terms under which a lease ends soon.
 pub fn brief() -> LeaseTerms {
     terms(Duration::from_millis(600))
 }
@@ -54,12 +53,11 @@ fn terms(ttl: Duration) -> LeaseTerms {
     LeaseTerms { ttl, lock_delay: Duration::ZERO, place_life: ttl / 4 * 3, place_margin: ttl / 4 }
 }
 
-/// A legal name.
 pub fn name(text: &str) -> ResourceName {
     ResourceName::new(text).unwrap()
 }
 
-/// Runs a future to its end without a runtime.
+/// Runs a future to completion without a runtime.
 pub fn block_on<F: Future>(future: F) -> F::Output {
     struct Unpark(Thread);
     impl Wake for Unpark {
@@ -101,7 +99,7 @@ impl Site {
         self.0.raw()
     }
 
-    /// A client in this process.
+    /// Opens a client in this process.
     pub fn client(&self) -> Client {
         self.client_at(&self.path())
     }
@@ -114,12 +112,12 @@ impl Site {
         Client::open(&self.path(), self.0.world().clone(), "test")
     }
 
-    /// A process that does a job; see [`run_job`].
+    /// Starts a child process that runs a job; see [`run_job`].
     pub fn spawn(&self, job: &str, argument: &str) -> Process {
         Process::start(&mut self.command(&format!("{job} {argument}")))
     }
 
-    /// The same without special permissions, also if this process runs as root.
+    /// Starts a job without privileges, even if this process runs as root.
     pub fn spawn_unprivileged(&self, job: &str) -> Process {
         let mut command = self.command(job);
         if is_root() {
@@ -128,7 +126,7 @@ impl Site {
         Process::start(&mut command)
     }
 
-    /// The same with a limit on the size of files, in blocks of the shell. Writes beyond it fail.
+    /// Starts a job with a file size limit, in `ulimit` blocks. Writes beyond it fail.
     pub fn spawn_limited(&self, job: &str, blocks: u32) -> Process {
         let mut command = Command::new("sh");
         // An ignored signal stays ignored in the program that replaces the shell.
@@ -150,13 +148,12 @@ impl Site {
         command.env(JOB, job).env(DATABASE, self.path())
     }
 
-    /// How many holders and waiters have a row.
+    /// Counts the rows of holders and waiters.
     pub fn rows(&self) -> i64 {
         let count = "SELECT (SELECT count(*) FROM holder) + (SELECT count(*) FROM waiter)";
         self.raw().query_row(count, [], |row| row.get(0)).unwrap()
     }
 
-    /// How many clients' sockets there are.
     pub fn sockets(&self) -> usize {
         let names = fs::read_dir(self.wake()).unwrap().map(|entry| entry.unwrap().file_name());
         names.filter(|name| name.to_string_lossy().ends_with(".sock")).count()
@@ -166,11 +163,11 @@ impl Site {
         fs::metadata(path).unwrap().permissions().mode() & 0o777
     }
 
-    /// Marks all rows of a table as written by another boot.
+    /// Marks all rows of a table as written during another boot.
     pub fn make_foreign(&self, table: &str) {
         let rows =
             self.raw().execute(&format!("UPDATE {table} SET boot = 'of old/1'"), []).unwrap();
-        assert!(rows > 0, "there is a {table}");
+        assert!(rows > 0, "the table {table} is empty");
     }
 
     pub fn assert_no_residue(&self) {
@@ -196,7 +193,7 @@ pub fn is_root() -> bool {
     fs::metadata("/proc/self").unwrap().uid() == 0
 }
 
-/// The same claim, as request number `no` of a waiter.
+/// Turns a claim request into request number `req_no` of a waiter.
 pub fn asking(request: Request, no: ReqNo) -> Request {
     let ask = ClaimOptions { no, first: no.0 <= 1, wait: true, spare: 0 };
     Request { number: no, operation: Operation::Claim(ask), ..request }
@@ -206,7 +203,6 @@ pub fn release(resource: &str, claim: ClaimId, mode: ReleaseMode) -> Request {
     Request::new(name(resource), claim, lasting(), Operation::Release(mode))
 }
 
-/// One client.
 #[derive(Debug)]
 pub struct Client {
     pub engine: Requester,
@@ -239,12 +235,12 @@ impl Client {
         ClaimId::new(self.id, self.world.random())
     }
 
-    /// A deadline for a request that gets its reply at once.
+    /// Returns a deadline for a request that should get its reply immediately.
     pub fn soon(&self) -> Instant {
         self.world.now() + PATIENCE
     }
 
-    /// A first request that does not wait.
+    /// Returns the first request of a new claim that does not wait.
     pub fn call(&self, resource: &str, terms: LeaseTerms) -> Request {
         let ask = ClaimOptions { no: ReqNo(1), first: true, wait: false, spare: 0 };
         Request::new(name(resource), self.fresh_claim(), terms, Operation::Claim(ask))
@@ -262,7 +258,6 @@ impl Client {
         }
     }
 
-    /// Claims anew until it is granted.
     pub async fn until_granted(&self, resource: &str, terms: LeaseTerms) {
         let deadline = self.soon();
         while !matches!(self.try_claim(resource, terms).await, ClaimReply::Granted(_)) {
@@ -288,8 +283,7 @@ impl Client {
         tokio::time::timeout(patience, self.notices.recv()).await.ok().flatten()
     }
 
-    /// Waits for its turn as a driver does. Returns the claim, and its deadline by the client's own
-    /// clock.
+    /// Waits for a grant as the driver does. Returns the claim and its deadline on the local clock.
     async fn acquire(&mut self, resource: &str, terms: LeaseTerms) -> (ClaimId, Instant) {
         let mut call = self.call(resource, terms);
         let mut sent = Vec::new();
@@ -315,7 +309,7 @@ impl Client {
     }
 }
 
-/// Another process at work.
+/// A child process that runs a job.
 pub struct Process {
     child: Child,
     lines: Receiver<String>,
@@ -338,12 +332,12 @@ impl Process {
         self.child.id()
     }
 
-    /// Waits until the process reports `what`, and returns the rest of that line.
+    /// Waits until the process reports `key`, and returns the rest of that line.
     pub fn told(&mut self, what: &str) -> String {
         loop {
             let line = self.lines.recv_timeout(PATIENCE);
             let line = line.unwrap_or_else(|_| {
-                panic!("the process does not tell {what}; it told {:#?}", self.heard)
+                panic!("the process did not report {what}; it printed {:#?}", self.heard)
             });
             if let Some(("", told)) = line.split_once(&format!("> {what} ")) {
                 return told.into();
@@ -356,19 +350,18 @@ impl Process {
         self.told(what).parse().unwrap()
     }
 
-    /// Waits for its end; true if its job went well.
+    /// Waits for the process to exit, and returns whether it succeeded.
     pub fn is_well(&mut self) -> bool {
         let status = self.child.wait().unwrap();
         assert_eq!(status.signal(), None);
         status.success()
     }
 
-    /// Ends its wait for the end of its input.
     pub fn let_go(&mut self) {
         drop(self.child.stdin.take());
     }
 
-    /// `kill -9`.
+    /// Sends `SIGKILL` and waits for the process to exit.
     pub fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -382,7 +375,7 @@ impl Drop for Process {
     }
 }
 
-/// Runs the job that the environment names, if [`Site::spawn`] started this process.
+/// Runs the job that the environment names, if [`TestDb::spawn`] started this process.
 pub fn run_job() {
     let Ok(job) = env::var(JOB) else { return };
     let path = PathBuf::from(env::var_os(DATABASE).unwrap());
@@ -407,7 +400,7 @@ pub fn run_job() {
     });
 }
 
-/// Holds until its input ends, and reports revocations meanwhile.
+/// Holds the lock until stdin is closed, and reports revocations meanwhile.
 async fn hold(client: Client, resource: &str) {
     let claim = client.granted(resource, brief_for("forgotten", resource)).await;
     tell("granted", &claim.to_string());
@@ -439,7 +432,7 @@ async fn attempt(client: &Client, resource: &str) {
     client.engine.close().await.unwrap();
 }
 
-/// Claims more and more resources until a claim fails, then releases all of them.
+/// Claims new resources until a claim fails, and reports the error and the number of grants.
 async fn fill(client: &Client) {
     let mut held = Vec::new();
     let error = loop {
@@ -455,7 +448,7 @@ async fn fill(client: &Client) {
     tell("granted", &format!("{}", held.len() - 1));
 }
 
-/// Waits until it is killed.
+/// Queues for the lock, and waits to be killed.
 async fn queue(client: &Client, resource: &str) {
     let call = asking(client.call(resource, lasting()), ReqNo(1));
     assert!(matches!(client.engine.claim(call).await.unwrap(), ClaimReply::Queued(_)));
@@ -472,10 +465,9 @@ async fn contend(mut client: Client, path: &Path, span: Duration) {
     tell("ready", "");
     while client.world.now() < until {
         let (claim, deadline) = client.acquire("contended", terms(Duration::from_secs(3))).await;
-        // If the process is killed, the kernel releases this lock at once, and the lease ends a
-        // little later.
+        // If the process is killed, the kernel releases this file lock before the lease expires.
         let alone = flock(&inside, FlockOperation::NonBlockingLockExclusive).is_ok();
-        assert!(alone || client.world.now() >= deadline, "another is inside");
+        assert!(alone || client.world.now() >= deadline, "another process holds the lock");
         if alone {
             tokio::time::sleep(Duration::from_micros(client.world.random() % 300)).await;
             flock(&inside, FlockOperation::Unlock).unwrap();
@@ -487,7 +479,7 @@ async fn contend(mut client: Client, path: &Path, span: Duration) {
     tell("turns", &format!("{turns}"));
 }
 
-/// Claims and releases a resource of its own without a pause.
+/// Claims and releases its own resource in a tight loop.
 async fn hammer(client: &Client, span: Duration) {
     let resource = format!("of {}", std::process::id());
     let until = client.world.now() + span;
