@@ -1,4 +1,4 @@
-//! `leasehold bench`: consistent figures, no promise broken unseen, nothing left behind.
+//! `leasehold bench` reports consistent results, detects violations and cleans up after itself.
 
 use crate::support::server::Server;
 use crate::support::{Place, children, code, err, out, until};
@@ -7,11 +7,10 @@ use std::fs;
 use std::path::Path;
 use std::process::Output;
 
-/// The options of a short sale. With this TTL, a killed holder does not keep the lock for long.
+/// A short sale. The short TTL keeps a killed holder from blocking the lock for long.
 const SALE: [&str; 9] =
     ["bench", "--verify", "--buyers", "4", "--stock", "60", "--ttl", "500ms", "--json"];
 
-/// Returns the words of a command for a sale at `url`, with `more` options.
 fn sale<'a>(url: &'a str, more: &[&'a str]) -> Vec<&'a str> {
     SALE.iter().copied().chain(["--url", url]).chain(more.iter().copied()).collect()
 }
@@ -20,8 +19,7 @@ fn json(output: &Output) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
 }
 
-/// Waits until only the counter is left, which stays. The entries of killed clients expire by
-/// themselves.
+/// Waits until only the permanent token counter is left. The keys of killed clients expire.
 fn until_clean(server: &Server) {
     until("an empty server", || {
         let keys = server.keys();
@@ -51,7 +49,7 @@ fn measured(place: &Place, url: &str) {
         [(&own["cycles"], &own["cycles_per_s"]), (&one["hand_offs"], &one["hand_offs_per_s"])]
     {
         let (counted, rate) = (counted.as_f64().unwrap(), rate.as_f64().unwrap());
-        // Each measurement lasts one second at least.
+        // Each measurement lasts at least one second.
         assert!(counted > 0.0 && rate > 0.0 && rate <= counted + 0.1, "{found}");
     }
     assert!(pass["count"].as_u64().unwrap() > 0, "{found}");
@@ -93,8 +91,7 @@ fn people_get_a_table_and_a_verdict() {
     }
 }
 
-/// With Leasehold exactly the stock is sold. Without the check the paused holder sells again the
-/// items that others have sold.
+/// Without the token check, the paused holder resells items that others have already sold.
 fn sells_exactly_the_stock(place: &Place, url: &str) {
     let output = place.output(&sale(url, &[]));
     let found = json(&output);
@@ -123,7 +120,7 @@ fn sells_exactly_the_stock(place: &Place, url: &str) {
     assert!((checked["sales_per_s"].as_f64().unwrap() - 60.0 / elapsed).abs() < 1.0, "{checked}");
     assert_eq!((&unchecked["token_check"], &unchecked["fenced"]), (&false.into(), &Value::Null));
     assert!(unchecked["oversold"].as_u64() >= Some(1) && unchecked["ok"] == false, "{unchecked}");
-    // The lock keeps its promise in this run, too: the guard of the paused holder reports the loss.
+    // The lock's guarantee holds in this run too: the paused holder's guard reports the loss.
     assert_eq!(
         (&unchecked["overlaps"], &unchecked["tokens_out_of_order"]),
         (&0.into(), &0.into()),
@@ -287,7 +284,6 @@ fn a_store_that_is_not_there_or_refuses_has_its_exit_code() {
     assert_eq!((code(&output), out(&output).contains("hunter2")), (0, false), "{output:?}");
 }
 
-/// Returns the command lines of a process's children.
 fn command_lines(pid: i32) -> Vec<String> {
     let read =
         |child: i32| fs::read_to_string(format!("/proc/{child}/cmdline")).unwrap_or_default();
@@ -319,14 +315,13 @@ fn a_signal_ends_all_processes_and_leaves_nothing_in_the_store() {
         bench.signal(signal);
         assert_eq!(bench.end().code(), expected, "{}", place.read("bench.err"));
         let is_alive = |pid: &i32| is_buyer(*pid);
-        until("the end of all processes", || (!processes.iter().any(is_alive)).then_some(()));
+        until("all buyers to exit", || (!processes.iter().any(is_alive)).then_some(()));
         assert_eq!(place.read("bench.out"), "");
         clean();
     }
 }
 
-/// Returns true if the process runs. A process that has ended but was not reaped has no command
-/// line.
+/// Returns false for a zombie too, since its command line is empty.
 fn is_buyer(pid: i32) -> bool {
     Path::new("/proc").join(pid.to_string()).exists()
         && fs::read_to_string(format!("/proc/{pid}/cmdline"))

@@ -1,4 +1,4 @@
-//! The credential chains of the clouds, with one stand-in as bucket, STS and metadata service.
+//! Cloud credential chains, against one fake server that acts as bucket, STS and metadata service.
 
 use crate::support::{Place, code, err, until, until_exists};
 use leasehold_testkit::fake_bucket::FakeBucket;
@@ -13,9 +13,9 @@ type Variables<'a> = &'a [(&'a str, &'a str)];
 struct Cloud {
     place: Place,
     address: String,
-    /// The path and the header `Authorization` of each request.
+    /// The path and the `Authorization` header of each request.
     requests: Arc<Mutex<Vec<String>>>,
-    /// What STS answers instead of credentials.
+    /// The error code that STS returns instead of credentials.
     sts_failure: Arc<Mutex<Option<&'static str>>>,
     _bucket: FakeBucket,
 }
@@ -42,7 +42,7 @@ impl Cloud {
         path.display().to_string()
     }
 
-    /// Every default address of a cloud is replaced by the stand-in's.
+    /// Points every default cloud endpoint at the fake server.
     fn leasehold(&self, scheme: &str, words: &[&str], variables: Variables<'_>) -> Command {
         let (mut command, address) = (self.place.leasehold(words), &self.address);
         let (home, host) = (self.place.path(""), address.trim_start_matches("http://"));
@@ -72,7 +72,7 @@ impl Cloud {
     }
 }
 
-/// Answers a request for credentials. They expire so soon that each request asks for new ones.
+/// Serves a credentials request. AWS credentials expire so soon that each request refreshes them.
 fn issued(request: &WebRequest, sts_failure: Option<&str>) -> Option<WebResponse> {
     let end = humantime::format_rfc3339_seconds(SystemTime::now() + Duration::from_secs(290));
     let body = match (request.path.split(['/', '?']).nth(1)?, sts_failure) {

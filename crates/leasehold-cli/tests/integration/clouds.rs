@@ -1,4 +1,4 @@
-//! A bucket and a cluster under trouble: servers that die, a host with a wrong clock, and recipes.
+//! Object storage and Kubernetes: server failures, clock skew, and the documented recipes.
 
 use crate::support::{Place, Running, until};
 use leasehold_testkit::kubernetes::KubeServer;
@@ -9,17 +9,15 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
-/// Adds one to the last number of a file. Two at once would add the same number.
+/// Appends the next number to a file. Two concurrent runs would append the same number.
 const COUNT: &str = "n=$(wc -l < numbers); sleep 0.02; echo $((n + 1)) >> numbers";
 
-/// Each process counts until the test says that it is enough.
 const COUNTER: &str =
     r#"until test -e enough; do "$LEASEHOLD" run counter --ttl 2s -q -- sh -c "$COUNT"; done"#;
 
-/// Runs until the test says that it is enough.
 const UNTIL_ENOUGH: &str = "until test -e enough; do sleep 0.05; done";
 
-/// Eight processes count under one lock, while `disturb` harms the server.
+/// Eight processes increment a counter under one lock while the fault is injected.
 fn counts(url: &str, disturb: impl FnOnce()) {
     let place = Place::new();
     std::fs::write(place.path("numbers"), "").unwrap();
@@ -34,7 +32,7 @@ fn counts(url: &str, disturb: impl FnOnce()) {
     until("the first numbers", || (counted() > 5).then_some(()));
     disturb();
     let before = counted();
-    until("more numbers after the trouble", || (counted() > before + 5).then_some(()));
+    until("more numbers after the fault", || (counted() > before + 5).then_some(()));
     std::fs::write(place.path("enough"), "").unwrap();
     for mut counter in counters {
         // On a slow machine, a lease of 2 s can expire at any time.
@@ -71,11 +69,10 @@ fn a_counter_in_a_cluster_is_exact_though_the_server_dies_and_freezes() {
     });
 }
 
-/// Runs the program on a host whose clock is an hour ahead.
 fn an_hour_ahead(url: &str, words: &[&str]) -> (Option<i32>, String) {
     let place = Place::new();
     let mut command = Command::new("faketime");
-    // The clock that leases are measured by goes on as it is.
+    // Leases are measured on the monotonic clock, which is not shifted.
     command.args(["-m", "--exclude-monotonic", "-f", "+1h", env!("CARGO_BIN_EXE_leasehold")]);
     let output = command.args(words).env("LEASEHOLD_URL", url).current_dir(place.path("")).output();
     let output = output.unwrap();
@@ -108,7 +105,7 @@ fn a_host_whose_clock_is_wrong_takes_turns_in_a_cluster() {
     until("the command", || place.path("up").exists().then_some(()));
     for _ in 0..3 {
         let (code, told) = an_hour_ahead(&url, &["run", "a", "--wait", "500ms", "--", "true"]);
-        // On a busy machine the server may not answer in that time.
+        // On a busy machine, the server may not respond in time.
         assert!(matches!(code, Some(69 | 75)), "{code:?} {told}");
     }
     std::fs::write(place.path("enough"), "").unwrap();
@@ -116,7 +113,7 @@ fn a_host_whose_clock_is_wrong_takes_turns_in_a_cluster() {
     assert_eq!(an_hour_ahead(&url, &["run", "a", "--", "true"]).0, Some(0));
 }
 
-/// A place with programs that print their names and arguments.
+/// Returns a directory with programs that print their name and arguments.
 fn with_programs(names: &[&str]) -> Place {
     let place = Place::new();
     for name in names {
@@ -145,7 +142,7 @@ fn the_recipes_for_ci_do_what_they_say() {
     }
 }
 
-/// The words behind `command:` in the manifest of this kind.
+/// Returns the document's manifest of this kind, and the arguments of its `command:`.
 fn command_of(document: &str, kind: &str) -> (String, Vec<String>) {
     let manifests = document.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next());
     let kind = format!("kind: {kind}\n");
@@ -155,7 +152,7 @@ fn command_of(document: &str, kind: &str) -> (String, Vec<String>) {
     (manifest.to_owned(), words.collect())
 }
 
-/// The server accepts them, and their commands run once.
+/// The API server accepts them, and only one replica runs the command at a time.
 #[test]
 fn the_manifests_do_what_they_say() {
     let (server, bucket) = (KubeServer::start(), MinioServer::start());
@@ -165,7 +162,7 @@ fn the_manifests_do_what_they_say() {
     {
         let (manifest, mut words) = command_of(document, kind);
         server.apply("default", &manifest);
-        // The others wait for so long, in case that the first one dies.
+        // This is how long the other replicas wait in case the first one dies.
         words.iter_mut().filter(|word| *word == "5m").for_each(|word| *word = "8s".to_owned());
         let place = with_programs(&[program]);
         let work = if kind == "CronJob" { "" } else { UNTIL_ENOUGH };

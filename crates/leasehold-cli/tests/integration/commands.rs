@@ -1,11 +1,10 @@
-//! The other commands: a lock over several processes, inspection of holders, and output for people.
+//! `acquire`, `renew`, `release`, `list`, `inspect`, `completions` and `man`, and their output.
 
 use crate::support::{Place, code, err, out, until, until_exists};
 use serde_json::{Value, json};
 use std::process::Command;
 
-/// Returns the JSON that a command printed. Values that differ from run to run are replaced by
-/// their types.
+/// Parses JSON, and replaces the values that differ between runs by the name of their type.
 fn shape(text: &str, volatile: &[&str]) -> Value {
     fn mask(value: &mut Value, volatile: &[&str]) {
         match value {
@@ -206,7 +205,7 @@ fn a_reader_that_went_away_is_no_failure() {
     assert_eq!((out(&output).as_str(), err(&output).as_str()), ("0\n", ""));
 }
 
-/// Secrets, `.env` files and editors leave line ends, byte order marks and spaces around a URL.
+/// Secrets, `.env` files and editors leave newlines, byte order marks and spaces around a URL.
 #[test]
 fn what_nobody_sees_around_a_url_makes_no_other_lock() {
     let place = Place::new();

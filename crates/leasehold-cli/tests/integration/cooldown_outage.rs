@@ -1,4 +1,4 @@
-//! A job with a minimum hold time ends while its store is down.
+//! A job with a minimum hold time finishes while its store is down.
 
 use crate::support::server::Server;
 use crate::support::{Place, Running, until, until_exists};
@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::thread::sleep;
 use std::time::Duration;
 
-/// Longer than a release without a cooldown is retried.
+/// Longer than the retry period of a release that has no cooldown.
 const OUTAGE: Duration = Duration::from_secs(7);
 
 const JOB: &str = "touch up; until test -e finish; do sleep 0.05; done";
@@ -103,7 +103,7 @@ fn a_signal_during_the_release_warns_of_each_cooldown() {
     scene.server.kill();
     scene.finish_job();
 
-    until("the end of the run", || {
+    until("the run to exit", || {
         run.signal("TERM");
         run.has_ended().then_some(())
     });
@@ -115,7 +115,7 @@ fn a_signal_during_the_release_warns_of_each_cooldown() {
 #[test]
 fn the_keeper_stores_the_cooldown_of_a_killed_run() {
     let mut scene = Scene::new();
-    // The job is done, and a process that it left behind keeps the lock.
+    // The job exits, but its background process keeps the lock held.
     let job = "(while kill -0 $$; do sleep 0.05; done; touch up; sleep 300) & exit 0";
     let run = scene.start_job(&["--ttl", "60s", "--wait-tree"], job);
 

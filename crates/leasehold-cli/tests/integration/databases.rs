@@ -1,4 +1,4 @@
-//! Locks beside an application's database: migration tools and backups.
+//! Locks that share a server with an application's database: migration tools and backups.
 
 use crate::support::{Place, code, err, out, until, until_exists};
 use leasehold_testkit::mysql::MysqlServer;
@@ -19,7 +19,7 @@ fn mysql_warns_when_it_creates_the_first_table_of_a_database_that_is_not_named_f
     assert!(warning.contains("in the empty database app: Flyway"), "{warning}");
     assert_eq!([run("app"), run("leasehold")], ["", ""]);
 
-    // The agent checks its URL, and exits since it has no client.
+    // The agent checks its URL, then exits because it has no client.
     place.output(&["agent", "--url", &server.url("new")]);
     let release = place.output(&["release", "a", "--force", "--url", &server.url("new")]);
     assert!(err(&release).contains("in the empty database new"), "{release:?}");
@@ -39,7 +39,7 @@ fn a_mysqldump_that_blocks_locks_is_named_and_one_of_another_database_blocks_non
     let _holder = place.start("holder", &hold);
     until_exists(&place.path("up"));
 
-    // It keeps its table locks while nothing reads its output.
+    // `mysqldump` keeps its table locks as long as nothing reads its output.
     let mut dump = Command::new("mysqldump");
     dump.args(["--no-defaults", "-h127.0.0.1", &format!("-P{}", server.port()), "-uroot", "app"]);
     let _dump = crate::support::Running(dump.stdout(Stdio::piped()).spawn().unwrap());

@@ -1,4 +1,4 @@
-//! The program with a fallback: Redis dies, and each command continues with the database.
+//! The CLI with a fallback: Redis dies, and each command continues on the database.
 
 use crate::support::server::Server;
 use crate::support::{Place, code, err, out, until};
@@ -6,7 +6,7 @@ use leasehold_testkit::postgres::PostgresServer;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-/// Shorter than the minute that users have.
+/// Shorter than the default of one minute.
 const ACCESS_LEASE: Duration = Duration::from_secs(4);
 
 #[test]
@@ -40,7 +40,7 @@ fn commands_go_on_with_the_database_when_redis_dies() {
     says(&refused, "cannot outlive its process");
     assert_eq!(code(&refused), 64);
 
-    // A process that dies keeps its access lease.
+    // A killed process keeps its access lease until it expires.
     let dead =
         place.start_command("dead", leasehold(&["run", "b", "--ttl", "1s", "--", "sleep", "60"]));
     dead.only_child();
@@ -49,7 +49,7 @@ fn commands_go_on_with_the_database_when_redis_dies() {
     drop(redis);
     let begun = Instant::now();
     let second = token();
-    assert!(second >> 53 > first >> 53, "the database has given it: {first} {second}");
+    assert!(second >> 53 > first >> 53, "not a token from the database: {first} {second}");
     assert!(begun.elapsed() < ACCESS_LEASE * 4, "it took {:?}", begun.elapsed());
 
     let mut held =

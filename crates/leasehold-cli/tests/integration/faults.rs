@@ -1,7 +1,7 @@
-//! When a rival gets the lock, no process of the command's tree is left, however `leasehold` fails.
+//! However `leasehold` fails, the command's process tree is gone before a waiter gets the lock.
 //!
-//! Every process of the tree shares an flock(2) on one open file. It is free once the last of them
-//! is gone. The rival waits for the same lock, and tries that flock first.
+//! All processes of the tree share an flock(2) on one open file, which is released when the last of
+//! them exits. The waiter's command tries that flock as soon as it is granted the lock.
 
 use crate::support::{Place, Running, children, code, until, until_exists};
 use leasehold_testkit::redis::RedisServer;
@@ -9,11 +9,10 @@ use leasehold_testkit::rounds;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// How many rounds run at a time. Their trees fork all the time, and the machine must still serve
-/// them.
+/// The trees fork constantly, so more rounds at once would overload the machine.
 const AT_A_TIME: usize = 4;
 
-/// A tree that ignores all signals it can, double-forks into new sessions, and forks all the time.
+/// A tree that ignores termination signals, double-forks into new sessions, and forks constantly.
 const TREE: &str = "
     trap '' TERM HUP INT QUIT
     exec 9>tree; flock 9
@@ -28,14 +27,14 @@ struct Fault {
     rival: Running,
 }
 
-/// A holder with a process tree, and a waiting rival.
+/// Starts a holder with a process tree, and a waiter.
 fn set_up(ttl: &str) -> Fault {
     (0..20)
         .find_map(|_| try_to_set_up(ttl))
-        .expect("a busy machine may end a lease too early, but not each time")
+        .expect("a lease may expire early on a busy machine, but not every time")
 }
 
-/// `None` if the lease ended before the setup was complete.
+/// Returns `None` if the lease expired before the setup was complete.
 fn try_to_set_up(ttl: &str) -> Option<Fault> {
     let (place, mut holder) = tree(&["--ttl", ttl])?;
     if is_tree_gone(&place) {
@@ -43,15 +42,15 @@ fn try_to_set_up(ttl: &str) -> Option<Fault> {
         return None;
     }
     let rival =
-        place.start("rival", &["run", "a", "--ttl", "10s", "--", "flock", "-n", "tree", "true"]);
-    let in_line = until("the rival in line", || {
+        place.start("waiter", &["run", "a", "--ttl", "10s", "--", "flock", "-n", "tree", "true"]);
+        let in_line = until("the waiter", || {
         let is_in_line = place.inspect("a")["waiters"].as_array()?.len() == 1;
         (is_in_line || holder.has_ended()).then_some(is_in_line)
     });
     in_line.then_some(Fault { place, holder, rival })
 }
 
-/// A holder with a process tree. `None` if its lease ended before the tree ran.
+/// Returns `None` if the holder's lease expired before the tree started.
 fn tree(options: &[&str]) -> Option<(Place, Running)> {
     let place = Place::new();
     let mut holder =
@@ -67,13 +66,12 @@ fn is_tree_gone(place: &Place) -> bool {
 }
 
 impl Fault {
-    /// The rival was granted the lock, and found no process of the tree.
     fn rival_found_nobody(&mut self) {
-        assert_eq!(self.rival.end().code(), Some(0), "{}", self.place.read("rival.err"));
+        assert_eq!(self.rival.end().code(), Some(0), "{}", self.place.read("waiter.err"));
     }
 }
 
-/// Runs all rounds, several at a time, with several TTLs.
+/// Runs all rounds, several at a time, cycling through the TTLs.
 fn in_rounds(test: impl Fn(&str) + Sync) {
     let (next, rounds) = (AtomicUsize::new(0), usize::try_from(rounds::runs()).unwrap());
     let ttls = || ["1s", "2s", "3s"].iter().cycle().take(rounds);
@@ -123,7 +121,7 @@ fn a_lease_that_runs_out_leaves_no_tree() {
             .find_map(|_| tree(&["--ttl", ttl, "--no-renew"]))
             .expect("a lease that is long enough");
         let rival = place
-            .start("rival", &["run", "a", "--ttl", "10s", "--", "flock", "-n", "tree", "true"]);
+            .start("waiter", &["run", "a", "--ttl", "10s", "--", "flock", "-n", "tree", "true"]);
         let mut fault = Fault { place, holder, rival };
         fault.rival_found_nobody();
         assert_eq!(fault.holder.end().code(), Some(70));
@@ -143,16 +141,16 @@ fn a_frozen_store_leaves_no_tree() {
     };
     let mut holder = run("holder", &["bash", "-c", TREE]);
     until_exists(&place.path("up"));
-    let mut rival = run("rival", &["flock", "-n", "tree", "true"]);
-    until("the rival in line", || place.read("rival.err").contains("held by").then_some(()));
+    let mut rival = run("waiter", &["flock", "-n", "tree", "true"]);
+    until("the waiter", || place.read("waiter.err").contains("held by").then_some(()));
     server.freeze();
-    until("the end of the tree", || is_tree_gone(&place).then_some(()));
+    until("the tree to exit", || is_tree_gone(&place).then_some(()));
     server.thaw();
-    assert_eq!(rival.end().code(), Some(0), "{}", place.read("rival.err"));
+    assert_eq!(rival.end().code(), Some(0), "{}", place.read("waiter.err"));
     assert_eq!(holder.end().code(), Some(70), "{}", place.read("holder.err"));
 }
 
-/// The figure in docs/operations/operating.md, at several times after a renewal.
+/// Checks the bound in docs/operations/operating.md at several points of the renewal interval.
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_command_survives_an_outage_of_half_a_ttl_less_its_grace() {
@@ -162,15 +160,15 @@ fn a_command_survives_an_outage_of_half_a_ttl_less_its_grace() {
         let place = Place::new();
         let server = RedisServer::start();
         let url = server.url();
-        let job = "trap 'touch told; exit' TERM; touch up; while :; do sleep 0.05; done";
+        let job = "trap 'touch term; exit' TERM; touch up; while :; do sleep 0.05; done";
         let options = ["run", "a", "--ttl", "12s", "--grace", "500ms", "--url", &url];
         let mut run = place.start("run", &[&options[..], &["--", "sh", "-c", job]].concat());
         until_exists(&place.path("up"));
         std::thread::sleep(after_the_grant);
         let begun = Instant::now();
         server.freeze();
-        until_exists(&place.path("told"));
-        assert!(begun.elapsed() >= outage, "told after {:?}, not {outage:?}", begun.elapsed());
+        until_exists(&place.path("term"));
+        assert!(begun.elapsed() >= outage, "SIGTERM after {:?} < {outage:?}", begun.elapsed());
         assert_eq!(run.end().code(), Some(70));
     };
     std::thread::scope(|scope| {
@@ -183,8 +181,7 @@ fn a_command_survives_an_outage_of_half_a_ttl_less_its_grace() {
 #[test]
 fn a_tree_that_forks_faster_than_it_is_killed_is_killed() {
     let place = Place::new();
-    // Each process starts a successor in a new session, and ends. So no process lives long enough
-    // to be found twice.
+    // Each process starts a successor in a new session and exits, so none can be found twice.
     let script = "echo 'setsid sh hare & exit' > hare; trap '' TERM; exec 9>tree; flock 9; sh hare; sh hare; sh hare; touch up; sleep 300";
     let mut holder = place
         .start("holder", &["run", "a", "--ttl", "1s", "--no-renew", "--", "bash", "-c", script]);

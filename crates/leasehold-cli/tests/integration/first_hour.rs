@@ -1,11 +1,11 @@
-//! The first mistakes of a new user: each is refused with the way out, and none passes in silence.
+//! Common mistakes of new users: each gets an error or a warning that says how to fix it.
 
 use crate::support::server::Server;
 use crate::support::{Place, Running, children, code, err, out, until, until_exists};
 use std::process::Output;
 use std::time::{Duration, Instant};
 
-/// Runs a shell in the test's directory, with `leasehold` in its path.
+/// Runs a script in the test's directory, with `leasehold` on the `PATH`.
 fn shell(place: &Place, program: &str, script: &str) -> Output {
     let mut shell = std::process::Command::new(program);
     let bin = std::path::Path::new(env!("CARGO_BIN_EXE_leasehold")).parent().unwrap();
@@ -18,7 +18,7 @@ fn shell(place: &Place, program: &str, script: &str) -> Output {
     shell.output().unwrap()
 }
 
-/// Runs the same test on a file and on a server.
+/// Runs the test on SQLite and on Redis.
 fn on_each_store(test: impl Fn(&Place, &str)) {
     let place = Place::new();
     test(&place, &place.url());
@@ -143,7 +143,7 @@ fn an_expected_refusal_is_silent_for_cron() {
     let output =
         place.output(&["run", "a", "--wait", "0s", "--busy-exit", "0", "-q", "--", "true"]);
     assert_eq!((code(&output), out(&output).as_str(), err(&output).as_str()), (0, "", ""));
-    // A script that acquires must not go on without the lock.
+    // A script that calls `acquire` must not continue without the lock.
     let script =
         "lock=$(leasehold acquire a --wait 0s --busy-exit 0 -q); eval \"$lock\"; echo DEPLOYING";
     for program in ["bash", "sh"] {
@@ -217,7 +217,7 @@ fn the_lock_is_free_within_a_second_after_leasehold_was_killed() {
         holder.end();
         let next = at(place, url, &["run", "a", "--wait", "20s", "--", "true"]);
         assert_eq!(code(&next), 0, "{next:?}");
-        // On an idle machine this takes a second, but tests share theirs.
+        // This takes under a second on an idle machine, but other tests run in parallel.
         assert!(killed.elapsed() < Duration::from_secs(5), "{:?}", killed.elapsed());
         std::fs::remove_file(place.path("up")).unwrap();
     });
@@ -376,10 +376,10 @@ fn a_step_runs_under_the_lock_of_an_acquire_and_leaves_it_held() {
         let step = at(
             place,
             url,
-            &["run", "build", "--claim", &claim, "--report", "story", "--", "sh", "-c", script],
+            &["run", "build", "--claim", &claim, "--report", "report", "--", "sh", "-c", script],
         );
         assert_eq!((code(&step), out(&step)), (3, format!("{claim}\njoined\n")), "{step:?}");
-        assert!(place.read("story").contains("\"release\": \"kept\""));
+        assert!(place.read("report").contains("\"release\": \"kept\""));
         assert_eq!(code(&at(place, url, &["run", "build", "--wait", "0s", "--", "true"])), 75);
         assert_eq!(code(&at(place, url, &["release", "build", "--claim", &claim])), 0);
         let late = at(place, url, &["run", "build", "--claim", &claim, "--", "touch", "late"]);
@@ -427,7 +427,7 @@ fn a_killed_step_leaves_the_lock_of_the_acquire_held() {
     let keeper = step.only_child();
     step.signal("KILL");
     step.end();
-    until("the end of the keeper", || {
+    until("the keeper to exit", || {
         (!std::path::Path::new(&format!("/proc/{keeper}/exe")).exists()).then_some(())
     });
     assert_eq!(place.inspect("build")["holders"][0]["claim"], claim.as_str());

@@ -1,10 +1,10 @@
-//! Locks that change hands between agents: `detach`, `resume` and `free`.
+//! Locks that move between agents: `detach`, `resume` and `free`.
 
 use crate::support::agent::Agent;
 use crate::support::{Place, until};
 use serde_json::{Value, json};
 
-/// No lease ends while a test runs.
+/// Long enough that no lease expires during a test.
 const HOUR_MS: u64 = 3_600_000;
 
 fn two_agents(place: &Place) -> [Agent; 2] {
@@ -115,7 +115,7 @@ fn a_ticket_from_a_local_queue_has_its_own_token_and_never_affects_the_next_hold
     first.holders("a");
     first.release(&earlier);
     let grant = first.answer(next);
-    assert_eq!(grant["claim"], earlier["claim"], "the lock was handed on inside the agent");
+    assert_eq!(grant["claim"], earlier["claim"], "the hand-off happened inside the agent");
 
     let ticket = first.detach(&grant, HOUR_MS);
     let resumed = second.resume(&ticket);

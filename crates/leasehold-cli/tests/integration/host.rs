@@ -1,4 +1,4 @@
-//! What the host refuses: space, file descriptors, the files of another user.
+//! Restricted hosts: a full disk, few file descriptors, missing system folders, and other users.
 
 use crate::support::server::Server;
 use crate::support::{Place, code, err, out, send, until};
@@ -8,7 +8,7 @@ use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
 use std::process::{Command, Output};
 
-/// Runs a script of a shell with `leasehold` as `$LEASEHOLD`, and the default store in `state`.
+/// Runs a script with the binary in `$LEASEHOLD`, and the default store under `state`.
 fn script(place: &Place, text: &str) -> Output {
     let mut shell = Command::new("bash");
     shell.args(["-c", text]).current_dir(place.path("")).env("HOME", place.path("state"));
@@ -16,7 +16,7 @@ fn script(place: &Place, text: &str) -> Output {
     shell.env_remove("LEASEHOLD_URL").env_remove("XDG_STATE_HOME").output().unwrap()
 }
 
-/// The command may be the one that would make room.
+/// Waiting could block the very command that would free up space.
 #[test]
 fn a_full_disk_is_an_error_and_no_reason_to_wait() {
     let place = Place::new();
@@ -55,7 +55,7 @@ fn a_home_that_takes_no_files_is_an_error_and_no_reason_to_wait() {
 #[test]
 fn too_few_file_descriptors_are_an_error_and_no_panic() {
     let place = Place::new();
-    // With fewer than 5, the system does not even start the program.
+    // With fewer than 5, the binary cannot even be loaded.
     for count in 5..32 {
         let run = format!("ulimit -n {count}; exec $LEASEHOLD run a -- true");
         let output = script(&place, &run);
@@ -83,7 +83,7 @@ fn without_proc_a_command_runs_if_the_store_is_a_server() {
     assert!(err(&refused).contains("on Linux it does in /proc"), "{refused:?}");
 }
 
-/// Runs `leasehold` with these words on a host where `folder` is empty.
+/// Runs `leasehold` in a mount namespace in which `folder` is empty.
 fn without(folder: &str, place: &Place, words: &str) -> Output {
     let run = format!("mount -t tmpfs none {folder} && $LEASEHOLD {words}");
     script(place, &format!("unshare --map-root-user --mount bash -c '{run}'"))
@@ -119,8 +119,8 @@ fn without_devices_the_missing_one_is_named() {
     }
 }
 
-/// Returns `leasehold` with these words, as a user that cannot signal user 1234. `None` if only root
-/// can start processes of that user, and this is not root.
+/// Returns a command that cannot signal user 1234. `None` unless the test runs as root, which it
+/// needs to start that user's processes.
 fn leasehold_beside_others(place: &Place, words: &[&str]) -> Option<Command> {
     let other = ["--reuid=1234", "--clear-groups", "true"];
     let is_root = Command::new("setpriv").args(other).status().unwrap().success();
@@ -130,7 +130,7 @@ fn leasehold_beside_others(place: &Place, words: &[&str]) -> Option<Command> {
     is_root.then_some(run)
 }
 
-/// As a command does that leaves a service running, which `sudo` has started.
+/// This happens when a command starts a service with `sudo` and leaves it running.
 #[test]
 fn a_process_that_cannot_be_killed_is_told_while_it_keeps_the_lock() {
     let place = Place::new();
@@ -150,7 +150,7 @@ fn a_process_that_cannot_be_killed_is_told_while_it_keeps_the_lock() {
     assert_eq!(run.end().code(), Some(0));
 }
 
-/// As with `leasehold run a -- sudo job`.
+/// This happens with `leasehold run a -- sudo job`.
 #[test]
 fn a_command_that_takes_no_signal_of_this_user_is_told() {
     let place = Place::new();
@@ -170,14 +170,14 @@ fn a_command_that_takes_no_signal_of_this_user_is_told() {
     assert_eq!(run.end().code(), Some(137));
 }
 
-/// `sudo -E` keeps the HOME of the user, whose own runs must find their store usable.
+/// `sudo -E` keeps the user's `HOME`, and that user must still be able to use the store there.
 #[test]
 fn what_root_makes_in_the_home_of_a_user_belongs_to_that_user() {
     let place = Place::new();
     let home = place.path("state");
     fs::create_dir(&home).unwrap();
     if chown(&home, Some(1234), Some(1234)).is_err() {
-        return skip::because("only root can give a directory away");
+        return skip::because("only root can change the owner of a directory");
     }
 
     let output = script(&place, "$LEASEHOLD run a -- true");

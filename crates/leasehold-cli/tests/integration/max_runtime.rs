@@ -14,7 +14,7 @@ fn the_command_is_terminated_long_before_its_lease_expires_and_the_lock_is_relea
     assert!(err(&run).contains("--max-runtime 300ms is reached"), "{run:?}");
     let report: serde_json::Value = serde_json::from_str(&place.read("r")).unwrap();
     assert!(report["lost"].is_null() && report["release"] == "released", "{report}");
-    assert_eq!(out(&place.output(&["inspect", "a"])), "a: free\n", "the job is not done");
+    assert_eq!(out(&place.output(&["inspect", "a"])), "a: free\n", "no cooldown after a timeout");
 }
 
 #[test]

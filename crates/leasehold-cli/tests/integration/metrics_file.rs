@@ -1,4 +1,4 @@
-//! `run --metrics-file`: its metrics for each end of a run, and that it never changes that end.
+//! `run --metrics-file` records the outcome of a run, and never changes that outcome.
 
 use crate::support::metrics::Metrics;
 use crate::support::server::Server;
@@ -10,14 +10,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 const WHATS: [&str; 4] = ["granted", "refused", "lost", "success"];
 
-/// Returns four metrics (granted, refused, lost, success) and the exit code.
+/// Returns the metrics named in `OUTCOMES`, and the exit code.
 fn said(place: &Place, file: &str, name: &str) -> ([f64; 4], f64) {
     let seen = Metrics::parse(&place.read(file));
     let get =
         |what: &str| seen.find(&format!("leasehold_run_{what}"), Some(("name", name))).unwrap();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs_f64();
     let age = now - get("timestamp_seconds");
-    assert!((-1.0..300.0).contains(&age), "it ended {age} s ago");
+    assert!((-1.0..300.0).contains(&age), "the timestamp is {age} s old");
     (WHATS.map(get), get("exit_code"))
 }
 
@@ -160,7 +160,7 @@ fn what_is_no_file_is_written_to_and_stays_what_it_is() {
     let twice =
         place.output(&["run", "a", "--metrics-file", "both", "--report", "both", "--", "true"]);
     assert_eq!(code(&twice), 64, "{twice:?}");
-    // A pipe without a reader causes a line on stderr, not a wait.
+    // A pipe without a reader causes a warning instead of blocking.
     assert!(
         std::process::Command::new("mkfifo").arg(place.path("pipe")).status().unwrap().success()
     );

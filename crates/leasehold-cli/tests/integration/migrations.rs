@@ -24,8 +24,7 @@ fn shell(place: &Place, script: &str) -> Command {
     shell
 }
 
-/// Starts two instances of a service by the recipe's line, with `script` as its migration. Returns
-/// their output.
+/// Starts two instances of a service as in the recipe, migrating by `script`. Returns their output.
 fn start_instances(place: &Place, url: &str, script: &str) -> String {
     let recipes = include_str!("../../../../docs/guides/recipes.md");
     let line = recipes.lines().find(|line| line.starts_with("leasehold run migrate")).unwrap();

@@ -1,13 +1,13 @@
-//! `--min-hold` closes a lock whose job is done, and only then: otherwise another host runs the job.
+//! `--min-hold` starts a cooldown only if the job finished: otherwise another host must run it.
 
 use crate::support::{Place, children, code, out, send, until, until_exists};
 
-/// The exit code of a run that does not wait.
+/// Returns the exit code of a run that does not wait.
 fn another_run(place: &Place) -> i32 {
     code(&place.output(&["run", "cron", "--wait", "0s", "--", "true"]))
 }
 
-/// Runs the job to its end, and returns its exit code and that of the next host's run.
+/// Returns the exit codes of the job's run and of the next host's run.
 fn after(options: &[&str], job: &str) -> (i32, i32) {
     let place = Place::new();
     let words = [&["run", "cron", "--min-hold", "10m"], options, &["--", "sh", "-c", job]];
@@ -45,7 +45,7 @@ fn a_job_that_was_told_to_end_is_done_only_if_it_says_so() {
     }
 }
 
-/// The keeper releases for a `leasehold` that the system killed.
+/// The keeper releases the lock on behalf of the killed process.
 #[test]
 fn a_killed_leasehold_leaves_the_lock_open() {
     let place = Place::new();
@@ -64,7 +64,7 @@ fn a_leasehold_that_is_killed_after_its_job_was_done_leaves_the_lock_closed() {
     let words = [&["run", "cron", "--min-hold", "10m", "--wait-tree"][..], &job];
     let mut run = place.start("run", &words.concat());
     let keeper = run.only_child();
-    until("the end of the job", || (names(&children(keeper)) == ["sleep\n"]).then_some(()));
+    until("the job to exit", || (names(&children(keeper)) == ["sleep\n"]).then_some(()));
     run.signal("KILL");
     run.end();
     until("the release", || {
@@ -90,24 +90,24 @@ fn a_closed_lock_is_opened_by_hand_and_one_in_use_is_not() {
 
     let mut run = place.start("run", &["run", "cron", "--", "sh", "-c", "touch up; sleep 300"]);
     until_exists(&place.path("up"));
-    assert_eq!(code(&place.output(&again)), 75, "another run has it");
+    assert_eq!(code(&place.output(&again)), 75, "another run holds the lock");
     assert!(!run.has_ended());
 }
 
-/// Its holder may still be at work.
+/// The previous holder may still be running.
 #[test]
 fn a_lock_that_lock_delay_keeps_closed_is_not_opened() {
     let place = Place::new();
     let words = ["run", "cron", "--ttl", "400ms", "--lock-delay", "10m", "--", "sleep", "300"];
     let mut run = place.start("run", &words);
     let keeper = run.only_child();
-    // Both are gone, as after a power cut, so nobody releases the lock.
+    // Kill both, as in a power cut, so that neither releases the lock.
     // The keeper goes first: the kernel would continue a stopped keeper once it is orphaned.
     run.signal("STOP");
     send(keeper, "KILL");
     run.signal("KILL");
     run.end();
-    until("the end of the lease", || {
+    until("the lease to expire", || {
         (place.inspect("cron")["holders"][0]["state"] == "cooldown").then_some(())
     });
 

@@ -1,4 +1,4 @@
-//! During an upgrade, processes of an earlier release and of this state take turns on one lock.
+//! During an upgrade, processes of an earlier release and of this build take turns on one lock.
 
 use crate::support::server::Server;
 use crate::support::{Place, until, until_exists};
@@ -9,16 +9,14 @@ use std::thread;
 
 const NEW: &str = env!("CARGO_BIN_EXE_leasehold");
 
-/// How many processes of each kind want the lock at any time.
 const EACH: usize = 4;
 
-/// How many turns there are in all.
 const TURNS: usize = 200;
 
-/// Adds one to a file. Without a lock, some additions would be lost.
+/// Increments the number in a file. Without a lock, some updates would be lost.
 const ADD: &str = "n=$(cat count); echo $((n + 1)) >count";
 
-/// Defines the module of a release, with one test for each function. That gets the release's binary.
+/// Defines a release's module, with one test per function. Each is given the release's binary.
 macro_rules! release {
     ($release:ident in $variable:literal: $($(#[$only:meta])? $test:ident),*) => {
         mod $release {
@@ -97,7 +95,7 @@ fn both_kinds_take_turns_on_kubernetes(old: &str) {
     take_turns(old, &Place::new(), &leasehold_testkit::kubernetes::KubeServer::start().url());
 }
 
-/// The old release grants the waiters when it releases, by its own rules.
+/// When the old version releases the lock, it grants the waiters by its own rules.
 fn a_semaphore_keeps_its_limit_after_an_old_reader_or_mutex(old: &str) {
     let (file, server) = (Place::new(), PostgresServer::start());
     for url in [file.url(), server.url()] {
@@ -167,12 +165,12 @@ fn take_turns(old: &str, place: &Place, url: &str) {
     });
 
     let counted: usize = place.read("count").trim().parse().unwrap();
-    assert_eq!(counted, turns[0] + turns[1], "two had the lock at once");
-    // In the queue's order each kind gets half of them.
-    assert!(turns.iter().all(|kind| kind * 5 > counted), "turns of the old and the new: {turns:?}");
+    assert_eq!(counted, turns[0] + turns[1], "two processes held the lock at once");
+    // The queue is FIFO, so each version gets about half of the turns.
+    assert!(turns.iter().all(|kind| kind * 5 > counted), "turns of [old, new]: {turns:?}");
 }
 
-/// Runs one command after the other until there were enough turns. Returns how many were its own.
+/// Increments the counter until all turns are taken. Returns how many turns this worker took.
 fn add_often(program: &str, (place, url): (&Place, &str), taken: &AtomicUsize) -> usize {
     let mut own = 0;
     while taken.load(Ordering::Relaxed) < TURNS {

@@ -1,4 +1,4 @@
-//! A run inside a run: the same lock is joined, another one is acquired.
+//! Nested runs: an inner run joins a lock that the outer run holds, and acquires any other lock.
 
 use crate::support::{Place, code, err, out, until, until_exists};
 use std::time::{Duration, Instant};
@@ -93,14 +93,14 @@ fn an_inner_run_ends_with_the_lock_of_the_outer_run() {
     let script = "$LEASEHOLD run a -- bash -c 'exec 9>tree; flock 9; trap \"\" TERM; touch in; while :; do sleep 0.05; done'";
     let mut outer = place.start("outer", &["run", "a", "--ttl", "3s", "--", "sh", "-c", script]);
     until_exists(&place.path("in"));
-    let mut rival = place.start("rival", &["run", "a", "--", "flock", "-n", "tree", "true"]);
-    until("the rival in line", || {
+    let mut rival = place.start("waiter", &["run", "a", "--", "flock", "-n", "tree", "true"]);
+    until("the waiter", || {
         (place.inspect("a")["waiters"].as_array()?.len() == 1).then_some(())
     });
 
     assert_eq!(code(&place.output(&["release", "a", "--force"])), 0);
 
-    assert_eq!(rival.end().code(), Some(0), "{}", place.read("rival.err"));
+    assert_eq!(rival.end().code(), Some(0), "{}", place.read("waiter.err"));
     assert_eq!(outer.end().code(), Some(70), "{}", place.read("outer.err"));
 }
 
@@ -122,13 +122,13 @@ fn an_inner_run_watches_the_lock_itself_if_the_outer_run_only_warns() {
 #[test]
 fn nobody_joins_a_lock_that_is_lost() {
     let place = Place::new();
-    // The command starts an inner run once it is told to end, and that would go on for the grace.
+    // On SIGTERM the command starts an inner run, which could continue for the grace period.
     let script = "trap '$LEASEHOLD run a --wait 0s -- touch joined; exit' TERM; touch in; while :; do sleep 0.05; done";
     let words = ["run", "a", "--ttl", "30s", "--grace", "9s", "--", "bash", "-c", script];
     let mut outer = place.start("outer", &words);
     until_exists(&place.path("in"));
-    let mut rival = place.start("rival", &["run", "a", "--", "sh", "-c", "touch rival; sleep 2"]);
-    until("the rival in line", || {
+    let mut rival = place.start("waiter", &["run", "a", "--", "sh", "-c", "touch next; sleep 2"]);
+    until("the waiter", || {
         (place.inspect("a")["waiters"].as_array()?.len() == 1).then_some(())
     });
 
@@ -136,7 +136,7 @@ fn nobody_joins_a_lock_that_is_lost() {
 
     assert_eq!(outer.end().code(), Some(70), "{}", place.read("outer.err"));
     assert!(!place.path("joined").exists());
-    assert_eq!(rival.end().code(), Some(0), "{}", place.read("rival.err"));
+    assert_eq!(rival.end().code(), Some(0), "{}", place.read("waiter.err"));
 }
 
 #[test]
@@ -179,12 +179,12 @@ fn a_joiner_ends_its_command_in_time_when_the_outer_run_is_killed() {
     let script = "$LEASEHOLD run a -- bash -c 'exec 9>tree; flock 9; trap \"\" TERM; touch in; while :; do sleep 0.05; done'";
     let outer = place.start("outer", &["run", "a", "--ttl", "1s", "--", "sh", "-c", script]);
     until_exists(&place.path("in"));
-    let mut rival = place.start("rival", &["run", "a", "--", "flock", "-n", "tree", "true"]);
-    until("the rival in line", || {
+    let mut rival = place.start("waiter", &["run", "a", "--", "flock", "-n", "tree", "true"]);
+    until("the waiter", || {
         (place.inspect("a")["waiters"].as_array()?.len() == 1).then_some(())
     });
     outer.signal("KILL");
-    assert_eq!(rival.end().code(), Some(0), "{}", place.read("rival.err"));
+    assert_eq!(rival.end().code(), Some(0), "{}", place.read("waiter.err"));
 }
 
 #[test]
@@ -194,17 +194,17 @@ fn what_was_held_by_a_run_that_is_gone_is_acquired_anew() {
     for text in [held.as_str(), "nonsense", "[]", "[{\"name\":1}]"] {
         let begun = Instant::now();
         let output = place
-            .leasehold(&["run", "a", "--report", "story", "--", "true"])
+            .leasehold(&["run", "a", "--report", "report", "--", "true"])
             .env("LEASEHOLD_HELD", text)
             .output()
             .unwrap();
         assert_eq!((code(&output), err(&output).as_str()), (0, ""), "{text}");
-        assert!(place.read("story").contains("\"joined\": false"));
+        assert!(place.read("report").contains("\"joined\": false"));
         assert!(begun.elapsed() < Duration::from_secs(5));
     }
 }
 
-/// A run of `f572e2c` looks for the FNV-1a hash of the URL as it is spelled.
+/// An inner run of release `f572e2c` looks for the FNV-1a hash of the literal URL.
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn an_earlier_release_finds_the_lock_by_a_url_without_a_database() {
@@ -222,5 +222,5 @@ fn an_earlier_release_finds_the_lock_by_a_url_without_a_database() {
     };
 
     assert!(is_found(&[]));
-    assert!(!is_found(&["--shared"]), "it would take a reader's hold for the whole lock");
+    assert!(!is_found(&["--shared"]), "it would mistake a shared hold for an exclusive one");
 }

@@ -1,18 +1,16 @@
-//! `leasehold run` without the calls of Linux, as on macOS. Debug builds can do without them too.
+//! `leasehold run` without Linux-only system calls, as on macOS, which a debug build can emulate.
 
 use crate::support::{Place, Running, code, until_exists};
 
 /// A command that ignores SIGTERM, with a process in the background. Both share an flock(2).
 const GROUP: &str = "trap '' TERM; exec 9>group; flock 9; sleep 300 & touch up; sleep 301";
 
-/// Runs `script` under the lock `a`.
 fn start(place: &Place, options: &[&str], script: &str) -> Running {
     let mut run = place.leasehold(&["run", "a"]);
     run.args(options).args(["--", "bash", "-c", script]).env("LEASEHOLD_PORTABLE", "1");
     place.start_command("holder", run)
 }
 
-/// Checks that the next holder finds no process of the group.
 fn the_next_holder_finds_nothing(place: &Place) {
     let next = place.output(&["run", "a", "--wait", "30s", "--", "flock", "-n", "group", "true"]);
     assert_eq!(code(&next), 0, "{next:?}");

@@ -1,4 +1,4 @@
-//! The commands that only look create nothing in any store, and need only read privileges.
+//! The monitoring commands create nothing in any store, and need only read permissions.
 
 use crate::support::metrics::Served;
 use crate::support::server::Server;
@@ -16,8 +16,8 @@ fn leasehold(place: &Place, url: &str, words: &[&str]) -> Command {
     command
 }
 
-/// `reader` looks at a store that was never used, which keeps its `content`. Then it sees a holder
-/// and a waiter of `writer`. `grant` runs once the writer has set the store up.
+/// Checks that monitoring an unused store does not change its `snapshot`, and then that `reader`
+/// sees a holder and a waiter. `grant_access` runs once `writer` has set up the store.
 fn only_reads<T: PartialEq + Debug>(
     [writer, reader]: [&str; 2],
     content: impl Fn() -> T,
@@ -65,7 +65,7 @@ fn sqlite() {
     };
     only_reads([&place.url(), &place.url()], files, || {});
 
-    // A database that no process has open has no log, and gets none.
+    // A database that no process has open has no write-ahead log, and reading creates none.
     let url = format!("sqlite:{}", place.path("idle.db").display());
     leasehold(&place, &url, &["acquire", "b", "--ttl", "4m"]).output().unwrap();
     let before = files();

@@ -1,11 +1,10 @@
-//! The program on several independent servers: all commands, and `doctor` for each server.
+//! The CLI on Redlock: all commands, and the checks of `doctor` for each server.
 
 use crate::support::server::Server;
 use crate::support::{Place, code, err, out, until};
 use serde_json::Value;
 use std::process::{Command, Output};
 
-/// Several servers, and commands on them.
 struct Site {
     place: Place,
     servers: Vec<Server>,

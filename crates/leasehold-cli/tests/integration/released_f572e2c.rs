@@ -1,19 +1,19 @@
-//! A change that breaks this test breaks scripts of users.
+//! A change that breaks these tests breaks users' scripts.
 //!
-//! It uses every command, option and variable that the program had at commit f572e2c, and the
-//! output that scripts read. It is never edited, except to add what a later release offers.
+//! They use every command, option and variable that the CLI had at commit f572e2c, and the output
+//! that scripts parse. They never lose an assertion.
 
 use crate::support::metrics::{Metrics, Served};
 use crate::support::{Place, code, err, out, until, until_exists};
 use serde_json::Value;
 use std::process::{Command, Output};
 
-/// The first word of an output. Scripts compare it.
+/// Scripts compare this word.
 fn word(output: &Output) -> String {
     out(output).chars().take_while(|c| c.is_alphabetic()).collect()
 }
 
-/// Returns the JSON that a command printed, which has these keys at least.
+/// Returns the JSON that a command printed, and checks that it has these keys.
 fn json(output: &Output, keys: &[&str]) -> Value {
     let value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
     has(&value, keys);

@@ -1,8 +1,8 @@
-//! The decisive test: at the first grant to a rival, no process of the command's tree is left.
+//! The key safety test: the command's process tree is gone before a contender is granted the lock.
 //!
-//! It runs on every store with a network. Every process of the tree shares an flock(2) on one open
-//! file, which is free when the last of them is gone. The rival is a client of the library with its
-//! own connection to the server. It tries that flock as soon as its acquire returns.
+//! It runs on networked stores. All processes of the tree share an flock(2) on one open file, which
+//! is released when the last of them exits. The contender is a library client with its own
+//! connection to the server. It tries that flock as soon as its acquire returns.
 
 use crate::support::server::Server;
 use crate::support::{Place, Running, until};
@@ -14,11 +14,11 @@ use std::sync::mpsc::channel;
 use std::thread;
 use std::time::Duration;
 
-/// Longer than any fault takes while many run side by side on a busy machine.
+/// Longer than any fault takes, even with many parallel rounds on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A tree that ignores all signals it can, with a child in a session of its own, and an orphan. It
-/// forks slowly: many trees that fork all the time delay each other's end, because of the kernel's
+/// A tree that ignores termination signals, with a child in its own session, and an orphan. It
+/// forks slowly: many trees that fork constantly delay each other's exit, because of the kernel's
 /// locks on the shells' memory.
 const TREE: &str = "
     trap '' TERM HUP INT QUIT
@@ -28,22 +28,21 @@ const TREE: &str = "
     touch up
     while :; do sleep 1; done";
 
-/// Runs `fault` several times side by side. Repeats a run without a result: on a busy machine a
-/// holder may lose its lock too early.
+/// Runs several rounds in parallel. Retries a round for which `fault` returns false: on a busy
+/// machine, a holder may lose its lock too early.
 fn side_by_side(fault: impl Fn(u64) -> bool + Copy + Send + 'static) {
     leasehold_testkit::rounds::side_by_side(move |run| {
-        assert!((0..8).any(|_| fault(run)), "run {run} was void each time")
+        assert!((0..8).any(|_| fault(run)), "round {run} lost its lock too early every time")
     });
 }
 
-/// A store, and its address.
 struct Store<S> {
     server: S,
     url: String,
     port: u16,
 }
 
-/// A run behind a proxy.
+/// A `leasehold run` that reaches its store through a proxy.
 struct Scene<S = Server> {
     place: Place,
     server: S,
@@ -61,7 +60,7 @@ impl Scene {
         Scene::with(run, &[], "")
     }
 
-    /// `user` is `name:password@`, or empty.
+    /// `userinfo` is `name:password@`, or empty.
     fn with(run: u64, options: &[&str], user: &str) -> Scene {
         let place = Place::new();
         let server = Server::start(&place, options);
@@ -84,7 +83,7 @@ impl<S> Scene<S> {
             ["run", &name, "--url", &through_proxy, "--ttl", &ttl_text, "--", "bash", "-c", TREE];
         let start = || place.start("holder", &words);
         let mut holder = start();
-        until("a command that runs", || {
+        until("the command to start", || {
             // On a busy machine, too little of the lease may be left to start the command.
             if let Ok(Some(_)) = holder.0.try_wait() {
                 holder = start();
@@ -94,9 +93,9 @@ impl<S> Scene<S> {
         Scene { place, server, url, name, proxy, holder, ttl, run }
     }
 
-    /// Breaks something while a rival waits. The rival must find no process of the tree. Then calls
-    /// `mend`, after which the holder's own exit code is 70. Returns false if the lock was lost
-    /// before anything was broken. The rival must find no process then, either.
+    /// Injects `fault` while a contender waits, asserts that the tree is gone at the contender's
+    /// grant, and calls `recover`. Returns false if the lock was lost before the fault. The tree
+    /// must be gone in that case too.
     fn play(
         mut self,
         break_it: impl FnOnce(&mut Scene<S>),
@@ -112,7 +111,7 @@ impl<S> Scene<S> {
             granted.send((guard, gone)).unwrap();
         });
         let in_line = || client.inspect(&self.name).is_ok_and(|seen| seen.waiters.len() == 1);
-        until("the rival in line", || (in_line() || waiting.is_finished()).then_some(()));
+        until("the contender", || (in_line() || waiting.is_finished()).then_some(()));
         thread::sleep(self.ttl * u32::try_from(self.run % 7).unwrap() / 10);
         let is_void = is_tree_gone(&self.place) || waiting.is_finished();
         if !is_void {
@@ -121,7 +120,7 @@ impl<S> Scene<S> {
         let granted = grant.recv_timeout(PATIENCE);
         let (guard, gone): (Result<Guard, _>, bool) = granted.unwrap_or_else(|_| {
             panic!(
-                "the rival is granted: {:?}, {}",
+                "the contender was not granted the lock: {:?}, {}",
                 client.inspect(&self.name),
                 self.place.read("holder.err")
             );
@@ -130,7 +129,7 @@ impl<S> Scene<S> {
         drop(guard.unwrap());
         assert!(
             gone,
-            "the rival was granted the lock, and the tree was there: {}",
+            "the contender was granted the lock while the tree was running: {}",
             self.place.read("holder.err")
         );
         if !is_void {
@@ -148,8 +147,8 @@ fn is_tree_gone(place: &Place) -> bool {
     File::open(place.path("tree")).unwrap().try_lock().is_ok()
 }
 
-/// Returns true if a process of the tree can still run its own code. A killed process cannot. But
-/// on a busy machine the kernel may take a while to remove it, and to free its flock.
+/// Returns true if a process of the tree can still run its own code. A killed process cannot, but
+/// on a busy machine the kernel may take a while to remove it and release its flock.
 fn runs_any(dir: &Path) -> bool {
     let processes = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());
     let here = fs::canonicalize(dir).unwrap();
@@ -173,7 +172,6 @@ fn runs_any(dir: &Path) -> bool {
     )
 }
 
-/// Reads the kernel's own flag of the process.
 fn is_exiting(process: &Path) -> bool {
     const EXITING: u64 = 4;
     let stat = fs::read_to_string(process.join("stat")).unwrap_or_default();
@@ -190,7 +188,8 @@ fn the_server_is_stopped() {
     side_by_side(|run| {
         let stop = |scene: &mut Scene| {
             scene.server.freeze();
-            // Waits slightly longer than the lease, since the grant comes as early as possible.
+            // Freeze only slightly longer than the lease, so that the grant comes as early as
+            // possible.
             thread::sleep(scene.ttl);
             scene.server.thaw();
         };
@@ -229,7 +228,7 @@ fn the_connection_is_cut() {
     });
 }
 
-/// Renewals reach the server, but their answers do not. In the end the holder must report the loss.
+/// Renewals reach the server, but the replies are dropped. The holder must report the loss.
 #[test]
 fn replies_are_lost() {
     side_by_side(|run| {
@@ -262,8 +261,7 @@ fn leasehold_itself_is_killed() {
     side_by_side(|run| Scene::new(run).play(|scene| scene.holder.signal("KILL"), |_| ()));
 }
 
-/// The rival does not wait for the end of the lease: the hold is revoked, and the lock is free when
-/// the tree is gone.
+/// The contender need not wait for the lease to expire: the lock is free once the tree is gone.
 #[test]
 fn the_hold_is_revoked() {
     side_by_side(|run| {
@@ -286,7 +284,7 @@ fn the_keeper_is_killed() {
     });
 }
 
-/// A holder on three servers, with the proxy before the second one.
+/// The holder reaches the second of three servers through the proxy.
 fn on_three_servers(run: u64, break_it: fn(&mut Scene<Vec<Server>>)) -> bool {
     let place = Place::new();
     let server: Vec<Server> = (0..3).map(|_| Server::start(&place, &[])).collect();
@@ -308,7 +306,7 @@ fn a_majority_of_three_servers_is_stopped() {
     });
 }
 
-/// The rival still reaches two servers.
+/// One server is frozen, and the holder is cut off from another. The contender still reaches two.
 #[test]
 fn one_of_three_servers_is_stopped_and_the_holder_is_cut_off_from_another() {
     side_by_side(|run| {
@@ -319,7 +317,7 @@ fn one_of_three_servers_is_stopped_and_the_holder_is_cut_off_from_another() {
     });
 }
 
-/// Tests the faults of a connection and of the holder in turns, on a store that all runs share.
+/// Cycles through connection faults and a killed holder, on one store that all rounds share.
 fn on_a_store_that_all_share(url: String, port: u16) {
     let url: &'static str = url.leak();
     side_by_side(move |run| {

@@ -299,10 +299,10 @@ fn min_hold_keeps_others_out_after_a_short_command() {
 fn the_report_tells_the_whole_story() {
     let place = Place::new();
     assert_eq!(
-        code(&place.output(&["run", "a", "--report", "story", "--", "sh", "-c", "exit 3"])),
+        code(&place.output(&["run", "a", "--report", "report", "--", "sh", "-c", "exit 3"])),
         3
     );
-    let mut story: serde_json::Value = serde_json::from_str(&place.read("story")).unwrap();
+    let mut story: serde_json::Value = serde_json::from_str(&place.read("report")).unwrap();
     for key in ["asked_at", "granted_at", "ended_at"] {
         let time = story[key].take();
         assert_eq!(time.as_str().map(str::len), Some("2026-01-01T00:00:00.000Z".len()), "{key}");
@@ -320,7 +320,7 @@ fn the_report_tells_the_whole_story() {
 #[test]
 fn the_report_tells_of_failures_too() {
     let place = Place::new();
-    let story = || serde_json::from_str::<serde_json::Value>(&place.read("story")).unwrap();
+    let story = || serde_json::from_str::<serde_json::Value>(&place.read("report")).unwrap();
     place.output(&[
         "run",
         "a",
@@ -328,7 +328,7 @@ fn the_report_tells_of_failures_too() {
         "1s",
         "--no-renew",
         "--report",
-        "story",
+        "report",
         "--",
         "sleep",
         "60",
@@ -336,7 +336,7 @@ fn the_report_tells_of_failures_too() {
     assert_eq!((&story()["exit_code"], &story()["command"]["killed"]), (&70.into(), &15.into()));
     assert!(story()["lost"].is_string());
     place.output(&["acquire", "a", "--ttl", "1m"]);
-    place.output(&["run", "a", "--wait", "0s", "--report", "story", "--", "true"]);
+    place.output(&["run", "a", "--wait", "0s", "--report", "report", "--", "true"]);
     assert_eq!(&story()["exit_code"], 75);
     assert!(
         story()["error"].as_str().unwrap().starts_with("a was not granted: held by "),
@@ -406,7 +406,7 @@ fn without_a_url_the_store_is_this_users_own_and_that_is_said() {
         .unwrap();
     assert_eq!((code(&output), err(&output).as_str()), (0, ""));
     assert!(place.path("home/.local/state/leasehold/locks.db").exists());
-    // These characters would end a path in a URL.
+    // These characters are special in a URL's path.
     let mut command = place.leasehold(&["run", "a", "-q", "--", "true"]);
     let output = command
         .env_remove("LEASEHOLD_URL")
@@ -443,7 +443,7 @@ fn a_run_in_line_is_seen_by_the_others() {
     let place = Place::new();
     place.output(&["acquire", "a", "--ttl", "1m"]);
     let waiter = place.start("waiter", &["run", "a", "--label", "patient", "--", "true"]);
-    until("the waiter's place", || {
+    until("the waiter", || {
         let seen = place.inspect("a");
         (seen["waiters"][0]["label"] == "patient").then_some(())
     });
@@ -465,7 +465,7 @@ fn a_durable_lock_is_not_granted_without_its_replica() {
         "{refused:?}"
     );
     assert!(code(&refused) != 0 && !place.path("ran").exists());
-    assert_eq!(code(&run(&["--replicas", "0"])), 64, "that is no durable lock");
+    assert_eq!(code(&run(&["--replicas", "0"])), 64, "a durable lock needs a replica");
     assert_eq!(code(&run(&[])), 0);
 }
 

@@ -1,5 +1,4 @@
-//! `leasehold serve`: shows the holders and waiters as they are.
-//! If a store is away, it reports that and does not wait.
+//! `leasehold serve` exports holders and waiters, and reports an outage instead of blocking.
 
 use crate::support::metrics::Served;
 use crate::support::server::Server;
@@ -9,10 +8,9 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Well below the 10 s after which Prometheus gives up.
+/// Well below the scrape timeout of Prometheus, which is 10 s.
 const SOON: Duration = Duration::from_secs(8);
 
-/// `leasehold` on one store.
 struct Site {
     place: Place,
     url: String,
@@ -55,7 +53,7 @@ fn each_lock_is_shown(url: &str, place: Place) {
                 .of("leasehold_resource_waiters", "order 1: é")
                 .filter(|&seen| seen == f64::from(count))
         };
-        until("one more in line", line);
+        until("one more waiter", line);
         let seen = served.metrics();
         assert_eq!(seen.of("leasehold_resource_waiters", "order 1: é"), Some(count.into()));
         assert_eq!(seen.of("leasehold_resource_held", "order 1: é"), Some(1.0));
@@ -75,11 +73,11 @@ fn each_lock_is_shown(url: &str, place: Place) {
     for waiter in &mut waiters {
         assert_eq!(waiter.end().code(), Some(0));
     }
-    until("nothing", || (served.metrics().get("leasehold_store_resources") == 0.0).then_some(()));
+    until("no locks", || (served.metrics().get("leasehold_store_resources") == 0.0).then_some(()));
     assert_eq!(
         served.metrics().of("leasehold_resource_held", "order 1: é"),
         None,
-        "what is gone is not shown"
+        "a free lock has no series"
     );
     assert!(served.end("TERM") < SOON);
 }
@@ -185,7 +183,7 @@ fn only_what_matches_is_shown_and_no_more_than_wanted() {
     assert_eq!(
         seen.of("leasehold_resource_held", "a:3"),
         Some(1.0),
-        "the one that somebody waits for comes first"
+        "the lock with a waiter comes first"
     );
     assert_eq!(
         (seen.of("leasehold_resource_held", "a:1"), seen.of("leasehold_resource_held", "b:1")),
@@ -222,7 +220,7 @@ fn a_store_that_stands_still_is_told_and_not_waited_for() {
     until("the store", || (served.metrics().get("leasehold_store_up") == 1.0).then_some(()));
     assert_eq!(served.ask("GET", "/healthz").status, 200);
     server.freeze();
-    assert!(served.end("INT") < SOON, "its end waits for no store");
+    assert!(served.end("INT") < SOON, "shutdown must not wait for the store");
     server.thaw();
 }
 
@@ -242,7 +240,7 @@ fn it_starts_without_its_store_and_finds_it_later() {
     until("the store", || (served.metrics().get("leasehold_store_up") == 1.0).then_some(()));
     assert!(site.place.read("serve.err").contains("waiting for the store"));
     server.kill();
-    until("its loss", || (served.metrics().get("leasehold_store_up") == 0.0).then_some(()));
+    until("the outage", || (served.metrics().get("leasehold_store_up") == 0.0).then_some(()));
     assert!(served.end("TERM") < SOON);
 }
 
@@ -274,7 +272,7 @@ fn nothing_but_looking_is_served_and_no_password_is_shown() {
         ["/metrics", "/healthz", "/", "/metrics/", "/locks"]
             .map(|path| served.ask(method, path).status)
     };
-    // The page answers to the names of this host only.
+    // The dashboard accepts only this host's names in the `Host` header.
     assert_eq!(statuses("GET"), [200, 200, 403, 404, 404]);
     for method in ["POST", "PUT", "DELETE", "PATCH", "OPTIONS"] {
         assert_eq!(statuses(method), [405, 405, 405, 404, 404], "{method}");
@@ -343,15 +341,15 @@ fn clients_that_never_end_their_requests_keep_nobody_else_out() {
     ]);
     few_files.current_dir(place.path("")).env("LEASEHOLD_URL", place.url());
     let mut served = Served::start(&place, few_files);
-    // This is more than the number of files that the process may open.
+    // More connections than the process has file descriptors.
     let mut slow: Vec<TcpStream> =
         (0..150).map(|_| TcpStream::connect(served.address).unwrap()).collect();
     for client in &mut slow {
         client.write_all(b"GET /metr").unwrap();
     }
     let begun = Instant::now();
-    until("an answer", || {
-        // Sending single bytes does not extend the time.
+    until("a response", || {
+    // Sending single bytes does not extend the request timeout.
         slow.iter_mut().for_each(|client| drop(client.write_all(b"i")));
         let mut asking = TcpStream::connect(served.address).ok()?;
         asking.write_all(b"GET /healthz HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n").ok()?;
@@ -371,7 +369,7 @@ fn a_connection_that_is_kept_serves_one_scrape_after_another() {
     let served = site.serve(&[]);
     let mut kept = TcpStream::connect(served.address).unwrap();
     kept.set_read_timeout(Some(SOON)).unwrap();
-    // In total, this takes longer than one request may.
+    // In total, this takes longer than the timeout of one request.
     for _ in 0..4 {
         kept.write_all(b"GET /healthz HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
         let mut answer = [0; 512];

@@ -1,10 +1,9 @@
-//! The commands on a server: answers, exit codes, data left behind, and that no password is shown.
+//! The commands on Redis: output, exit codes, leftover keys, and password redaction.
 
 use crate::support::server::Server;
 use crate::support::{Place, code, err, out, until, until_exists};
 use serde_json::Value;
 
-/// A server, and a directory whose commands use it.
 struct Site {
     place: Place,
     server: Server,
@@ -33,13 +32,13 @@ impl Site {
     }
 
     fn waiters(&self, count: usize) {
-        until("the line", || {
+        until("the waiters", || {
             (self.json(&["inspect", "a", "--json"])["waiters"].as_array()?.len() == count)
                 .then_some(())
         });
     }
 
-    /// Returns the keys that are neither the counter nor a living client's registry.
+    /// Returns all keys except the token counter and the clients' registries.
     fn residue(&self) -> Vec<String> {
         self.server
             .keys()
@@ -156,7 +155,7 @@ fn an_outage_is_told_once_by_the_holder_and_by_each_waiter() {
     let line = format!("leasehold: Redis at 127.0.0.1:{port} does not answer, still trying");
     let told = |name: &str| site.place.read(&format!("{name}.err")).matches(&line).count();
     until("the holder's message", || (told("holder") > 0).then_some(()));
-    // Until then, several requests fail.
+    // Several more requests fail before the waiter times out.
     waiter.end();
 
     assert_eq!(["holder", "waiter", "quiet"].map(told), [1, 1, 0]);
@@ -206,12 +205,12 @@ fn a_watch_waits_for_a_store_that_is_down_at_its_start() {
 fn a_release_that_goes_through_late_is_no_failure() {
     let site = Site::new(&[]);
     let script = "touch up; until [ -e go ]; do sleep 0.05; done";
-    let words = ["run", "a", "--report", "story", "--", "sh", "-c", script];
+    let words = ["run", "a", "--report", "report", "--", "sh", "-c", script];
     let mut run = site.place.start_command("run", site.leasehold(&words));
     until_exists(&site.place.path("up"));
     site.server.freeze();
     std::fs::write(site.place.path("go"), "").unwrap();
-    // The first release was not answered then.
+    // The message means that the first release attempt got no reply.
     let is_told = || site.place.read("run.err").contains("still trying").then_some(());
     until("the message about the outage", is_told);
     site.server.thaw();
@@ -220,7 +219,7 @@ fn a_release_that_goes_through_late_is_no_failure() {
 
     let told = site.place.read("run.err");
     assert!(!told.contains("the lock will expire"), "{told}");
-    let story: Value = serde_json::from_str(&site.place.read("story")).unwrap();
+    let story: Value = serde_json::from_str(&site.place.read("report")).unwrap();
     assert_eq!(story["release"], "released", "{told}");
     assert_eq!(site.json(&["inspect", "a", "--json"])["holders"], serde_json::json!([]));
 }
@@ -321,7 +320,7 @@ fn no_password_is_ever_shown() {
         "redis://u:hunter2@127.0.0.1:1".into(),
         format!("redis://u:hunter2@127.0.0.1:{port}?nope=1"),
         format!("redis://u:hunter2@127.0.0.1:{port}/x"),
-        // Characters that end the host, if they are no part of a password.
+        // Characters that would terminate the host part outside of a password.
         format!("redis://u:7/hunter2@127.0.0.1:{port}"),
         format!("redis://u:7?hunter2@127.0.0.1:{port}"),
         format!("redis://u:7?hunter2=x@127.0.0.1:{port}"),
@@ -339,7 +338,7 @@ fn no_password_is_ever_shown() {
     ];
     for url in urls {
         for words in
-            [&["run", "a", "--wait", "300ms", "--report", "story", "--", "true"][..], &["list"]]
+            [&["run", "a", "--wait", "300ms", "--report", "report", "--", "true"][..], &["list"]]
         {
             let by_env = site.place.leasehold(words).env("LEASEHOLD_URL", &url).output().unwrap();
             let file = site.place.path("url");
@@ -350,7 +349,7 @@ fn no_password_is_ever_shown() {
             with_option[1] = "--url-file";
             with_option[2] = file.to_str().unwrap();
             for output in [by_env, by_option, site.place.output(&with_option)] {
-                let shown = format!("{}{}{}", out(&output), err(&output), site.place.read("story"));
+                let shown = format!("{}{}{}", out(&output), err(&output), site.place.read("report"));
                 assert!([64, 69, 77].contains(&code(&output)), "{url}: {output:?}");
                 assert!(!shown.contains("hunter2"), "{url}: {shown}");
             }

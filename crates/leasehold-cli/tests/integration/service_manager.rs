@@ -1,6 +1,6 @@
-//! A service under `leasehold run` speaks with its service manager as if that had started it.
+//! A service under `leasehold run` talks to its service manager as if it were started directly.
 //!
-//! The tests play the part of systemd: its socket for messages, its variables, and descriptor 3.
+//! The tests emulate systemd: its notification socket, its variables, and descriptor 3.
 
 use crate::support::{LONG, Place, code, out};
 use std::env;
@@ -10,15 +10,14 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, id};
 
-/// Marks the process that is the service.
+/// Set in the process that acts as the service.
 const SERVICE: &str = "LEASEHOLD_TEST_SERVICE";
 
-/// Starts a shell, which becomes `leasehold` with the words that follow. Like systemd, it names its
-/// own process in the variables.
+/// Like systemd, puts its own pid into the variables. Then it executes its arguments.
 const MANAGER: &str = "export LISTEN_PID=$$ WATCHDOG_PID=$$ SYSTEMD_EXEC_PID=$$; exec \"$@\"";
 
-/// This is the service. It looks at the variables as `sd_listen_fds` and
-/// `sd_watchdog_enabled` do, and gets descriptor 3 as its standard input.
+/// The service. It checks the variables as `sd_listen_fds` and `sd_watchdog_enabled` do, and gets
+/// descriptor 3 as its standard input.
 #[test]
 #[ignore = "the entry point of a child process"]
 fn service_process() {
@@ -93,7 +92,7 @@ fn variables_that_name_another_process_stay_as_they_are() {
     };
 
     let (variables, own) = lines("");
-    assert_eq!(variables, format!("{own} {own} {own}"), "the command takes the place");
+    assert_eq!(variables, format!("{own} {own} {own}"), "the variables name the command");
     let (variables, _) = lines("env LISTEN_PID=1 WATCHDOG_PID=2 SYSTEMD_EXEC_PID=3");
     assert_eq!(variables, "1 2 3 7");
 }

@@ -1,14 +1,13 @@
-//! Locks that several commands hold, commands that hold several locks, and elections.
+//! Read-write locks, semaphores, runs with several locks, and leader election.
 
 use crate::support::server::Server;
 use crate::support::{Place, Running, code, err, out, until, until_exists};
 use serde_json::Value;
 use std::process::{Output, Stdio};
 
-/// Touches the file in its first argument, and ends once there is a file `go`.
+/// Creates the file named by `$0`, and exits once the file `go` exists.
 const HOLD: &str = "touch $0; until test -e go; do sleep 0.05; done";
 
-/// A store, and a directory whose commands use it.
 struct Site {
     place: Place,
     url: String,
@@ -29,7 +28,7 @@ impl Site {
         self.place.start_command(name, command)
     }
 
-    /// Starts a run with these options, which holds its locks until [`Site::go`].
+    /// Starts a run that holds its locks until [`TestEnv::finish`].
     fn hold(&self, name: &str, options: &[&str]) -> Running {
         let run = self.start(name, &[&["run"], options, &["--", "sh", "-c", HOLD, name]].concat());
         until_exists(&self.place.path(name));
@@ -43,7 +42,7 @@ impl Site {
         });
     }
 
-    /// Ends these runs.
+    /// Lets these runs exit, and checks that they succeed.
     fn go(&self, runs: Vec<Running>) {
         std::fs::write(self.place.path("go"), "").unwrap();
         for mut run in runs {
@@ -53,7 +52,7 @@ impl Site {
     }
 }
 
-/// Runs the same test on a file and on a server.
+/// Runs the test on SQLite and on Redis.
 fn on_each_store(test: impl Fn(&Site)) {
     let place = Place::new();
     let url = place.url();
@@ -109,7 +108,7 @@ fn as_many_hold_as_there_are_permits_and_a_resize_changes_that() {
             let text = site.place.read("three.err");
             text.contains("in use with 4 permits, not 9").then_some(())
         });
-        assert_eq!(site.code(&third), 0, "there are four now");
+        assert_eq!(site.code(&third), 0, "the limit is now four");
         holders.push(site.hold("reader", &["a", "--shared"]));
         until("the other warning", || {
             let text = site.place.read("reader.err");
@@ -200,12 +199,11 @@ fn a_command_holds_several_locks_and_inner_runs_join_each() {
     });
 }
 
-/// Returns `count` lock names.
 fn names(count: usize) -> Vec<String> {
     (0..count).map(|number| format!("account:{number:04}")).collect()
 }
 
-/// Returns how many connections the server has accepted, this one included.
+/// Returns how many connections the server has accepted, including the one for this query.
 fn connections(server: &Server) -> u64 {
     let stats = server.query("INFO stats");
     let count = stats.lines().find_map(|line| line.strip_prefix("total_connections_received:"));
@@ -405,7 +403,7 @@ fn candidates_lead_one_after_the_other_and_again_after_a_loss() {
     });
 }
 
-/// A wait for each lock in turn would take minutes.
+/// Waiting for each lock's release in turn would take minutes.
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn a_frozen_store_does_not_keep_a_run_of_many_locks_alive() {
@@ -416,7 +414,7 @@ fn a_frozen_store_does_not_keep_a_run_of_many_locks_alive() {
         let mut run = place.leasehold(&["run", "--url", &url]);
         run.args((0..200).map(|number| format!("lock{number}"))).args(["--", "sh", "-c", job]);
         let mut run = Running(run.stderr(Stdio::piped()).spawn().unwrap());
-        // The keeper shares this pipe, so it ends with the last process of the run.
+        // The keeper shares this pipe, so it closes when the run's last process exits.
         let mut messages = run.0.stderr.take().unwrap();
         let reader = std::thread::spawn(move || std::io::copy(&mut messages, &mut std::io::sink()));
         until_exists(&place.path("up"));
@@ -428,6 +426,6 @@ fn a_frozen_store_does_not_keep_a_run_of_many_locks_alive() {
             std::fs::write(place.path("end"), "").unwrap();
         }
 
-        until("the end of the run and its keeper", || reader.is_finished().then_some(()));
+        until("the run and its keeper to exit", || reader.is_finished().then_some(()));
     }
 }

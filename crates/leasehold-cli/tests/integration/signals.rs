@@ -1,4 +1,4 @@
-//! Signals: passed on to the command in every phase, and they end a wait.
+//! Signals are forwarded to the command in every phase, and cancel a wait.
 
 use crate::support::{Place, until, until_exists};
 use leasehold_testkit::process::free_port;
@@ -29,7 +29,7 @@ fn each_signal_reaches_the_command() {
     }
 }
 
-/// A service that is stopped as a whole: holder and waiter are told to end at about the same time.
+/// When a whole service is stopped, its holder and its waiter get SIGTERM at about the same time.
 #[test]
 fn a_signal_that_comes_with_the_grant_ends_the_command() {
     let stop_both = || {
@@ -39,7 +39,7 @@ fn a_signal_that_comes_with_the_grant_ends_the_command() {
             let mut holder = place.start("holder", &["run", "a", "--", "sh", "-c", &up]);
             until_exists(&place.path(&format!("up{delay}")));
             let mut waiter = place.start("waiter", &["run", "a", "--", "sleep", "60"]);
-            until("a place in line", || waits_with(&place, 1));
+            until("the waiter", || waits_with(&place, 1));
             holder.signal("TERM");
             std::thread::sleep(Duration::from_millis(delay));
             waiter.signal("TERM");
@@ -89,7 +89,7 @@ fn a_signal_ends_the_wait_at_once_and_withdraws_the_claim() {
         place.output(&["acquire", "a", "--ttl", "1m"]);
         for words in [&["run", "a", "--", "true"][..], &["acquire", "a"]] {
             let mut waiter = place.start("waiter", words);
-            until("a place in line", || waits_with(&place, 1));
+            until("the waiter", || waits_with(&place, 1));
             let begun = Instant::now();
             waiter.signal(signal);
             assert_eq!(waiter.end().code(), Some(expected), "{words:?}");
@@ -107,7 +107,7 @@ fn a_signal_ends_the_wait_for_a_store_that_is_down() {
         "waiter",
         &["run", "a", "--url", &format!("redis://127.0.0.1:{port}"), "--", "true"],
     );
-    until("the first word", || {
+    until("the first message", || {
         place.read("waiter.err").contains("waiting for the store").then_some(())
     });
     waiter.signal("TERM");
@@ -144,7 +144,7 @@ fn signals_to_the_keeper_do_not_keep_it_from_its_duty() {
     assert_eq!(run.end().code(), Some(8), "{}", place.read("run.err"));
 }
 
-/// GitHub's runner cancels a step by a signal to the step's shell alone.
+/// GitHub's runner cancels a step by signalling only the step's shell.
 #[test]
 fn a_cancelled_step_of_each_github_recipe_signals_its_command_and_frees_the_lock() {
     let recipes = [
@@ -156,7 +156,7 @@ fn a_cancelled_step_of_each_github_recipe_signals_its_command_and_frees_the_lock
     assert!(steps.iter().all(|step| step.starts_with("exec leasehold ")), "{steps:?}");
     let (step, _) = steps.last().unwrap().split_once(" -- ").unwrap();
     let place = Place::new();
-    let command = "sh -c 'trap \"touch told; exit 1\" TERM; touch up; sleep 300 & wait'";
+    let command = "sh -c 'trap \"touch term; exit 1\" TERM; touch up; sleep 300 & wait'";
     let step = step.replacen("leasehold", env!("CARGO_BIN_EXE_leasehold"), 1);
     std::fs::write(place.path("step"), format!("{step} -- {command}\n")).unwrap();
     let mut shell = Command::new("bash");
@@ -167,6 +167,6 @@ fn a_cancelled_step_of_each_github_recipe_signals_its_command_and_frees_the_lock
     shell.signal("TERM");
 
     assert_eq!(shell.end().code(), Some(1));
-    assert!(place.path("told").exists());
+    assert!(place.path("term").exists());
     assert_eq!(place.output(&["list", "--json"]).stdout, b"[]\n");
 }

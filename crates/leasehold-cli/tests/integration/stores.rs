@@ -1,4 +1,4 @@
-//! The program behaves the same on every store. Only the URL changes.
+//! The CLI behaves the same on every store: only the URL changes.
 
 use crate::support::agent::Agent;
 use crate::support::metrics::Served;
@@ -39,7 +39,7 @@ fn does_the_same(url: &str) {
     let shell = Shell { place: &place, url };
     let token = ["run", "order:1", "--", "sh", "-c", "echo $LEASEHOLD_TOKEN; exit 3"];
     let (code, first) = shell.run(&token);
-    assert_eq!(code, 3, "the command's own code");
+    assert_eq!(code, 3, "the command's exit code");
     let (_, second) = shell.run(&token);
     assert!(
         first.trim().parse::<u64>().unwrap() < second.trim().parse().unwrap(),
@@ -79,10 +79,10 @@ fn does_the_same(url: &str) {
     assert_eq!(shell.run(&["release", "--force", "order:2"]).0, 0);
     assert_eq!(shell.run(&["inspect", "order:1"]).1, "order:1: free\n");
     let job = ["run", "cron", "--wait", "0s", "--min-hold", "1m", "--", "true"];
-    assert_eq!((shell.run(&job).0, shell.run(&job).0), (0, 75), "its job is done");
+    assert_eq!((shell.run(&job).0, shell.run(&job).0), (0, 75), "the lock is in cooldown");
     let (code, told) = shell.run(&["release", "cron", "--force"]);
     assert!(code == 0 && told.contains("cooldown is cancelled"), "{told}");
-    assert_eq!(shell.run(&job).0, 0, "it is open again");
+    assert_eq!(shell.run(&job).0, 0, "the cooldown was cancelled");
     let doctor = shell.leasehold(&["doctor", "--verbose"]);
     let text = String::from_utf8(doctor.stdout).unwrap();
     assert!(text.contains("ok       lock.mutex: "), "{text}");
@@ -90,7 +90,7 @@ fn does_the_same(url: &str) {
     changes_agents(&place, url);
 }
 
-/// A lock is detached, resumed by a second agent, and freed by the first once the second is dead.
+/// Passes a lock between two agents, and frees the locks of one after it is killed.
 fn changes_agents(place: &Place, url: &str) {
     let [mut first, mut second] = [(); 2].map(|()| Agent::start(place, url));
     let grant = first.acquire(json!({"name": "job"}));
@@ -107,12 +107,12 @@ fn changes_agents(place: &Place, url: &str) {
     assert!(first.free(&second.hello, json!({"job": grant["claim"]}), 0) && first.is_free("job"));
 }
 
-/// Checks a listing of all that a store keeps, after [`does_the_same`].
+/// Checks a listing of the store's contents after [`check_commands`].
 fn has_no_test_lock(listing: &str) {
     assert!(listing.contains("order") && !listing.contains("doctor"), "{listing}");
 }
 
-/// The user at `url` may not create the tables: the last line of the message mends that.
+/// The user at `url` may not create the tables. The error's last line is the SQL that fixes this.
 fn tells_an_administrator_what_to_run(url: &str, query: impl Fn(&str)) {
     let place = Place::new();
     let shell = Shell { place: &place, url };
@@ -126,7 +126,7 @@ fn tells_an_administrator_what_to_run(url: &str, query: impl Fn(&str)) {
     assert_eq!(shell.run(&run).0, 0, "{told}");
 }
 
-/// The server stops to answer while a process holds the lock and another one waits for it.
+/// The server freezes while one process holds the lock and another waits for it.
 fn keeps_its_time_limit(url: &str, signal: impl Fn(Signal)) {
     let place = Place::new();
     let command = |words: &[&str]| {
@@ -147,7 +147,8 @@ fn keeps_its_time_limit(url: &str, signal: impl Fn(Signal)) {
     let took = begun.elapsed();
     signal(Signal::CONT);
     assert!(matches!(code, Some(69 | 75)), "{code:?}");
-    // Without the limit, naming the holder and leaving the queue would take 4 s more. Programs start slowly on a busy machine.
+    // Without the timeout, looking up the holder and leaving the queue would take 4 s more. The
+    // margin allows for a slow start on a busy machine.
     assert!(took < Duration::from_secs(4), "--wait 2s took {took:?}");
     std::fs::write(place.path("go"), "").unwrap();
     assert_eq!(held.end().code(), Some(0), "{}", place.read("held.err"));

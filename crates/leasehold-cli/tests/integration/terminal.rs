@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 
-/// An interactive bash on a terminal of its own.
+/// An interactive bash on its own pseudo-terminal.
 struct Shell {
     keys: File,
     seen: Arc<Mutex<String>>,
@@ -50,7 +50,7 @@ impl Shell {
         self.keys.write_all(keys.as_bytes()).unwrap();
     }
 
-    /// Waits until the terminal shows `text`, after the text that was expected before.
+    /// Waits for `text` after the previous match. Returns the output from there through `text`.
     fn expect(&mut self, text: &str) -> String {
         let from = self.from;
         let (to, shown) = until(&format!("{text:?} after {:?}", self.seen.lock().unwrap()), || {
@@ -139,8 +139,8 @@ fn a_stopped_job_that_is_not_continued_loses_its_command_in_time() {
     shell.expect("up");
     shell.press("\x1a");
     shell.expect("Stopped");
-    let mut rival = place.start("rival", &["run", "a", "--", "flock", "-n", "tree", "true"]);
-    assert_eq!(rival.end().code(), Some(0), "{}", place.read("rival.err"));
+    let mut rival = place.start("waiter", &["run", "a", "--", "flock", "-n", "tree", "true"]);
+    assert_eq!(rival.end().code(), Some(0), "{}", place.read("waiter.err"));
     shell.line("fg; echo \"code $?\"");
     shell.expect("code 70");
 }
@@ -199,7 +199,7 @@ fn ctrl_c_ends_a_loop_whether_its_command_runs_or_waits() {
     place.output(&["acquire", "held", "--ttl", "10m"]);
     let mut shell = Shell::start(&place);
     for step in [
-        // The dash that is `sh` on Debian may miss a signal while it starts a command.
+        // Debian's `sh` is dash, which may miss a signal while it starts a command.
         "$L run a -- bash -c \"echo up-$n; sleep 60\"",
         "$L run held -- true",
         "$L acquire held",
@@ -263,8 +263,7 @@ fn ctrl_z_stops_a_script_as_a_whole_and_fg_continues_it() {
 fn a_command_without_a_shell_that_could_continue_it_is_not_left_stopped() {
     let place = Place::new();
     let mut shell = Shell::start(&place);
-    // The job replaces the shell, so it is the leader of the session. The kernel treats its group
-    // as an orphan.
+    // The job replaces the shell as the session leader, so its process group is orphaned.
     shell.line("exec $L run a -- sh -c 'echo up; read x; echo \"got <$x>\"; sleep 1'");
     shell.expect("up");
     shell.press("\x1a");
@@ -285,7 +284,7 @@ fn a_killed_commands_terminal_modes_are_undone() {
     assert!(!shown.contains("-icanon"), "{shown}");
 }
 
-/// A shell whose runs do without `/proc`, as on macOS.
+/// Starts a shell in which `leasehold` does not use `/proc`, as on macOS.
 fn portable(place: &Place) -> Shell {
     let mut shell = Shell::start(place);
     shell.line("export LEASEHOLD_PORTABLE=1");

@@ -1,5 +1,4 @@
-//! `leasehold top` on a terminal of its own: its display, its keys, and the terminal afterwards.
-//! The terminal is restored however `leasehold top` ends.
+//! `leasehold top` on a pseudo-terminal: its display, its keys, and restoring the terminal on exit.
 
 use crate::support::server::Server;
 use crate::support::{Place, Running, code, err, out, until};
@@ -18,7 +17,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use vt100::Parser;
 
-/// A terminal, the text on it, and its process.
+/// A pseudo-terminal, its captured output, and the process that runs on it.
 struct Terminal {
     keys: Arc<File>,
     side: OwnedFd,
@@ -70,7 +69,7 @@ impl Terminal {
         Terminal { keys, side, seen, process, is_over, watcher }
     }
 
-    /// Closes the terminal, like a closed window.
+    /// Closes the terminal, as closing its window would.
     fn hang_up(self) -> Running {
         self.is_over.store(true, Ordering::Release);
         self.watcher.join().unwrap();
@@ -101,7 +100,7 @@ impl Terminal {
             }
             assert!(
                 begun.elapsed() < crate::support::LONG,
-                "waited in vain for {what} on the screen:\n{text}"
+                "timed out waiting for {what} on the screen:\n{text}"
             );
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -126,10 +125,10 @@ impl Terminal {
         self.is_cooked() && !screen.alternate_screen() && !screen.hide_cursor()
     }
 
-    /// Waits for the end of the process. The terminal must be as it was before.
+    /// Waits until the process has exited and the terminal is restored.
     fn end(&mut self) -> std::process::ExitStatus {
         let status = self.process.end();
-        until("the terminal as it was", || self.is_given_back().then_some(()));
+        until("the terminal to be restored", || self.is_given_back().then_some(()));
         status
     }
 }
@@ -156,7 +155,7 @@ fn watch(mut terminal: &File, seen: &Mutex<Seen>, is_over: &AtomicBool) {
     }
 }
 
-/// Returns bash with the variables that `leasehold` needs in its environment.
+/// Returns a bash command with the environment variables that `leasehold` needs.
 fn bash(place: &Place, words: &[&str]) -> Command {
     let mut bash = Command::new("bash");
     bash.args(["--norc", "--noprofile"]).args(words).current_dir(place.path("")).env("PS1", "$ ");
@@ -177,7 +176,6 @@ fn at(url: &str, mut command: Command) -> Command {
     command
 }
 
-/// Returns the first words of the table's lines, without the heading.
 fn names(text: &str) -> Vec<String> {
     let table = text.lines().skip_while(|line| !line.starts_with("RESOURCE")).skip(1);
     table
@@ -198,7 +196,7 @@ fn wait_in_line(place: &Place, name: &str, count: usize) -> Vec<Running> {
         )
     });
     let waiters: Vec<Running> = waiters.collect();
-    until("the line", || (place.inspect(name)["waiters"].as_array()?.len() == count).then_some(()));
+    until("waiters", || (place.inspect(name)["waiters"].as_array()?.len() == count).then_some(()));
     waiters
 }
 
@@ -221,7 +219,7 @@ fn held_locks_and_waiters_are_shown_and_go_when_they_are_free() {
     assert_eq!(terminal.end().code(), Some(0));
 }
 
-/// Shows a lock at `url` while it is held, with a waiter.
+/// Starts `top`, and checks that it shows a lock with a waiter until the lock is released.
 fn show_a_lock(place: &Place, url: &str) -> Terminal {
     let terminal = Terminal::start(at(url, top(place)));
     terminal.shows("no lock is held");
@@ -294,7 +292,7 @@ fn redis_shows_the_same_and_keeps_nothing_of_it() {
     let server = Server::start(&place, &[]);
     let mut terminal = show_a_lock(&place, &server.url());
     server.query("FLUSHALL");
-    terminal.expect("some looks", |_| server.query("INFO commandstats").contains("cmdstat_zrange"));
+    terminal.expect("a poll", |_| server.query("INFO commandstats").contains("cmdstat_zrange"));
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(server.keys(), [""; 0]);
     terminal.press("q");
@@ -337,7 +335,7 @@ fn rows_are_sorted_as_asked_for() {
     terminal.press("s");
     terminal.expect("by waiters", |text| names(text) == ["b", "a", "c"]);
     terminal.press("r");
-    terminal.expect("the other way round", |text| {
+    terminal.expect("the reverse order", |text| {
         text.contains("sorted by waiters, reversed") && names(text) == ["a", "c", "b"]
     });
     terminal.press("ss");
@@ -376,7 +374,8 @@ fn hand_offs_and_leases_that_ran_out_are_counted() {
     let place = Place::new();
     let terminal = Terminal::start(top(&place));
     terminal.shows("no lock is held");
-    // A lease counts if an inspection falls into its last third. On a busy machine some do not.
+    // An expiry counts only if a poll falls into the lease's last third. A busy machine may miss
+    // it.
     let is_counted = |_| {
         assert_eq!(code(&place.output(&["acquire", "a", "--ttl", "3s"])), 0);
         let text = terminal
@@ -456,9 +455,9 @@ fn a_store_that_was_killed_is_told_and_looked_at_again_when_it_is_back() {
     terminal.shows("1 held");
     server.kill();
     let text = terminal.shows("store down since");
-    assert_eq!(names(&text), ["order:1"], "what was known stays: {text}");
+    assert_eq!(names(&text), ["order:1"], "the last snapshot stays visible: {text}");
     let text = terminal.shows("store down since 2s");
-    assert!(!text.contains("(resource"), "no lock of the user: {text}");
+    assert!(!text.contains("(resource"), "the error must not name a lock: {text}");
     server.restart();
     terminal.expect("the store back", |text| {
         !text.contains("store down") && names(text) == ["order:1"]
@@ -477,7 +476,7 @@ fn a_store_that_was_killed_is_told_and_looked_at_again_when_it_is_back() {
     server.thaw();
     terminal.expect("the store back", |text| !text.contains("store down"));
     terminal.press("\x03");
-    assert_eq!(terminal.end().signal(), Some(libc::SIGINT), "a shell's loop around it ends too");
+    assert_eq!(terminal.end().signal(), Some(libc::SIGINT), "so that a shell loop stops too");
 }
 
 #[test]
@@ -544,7 +543,7 @@ fn a_terminal_that_takes_no_output_does_not_keep_a_signal_from_ending_it() {
     acquire(&place, "a");
     let mut terminal = Terminal::sized(top(&place), (200, 250));
     terminal.shows("1 held");
-    // While this is locked, the terminal is not read. Each new size draws the whole screen.
+    // Holding this mutex stops the reader thread. Each resize redraws the whole screen.
     let seen = Arc::clone(&terminal.seen);
     let stuck = seen.lock().unwrap();
     for at in 0..200 {
@@ -559,7 +558,7 @@ fn a_terminal_that_takes_no_output_does_not_keep_a_signal_from_ending_it() {
     let bytes = seen.lock().unwrap().bytes.clone();
     assert!(
         !String::from_utf8_lossy(&bytes).contains("\x1b[?1049l"),
-        "the terminal took output all the time"
+        "the terminal's output was never blocked"
     );
 }
 
@@ -663,7 +662,7 @@ fn no_color_is_respected() {
         let terminal = Terminal::start(command);
         terminal.shows("1 held");
         let bytes = String::from_utf8_lossy(&terminal.bytes()).into_owned();
-        // Finds every way to set a colour; `39` and `49` are the terminal's default colours.
+        // Matches every SGR code that sets a color. `39` and `49` select the default colors.
         bytes.split("\x1b[").skip(1).filter_map(|rest| rest.split_once('m')).any(|(codes, _)| {
             codes.chars().all(|c| c.is_ascii_digit() || c == ';')
                 && codes

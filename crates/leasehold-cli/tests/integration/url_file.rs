@@ -1,4 +1,4 @@
-//! `--url-file`: a rotated password, any other change, and files that are no files.
+//! `--url-file`: a rotated password, other changes, and pipes and devices instead of files.
 
 use crate::support::{Place, code, err, until, until_exists};
 use leasehold_testkit::redis::RedisServer;

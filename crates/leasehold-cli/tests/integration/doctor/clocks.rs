@@ -1,8 +1,8 @@
-//! What `leasehold doctor` says about the clock and the token counter of a Redis server.
+//! The checks of `leasehold doctor` for the clock and the token counter of a Redis server.
 
 use super::*;
 
-/// Forwards all data, but adds `ahead` seconds to each answer to a single `TIME`.
+/// Starts a proxy that adds `skew` seconds to each unpipelined `TIME` reply. Returns its URL.
 fn with_other_clock(
     server: &Server,
     ahead: std::sync::Arc<std::sync::atomic::AtomicI64>,
@@ -60,7 +60,7 @@ fn a_clock_that_is_off_is_told_and_one_that_jumps_is_a_danger() {
     let report = || Report::of(&doctor_at(&site.place, &url, &["--json"]));
     assert_eq!(report().bad(), [""; 0]);
     for off in [-3600, 30] {
-        // The last run has raised the token counter to the true clock.
+        // The previous run raised the token counter to the real time.
         site.server.query("FLUSHALL");
         ahead.store(off, Ordering::Relaxed);
         let seen = report();
@@ -69,7 +69,7 @@ fn a_clock_that_is_off_is_told_and_one_that_jumps_is_a_danger() {
         assert!(seen.contains(if off < 0 { "behind" } else { "ahead of" }), "{seen}");
     }
     ahead.store(0, Ordering::Relaxed);
-    // Moves the clock forward all the time.
+    // Keep moving the clock forward.
     let done = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
     let (steps, over) = (ahead.clone(), done.clone());
     let stepper = std::thread::spawn(move || {
@@ -97,7 +97,7 @@ fn a_replica_whose_clock_is_off_is_told() {
     let replica = Server::start(&other, &[]);
     let ahead = std::sync::Arc::new(AtomicI64::new(0));
     let url = with_other_clock(&replica, ahead.clone());
-    // The primary names the port that the replica says.
+    // The primary reports the port that the replica announces.
     replica.query(&format!("CONFIG SET replica-announce-port {}", url.rsplit(':').next().unwrap()));
     replica.query(&format!("REPLICAOF 127.0.0.1 {}", site.server.port()));
     until("the replica", || {

@@ -12,7 +12,7 @@ fn report(place: &Place, url: &str) -> Report {
     Report::of(&doctor_at(place, url, &["--json"]))
 }
 
-/// Returns the findings on servers that may lose locks.
+/// Returns the ids of the findings on servers whose settings may lose locks.
 pub fn examine(place: &Place) -> BTreeSet<String> {
     let (postgres, mysql) =
         (PostgresServer::start(), MysqlServer::start_with(&["--log-bin", "--sync-binlog=0"]));

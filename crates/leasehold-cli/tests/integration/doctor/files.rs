@@ -1,4 +1,4 @@
-//! `leasehold doctor` on lock databases that are files.
+//! `leasehold doctor` on SQLite.
 
 use super::{Report, doctor_at, paste};
 use crate::support::{Place, code, until};
@@ -37,7 +37,7 @@ fn a_healthy_file_passes_and_no_file_is_created() {
     assert_eq!(report.severity("sqlite.integrity"), "ok");
     assert_eq!((report.severity("lock.mutex"), report.severity("lock.semaphore")), ("ok", "ok"));
     assert_eq!(listing(), before);
-    // The same holds while the database is in use.
+    // The checks also pass while the database is in use.
     let holder = place.start("holder", &["run", "a", "--ttl", "2s", "--", "sleep", "60"]);
     until("the lock", || (place.inspect("a")["holders"].as_array()?.len() == 1).then_some(()));
     let report = examine(&place);
@@ -127,10 +127,10 @@ fn a_file_that_somebody_holds_up_is_told_in_time() {
     until("the lock", || (place.inspect("a")["holders"].as_array()?.len() == 1).then_some(()));
     let mut rival = Command::new("sqlite3");
     rival.arg(place.path("locks.db")).stdin(std::process::Stdio::piped());
-    let mut rival = place.start_command("rival", rival);
+    let mut rival = place.start_command("sqlite3", rival);
     let mut words = rival.0.stdin.take().unwrap();
     std::io::Write::write_all(&mut words, b"BEGIN IMMEDIATE;\n.print begun\n").unwrap();
-    until("the rival", || place.read("rival.out").contains("begun").then_some(()));
+    until("the transaction", || place.read("sqlite3.out").contains("begun").then_some(()));
     let begun = Instant::now();
     let report = examine(&place);
     assert_eq!(
@@ -155,7 +155,7 @@ fn a_directory_that_is_missing_and_a_link_that_leads_nowhere_are_told() {
     };
     let report = examine("mistyped dir/locks.db");
     assert_eq!((report.code, report.severity("sqlite.file")), (2, "danger"), "{}", report.all);
-    assert!(!place.path("mistyped dir").exists(), "a look makes nothing");
+    assert!(!place.path("mistyped dir").exists(), "doctor must not create the directory");
     paste(report.remedy("sqlite.file"));
     assert_eq!(examine("mistyped dir/locks.db").severity("lock.mutex"), "ok");
     fs::create_dir(place.path("blocked.db-wal")).unwrap();

@@ -1,4 +1,4 @@
-//! Keys of other programs at the names of locks.
+//! Keys of other programs that collide with lock names.
 
 use super::*;
 
@@ -30,13 +30,12 @@ fn keys_of_others_at_locks_names_are_told_and_removed() {
     assert_eq!(site.server.keys(), ["leasehold:lent"]);
     let foreign = site.report();
     assert_eq!(foreign.bad(), ["redis.names.foreign"]);
-    // The command names the store: where it is pasted, another store may be the default.
+    // The remedy names the store, because the user's shell may have another default.
     let expected = format!("leasehold inspect --url {} -- lent", site.server.url());
     assert_eq!(foreign.remedy("redis.names.foreign"), expected);
     site.server.query("DEL leasehold:lent");
     assert_eq!(site.report().bad(), [""; 0]);
-    // Without a prefix, a user shares the names of another library on purpose, so its keys are no
-    // problem.
+    // An empty prefix shares lock names with another library on purpose, so its keys are fine.
     site.server.query("SET lent x PX 600000");
     site.server.query("SET data x");
     let shared =
@@ -49,7 +48,7 @@ fn keys_of_others_at_locks_names_are_told_and_removed() {
         ),
         (vec![], "note", "note")
     );
-    // A hold of ours without its expiry.
+    // A Leasehold hold that has lost its expiry.
     site.server.query("SET leasehold:a 00000000000000010000000000000002+");
     let report = site.report();
     assert!(
@@ -75,7 +74,7 @@ fn ten_thousand_keys_of_others_take_no_long_time() {
         "{check}"
     );
     assert!(check["seen"].as_str().unwrap().contains("more"), "{check}");
-    // These keys do not concern another prefix.
+    // These keys do not affect another prefix.
     let other = Report::of(&doctor_at(
         &site.place,
         &format!("{}?prefix=app*:", site.server.url()),

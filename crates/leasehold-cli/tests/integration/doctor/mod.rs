@@ -16,7 +16,6 @@ use std::fs;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-/// A server, a directory, and `leasehold doctor` for them.
 struct Site {
     place: Place,
     server: Server,
@@ -88,8 +87,7 @@ impl Report {
             .collect()
     }
 
-    /// Returns the findings that are worse than a note. Leaves out those that this host, or its
-    /// load, may have caused.
+    /// Returns the ids of warnings and dangers, except those that this host or its load may cause.
     fn bad(&self) -> Vec<&str> {
         let bad = |check: &&Value| check["severity"] == "warning" || check["severity"] == "danger";
         let ids = self.all["checks"]
@@ -103,7 +101,6 @@ impl Report {
     }
 }
 
-/// Runs the text in a shell.
 fn paste(text: &str) {
     let done = Command::new("sh").args(["-c", text]).output().unwrap();
     let said = format!("{}{}", out(&done), err(&done));
@@ -141,8 +138,8 @@ fn a_server_that_locks_were_used_on_is_healthy_and_its_locks_are_not_disturbed()
         hold.env("LEASEHOLD_URL", site.server.url());
         hold
     });
-    // The client writes its own entries soon after the lock.
-    until("the lock, the token and two entries of the client", || {
+    // The client writes its registry keys shortly after the lock.
+    until("the lock, the token counter and two registry keys", || {
         (site.server.keys().len() == 4).then_some(())
     });
     while holder.0.try_wait().unwrap().is_none() {
@@ -157,7 +154,7 @@ fn a_server_that_locks_were_used_on_is_healthy_and_its_locks_are_not_disturbed()
     assert_eq!(holder.end().code(), Some(0), "{}", site.place.read("holder.err"));
 }
 
-/// Every right that a user of the library needs.
+/// Every command that the library's Redis user must be allowed to run.
 const RIGHTS: &[&str] = &[
     "append",
     "del",
@@ -256,8 +253,8 @@ fn eviction_no_persistence_and_each_missing_right_are_named_and_mended() {
     }
     let mended = site.report_as("app:pw");
     assert_eq!((mended.bad(), mended.code), (vec![], 0), "{}", mended.all);
-    // No key of a trial is left, regardless of the missing right.
-    until("our keys to end", || {
+    // No test key is left behind, whichever permission was missing.
+    until("the test keys to expire", || {
         site.server.keys().iter().all(|key| !key.contains("doctor")).then_some(())
     });
 }
@@ -285,7 +282,7 @@ fn many_missing_rights_are_named_at_once_and_granted_by_one_line_each() {
     for id in ["redis.rights.locks", "redis.rights.keys"] {
         paste(report.remedy(id));
     }
-    // Now the checks run that could not run before.
+    // Each remedy lets more checks run.
     for _ in 0..3 {
         let report = site.report_as("app:pw");
         for id in report.bad() {
@@ -348,7 +345,7 @@ fn settings_that_slow_clients_down_are_warned_of_and_mended() {
     site.server.query("CONFIG SET client-output-buffer-limit \"pubsub 1000 500 1\"");
     site.server.query("CONFIG SET appendfsync no");
     let report = site.report();
-    // So small a buffer also cuts off the clients of the test lock.
+    // A buffer this small also disconnects the clients of the test lock.
     assert_eq!(report.bad(), ["redis.fsync", "redis.pubsub_buffer", "lock.mutex"]);
     assert_eq!(report.severity("redis.idle_timeout"), "ok");
     assert_eq!(report.code, 2);
@@ -485,13 +482,13 @@ fn a_replica_is_told_and_its_primary_says_what_a_fail_over_loses() {
         (primary.severity("redis.replicas"), primary.bad()),
         ("note", vec!["redis.min_replicas"])
     );
-    // With a single replica, its restart would stop all locks.
+    // Requiring the only replica would block all locks whenever it restarts.
     assert!(primary.remedy("redis.min_replicas").starts_with("# add a second replica"));
     site.server.query("CONFIG SET min-replicas-to-write 1");
     assert_eq!(site.report().bad(), [""; 0]);
     replica.freeze();
     site.server.query("CONFIG SET min-replicas-max-lag 1");
-    until("the replica to be told", || {
+    until("the replica warning", || {
         (site.report().severity("redis.replicas") == "warning").then_some(())
     });
     until("the replica to lag", || {
@@ -578,7 +575,7 @@ fn no_password_is_shown_and_a_wrong_one_is_77() {
     assert_eq!(code(&wrong), 77, "{wrong:?}");
     let none = site.doctor(&[]);
     assert_eq!(code(&none), 77, "{none:?}");
-    // A monitoring program gets JSON, with the exit code of the error. People get the message.
+    // Monitoring gets JSON with the error's exit code, and stderr has the message.
     let refused = Report::of(&wrong);
     assert_eq!(
         (refused.severity("store"), refused.all["worst"].as_str()),

@@ -1,4 +1,4 @@
-//! Redis servers that are slow, stopped, gone or full.
+//! Redis servers that are slow, frozen, down or out of connections.
 
 use super::*;
 
@@ -89,7 +89,7 @@ fn a_server_without_connections_left_is_told() {
         until("a full server", || Some(site.doctor(&[])).filter(|output| code(output) == 69));
     assert!(err(&full).contains("too many clients"), "{full:?}");
     others.truncate(17);
-    until("the goodbyes", || (code(&site.doctor(&[])) == 1).then_some(()));
+    until("the disconnects", || (code(&site.doctor(&[])) == 1).then_some(()));
     paste(report.remedy("redis.connections"));
     assert_eq!(site.report().bad(), [""; 0]);
 }

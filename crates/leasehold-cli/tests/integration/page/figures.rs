@@ -1,4 +1,4 @@
-//! The dashboard's figures are true: rates, hold times, the state of a large store, and no false alarms.
+//! The dashboard is accurate: rates, hold times, the state of a large store, and no false alarms.
 
 use super::load::{busy_service, watch};
 use super::{Site, end, hold_many, open};
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Returns the next event of the overview.
+/// Returns the next server-sent event of the overview.
 fn overview(served: &Served) -> Value {
     event(served, "")
 }
@@ -27,14 +27,14 @@ fn event(served: &Served, query: &str) -> Value {
     lines.find_map(|line| serde_json::from_str(line.strip_prefix("data: ")?).ok()).unwrap()
 }
 
-/// Starts a server, and waits for its first listing.
+/// Starts `leasehold serve`, and waits for its first snapshot of the store.
 fn serve(site: &Site) -> Served {
     let served = site.serve(&[]);
     until("a listing", || overview(&served)["store"]["seen"].as_u64());
     served
 }
 
-/// Holds the locks `name(0)`, `name(1)`, … briefly, at most `rate` a second, and counts the holds
+/// Briefly holds the locks `name(0)`, `name(1)`, …, at most `rate` per second, and counts the holds
 /// until the counter is dropped.
 fn hot_service(url: String, rate: u32, name: fn(u64) -> String) -> Arc<AtomicU64> {
     let counter = Arc::new(AtomicU64::new(0));
@@ -174,7 +174,7 @@ fn a_healthy_mixed_workload_raises_no_event_and_no_alert_in_ten_minutes() {
         sleep(Duration::from_secs(5));
         let (metrics, view) = (served.metrics(), overview(&served)["view"].take());
         assert_eq!(view["events"], json!([]));
-        // These are the inputs of the alerts of the group `leasehold-store`.
+        // The alerts of the group `leasehold-store` use these metrics.
         let store = |name| metrics.get(&format!("leasehold_store_{name}"));
         assert_eq!(["up", "deadlocks", "ran_out_total"].map(store), [1.0, 0.0, 0.0]);
         for role in ["leader:mailer", "leader:billing", "leader:scheduler"] {

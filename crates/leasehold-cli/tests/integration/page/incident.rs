@@ -9,10 +9,10 @@ use std::fs;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// The TTL of the job that the outage outlasts.
+/// The TTL of the job whose lease expires during the outage.
 const SHORT_TTL: Duration = Duration::from_secs(10);
 
-/// A store, its dashboard, and the jobs that run until the end.
+/// A store, its dashboard, and the jobs that run until the test finishes.
 struct Stage {
     browser: Browser,
     served: Served,
@@ -51,13 +51,13 @@ fn each_loss_the_deadlock_and_the_outage_are_shown() {
 }
 
 impl Stage {
-    /// Starts a command of `leasehold` that sleeps under its lock, and labels it.
+    /// Starts a labelled `leasehold` command that sleeps under its lock.
     fn start(&self, label: &str, words: &str) -> Running {
         let words = format!("{words} --label {label} -- sleep 600");
         self.site.start(label, &words.split(' ').collect::<Vec<_>>())
     }
 
-    /// Does the same, and waits until the dashboard shows it as a holder.
+    /// Like `start`, but waits until the dashboard shows the holder.
     fn hold(&mut self, label: &str, words: &str) -> Running {
         let holder = self.start(label, words);
         self.browser.expect_in("#locks", &[label]);
@@ -66,7 +66,7 @@ impl Stage {
 
     fn flush(&mut self) -> Running {
         let holder = self.hold("importer-1", "run import:orders");
-        // In a busy store, a new client restores the token counter before `serve` can miss it.
+        // In a busy store, a new client restores the token counter before `serve` sees it missing.
         self.site.redis.query("FLUSHALL\r\nSET \"leasehold:\\x01token\" 1");
         self.browser.expect_in("#events .event", &["Lost import:orders", "lost its data"]);
         holder
@@ -137,7 +137,7 @@ impl Stage {
     fn outage(&mut self) {
         let words = format!("run nightly-backup --ttl {}s", SHORT_TTL.as_secs());
         let mut holder = self.hold("backup-1", &words);
-        // A younger hold might have been released.
+        // The dashboard would assume that a more recent hold may have been released.
         sleep(Duration::from_secs(2));
         let begun = Instant::now();
         self.site.redis.freeze();
@@ -152,14 +152,14 @@ impl Stage {
         self.browser.expect_in("#events .event", &["Lost nightly-backup", "during an outage"]);
         let texts = "[...document.body.innerText.matchAll(/Store was down for (\\d+)s/g)]";
         let longest = self.browser.evaluate(&format!("Math.max(...{texts}.map((it) => it[1]))"));
-        // The request that fails first may have been sent up to its timeout before.
+        // The first failed request may have been sent up to one timeout before the freeze.
         let range = least.as_secs()..=begun.elapsed().as_secs() + 4;
         assert!(range.contains(&longest.as_u64().unwrap()), "{longest} s is not in {range:?}");
         assert_eq!(holder.end().code(), Some(70));
     }
 
     fn expect_metrics(&self) {
-        let metrics = until("an answer of the store", || {
+        let metrics = until("the store to be up", || {
             Some(self.served.metrics()).filter(|all| all.get("leasehold_store_up") == 1.0)
         });
         let losses = ["data_loss", "revoked", "crashed", "outage", "expired"]
@@ -182,7 +182,7 @@ impl Stage {
         ] {
             self.browser.expect_in("#past tr", &row);
         }
-        // It is unknown only if this machine was too slow to reach the store in time.
+        // Its outcome is unknown only if this machine was too slow to reach the store in time.
         self.browser.expect_in("#past tr:not(:has(.lost, .revoked))", &["node-1"]);
         assert_eq!(
             self.browser.evaluate("document.querySelectorAll('#axis .tick').length > 1"),
@@ -191,7 +191,7 @@ impl Stage {
         self.browser.picture("dashboard-lock", "dark");
     }
 
-    /// Version 0.1 refuses a file with other words in these fields.
+    /// Version 0.1 rejects a history file with other values in these fields.
     fn expect_history_in_first_format(&mut self) {
         self.served.end("TERM");
         let file: Value = serde_json::from_str(&self.site.place.read("history.json")).unwrap();
@@ -214,7 +214,7 @@ impl Stage {
     }
 }
 
-/// Returns the process of the command, which is the child of the keeper.
+/// The command is the child of the keeper.
 fn command_of(run: &Running) -> i32 {
     until("the command", || {
         let keepers = children(run.pid()).into_iter();

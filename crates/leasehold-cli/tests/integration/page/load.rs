@@ -1,4 +1,4 @@
-//! The dashboard of a busy and healthy service: no false alarms, and little cost.
+//! The dashboard of a busy and healthy service: no false alarms, and low resource usage.
 
 use super::Site;
 use super::figures::leaders_that_stand_by;
@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 use tokio::sync::oneshot;
 
-/// Two clients with a task for each lock, so each of them always holds some locks and waits for the
-/// other's. They work until the result is dropped.
+/// Starts two clients with one task per lock, so that each always holds some locks and waits for
+/// the others. They run until the returned sender is dropped.
 pub(super) fn busy_service(url: String, locks: u64, hold: Duration) -> oneshot::Sender<()> {
     async fn work(lock: Lock, hold: Duration) {
         loop {
@@ -39,7 +39,7 @@ pub(super) fn busy_service(url: String, locks: u64, hold: Duration) -> oneshot::
     running
 }
 
-/// Reads the stream of the overview, as an open dashboard does.
+/// Consumes the overview's event stream, as an open dashboard does.
 pub(super) fn watch(served: &Served) {
     let mut stream = TcpStream::connect(served.address).unwrap();
     write!(stream, "GET /events HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
@@ -56,7 +56,7 @@ fn a_busy_service_and_standbys_cause_neither_deadlocks_nor_losses() {
     let hand_offs = || served.metrics().get("leasehold_store_hand_offs_total");
     until("hand-offs", || (hand_offs() > 20.0).then_some(()));
 
-    // This is longer than a deadlock takes to be reported.
+    // This is longer than it takes to report a deadlock.
     for _ in 0..15 {
         sleep(Duration::from_secs(1));
         let metrics = served.metrics();
@@ -113,7 +113,7 @@ fn a_nested_run_blocks_a_script_that_waits_for_it_but_not_from_the_background() 
 #[ignore = "run by `cargo xtask test --long`, with an optimized binary"]
 fn a_thousand_busy_locks_take_a_tenth_of_a_core_and_100_mb() {
     let site = Site::new();
-    let program = env::var_os("LEASEHOLD_SHIPPED_PROGRAM").expect("an optimized binary is named");
+    let program = env::var_os("LEASEHOLD_SHIPPED_PROGRAM").expect("an optimized binary's path");
     let mut command = Command::new(program);
     command
         .args(["serve", "--url", &site.redis.url(), "--history"])
@@ -122,12 +122,12 @@ fn a_thousand_busy_locks_take_a_tenth_of_a_core_and_100_mb() {
     watch(&served);
     let _service = busy_service(site.redis.url(), 1000, Duration::from_millis(500));
     let read = |file| fs::read_to_string(format!("/proc/{}/{file}", served.process.pid())).unwrap();
-    // The user and the system time, which Linux counts in hundredths of a second.
+    // User plus system time, which Linux counts in hundredths of a second.
     let cpu = || -> f64 {
         read("stat").split(' ').skip(13).take(2).map(|it| it.parse::<f64>().unwrap() / 100.0).sum()
     };
 
-    // In this time the history fills up and is saved, and Prometheus scrapes five times.
+    // Long enough for the history to fill up and be saved, and for five Prometheus scrapes.
     let (begun, before) = (Instant::now(), cpu());
     let scrapes = [0; 5].map(|_| {
         sleep(Duration::from_secs(15));

@@ -1,4 +1,4 @@
-//! The dashboard of `leasehold serve`: in a real browser, and for requests that must not get through.
+//! The dashboard of `leasehold serve`: in a real browser, and with requests that it must reject.
 
 mod figures;
 mod incident;
@@ -22,7 +22,6 @@ const TOKEN: &str = "correct-horse-battery";
 
 const WIDE: (u32, u32) = (1280, 800);
 
-/// A store, and a server with a page.
 struct Site {
     place: Place,
     redis: Server,
@@ -42,7 +41,8 @@ impl Site {
         self.place.start_command(name, command)
     }
 
-    /// Starts a run that holds or waits for `lock`, under a name for its output.
+    /// Starts a run that holds or waits for `lock`. `name` is its label, and names its output
+    /// files.
     fn run(&self, name: &str, lock: &str) -> Running {
         let words = ["run", lock, "--label", name, "--", "sh", "-c", "echo held; exec sleep 300"];
         self.start(name, &words)
@@ -82,7 +82,6 @@ fn force_release(browser: &mut Browser) {
     browser.evaluate("document.getElementById('go').click()");
 }
 
-/// Ends a run as an operator does, who wants its command to end.
 fn end(mut run: Running) {
     run.signal("TERM");
     run.end();
@@ -93,7 +92,7 @@ fn a_lock_its_hand_off_and_its_expiry_are_shown_at_once() {
     let site = Site::new();
     let served = site.serve(&[]);
     let mut browser = open(&site, &served);
-    // A busy machine may delay one of them.
+    // Take the best of five, since a busy machine may delay any one of them.
     let quickest = (0..5).map(|at| {
         let name = format!("order:{at}");
         let holder = site.run(&name, &name);
@@ -117,7 +116,7 @@ fn a_lock_its_hand_off_and_its_expiry_are_shown_at_once() {
     browser.expect_in("#past tr", &["host-a", "Released"]);
     browser.expect_in("#past tr", &["host-b", "Held"]);
 
-    // The lease has expired if the store shows its last third, and then another holder or none.
+    // A lease counts as expired if a poll sees its last third, and the next another holder or none.
     browser.open(&format!("http://{}/#", served.address));
     site.start("lost", &["acquire", "nightly-report", "--ttl", "15s"]).end();
     browser.expect(&["Lost nightly-report", "expired without a release"]);
@@ -190,7 +189,7 @@ fn hold_many(site: &Site, count: usize) -> (Vec<Guard>, Runtime) {
             let lock = client.mutex(format!("order:{at}")).unwrap();
             guards.push(lock.ttl(Duration::from_secs(3600)).acquire().await.unwrap());
         }
-        // The client notes its locks in the store a moment later.
+        // The client adds its locks to the registry a moment later.
         while !client.list().await.is_ok_and(|all| all.len() == count) {}
         guards
     });
@@ -235,13 +234,13 @@ fn a_page_comes_back_after_its_server_was_away() {
     let mut browser = open(&site, &served);
     browser.expect(&["order:1"]);
     end(holder);
-    until("an end", || {
+    until("an empty table", || {
         browser
             .evaluate("document.querySelector('#locks tbody tr') === null")
             .as_bool()?
             .then_some(())
     });
-    assert!(served.end("TERM") < Duration::from_secs(8), "an open page delays the end");
+    assert!(served.end("TERM") < Duration::from_secs(8), "an open dashboard delays shutdown");
     browser.expect(&["No connection to leasehold serve"]);
 
     let address = served.address.to_string();
@@ -250,7 +249,7 @@ fn a_page_comes_back_after_its_server_was_away() {
     let holder = site.run("second", "order:2");
 
     browser.expect(&["order:2", "Live"]);
-    // The history of the time before is still there.
+    // The history survived the restart.
     browser.open(&format!("http://{address}/#lock=order:1"));
     browser.expect(&["first sh pid", "Median hold", "last 1"]);
     end(holder);
@@ -297,7 +296,7 @@ fn a_lock_that_another_client_has_since_is_not_taken_away() {
     assert!(!holder.has_ended());
 
     let claim = seen["holders"][0]["claim"].as_str().unwrap();
-    until("a look at the holder", || (release(claim) == 200).then_some(()));
+    until("a poll of the holder", || (release(claim) == 200).then_some(()));
     assert_eq!(holder.end().code(), Some(70));
 }
 
@@ -324,7 +323,7 @@ fn pages_of_other_sites_get_neither_the_page_nor_its_data_nor_its_actions() {
     for path in ["/metrics", "/healthz"] {
         assert_eq!(status("GET", path, &[evil, "Origin: http://evil.example"]), 200, "{path}");
     }
-    // A proxy on this host passes on the requests of others.
+    // A proxy on this host forwards requests from other hosts.
     assert_eq!(status("GET", "/doctor", &[&own, "X-Forwarded-For: 10.0.0.7"]), 401);
     assert_eq!(status("GET", "/doctor", &[&own, "X-Forwarded-For: 10.0.0.7", &token]), 200);
     let page = served.send(("GET", "/"), &[&own]);
@@ -378,7 +377,7 @@ fn the_board_and_the_alerts_use_documented_metrics() {
         for rest in text.split("leasehold_").skip(1) {
             let end = rest.find(|c: char| !c.is_ascii_lowercase() && c != '_').unwrap();
             let name = rest[..end].trim_end_matches("_bucket");
-            // A pattern for all of them has no name.
+            // The name is empty in a pattern that matches all metrics.
             assert!(
                 name.is_empty() || documented.contains(&format!("`leasehold_{name}`")),
                 "{name}"
@@ -397,7 +396,7 @@ fn a_stream_of_events_has_no_time_limit() {
     stream.set_read_timeout(Some(LONG)).unwrap();
     write!(stream, "GET /events HTTP/1.1\r\nHost: {}\r\n\r\n", served.address).unwrap();
     let (begun, mut events) = (Instant::now(), 0);
-    // Other connections end after 15 s.
+    // Other connections are closed after 15 s.
     for line in BufReader::new(stream).lines() {
         events += u32::from(line.unwrap().starts_with("data: "));
         if begun.elapsed() > Duration::from_secs(20) {

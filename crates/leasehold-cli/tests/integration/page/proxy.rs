@@ -9,7 +9,7 @@ use std::fs;
 use std::net::TcpStream;
 use std::process::Command;
 
-/// Starts nginx as one process. Under `/locks/` it forwards the `Host` header, under `/bare/` not.
+/// Starts nginx as one process. It forwards the `Host` header under `/locks/`, but not `/bare/`.
 fn nginx(site: &Site, served: &Served) -> (Running, u16) {
     let (port, upstream) = (free_port(), served.address);
     let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];

@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::process::Stdio;
 
-/// No lease ends while a test runs.
+/// Long enough that no lease expires during a test.
 const HOUR_MS: u64 = 3_600_000;
 
 /// A client's connection to an agent.
@@ -33,7 +33,7 @@ impl Session {
         (Session::new(ours), Running(command.spawn().unwrap()))
     }
 
-    /// Sends the first request, with these fields too.
+    /// Sends `hello` with these additional fields.
     fn hello(&mut self, mut request: Value) {
         request["version"] = json!(1);
         let answer = self.ask("hello", request);
@@ -57,7 +57,7 @@ impl Session {
         self.receive(|message| message["id"] == id)
     }
 
-    /// Returns the first message of this kind that was not returned before.
+    /// Returns the first unread message that matches.
     fn receive(&mut self, is_wanted: impl Fn(&Value) -> bool) -> Value {
         loop {
             if let Some(index) = self.unread.iter().position(&is_wanted) {

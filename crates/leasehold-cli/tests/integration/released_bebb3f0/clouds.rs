@@ -1,9 +1,9 @@
-//! The URLs and variables of buckets and Kubernetes.
+//! The URLs and environment variables for object storage and Kubernetes.
 
 use crate::released_bebb3f0::closed_port;
 use crate::support::{Place, code};
 
-/// URLs that are understood. Their server is down, and all credentials are those of the test.
+/// Valid URLs. Their server is down, and all credentials come from the test.
 const URLS: [&str; 9] = [
     "s3://b/app?endpoint=SERVER&region=eu-west-1",
     "s3a://b?endpoint=SERVER&credentials=credentials&profile=other",

@@ -4,7 +4,6 @@ use crate::released_bebb3f0::{CLAIM, has, printed, words};
 use crate::support::{Place, code, err, out, until, until_exists};
 use serde_json::Value;
 
-/// Returns the exit code of a command line.
 fn exit(place: &Place, line: &str) -> i32 {
     code(&place.output(&words(line)))
 }

@@ -1,7 +1,7 @@
-//! A change that breaks this test breaks scripts and clients of users.
+//! A change that breaks these tests breaks users' scripts and clients.
 //!
-//! It uses every command, option, variable, route and message that the program had at commit bebb3f0
-//! beyond `released_f572e2c`, and the output that scripts read. It is never edited.
+//! They use every command, option, variable, route and message that the CLI had at commit bebb3f0
+//! beyond `released_f572e2c`, and the output that scripts parse. They never lose an assertion.
 
 mod agent;
 #[cfg(all(feature = "kubernetes", feature = "objects"))]
@@ -15,25 +15,23 @@ use std::net::SocketAddr;
 use std::process::Output;
 use tokio::net::TcpSocket;
 
-/// Returns the JSON that a command printed.
 fn printed(output: &Output) -> Value {
     assert_eq!(code(output), 0, "{output:?}");
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
 }
 
-/// Checks that an object has each of these keys, which spaces separate.
+/// Checks that an object has each of these space-separated keys.
 fn has(value: &Value, keys: &str) {
     for key in keys.split(' ') {
         assert!(value.get(key).is_some(), "{key} is missing in {value}");
     }
 }
 
-/// Splits a command line at its spaces.
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-/// Returns an address that refuses connections, and the socket that keeps others from taking it.
+/// Returns an address that refuses connections, and the socket that reserves its port.
 fn closed_port() -> (SocketAddr, TcpSocket) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();

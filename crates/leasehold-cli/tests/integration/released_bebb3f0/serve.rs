@@ -10,7 +10,7 @@ use std::net::TcpStream;
 const HOST: &str = "Host: locks.test";
 const TOKEN: &str = "Authorization: Bearer 0123456789abcdef";
 
-/// Starts a server with all its options.
+/// Starts `leasehold serve` with all its options.
 fn start(place: &Place) -> Served {
     std::fs::write(place.path("token"), "0123456789abcdef\n").unwrap();
     let mut line = words("serve --token-file token --allow-release --history history");
@@ -18,11 +18,11 @@ fn start(place: &Place) -> Served {
     Served::start(place, place.leasehold(&line))
 }
 
-/// Returns the first event of a stream that has this text.
+/// Returns the stream's first event that contains `text`.
 fn event(served: &Served, path: &str, text: &str) -> Value {
     let mut socket = TcpStream::connect(served.address).unwrap();
     socket.set_read_timeout(Some(LONG)).unwrap();
-    // HTTP/1.0 has no chunks.
+    // HTTP/1.0 has no chunked encoding.
     write!(socket, "GET {path} HTTP/1.0\r\n{HOST}\r\n{TOKEN}\r\n\r\n").unwrap();
     let mut lines = BufReader::new(socket).lines();
     until("an event", || {

@@ -8,16 +8,15 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// An agent at a socket, with its first connection.
+/// An agent that listens on a socket. Dereferences to its first connection.
 pub struct Agent {
     pub process: Running,
     socket: PathBuf,
     first: Connection,
 }
 
-/// A connection that has said `hello`.
 pub struct Connection {
-    /// The agent's answer.
+    /// The agent's response to `hello`.
     pub hello: Value,
     stream: BufReader<UnixStream>,
     unread: Vec<Value>,
@@ -109,7 +108,7 @@ impl Connection {
         self.ask("resume", json!({"ticket": ticket}))
     }
 
-    /// Frees claims of the agent that has answered this `hello`.
+    /// Frees claims of the agent that sent this `hello` response.
     pub fn free(&mut self, hello: &Value, claims: Value, min_hold_ms: u64) -> bool {
         let mut request = json!({"instance": hello["instance"], "min_hold_ms": min_hold_ms});
         request["claims"] = claims;

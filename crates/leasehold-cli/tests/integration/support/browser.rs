@@ -1,4 +1,4 @@
-//! A real browser without a window, driven by its debugging protocol over a pipe.
+//! A headless Chromium, driven through the DevTools protocol over a pipe.
 
 use super::{LONG, Place, Running};
 use serde_json::{Value, json};
@@ -10,7 +10,6 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The names of the program. Its makers' own build works as well.
 const PROGRAMS: &str = "command -v chromium || command -v google-chrome";
 
 /// A browser with one page.
@@ -20,17 +19,17 @@ pub struct Browser {
     messages: Receiver<Value>,
     last: u64,
     session: Value,
-    /// Errors of scripts, and resources that the page's rules have blocked.
+    /// Script errors, and resources that the content security policy blocked.
     pub errors: Vec<String>,
 }
 
 impl Browser {
-    /// Starts the browser with a page of this size. Its files are in `place`.
+    /// Starts the browser with a viewport of this size, and its files in `dir`.
     pub fn start(place: &Place, (width, height): (u32, u32)) -> Browser {
         let [to, from] = ["browser.to", "browser.from"].map(|name| {
             let path = place.path(name);
             assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
-            // With both sides open, neither waits for the other.
+            // Opening a FIFO for both reading and writing does not block.
             OpenOptions::new().read(true).write(true).open(path).unwrap()
         });
         let mut command = Command::new("sh");
@@ -71,7 +70,6 @@ impl Browser {
         browser
     }
 
-    /// Opens an address.
     pub fn open(&mut self, url: &str) {
         let opened = self.call("Page.navigate", json!({"url": url}));
         assert_eq!(opened["errorText"], Value::Null, "{url}");
@@ -90,8 +88,7 @@ impl Browser {
         self.expect_in("body", texts);
     }
 
-    /// Waits until an element that matches `selector` shows all these texts. Any white space counts as
-    /// one space.
+    /// Waits until an element matching `selector` shows all these texts, with whitespace collapsed.
     pub fn expect_in(&mut self, selector: &str, texts: &[&str]) {
         let elements = format!("[...document.querySelectorAll({})]", json!(selector));
         let read = format!("{elements}.map((it) => it.innerText.replace(/\\s+/g, ' '))");
@@ -106,7 +103,7 @@ impl Browser {
         }
     }
 
-    /// Writes a picture of the whole page in a color scheme, if `LEASEHOLD_PICTURES` names a folder.
+    /// Saves a full-page screenshot in this color scheme, if `LEASEHOLD_PICTURES` names a folder.
     pub fn picture(&mut self, name: &str, scheme: &str) {
         let Some(folder) = std::env::var_os("LEASEHOLD_PICTURES") else { return };
         let features = json!([{"name": "prefers-color-scheme", "value": scheme}]);
@@ -124,7 +121,7 @@ impl Browser {
         assert!(decode.wait().unwrap().success());
     }
 
-    /// Sends an order, and returns its result.
+    /// Calls a DevTools method, and returns its result.
     pub fn call(&mut self, method: &str, parameters: Value) -> Value {
         self.last += 1;
         let mut order = json!({"id": self.last, "method": method, "params": parameters});
@@ -146,7 +143,7 @@ impl Browser {
         let details = &event["params"];
         let is_error = event["method"] == "Runtime.exceptionThrown"
             || event["method"] == "Log.entryAdded" && details["entry"]["level"] == "error";
-        // A server that is away is no error of the page.
+        // An unreachable server is not a bug in the page.
         if is_error && details["entry"]["source"] != "network" {
             self.errors.push(details.to_string());
         }
@@ -155,7 +152,7 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // Its own processes end with it only if it ends by itself.
+        // The browser's child processes exit only if it shuts down cleanly.
         let _ = self.orders.write_all(b"{\"id\":0,\"method\":\"Browser.close\"}\0");
         if !thread::panicking() {
             self.process.end();

@@ -8,32 +8,30 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 
-/// The metrics of a text, line by line.
 pub struct Metrics {
     samples: Vec<Sample>,
 }
 
 impl Metrics {
-    /// Parses the text. Every line must be valid, and no series may occur twice: Prometheus would
-    /// refuse the whole text.
+    /// Panics on an invalid line or a duplicate series, for which Prometheus would reject the
+    /// scrape.
     pub fn parse(text: &str) -> Metrics {
         let lines: Vec<&str> =
             text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
         let series: HashSet<&str> =
             lines.iter().map(|line| line.rsplit_once(' ').unwrap().0).collect();
-        assert_eq!(series.len(), lines.len(), "a series comes twice:\n{text}");
+        assert_eq!(series.len(), lines.len(), "duplicate series:\n{text}");
         let parsed = Scrape::parse(text.lines().map(|line| Ok(line.to_owned()))).unwrap();
         let understood = parsed.samples.iter().map(|sample| match &sample.value {
             Value::Histogram(buckets) => buckets.len(),
             _ => 1,
         });
-        assert_eq!(understood.sum::<usize>(), lines.len(), "a line is not understood:\n{text}");
-        assert!(text.ends_with('\n'), "the last line has no end");
+        assert_eq!(understood.sum::<usize>(), lines.len(), "a line is invalid:\n{text}");
+        assert!(text.ends_with('\n'), "the final newline is missing");
         Metrics { samples: parsed.samples }
     }
 
-    /// Returns the value of the series with exactly this label, or without any; `None` if there is
-    /// none.
+    /// Returns the value of the series that has only this label, or no label for `None`.
     pub fn find(&self, name: &str, label: Option<(&str, &str)>) -> Option<f64> {
         let has = |sample: &&Sample| match label {
             Some((key, value)) => sample.labels.len() == 1 && sample.labels.get(key) == Some(value),
@@ -50,13 +48,11 @@ impl Metrics {
         self.find(name, None).unwrap_or_else(|| panic!("there is no {name}"))
     }
 
-    /// Returns the value for one lock.
     pub fn of(&self, name: &str, resource: &str) -> Option<f64> {
         self.find(name, Some(("resource", resource)))
     }
 }
 
-/// An HTTP answer.
 #[derive(Debug)]
 pub struct Answer {
     pub status: u16,
@@ -71,7 +67,7 @@ pub struct Served {
 }
 
 impl Served {
-    /// Starts the server, which prints its port.
+    /// Starts the server, and reads its address from its stderr.
     pub fn start(place: &Place, mut command: Command) -> Served {
         command.args(["--listen", "127.0.0.1:0"]);
         let process = place.start_command("serve", command);
@@ -87,7 +83,7 @@ impl Served {
         self.send((method, path), &["Host: a"])
     }
 
-    /// Sends a request with these headers. The answer must end.
+    /// Reads until the connection closes, so it must not be used for an event stream.
     pub fn send(&self, (method, path): (&str, &str), headers: &[&str]) -> Answer {
         let mut socket = TcpStream::connect(self.address).unwrap();
         socket.set_read_timeout(Some(super::LONG)).unwrap();
@@ -110,7 +106,7 @@ impl Served {
         Metrics::parse(&answer.body)
     }
 
-    /// Ends the server by this signal, and returns how long that took.
+    /// Stops the server with this signal, and returns how long that took.
     pub fn end(&mut self, signal: &str) -> Duration {
         let begun = std::time::Instant::now();
         self.process.signal(signal);

@@ -1,4 +1,4 @@
-//! Real processes of this program on an embedded store in a directory of its own.
+//! Helpers that run the `leasehold` binary in a temporary directory.
 
 pub mod agent;
 pub mod browser;
@@ -14,7 +14,7 @@ use tempfile::TempDir;
 /// Longer than any step takes on a busy machine.
 pub const LONG: Duration = Duration::from_secs(30);
 
-/// A store, and a directory for files.
+/// A temporary working directory, with an SQLite store in it.
 pub struct Place {
     dir: TempDir,
 }
@@ -28,7 +28,7 @@ impl Place {
         self.dir.path().join(name)
     }
 
-    /// Returns the file's text; empty if there is no file.
+    /// Returns the file's text, or an empty string if it does not exist.
     pub fn read(&self, name: &str) -> String {
         fs::read_to_string(self.path(name)).unwrap_or_default()
     }
@@ -37,8 +37,8 @@ impl Place {
         format!("sqlite:{}", self.path("locks.db").display())
     }
 
-    /// Returns `leasehold` with these words, this store and this directory. It inherits no
-    /// variables of ours.
+    /// Returns a `leasehold` command that uses this directory and its store, and joins no outer
+    /// run.
     pub fn leasehold(&self, words: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_leasehold"));
         command.args(words).current_dir(self.dir.path()).stdin(Stdio::null());
@@ -47,7 +47,6 @@ impl Place {
         command
     }
 
-    /// Runs the command to its end, and returns its output.
     pub fn output(&self, words: &[&str]) -> Output {
         self.leasehold(words).output().unwrap()
     }
@@ -62,14 +61,14 @@ impl Place {
         Running(command.stdout(file("out")).stderr(file("err")).spawn().unwrap())
     }
 
-    /// Returns the output of `inspect --json` for `name`.
+    /// Returns the output of `inspect --json`.
     pub fn inspect(&self, name: &str) -> serde_json::Value {
         let output = self.output(&["inspect", name, "--json"]);
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
     }
 }
 
-/// A process that is killed at the end of the test, if it still runs.
+/// A child process that is killed on drop.
 pub struct Running(pub Child);
 
 impl Running {
@@ -85,12 +84,11 @@ impl Running {
         self.0.try_wait().unwrap().is_some()
     }
 
-    /// Waits for its end.
     pub fn end(&mut self) -> ExitStatus {
-        until("the end of a process", || self.0.try_wait().unwrap())
+        until("the process to exit", || self.0.try_wait().unwrap())
     }
 
-    /// Returns the only child of this process.
+    /// Waits until this process has a child, and returns the child's pid.
     pub fn only_child(&self) -> i32 {
         until("a child", || children(self.pid()).first().copied())
     }
@@ -121,14 +119,14 @@ pub fn children(pid: i32) -> Vec<i32> {
         .collect()
 }
 
-/// Calls `ask` repeatedly until it returns a value.
+/// Calls `poll` until it returns a value. Panics after [`STEP_TIMEOUT`].
 pub fn until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
     let begun = Instant::now();
     loop {
         if let Some(answer) = ask() {
             return answer;
         }
-        assert!(begun.elapsed() < LONG, "waited in vain for {what}");
+        assert!(begun.elapsed() < LONG, "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

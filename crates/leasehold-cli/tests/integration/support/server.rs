@@ -1,4 +1,4 @@
-//! A redis-server for one test, with requests in plain text.
+//! A `redis-server` for one test, queried with inline commands.
 
 use super::Place;
 use leasehold_testkit::redis::RedisServer;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-/// A Redis server with its files in a [`Place`].
+/// A Redis server with its files in a [`TestDir`].
 pub struct Server(RedisServer);
 
 impl Deref for Server {
@@ -27,12 +27,11 @@ impl DerefMut for Server {
 }
 
 impl Server {
-    /// Starts a server with more command-line options.
     pub fn start(place: &Place, options: &[&str]) -> Server {
         Server(RedisServer::start_in(&place.path(""), options))
     }
 
-    /// Returns a URL of this server that falls silent once a request through it has set a lock.
+    /// Returns the URL of a proxy that drops all requests after one of them has set a lock.
     pub fn url_that_falls_silent(&self) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (own, port) = (listener.local_addr().unwrap(), self.port());
@@ -49,12 +48,12 @@ impl Server {
         format!("redis://{own}")
     }
 
-    /// Returns the raw answer to one command of plain words.
+    /// Returns the raw reply to an inline command.
     pub fn query(&self, words: &str) -> String {
         self.ask(words)
     }
 
-    /// Does the same on a server with a password.
+    /// Like `query`, but authenticates first.
     pub fn query_as(&self, password: &str, words: &str) -> String {
         self.ask(&format!("AUTH {password}\r\n{words}"))
     }
@@ -65,14 +64,12 @@ impl Server {
         answer
     }
 
-    /// Returns all keys.
     pub fn keys(&self) -> Vec<String> {
         let answer = self.query("KEYS *");
         answer.lines().skip(1).filter(|line| !line.starts_with('$')).map(str::to_owned).collect()
     }
 }
 
-/// Passes requests on until one of them sets a lock.
 fn pass_on(mut client: TcpStream, mut server: TcpStream, has_lock: &AtomicBool) {
     let mut bytes = [0; 1 << 16];
     while let Ok(count @ 1..) = client.read(&mut bytes) {
