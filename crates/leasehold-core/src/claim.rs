@@ -4,7 +4,7 @@ use alloc::string::String;
 use core::fmt;
 use core::str::FromStr;
 
-static PAIRS: [[u8; 2]; 256] = {
+static HEX_PAIRS: [[u8; 2]; 256] = {
     let digits = b"0123456789abcdef";
     let mut pairs = [[0; 2]; 256];
     let mut byte = 0;
@@ -39,7 +39,7 @@ impl ClaimId {
         let mut digits = [0; 32];
         let bytes = ((u128::from(self.client) << 64) | u128::from(self.serial)).to_be_bytes();
         for (byte, pair) in bytes.into_iter().zip(digits.chunks_exact_mut(2)) {
-            pair.copy_from_slice(&PAIRS[usize::from(byte)]);
+            pair.copy_from_slice(&HEX_PAIRS[usize::from(byte)]);
         }
         digits
     }
@@ -68,14 +68,14 @@ impl FromStr for ClaimId {
 
     /// Accepts only the exact format that `Display` writes.
     fn from_str(text: &str) -> Result<ClaimId, ParseClaimIdError> {
-        let wrong = || ParseClaimIdError(String::from(text));
-        let legal =
+        let invalid = || ParseClaimIdError(String::from(text));
+        let is_valid =
             text.len() == 32 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-        if !legal {
-            return Err(wrong());
+        if !is_valid {
+            return Err(invalid());
         }
-        let half = |digits| u64::from_str_radix(digits, 16).map_err(|_| wrong());
-        Ok(ClaimId::new(half(&text[..16])?, half(&text[16..])?))
+        let parse_half = |digits| u64::from_str_radix(digits, 16).map_err(|_| invalid());
+        Ok(ClaimId::new(parse_half(&text[..16])?, parse_half(&text[16..])?))
     }
 }
 
@@ -157,14 +157,14 @@ mod tests {
     use std::string::ToString;
 
     #[test]
-    fn a_claim_id_is_read_back_as_it_was_written() {
+    fn claim_id_round_trips_through_text() {
         let id = ClaimId::new(0xdead_beef, 7);
         assert_eq!(id.to_string(), "00000000deadbeef0000000000000007");
         assert_eq!(id.to_string().parse(), Ok(id));
     }
 
     #[test]
-    fn other_spellings_of_a_claim_id_are_refused() {
+    fn malformed_claim_ids_are_rejected() {
         for text in [
             "",
             "00000000DEADBEEF0000000000000007",
@@ -176,19 +176,23 @@ mod tests {
     }
 
     #[test]
-    fn a_want_never_exceeds_its_capacity() {
+    fn permits_never_exceed_capacity() {
         assert_eq!(Want::new(0, 1), None);
         assert_eq!(Want::new(2, 1), None);
         assert_eq!(Want::new(1, 1), Some(Want::ALL_OF_ONE));
     }
 
     #[test]
-    fn a_want_follows_another_capacity_and_all_stays_all() {
-        let of = |permits, all, in_use| Want::new(permits, all).unwrap().permits_of(in_use);
-        assert_eq!([of(1, 5, 10), of(3, 5, 2), of(5, 5, 10), of(5, 5, 2)], [1, 2, 10, 2]);
+    fn permits_adapt_to_capacity_in_use() {
+        let permits_of =
+            |permits, capacity, in_use| Want::new(permits, capacity).unwrap().permits_of(in_use);
+        assert_eq!(
+            [permits_of(1, 5, 10), permits_of(3, 5, 2), permits_of(5, 5, 10), permits_of(5, 5, 2)],
+            [1, 2, 10, 2]
+        );
         assert_eq!(Want::ALL_OF_ONE.permits_of(1 << 16), 1 << 16);
         assert_eq!(
-            [of(1, 2, 1 << 16), of(1, 1 << 16, 2)],
+            [permits_of(1, 2, 1 << 16), permits_of(1, 1 << 16, 2)],
             [1 << 16, 1],
             "a semaphore keeps its limit"
         );

@@ -22,12 +22,12 @@ impl Timing {
     /// The holder's deadline for a lease of `ttl`, granted to a request sent at `sent_at`.
     // Safe: the store started to count `ttl` after `sent_at`, and its clock is at most `drift_ppm`
     // faster than the local one.
-    pub fn deadline(self, sent_at: Instant, span: Duration) -> Instant {
+    pub fn deadline(self, sent_at: Instant, ttl: Duration) -> Instant {
         let nanos =
-            span.as_nanos().saturating_mul(u128::from(1_000_000u32.saturating_sub(self.drift_ppm)))
+            ttl.as_nanos().saturating_mul(u128::from(1_000_000u32.saturating_sub(self.drift_ppm)))
                 / 1_000_000;
-        let span = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
-        sent_at + span.saturating_sub(self.margin)
+        let usable = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
+        sent_at + usable.saturating_sub(self.margin)
     }
 }
 
@@ -36,14 +36,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_comes_before_the_stores_own_expiry_under_drift() {
+    fn deadline_precedes_store_expiry_under_drift() {
         let sent_at = Instant::from_nanos(5_000_000_000);
         let deadline = Timing::default().deadline(sent_at, Duration::from_secs(10));
         assert_eq!(deadline.since(sent_at), Duration::from_millis(9_898));
     }
 
     #[test]
-    fn a_lease_shorter_than_the_margin_is_over_at_once() {
+    fn lease_shorter_than_margin_expires_at_once() {
         let sent_at = Instant::from_nanos(7);
         assert_eq!(Timing::default().deadline(sent_at, Duration::from_millis(1)), sent_at);
     }

@@ -183,14 +183,14 @@ mod tests {
     use std::string::ToString;
 
     #[test]
-    fn any_utf8_up_to_512_bytes_is_legal() {
+    fn any_utf8_up_to_512_bytes_is_valid() {
         for name in ["a", "order:123:pay", "ключ ☃", "{a}b}{", " ", &"x".repeat(512)] {
             assert_eq!(ResourceName::new(name).unwrap().as_str(), name);
         }
     }
 
     #[test]
-    fn illegal_names_are_refused_with_a_reason() {
+    fn invalid_names_are_rejected_with_reason() {
         assert_eq!(ResourceName::new(""), Err(NameError::Empty));
         assert_eq!(ResourceName::new(&"é".repeat(257)), Err(NameError::TooLong { bytes: 514 }));
         let error = ResourceName::new("a\nb").unwrap_err();
@@ -202,14 +202,14 @@ mod tests {
     }
 
     #[test]
-    fn the_recommended_form_is_built_from_three_parts() {
+    fn recommended_form_is_built_from_three_parts() {
         assert_eq!(ResourceName::of("order", "123", "pay").unwrap().as_str(), "order:123:pay");
         assert!(ResourceName::of("order", "1:2", "pay").is_err());
         assert!(ResourceName::of("", "1", "pay").is_err());
     }
 
     #[test]
-    fn a_key_always_belongs_to_the_same_stripe() {
+    fn key_always_maps_to_same_stripe() {
         let stock = ResourceName::new("stock:7").unwrap();
         // The hash's published test values, modulo 16 and 1000.
         for (key, stripe) in
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_spread_over_the_stripes() {
+    fn keys_are_spread_evenly_over_stripes() {
         let stock = ResourceName::new("stock:7").unwrap();
         let mut counts = std::collections::BTreeMap::<ResourceName, u32>::new();
         for key in 0..1600 {

@@ -87,25 +87,25 @@ impl HoldPolicy {
     /// # Errors
     /// A [`PolicyError`] that names the first duration that is out of range.
     pub fn check(&self) -> Result<(), PolicyError> {
-        let wrong =
+        let invalid =
             |what, got, at_least, at_most| Err(PolicyError { what, got, at_least, at_most });
         if self.ttl < Self::MIN_TTL || self.ttl > Self::MAX_TTL {
-            return wrong("ttl", self.ttl, Self::MIN_TTL, Self::MAX_TTL);
+            return invalid("ttl", self.ttl, Self::MIN_TTL, Self::MAX_TTL);
         }
-        let shortest = Self::MIN_TTL / 4;
-        if self.longest_beat < shortest {
-            return wrong("longest_beat", self.longest_beat, shortest, Duration::MAX);
+        let min_interval = Self::MIN_TTL / 4;
+        if self.longest_beat < min_interval {
+            return invalid("longest_beat", self.longest_beat, min_interval, Duration::MAX);
         }
         if let Some(max_hold) = self.max_hold
             && max_hold.is_zero()
         {
-            return wrong("max_hold", max_hold, Duration::from_millis(1), Duration::MAX);
+            return invalid("max_hold", max_hold, Duration::from_millis(1), Duration::MAX);
         }
         if self.min_hold > Self::MAX_TTL {
-            return wrong("min_hold", self.min_hold, Duration::ZERO, Self::MAX_TTL);
+            return invalid("min_hold", self.min_hold, Duration::ZERO, Self::MAX_TTL);
         }
         if self.lock_delay > Self::MAX_TTL {
-            return wrong("lock_delay", self.lock_delay, Duration::ZERO, Self::MAX_TTL);
+            return invalid("lock_delay", self.lock_delay, Duration::ZERO, Self::MAX_TTL);
         }
         Ok(())
     }
@@ -152,7 +152,7 @@ mod tests {
     use std::string::ToString;
 
     #[test]
-    fn absurd_spans_are_refused_by_name() {
+    fn out_of_range_durations_are_rejected_by_name() {
         let with = |ttl| HoldPolicy { ttl, ..HoldPolicy::default() };
         for ttl in [Duration::ZERO, Duration::from_millis(399), Duration::from_secs(86_401)] {
             assert_eq!(with(ttl).check().unwrap_err().what, "ttl");
@@ -161,16 +161,16 @@ mod tests {
             with(Duration::ZERO).check().unwrap_err().to_string(),
             "ttl must be at least 400ms and at most 86400s, got 0ns"
         );
-        let endless = HoldPolicy { max_hold: Some(Duration::ZERO), ..HoldPolicy::default() };
-        assert_eq!(endless.check().unwrap_err().what, "max_hold");
+        let zero_hold = HoldPolicy { max_hold: Some(Duration::ZERO), ..HoldPolicy::default() };
+        assert_eq!(zero_hold.check().unwrap_err().what, "max_hold");
         let delay = HoldPolicy { lock_delay: Duration::MAX, ..HoldPolicy::default() };
         assert_eq!(delay.check().unwrap_err().what, "lock_delay");
-        let hasty = HoldPolicy { longest_beat: Duration::ZERO, ..HoldPolicy::default() };
-        assert_eq!(hasty.check().unwrap_err().what, "longest_beat");
+        let zero_interval = HoldPolicy { longest_beat: Duration::ZERO, ..HoldPolicy::default() };
+        assert_eq!(zero_interval.check().unwrap_err().what, "longest_beat");
     }
 
     #[test]
-    fn a_place_never_outlives_the_shortest_ttl() {
+    fn queue_entry_expires_sooner_than_ttl() {
         for ms in [400, 1000, 8000, 86_400_000] {
             let policy = HoldPolicy { ttl: Duration::from_millis(ms), ..HoldPolicy::default() };
             policy.check().unwrap();

@@ -99,20 +99,20 @@ impl Round {
 
     /// The outcome, as soon as the pending votes cannot change it.
     pub fn outcome(&self) -> Option<RoundOutcome> {
-        let (majority, open) = (majority(self.nodes), self.nodes - self.votes.len());
+        let (majority, pending) = (majority(self.nodes), self.nodes - self.votes.len());
         let count = |wanted| self.votes.iter().filter(|vote| **vote == wanted).count();
         let yes = count(Vote::Yes);
         if yes >= majority {
             return Some(RoundOutcome::Granted);
         }
-        if yes + open >= majority {
+        if yes + pending >= majority {
             return None;
         }
-        let (rival, rivals) = self.strongest_rival();
-        if rivals >= majority {
-            return Some(RoundOutcome::Held(rival));
+        let (contender, their_votes) = self.top_contender();
+        if their_votes >= majority {
+            return Some(RoundOutcome::Held(contender));
         }
-        if open > 0 {
+        if pending > 0 {
             return None;
         }
         if count(Vote::Missing) > self.nodes - majority {
@@ -121,34 +121,36 @@ impl Round {
         if yes + count(Vote::TooLow) >= majority {
             return Some(RoundOutcome::TooLow);
         }
-        Some(RoundOutcome::Split { insists: (yes, Some(self.claim)) > (rivals, rival.by), rival })
+        Some(RoundOutcome::Split {
+            insists: (yes, Some(self.claim)) > (their_votes, contender.by),
+            rival: contender,
+        })
     }
 
     /// The competing claim with the most votes, and their number. Its `lease_left` is the time
     /// until enough nodes are free for a majority.
-    fn strongest_rival(&self) -> (Blocker, usize) {
-        let holders = self
-            .votes
-            .iter()
-            .filter_map(|vote| if let Vote::Held(by) = vote { Some(by.by) } else { None });
+    fn top_contender(&self) -> (Blocker, usize) {
+        let holders = self.votes.iter().filter_map(|vote| {
+            if let Vote::Held(blocker) = vote { Some(blocker.by) } else { None }
+        });
         let count = |wanted| holders.clone().filter(|holder| *holder == wanted).count();
         let strongest = holders.clone().map(|holder| (count(holder), holder)).max();
         let Some((nodes, by)) = strongest else { return (Blocker::default(), 0) };
-        let mut free_in: Vec<Option<Duration>> = self.votes.iter().map(free_in).collect();
+        let mut delays: Vec<Option<Duration>> = self.votes.iter().map(time_until_free).collect();
         // A node that has not answered yet may be free.
-        free_in.resize(self.nodes, Some(Duration::ZERO));
+        delays.resize(self.nodes, Some(Duration::ZERO));
         // A lease that never expires sorts last.
-        free_in.sort_by_key(|left| left.unwrap_or(Duration::MAX));
-        let lease_left = free_in.get(majority(self.nodes) - 1).copied().flatten();
+        delays.sort_by_key(|left| left.unwrap_or(Duration::MAX));
+        let lease_left = delays.get(majority(self.nodes) - 1).copied().flatten();
         (Blocker { by, lease_left }, nodes)
     }
 }
 
 /// How soon the node could vote for the claim, according to its vote; `None` means never.
-fn free_in(vote: &Vote) -> Option<Duration> {
+fn time_until_free(vote: &Vote) -> Option<Duration> {
     match vote {
         Vote::Yes | Vote::TooLow => Some(Duration::ZERO),
-        Vote::Held(by) => by.lease_left,
+        Vote::Held(blocker) => blocker.lease_left,
         Vote::Missing => None,
     }
 }
@@ -157,23 +159,23 @@ fn free_in(vote: &Vote) -> Option<Duration> {
 mod tests {
     use super::*;
 
-    const OURS: ClaimId = ClaimId::new(5, 5);
+    const OWN_CLAIM: ClaimId = ClaimId::new(5, 5);
 
-    fn held(by: u64, left_ms: u64) -> Vote {
+    fn held(owner: u64, left_ms: u64) -> Vote {
         Vote::Held(Blocker {
-            by: Some(ClaimId::new(by, by)),
+            by: Some(ClaimId::new(owner, owner)),
             lease_left: Some(Duration::from_millis(left_ms)),
         })
     }
 
     fn outcome(nodes: usize, votes: &[Vote]) -> Option<RoundOutcome> {
-        let mut round = Round::new(OURS, nodes);
+        let mut round = Round::new(OWN_CLAIM, nodes);
         votes.iter().for_each(|vote| round.add(*vote));
         round.outcome()
     }
 
     #[test]
-    fn a_majority_grants_and_half_of_the_nodes_does_not() {
+    fn majority_grants_but_half_does_not() {
         assert_eq!(outcome(3, &[Vote::Yes, Vote::Yes]), Some(RoundOutcome::Granted));
         assert_eq!(
             outcome(5, &[Vote::Yes, Vote::Missing, Vote::Yes, Vote::Missing, Vote::Yes]),
@@ -187,24 +189,24 @@ mod tests {
     }
 
     #[test]
-    fn a_round_is_decided_as_soon_as_another_claim_has_a_majority() {
-        let Some(RoundOutcome::Held(by)) = outcome(3, &[held(1, 70), held(1, 50)]) else {
+    fn round_ends_once_another_claim_has_majority() {
+        let Some(RoundOutcome::Held(blocker)) = outcome(3, &[held(1, 70), held(1, 50)]) else {
             panic!("the third vote changes nothing")
         };
         assert_eq!(
-            (by.by, by.lease_left),
+            (blocker.by, blocker.lease_left),
             (Some(ClaimId::new(1, 1)), Some(Duration::from_millis(50))),
             "the third node may be free"
         );
-        let Some(RoundOutcome::Held(by)) = outcome(3, &[Vote::Yes, held(1, 70), held(1, 50)])
+        let Some(RoundOutcome::Held(blocker)) = outcome(3, &[Vote::Yes, held(1, 70), held(1, 50)])
         else {
             panic!()
         };
-        assert_eq!(by.lease_left, Some(Duration::from_millis(50)), "one more node suffices");
+        assert_eq!(blocker.lease_left, Some(Duration::from_millis(50)), "one more node suffices");
     }
 
     #[test]
-    fn of_several_claims_that_split_the_votes_exactly_one_insists() {
+    fn exactly_one_claim_insists_after_split_vote() {
         let insists = |claim: u64, votes: &[Vote]| {
             let mut round = Round::new(ClaimId::new(claim, claim), 3);
             votes.iter().for_each(|vote| round.add(*vote));
@@ -220,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_low_ballot_and_missing_nodes_are_told_apart() {
+    fn low_ballot_is_distinguished_from_missing_nodes() {
         assert_eq!(
             outcome(3, &[Vote::Yes, Vote::TooLow, Vote::TooLow]),
             Some(RoundOutcome::TooLow)
@@ -237,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn ballots_rise_and_follow_the_fastest_clock() {
+    fn ballots_increase_and_follow_fastest_clock() {
         let (mut ballots, second) = (Ballots::default(), Instant::from_nanos(1_000_000_000));
         ballots.saw(second, 50_000_000);
         let first = ballots.draw(second, 1);

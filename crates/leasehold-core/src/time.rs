@@ -30,8 +30,8 @@ impl Instant {
     }
 
     /// The instant `duration` before this one. Saturates at the clock's origin.
-    pub fn before(self, span: Duration) -> Instant {
-        Instant(self.0.saturating_sub(nanos(span)))
+    pub fn before(self, duration: Duration) -> Instant {
+        Instant(self.0.saturating_sub(saturating_nanos(duration)))
     }
 }
 
@@ -39,8 +39,8 @@ impl Add<Duration> for Instant {
     type Output = Instant;
 
     /// Saturates at [`Instant::FAR`].
-    fn add(self, span: Duration) -> Instant {
-        Instant(self.0.saturating_add(nanos(span)))
+    fn add(self, duration: Duration) -> Instant {
+        Instant(self.0.saturating_add(saturating_nanos(duration)))
     }
 }
 
@@ -50,8 +50,8 @@ impl fmt::Debug for Instant {
     }
 }
 
-fn nanos(span: Duration) -> u64 {
-    u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)
+fn saturating_nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

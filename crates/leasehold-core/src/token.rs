@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_later_epoch_outranks_every_counter() {
+    fn later_epoch_outranks_every_counter() {
         let last = Token::new(0, Token::MAX_COUNTER).unwrap();
         let first = Token::new(1, 1).unwrap();
         assert!(first > last);
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_that_a_store_cannot_count_exactly_is_no_token() {
+    fn out_of_range_epoch_or_counter_is_rejected() {
         assert_eq!(Token::new(0, 0), None);
         assert_eq!(Token::new(0, 1 << 53), None);
         assert_eq!(Token::new(1024, 1), None);

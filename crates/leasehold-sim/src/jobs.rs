@@ -61,8 +61,8 @@ async fn intervene(scene: Rc<Scene>, intervention: Intervention) {
     });
     let name = NAMES[name];
     let result = match action {
-    OperatorAction::Revoke => client.revoke(name, false).await.map(|_| true),
-    OperatorAction::Resize(to) => client.resize(name, to).await.map(|it| it.is_some()),
+        OperatorAction::Revoke => client.revoke(name, false).await.map(|_| true),
+        OperatorAction::Resize(to) => client.resize(name, to).await.map(|it| it.is_some()),
     };
     log(host, format!("{action:?} {name}: {:?}", result.as_ref().map_err(Error::kind)));
     history::with(|history| {
@@ -291,7 +291,8 @@ impl JobTask {
         let options = self.job.options;
         let lock = lock.ttl(options.ttl).min_hold(options.min_hold).lock_delay(options.lock_delay);
         let lock = lock.renew(if options.renews { Renewal::Auto } else { Renewal::Off });
-        let durability = if options.is_durable { Durability::Replicas(1) } else { Durability::Server };
+        let durability =
+            if options.is_durable { Durability::Replicas(1) } else { Durability::Server };
         let lock = lock.durable(durability);
         match options.max_hold.filter(|_| self.scene.control != Some(Control::IgnoredMaxHold)) {
             Some(max_hold) => lock.max_hold(max_hold),

@@ -75,7 +75,11 @@ impl ZookeeperServer {
     fn wait(&self) {
         wait_until("server did not start: ZooKeeper", || {
             let process = self.process.as_ref().unwrap();
-            assert!(process.is_running(), "ZooKeeper exited: {}", text_of(&self.folder.join("log")));
+            assert!(
+                process.is_running(),
+                "ZooKeeper exited: {}",
+                text_of(&self.folder.join("log"))
+            );
             self.status().contains("Mode: ")
         });
     }

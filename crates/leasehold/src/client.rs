@@ -558,8 +558,7 @@ impl ClientBuilder {
         }
         for (what, text) in [("label", &self.label), ("program name", &self.program)] {
             if let Some(length) = text.as_ref().map(String::len).filter(|it| *it > LONGEST_LABEL) {
-                let why =
-                    format!("the {what} must be at most {LONGEST_LABEL} bytes, got {length}");
+                let why = format!("the {what} must be at most {LONGEST_LABEL} bytes, got {length}");
                 return Err(Error::config(why));
             }
         }

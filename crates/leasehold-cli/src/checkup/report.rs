@@ -85,8 +85,8 @@ impl Report {
 
     fn summary(&self, detail: Detail) -> String {
         let counted = |severity, noun: &str| {
-        let count = self.checks.iter().filter(|check| check.severity == severity).count();
-        (count > 0).then(|| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }))
+            let count = self.checks.iter().filter(|check| check.severity == severity).count();
+            (count > 0).then(|| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }))
         };
         let (checks, notes) = (self.checks.len(), counted(Severity::Note, "note"));
         if self.worst < Severity::Warning {

@@ -51,7 +51,11 @@ pub fn acquire(args: Acquire) -> Result<Code, Fault> {
     // A closed pipe is an error too: without the claim id, the lock could not be released.
     if let Err(error) = write_all(&text) {
         let ended = on_runtime(give_back(&answer)).is_ok();
-        let so = if ended { "so the lock was released" } else { "and the lock is held until its TTL expires" };
+        let so = if ended {
+            "so the lock was released"
+        } else {
+            "and the lock is held until its TTL expires"
+        };
         let message = format!("the claim could not be printed ({error}), {so}");
         return Err(Fault::new(exit::UNAVAILABLE, message));
     }

@@ -194,7 +194,7 @@ fn lease_text(holder: &ClaimInfo) -> String {
         _ if holder.foreign.is_some() => format!("{left} left"),
         ClaimState::Live => "renewed until it is released".into(),
         ClaimState::Detached => format!(
-        "expires in {left} if it is not renewed; if you took it, use `leasehold run --claim`"
+            "expires in {left} if it is not renewed; if you took it, use `leasehold run --claim`"
         ),
         _ => format!("expires in {left} at the latest"),
     }

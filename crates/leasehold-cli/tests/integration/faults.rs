@@ -43,7 +43,7 @@ fn try_to_set_up(ttl: &str) -> Option<Fault> {
     }
     let rival =
         place.start("waiter", &["run", "a", "--ttl", "10s", "--", "flock", "-n", "tree", "true"]);
-        let in_line = until("the waiter", || {
+    let in_line = until("the waiter", || {
         let is_in_line = place.inspect("a")["waiters"].as_array()?.len() == 1;
         (is_in_line || holder.has_ended()).then_some(is_in_line)
     });

@@ -131,7 +131,10 @@ fn a_refusal_names_min_hold() {
         assert_eq!(code(&at(place, url, &["run", "cron", "--min-hold", "5m", "--", "true"])), 0);
         let refused = at(place, url, &["run", "cron", "--wait", "0s", "--", "true"]);
         let text = err(&refused);
-        assert!(text.starts_with("leasehold: cron was not granted: in cooldown for 4m 5"), "{text}");
+        assert!(
+            text.starts_with("leasehold: cron was not granted: in cooldown for 4m 5"),
+            "{text}"
+        );
         assert!(text.contains(" more by --min-hold"), "{text}");
     });
 }

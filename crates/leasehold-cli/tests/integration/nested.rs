@@ -94,9 +94,7 @@ fn an_inner_run_ends_with_the_lock_of_the_outer_run() {
     let mut outer = place.start("outer", &["run", "a", "--ttl", "3s", "--", "sh", "-c", script]);
     until_exists(&place.path("in"));
     let mut rival = place.start("waiter", &["run", "a", "--", "flock", "-n", "tree", "true"]);
-    until("the waiter", || {
-        (place.inspect("a")["waiters"].as_array()?.len() == 1).then_some(())
-    });
+    until("the waiter", || (place.inspect("a")["waiters"].as_array()?.len() == 1).then_some(()));
 
     assert_eq!(code(&place.output(&["release", "a", "--force"])), 0);
 
@@ -128,9 +126,7 @@ fn nobody_joins_a_lock_that_is_lost() {
     let mut outer = place.start("outer", &words);
     until_exists(&place.path("in"));
     let mut rival = place.start("waiter", &["run", "a", "--", "sh", "-c", "touch next; sleep 2"]);
-    until("the waiter", || {
-        (place.inspect("a")["waiters"].as_array()?.len() == 1).then_some(())
-    });
+    until("the waiter", || (place.inspect("a")["waiters"].as_array()?.len() == 1).then_some(()));
 
     assert_eq!(code(&place.output(&["release", "a", "--force", "--now"])), 0);
 
@@ -180,9 +176,7 @@ fn a_joiner_ends_its_command_in_time_when_the_outer_run_is_killed() {
     let outer = place.start("outer", &["run", "a", "--ttl", "1s", "--", "sh", "-c", script]);
     until_exists(&place.path("in"));
     let mut rival = place.start("waiter", &["run", "a", "--", "flock", "-n", "tree", "true"]);
-    until("the waiter", || {
-        (place.inspect("a")["waiters"].as_array()?.len() == 1).then_some(())
-    });
+    until("the waiter", || (place.inspect("a")["waiters"].as_array()?.len() == 1).then_some(()));
     outer.signal("KILL");
     assert_eq!(rival.end().code(), Some(0), "{}", place.read("waiter.err"));
 }

@@ -349,7 +349,7 @@ fn clients_that_never_end_their_requests_keep_nobody_else_out() {
     }
     let begun = Instant::now();
     until("a response", || {
-    // Sending single bytes does not extend the request timeout.
+        // Sending single bytes does not extend the request timeout.
         slow.iter_mut().for_each(|client| drop(client.write_all(b"i")));
         let mut asking = TcpStream::connect(served.address).ok()?;
         asking.write_all(b"GET /healthz HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n").ok()?;

@@ -349,7 +349,8 @@ fn no_password_is_ever_shown() {
             with_option[1] = "--url-file";
             with_option[2] = file.to_str().unwrap();
             for output in [by_env, by_option, site.place.output(&with_option)] {
-                let shown = format!("{}{}{}", out(&output), err(&output), site.place.read("report"));
+                let shown =
+                    format!("{}{}{}", out(&output), err(&output), site.place.read("report"));
                 assert!([64, 69, 77].contains(&code(&output)), "{url}: {output:?}");
                 assert!(!shown.contains("hunter2"), "{url}: {shown}");
             }

@@ -102,31 +102,31 @@ impl AccessReply {
 pub struct AccessRecord {
     epoch: u16,
     store: WhichStore,
-    first: String,
+    first_store: String,
     history: String,
     closed_until: Instant,
-    clients: Vec<Entry>,
+    clients: Vec<LeaseEntry>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Entry {
+struct LeaseEntry {
     client: u64,
     number: u64,
     end: Instant,
 }
 
-const NEVER: Instant = Instant::from_nanos(0);
+const NEVER_CLOSED: Instant = Instant::from_nanos(0);
 
 impl Default for AccessRecord {
     /// An unused record. Epoch 0 is reserved for clients without a fallback.
     fn default() -> AccessRecord {
-        let (first, history, clients) = (String::new(), String::new(), Vec::new());
+        let (first_store, history, clients) = (String::new(), String::new(), Vec::new());
         AccessRecord {
             epoch: 1,
             store: WhichStore::First,
-            first,
+            first_store,
             history,
-            closed_until: NEVER,
+            closed_until: NEVER_CLOSED,
             clients,
         }
     }
@@ -136,32 +136,32 @@ impl AccessRecord {
     /// Executes a request at the store's time `now`.
     pub fn apply(&mut self, now: Instant, request: &AccessRequest) -> AccessReply {
         self.clients.retain(|entry| entry.end > now);
-        let own = self.clients.iter().position(|entry| entry.client == request.client);
+        let own_index = self.clients.iter().position(|entry| entry.client == request.client);
         // Ignore a request that arrives after a later one from the same client.
-        if own.is_none_or(|at| self.clients[at].number < request.number) {
-            self.note_history(now, request);
+        if own_index.is_none_or(|at| self.clients[at].number < request.number) {
+            self.detect_failover(now, request);
             match request.wish {
                 AccessWish::Join { store, either } => {
-                    own.map(|at| self.clients.swap_remove(at));
-                    if now >= self.closed_until && self.admits(request, store, either) {
-                        self.enter(now, request);
+                    own_index.map(|at| self.clients.swap_remove(at));
+                    if now >= self.closed_until && self.try_admit(request, store, either) {
+                        self.add_lease(now, request);
                     }
                 }
                 AccessWish::Renew { epoch } if epoch == self.epoch => {
-                    own.map(|at| self.clients.swap_remove(at));
-                    self.enter(now, request);
+                    own_index.map(|at| self.clients.swap_remove(at));
+                    self.add_lease(now, request);
                 }
-                AccessWish::Leave => drop(own.map(|at| self.clients.swap_remove(at))),
+                AccessWish::Leave => drop(own_index.map(|at| self.clients.swap_remove(at))),
                 AccessWish::Renew { .. } | AccessWish::Look => {}
             }
         }
-        let own = self.clients.iter().find(|entry| entry.client == request.client);
+        let own_entry = self.clients.iter().find(|entry| entry.client == request.client);
         AccessReply {
-            granted: own.is_some_and(|entry| entry.number == request.number),
+            granted: own_entry.is_some_and(|entry| entry.number == request.number),
             store: self.store,
             epoch: self.epoch,
-            others: self.clients.len() - usize::from(own.is_some()),
-            first: self.first.clone(),
+            others: self.clients.len() - usize::from(own_entry.is_some()),
+            first: self.first_store.clone(),
             now,
             closed_for: self.closed_until.since(now),
         }
@@ -169,7 +169,7 @@ impl AccessRecord {
 
     /// A failover may have lost access leases and a change of store. So no client may join until
     /// those leases have expired. Only leases of the current epoch can still be renewed.
-    fn note_history(&mut self, now: Instant, request: &AccessRequest) {
+    fn detect_failover(&mut self, now: Instant, request: &AccessRequest) {
         if request.history.is_empty() || self.history == *request.history {
             return;
         }
@@ -180,29 +180,35 @@ impl AccessRecord {
     }
 
     /// True if the client may join. Changes the store only if no other client has an access lease.
-    fn admits(&mut self, request: &AccessRequest, store: WhichStore, either: bool) -> bool {
-        if self.first.is_empty() {
-            self.first = String::from(&*request.first);
+    fn try_admit(
+        &mut self,
+        request: &AccessRequest,
+        store: WhichStore,
+        accepts_either: bool,
+    ) -> bool {
+        if self.first_store.is_empty() {
+            self.first_store = String::from(&*request.first);
         }
-        let same_first = self.first == *request.first;
+        let same_first = self.first_store == *request.first;
         if !self.clients.is_empty() {
-            return same_first && (self.store == store || either);
+            return same_first && (self.store == store || accepts_either);
         }
         if self.store == store && same_first {
             return true;
         }
         // The last possible change must be to the database, where the locks then stay.
-        let last = if store == WhichStore::First { Token::MAX_EPOCH - 1 } else { Token::MAX_EPOCH };
-        if self.epoch >= last {
-            return same_first && either;
+        let max_epoch =
+            if store == WhichStore::First { Token::MAX_EPOCH - 1 } else { Token::MAX_EPOCH };
+        if self.epoch >= max_epoch {
+            return same_first && accepts_either;
         }
         (self.epoch, self.store) = (self.epoch + 1, store);
-        self.first = String::from(&*request.first);
+        self.first_store = String::from(&*request.first);
         true
     }
 
-    fn enter(&mut self, now: Instant, request: &AccessRequest) {
-        self.clients.push(Entry {
+    fn add_lease(&mut self, now: Instant, request: &AccessRequest) {
+        self.clients.push(LeaseEntry {
             client: request.client,
             number: request.number,
             end: now + request.span,
@@ -214,7 +220,7 @@ impl AccessRecord {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct AccessLease {
     access: Option<Access>,
-    number: u64,
+    last_request: u64,
     /// When the last request was sent, until its reply arrives.
     sent_at: Option<Instant>,
 }
@@ -245,13 +251,13 @@ impl AccessLease {
 
     /// Records that a request is sent now, and returns its number. Joining or leaving ends the
     /// access lease, so do either only after all holds of the process have ended.
-    pub fn send(&mut self, now: Instant, wish: AccessWish) -> u64 {
-        if !matches!(wish, AccessWish::Renew { .. } | AccessWish::Look) {
+    pub fn send(&mut self, now: Instant, operation: AccessWish) -> u64 {
+        if !matches!(operation, AccessWish::Renew { .. } | AccessWish::Look) {
             self.access = None;
         }
-        self.number += 1;
+        self.last_request += 1;
         self.sent_at = Some(now);
-        self.number
+        self.last_request
     }
 
     /// Handles the reply to request `number`, unless a later request was sent since.
@@ -260,13 +266,13 @@ impl AccessLease {
         &mut self,
         number: u64,
         reply: &AccessReply,
-        (timing, span): (Timing, Duration),
+        (timing, duration): (Timing, Duration),
     ) {
-        let Some(sent_at) = self.sent_at.take_if(|_| number == self.number) else { return };
+        let Some(sent_at) = self.sent_at.take_if(|_| number == self.last_request) else { return };
         if !reply.granted {
             return;
         }
-        let end = timing.deadline(sent_at, span);
+        let end = timing.deadline(sent_at, duration);
         // Only a renewal finds an existing lease, and it is granted only in the same epoch.
         let end = self.access.map_or(end, |access| access.end.max(end));
         self.access = Some(Access { store: reply.store, epoch: reply.epoch, end });

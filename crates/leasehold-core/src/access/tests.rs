@@ -10,29 +10,29 @@ use std::vec;
 
 /// Fixed: a tick moves all other instants back, so that equal situations are equal states.
 const NOW: Instant = Instant::from_nanos(1 << 40);
-const TICK: Duration = Duration::from_secs(1);
-const ACCESS: Duration = TICK;
+const TICK_DURATION: Duration = Duration::from_secs(1);
+const ACCESS_TTL: Duration = TICK_DURATION;
 const TIMING: Timing = Timing { drift_ppm: 0, margin: Duration::ZERO };
-const CHANGES: u16 = 1;
+const MAX_STORE_CHANGES: u16 = 1;
 
 /// The protocol, and each way to weaken it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Rules {
+enum Variant {
     Protocol,
     /// "The first store does not reply, so acquire the lock in the second."
     NoAccessLeases,
-    HoldsOutliveTheAccessLease,
-    AccessIsGivenUpByAHolder,
-    AccessCountsFromTheReply,
-    TheStoreChangesUnderOthers,
-    GrantsOfEarlierEpochsCount,
+    HoldOutlivesAccess,
+    LeaveWhileHolding,
+    CountFromReply,
+    SwitchWhileInUse,
+    AcceptOldEpochs,
 }
 
 /// A claim in flight to a store or, once granted, back from it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Claim {
     epoch: u16,
-    left: u8,
+    ttl: u8,
     granted: bool,
 }
 
@@ -40,7 +40,7 @@ struct Claim {
 struct StoreHold {
     store: usize,
     epoch: u16,
-    left: u8,
+    ttl: u8,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -49,7 +49,7 @@ struct ProcessState {
     request: Option<AccessRequest>,
     reply: Option<(u64, AccessReply)>,
     /// A request that its sender gave up on, and that may still arrive.
-    late: Option<AccessRequest>,
+    abandoned: Option<AccessRequest>,
     claims: [Option<Claim>; 2],
     hold: Option<StoreHold>,
 }
@@ -60,138 +60,142 @@ struct SearchState {
     record: AccessRecord,
     /// The holder in each store, and its remaining ticks.
     locks: [Option<(usize, u8)>; 2],
-    granted_in: u16,
+    max_grant_epoch: u16,
     /// In ticks.
-    lease: u8,
+    lock_ttl: u8,
     /// How many more access requests may be abandoned and arrive late.
-    late: u8,
+    max_late: u8,
 }
 
 fn index(store: WhichStore) -> usize {
     usize::from(store == WhichStore::Second)
 }
 
-fn tick(left: u8) -> Option<u8> {
-    left.checked_sub(1).filter(|left| *left > 0)
+fn count_down(ttl: u8) -> Option<u8> {
+    ttl.checked_sub(1).filter(|ttl| *ttl > 0)
 }
 
 impl SearchState {
-    fn next(&self, rules: Rules) -> Vec<SearchState> {
-        let mut all = vec![self.later(rules)];
-        for at in 0..self.processes.len() {
-            self.access_steps(rules, at, &mut all);
+    fn successors(&self, variant: Variant) -> Vec<SearchState> {
+        let mut states = vec![self.after_tick(variant)];
+        for id in 0..self.processes.len() {
+            self.access_steps(variant, id, &mut states);
             for store in 0..2 {
-                self.claim_steps(rules, (at, store), &mut all);
+                self.claim_steps(variant, (id, store), &mut states);
             }
-            if self.processes[at].hold.is_some() {
-                all.push(self.with(at, |process| process.hold = None));
+            if self.processes[id].hold.is_some() {
+                states.push(self.with(id, |process| process.hold = None));
             }
         }
-        all.retain(|next| next != self && next.record.epoch <= 1 + CHANGES);
-        all
+        states.retain(|next| next != self && next.record.epoch <= 1 + MAX_STORE_CHANGES);
+        states
     }
 
-    fn with(&self, at: usize, change: impl FnOnce(&mut ProcessState)) -> SearchState {
+    fn with(&self, id: usize, change: impl FnOnce(&mut ProcessState)) -> SearchState {
         let mut next = self.clone();
-        change(&mut next.processes[at]);
+        change(&mut next.processes[id]);
         next
     }
 
-    fn later(&self, rules: Rules) -> SearchState {
+    fn after_tick(&self, variant: Variant) -> SearchState {
         let mut next = self.clone();
         for entry in &mut next.record.clients {
-            entry.end = entry.end.before(TICK);
+            entry.end = entry.end.before(TICK_DURATION);
         }
         next.record.clients.retain(|entry| entry.end > NOW);
         for process in &mut next.processes {
             let lease = &mut process.lease;
-            lease.sent_at = lease.sent_at.map(|at| at.before(TICK)).filter(|at| *at + ACCESS > NOW);
-            if lease.sent_at.is_none() && rules != Rules::AccessCountsFromTheReply {
+            lease.sent_at = lease
+                .sent_at
+                .map(|at| at.before(TICK_DURATION))
+                .filter(|at| *at + ACCESS_TTL > NOW);
+            if lease.sent_at.is_none() && variant != Variant::CountFromReply {
                 process.reply = None;
             }
             lease.access = lease
                 .access
-                .map(|access| Access { end: access.end.before(TICK), ..access })
+                .map(|access| Access { end: access.end.before(TICK_DURATION), ..access })
                 .filter(|access| access.end > NOW);
             process.hold = process
                 .hold
                 .take()
-                .and_then(|hold| Some(StoreHold { left: tick(hold.left)?, ..hold }));
+                .and_then(|hold| Some(StoreHold { ttl: count_down(hold.ttl)?, ..hold }));
             for claim in &mut process.claims {
                 // A claim that is too old to count may still arrive.
                 *claim = claim
                     .take()
-                    .map(|claim| Claim { left: claim.left.saturating_sub(1), ..claim })
-                    .filter(|claim| !claim.granted || claim.left > 0);
+                    .map(|claim| Claim { ttl: claim.ttl.saturating_sub(1), ..claim })
+                    .filter(|claim| !claim.granted || claim.ttl > 0);
             }
         }
-        next.locks = next.locks.map(|lock| lock.and_then(|(by, left)| Some((by, tick(left)?))));
+        next.locks =
+            next.locks.map(|lock| lock.and_then(|(owner, ttl)| Some((owner, count_down(ttl)?))));
         next
     }
 
-    fn access_steps(&self, rules: Rules, at: usize, all: &mut Vec<SearchState>) {
-        let process = &self.processes[at];
-        let free = process.hold.is_none() || rules == Rules::AccessIsGivenUpByAHolder;
-        let mut wishes = Vec::new();
-        if free && rules != Rules::NoAccessLeases {
-            wishes.push(AccessWish::Join { store: WhichStore::First, either: true });
-            wishes.push(AccessWish::Join { store: WhichStore::Second, either: false });
-            wishes.extend(process.lease.access(NOW).map(|_| AccessWish::Leave));
+    fn access_steps(&self, variant: Variant, id: usize, states: &mut Vec<SearchState>) {
+        let process = &self.processes[id];
+        let may_leave = process.hold.is_none() || variant == Variant::LeaveWhileHolding;
+        let mut operations = Vec::new();
+        if may_leave && variant != Variant::NoAccessLeases {
+            operations.push(AccessWish::Join { store: WhichStore::First, either: true });
+            operations.push(AccessWish::Join { store: WhichStore::Second, either: false });
+            operations.extend(process.lease.access(NOW).map(|_| AccessWish::Leave));
         }
-        wishes.extend(
+        operations.extend(
             process.lease.access(NOW).map(|access| AccessWish::Renew { epoch: access.epoch }),
         );
-        for wish in wishes {
-            let mut world = self.clone();
-            if let Some(request) = world.processes[at].request.take() {
+        for operation in operations {
+            let mut state = self.clone();
+            if let Some(request) = state.processes[id].request.take() {
                 // The previous request is abandoned, and may still arrive.
-                let Some(late) = self.late.checked_sub(1) else { continue };
-                (world.late, world.processes[at].late) = (late, Some(request));
+                let Some(max_late) = self.max_late.checked_sub(1) else { continue };
+                (state.max_late, state.processes[id].abandoned) = (max_late, Some(request));
             }
-            all.push(world.with(at, |process| {
+            states.push(state.with(id, |process| {
                 process.reply = None;
-                let number = process.lease.send(NOW, wish);
+                let number = process.lease.send(NOW, operation);
                 process.request = Some(AccessRequest {
-                    client: at as u64,
+                    client: id as u64,
                     number,
                     first: "".into(),
-                    wish,
-                    span: ACCESS,
+                    wish: operation,
+                    span: ACCESS_TTL,
                     history: "".into(),
                 });
             }));
         }
         if process.request.is_some() || process.reply.is_some() {
-            all.push(self.with(at, |process| (process.request, process.reply) = (None, None)));
+            states.push(self.with(id, |process| (process.request, process.reply) = (None, None)));
         }
         if let Some(request) = &process.request {
-            let mut next = self.with(at, |process| process.request = None);
-            next.processes[at].reply = Some((request.number, next.execute(rules, request)));
-            all.push(next);
+            let mut next = self.with(id, |process| process.request = None);
+            next.processes[id].reply = Some((request.number, next.execute(variant, request)));
+            states.push(next);
         }
-        if let Some(request) = &process.late {
-            let mut next = self.with(at, |process| process.late = None);
-            next.execute(rules, request);
-            all.push(next);
+        if let Some(request) = &process.abandoned {
+            let mut next = self.with(id, |process| process.abandoned = None);
+            next.execute(variant, request);
+            states.push(next);
         }
         if let Some((number, reply)) = &process.reply {
-            all.push(self.with(at, |process| {
+            states.push(self.with(id, |process| {
                 process.reply = None;
-                if rules == Rules::AccessCountsFromTheReply {
+                if variant == Variant::CountFromReply {
                     process.lease.sent_at = Some(NOW);
                 }
-                process.lease.answered(*number, reply, (TIMING, ACCESS));
+                process.lease.answered(*number, reply, (TIMING, ACCESS_TTL));
             }));
         }
     }
 
-    fn execute(&mut self, rules: Rules, request: &AccessRequest) -> AccessReply {
+    fn execute(&mut self, variant: Variant, request: &AccessRequest) -> AccessReply {
         let others = self.record.clients.clone();
-        if rules == Rules::TheStoreChangesUnderOthers {
+        if variant == Variant::SwitchWhileInUse {
             self.record.clients.retain(|entry| entry.client == request.client);
         }
         let reply = AccessReply { others: 0, ..self.record.apply(NOW, request) };
-        if rules == Rules::TheStoreChangesUnderOthers {
+        if variant == Variant::SwitchWhileInUse {
             self.record
                 .clients
                 .extend(others.into_iter().filter(|entry| entry.client != request.client));
@@ -199,67 +203,73 @@ impl SearchState {
         reply
     }
 
-    fn claim_steps(&self, rules: Rules, (at, store): (usize, usize), all: &mut Vec<SearchState>) {
-        let process = &self.processes[at];
+    fn claim_steps(
+        &self,
+        variant: Variant,
+        (id, store): (usize, usize),
+        states: &mut Vec<SearchState>,
+    ) {
+        let process = &self.processes[id];
         let access = process.lease.access(NOW);
-        let here = access.filter(|access| index(access.store) == store);
-        let fits = process.hold.as_ref().is_none_or(|hold| hold.store == store);
+        let usable = access.filter(|access| index(access.store) == store);
+        let same_store = process.hold.as_ref().is_none_or(|hold| hold.store == store);
         let Some(claim) = &process.claims[store] else {
-            if fits && (here.is_some() || rules == Rules::NoAccessLeases) {
-                let epoch = here.map_or(0, |access| access.epoch);
-                all.push(self.with(at, |process| {
-                    process.claims[store] = Some(Claim { epoch, left: self.lease, granted: false })
+            if same_store && (usable.is_some() || variant == Variant::NoAccessLeases) {
+                let epoch = usable.map_or(0, |access| access.epoch);
+                states.push(self.with(id, |process| {
+                    process.claims[store] =
+                        Some(Claim { epoch, ttl: self.lock_ttl, granted: false })
                 }));
             }
-            if process.hold.is_none() && self.locks[store].is_some_and(|(by, _)| by == at) {
+            if process.hold.is_none() && self.locks[store].is_some_and(|(owner, _)| owner == id) {
                 // The release may arrive at any time after the hold has ended.
                 let mut next = self.clone();
                 next.locks[store] = None;
-                all.push(next);
+                states.push(next);
             }
             return;
         };
-        let mut next = self.with(at, |process| process.claims[store] = None);
-        all.push(next.clone());
+        let mut next = self.with(id, |process| process.claims[store] = None);
+        states.push(next.clone());
         if !claim.granted {
-            if self.locks[store].is_none_or(|(by, _)| by == at) {
-                next.locks[store] = Some((at, self.lease));
-                next.processes[at].claims[store] =
-                    Some(Claim { granted: true, ..claim.clone() }).filter(|claim| claim.left > 0);
-                all.push(next);
+            if self.locks[store].is_none_or(|(owner, _)| owner == id) {
+                next.locks[store] = Some((id, self.lock_ttl));
+                next.processes[id].claims[store] =
+                    Some(Claim { granted: true, ..claim.clone() }).filter(|claim| claim.ttl > 0);
+                states.push(next);
             }
             return;
         }
-        let any = access.map_or(Duration::ZERO, |access| access.end.since(NOW));
-        let left = match rules {
-            Rules::NoAccessLeases => Duration::MAX,
-            Rules::GrantsOfEarlierEpochsCount => any,
+        let any_epoch = access.map_or(Duration::ZERO, |access| access.end.since(NOW));
+        let access_left = match variant {
+            Variant::NoAccessLeases => Duration::MAX,
+            Variant::AcceptOldEpochs => any_epoch,
             _ => process.lease.left(NOW, claim.epoch),
         };
-        let ticks = u8::try_from(left.as_secs()).unwrap_or(u8::MAX);
-        let bound = if rules == Rules::HoldsOutliveTheAccessLease && ticks > 0 {
-            claim.left
+        let ticks = u8::try_from(access_left.as_secs()).unwrap_or(u8::MAX);
+        let hold_ttl = if variant == Variant::HoldOutlivesAccess && ticks > 0 {
+            claim.ttl
         } else {
-            claim.left.min(ticks)
+            claim.ttl.min(ticks)
         };
-        if fits && bound > 0 {
-            let left = process.hold.as_ref().map_or(bound, |hold| hold.left.max(bound));
-            next.processes[at].hold = Some(StoreHold { store, epoch: claim.epoch, left });
-            all.push(next);
+        if same_store && hold_ttl > 0 {
+            let ttl = process.hold.as_ref().map_or(hold_ttl, |hold| hold.ttl.max(hold_ttl));
+            next.processes[id].hold = Some(StoreHold { store, epoch: claim.epoch, ttl });
+            states.push(next);
         }
     }
 
     /// Returns the invariant that this state violates, given the previous state.
-    fn fault(&mut self, before: &SearchState) -> Option<&'static str> {
+    fn violation(&mut self, before: &SearchState) -> Option<&'static str> {
         if self.processes.iter().all(|process| process.hold.is_some()) {
             return Some("two holders");
         }
         for (process, old) in self.processes.iter().zip(&before.processes) {
             if let (Some(hold), None) = (&process.hold, &old.hold) {
-                if hold.epoch < self.granted_in {
+                if hold.epoch < self.max_grant_epoch {
                     return Some("token decreased");
                 }
-                self.granted_in = hold.epoch;
+                self.max_grant_epoch = hold.epoch;
             }
         }
         None
@@ -267,28 +277,28 @@ impl SearchState {
 
     /// This state with the two processes swapped.
     fn mirrored(&self) -> SearchState {
-        let mut world = self.clone();
-        world.processes.swap(0, 1);
-        for process in &mut world.processes {
-            for request in process.request.iter_mut().chain(&mut process.late) {
+        let mut state = self.clone();
+        state.processes.swap(0, 1);
+        for process in &mut state.processes {
+            for request in process.request.iter_mut().chain(&mut process.abandoned) {
                 request.client = 1 - request.client;
             }
         }
-        world.record.clients.iter_mut().for_each(|entry| entry.client = 1 - entry.client);
-        world.record.clients.reverse();
-        world.locks = world.locks.map(|lock| lock.map(|(by, left)| (1 - by, left)));
-        world
+        state.record.clients.iter_mut().for_each(|entry| entry.client = 1 - entry.client);
+        state.record.clients.reverse();
+        state.locks = state.locks.map(|lock| lock.map(|(owner, ttl)| (1 - owner, ttl)));
+        state
     }
 
     /// Only the order of a process's request numbers matters.
-    fn simplify(&mut self) {
+    fn normalize(&mut self) {
         self.record.clients.sort_by_key(|entry| entry.client);
-        for (at, process) in self.processes.iter_mut().enumerate() {
-            let entry = self.record.clients.iter_mut().find(|entry| entry.client == at as u64);
-            let mut numbers: Vec<&mut u64> = vec![&mut process.lease.number];
+        for (id, process) in self.processes.iter_mut().enumerate() {
+            let entry = self.record.clients.iter_mut().find(|entry| entry.client == id as u64);
+            let mut numbers: Vec<&mut u64> = vec![&mut process.lease.last_request];
             numbers.extend(entry.map(|entry| &mut entry.number));
             numbers.extend(process.request.as_mut().map(|request| &mut request.number));
-            numbers.extend(process.late.as_mut().map(|request| &mut request.number));
+            numbers.extend(process.abandoned.as_mut().map(|request| &mut request.number));
             numbers.extend(process.reply.as_mut().map(|(number, _)| number));
             let mut sorted: Vec<u64> = numbers.iter().map(|number| **number).collect();
             sorted.sort_unstable();
@@ -301,18 +311,18 @@ impl SearchState {
 }
 
 /// Visits every reachable state. Returns the first violation and the number of states.
-fn search(rules: Rules, (lease, late): (u8, u8)) -> (Option<&'static str>, usize) {
-    let start = SearchState { lease, late, ..SearchState::default() };
+fn search(variant: Variant, (lock_ttl, max_late): (u8, u8)) -> (Option<&'static str>, usize) {
+    let start = SearchState { lock_ttl, max_late, ..SearchState::default() };
     // Store only hashes: the states themselves would take gigabytes.
     let hasher = RandomState::new();
     let mut seen = HashSet::from([hasher.hash_one(&start)]);
     let mut queue = VecDeque::from([start]);
-    while let Some(world) = queue.pop_front() {
-        for mut next in world.next(rules) {
-            if let Some(fault) = next.fault(&world) {
-                return (Some(fault), seen.len());
+    while let Some(state) = queue.pop_front() {
+        for mut next in state.successors(variant) {
+            if let Some(broken) = next.violation(&state) {
+                return (Some(broken), seen.len());
             }
-            next.simplify();
+            next.normalize();
             if seen.insert(hasher.hash_one(&next).min(hasher.hash_one(next.mirrored()))) {
                 queue.push_back(next);
             }
@@ -322,35 +332,35 @@ fn search(rules: Rules, (lease, late): (u8, u8)) -> (Option<&'static str>, usize
 }
 
 #[test]
-fn the_protocol_never_lets_two_hold() {
+fn protocol_never_allows_two_holders() {
     // Leases of 2 ticks, or late requests, give 10 times as many states and no violation.
-    let (fault, states) = search(Rules::Protocol, (1, 0));
-    assert_eq!(fault, None);
+    let (broken, states) = search(Variant::Protocol, (1, 0));
+    assert_eq!(broken, None);
     assert!(states > 100_000, "only {states} states were searched");
 }
 
 #[test]
-fn each_weaker_protocol_is_caught() {
+fn every_weakened_protocol_is_caught() {
     let weaker = [
-        (Rules::NoAccessLeases, "two holders"),
-        (Rules::HoldsOutliveTheAccessLease, "two holders"),
-        (Rules::AccessIsGivenUpByAHolder, "two holders"),
-        (Rules::AccessCountsFromTheReply, "two holders"),
-        (Rules::TheStoreChangesUnderOthers, "two holders"),
-        (Rules::GrantsOfEarlierEpochsCount, "token decreased"),
+        (Variant::NoAccessLeases, "two holders"),
+        (Variant::HoldOutlivesAccess, "two holders"),
+        (Variant::LeaveWhileHolding, "two holders"),
+        (Variant::CountFromReply, "two holders"),
+        (Variant::SwitchWhileInUse, "two holders"),
+        (Variant::AcceptOldEpochs, "token decreased"),
     ];
-    for (rules, fault) in weaker {
-        assert_eq!(search(rules, (2, 0)).0, Some(fault), "{rules:?}");
+    for (variant, expected) in weaker {
+        assert_eq!(search(variant, (2, 0)).0, Some(expected), "{variant:?}");
     }
 }
 
-fn request(number: u64, client: u64, wish: AccessWish) -> AccessRequest {
+fn request(number: u64, client: u64, operation: AccessWish) -> AccessRequest {
     AccessRequest {
         client,
         number,
         first: "redis://a".into(),
-        wish,
-        span: TICK * 60,
+        wish: operation,
+        span: TICK_DURATION * 60,
         history: "1".into(),
     }
 }
@@ -360,7 +370,7 @@ fn join(store: WhichStore) -> AccessWish {
 }
 
 #[test]
-fn after_the_last_change_locks_stay_in_the_database() {
+fn locks_stay_in_database_after_last_change() {
     let mut record = AccessRecord::default();
     let mut number = 0;
     let mut change = |store| {
@@ -381,7 +391,7 @@ fn after_the_last_change_locks_stay_in_the_database() {
 }
 
 #[test]
-fn a_request_that_comes_behind_a_later_one_does_nothing() {
+fn out_of_order_request_is_ignored() {
     let mut record = AccessRecord::default();
     assert!(record.apply(NOW, &request(2, 1, join(WhichStore::Second))).granted);
     for late in [join(WhichStore::First), AccessWish::Leave] {
@@ -392,30 +402,31 @@ fn a_request_that_comes_behind_a_later_one_does_nothing() {
 }
 
 #[test]
-fn after_a_fail_over_of_the_database_all_access_leases_end_before_a_new_one_is_granted() {
+fn database_failover_blocks_joins_until_leases_expire() {
     let mut record = AccessRecord::default();
-    let after = |request| AccessRequest { history: "2".into(), ..request };
+    let failed_over = |request| AccessRequest { history: "2".into(), ..request };
     assert!(record.apply(NOW, &request(1, 1, join(WhichStore::First))).granted);
-    let refused = record.apply(NOW, &after(request(1, 2, join(WhichStore::First))));
-    assert_eq!((refused.granted, refused.closed_for), (false, TICK * 60));
+    let rejected = record.apply(NOW, &failed_over(request(1, 2, join(WhichStore::First))));
+    assert_eq!((rejected.granted, rejected.closed_for), (false, TICK_DURATION * 60));
     let text = record.write(NOW);
     let mut record = AccessRecord::read(&text, NOW).unwrap();
-    let mut grants = |ticks: u32, next| record.apply(NOW + TICK * ticks, &after(next)).granted;
+    let mut grants =
+        |ticks: u32, next| record.apply(NOW + TICK_DURATION * ticks, &failed_over(next)).granted;
     assert!(grants(1, request(2, 1, AccessWish::Renew { epoch: 1 })));
     assert!(!grants(59, request(2, 2, join(WhichStore::First))));
     assert!(grants(60, request(3, 2, join(WhichStore::First))));
 }
 
 #[test]
-fn a_record_is_read_with_the_requests_that_were_appended() {
+fn read_applies_appended_requests() {
     let mut record = AccessRecord::default();
     record.apply(NOW, &request(1, 1, join(WhichStore::Second)));
     let mut text = record.write(NOW);
-    let wishes = [join(WhichStore::Second), AccessWish::Renew { epoch: 2 }, AccessWish::Leave];
-    for (number, wish) in (1..).zip(wishes) {
-        let request = request(number, 2, wish);
+    let operations = [join(WhichStore::Second), AccessWish::Renew { epoch: 2 }, AccessWish::Leave];
+    for (number, operation) in (1..).zip(operations) {
+        let request = request(number, 2, operation);
         text += &alloc::format!("+{} {}", number * 1_000_000, request.line());
-        record.apply(NOW + TICK * number as u32, &request);
+        record.apply(NOW + TICK_DURATION * number as u32, &request);
         assert_eq!(AccessRecord::read(&text, NOW), Ok(record.clone()), "{text}");
     }
     assert!(AccessRecord::read("2 later", NOW).is_err());

@@ -10,7 +10,7 @@
 //! Times are microseconds from the time of the write. The last line is a request that was appended
 //! `OFFSET` later, which a reader executes. Readers skip unknown lines and extra fields.
 
-use super::{AccessRecord, AccessRequest, AccessWish, Entry, NEVER, WhichStore};
+use super::{AccessRecord, AccessRequest, AccessWish, LeaseEntry, NEVER_CLOSED, WhichStore};
 use crate::table::TextError;
 use crate::time::Instant;
 use alloc::format;
@@ -24,7 +24,8 @@ const FORMAT: u32 = 1;
 impl AccessRecord {
     /// Encodes the record, with times relative to `base`. Expired leases are omitted.
     pub fn write(&self, base: Instant) -> String {
-        let mut text = format!("{FORMAT} {} {} {}\n", self.epoch, digit(self.store), self.first);
+        let mut text =
+            format!("{FORMAT} {} {} {}\n", self.epoch, to_digit(self.store), self.first_store);
         if !self.history.is_empty() {
             // Writing to a string cannot fail.
             let _ =
@@ -48,9 +49,9 @@ impl AccessRecord {
     /// A [`TextError`] if the text is malformed or has a newer format.
     pub fn read(text: &str, base: Instant) -> Result<AccessRecord, TextError> {
         let mut lines = text.lines();
-        let Some(first) = lines.next() else { return Ok(AccessRecord::default()) };
-        let mut fields = first.split_ascii_whitespace();
-        let format = next(&mut fields)?;
+        let Some(header) = lines.next() else { return Ok(AccessRecord::default()) };
+        let mut fields = header.split_ascii_whitespace();
+        let format = parse_next(&mut fields)?;
         if format != FORMAT {
             return Err(if format > FORMAT {
                 TextError::Newer { format }
@@ -58,31 +59,35 @@ impl AccessRecord {
                 TextError::Malformed
             });
         }
-        let (epoch, store) = (next(&mut fields)?, store(fields.next())?);
+        let (epoch, store) = (parse_next(&mut fields)?, parse_store(fields.next())?);
         let mut record = AccessRecord {
             epoch,
             store,
-            first: name(&mut fields).into(),
+            first_store: next_name(&mut fields).into(),
             ..AccessRecord::default()
         };
         for line in lines {
             let mut fields = line.get(1..).unwrap_or_default().split_ascii_whitespace();
             match line.as_bytes().first() {
                 Some(b'd') => {
-                    record.history = name(&mut fields).into();
-                    record.closed_until = Some(span(&mut fields)?)
-                        .filter(|span| !span.is_zero())
-                        .map_or(NEVER, |span| base + span);
+                    record.history = next_name(&mut fields).into();
+                    record.closed_until = Some(parse_micros(&mut fields)?)
+                        .filter(|delay| !delay.is_zero())
+                        .map_or(NEVER_CLOSED, |delay| base + delay);
                 }
                 Some(b'c') => {
-                    let (client, number) = (next(&mut fields)?, next(&mut fields)?);
-                    record.clients.push(Entry { client, number, end: base + span(&mut fields)? });
+                    let (client, number) = (parse_next(&mut fields)?, parse_next(&mut fields)?);
+                    record.clients.push(LeaseEntry {
+                        client,
+                        number,
+                        end: base + parse_micros(&mut fields)?,
+                    });
                 }
                 Some(b'+') => {
                     // Negative if the store's clock went back.
-                    let offset: i64 = next(&mut fields)?;
+                    let offset: i64 = parse_next(&mut fields)?;
                     let now = base + Duration::from_micros(offset.try_into().unwrap_or(0));
-                    record.apply(now, &request(&mut fields)?);
+                    record.apply(now, &parse_request(&mut fields)?);
                 }
                 _ => {}
             }
@@ -94,15 +99,15 @@ impl AccessRecord {
 impl AccessRequest {
     /// Encodes this request as a line to append to the record's text, after `+OFFSET `.
     pub fn line(&self) -> String {
-        let wish = match self.wish {
-            AccessWish::Join { store, either: false } => format!("{}", digit(store)),
-            AccessWish::Join { store, either: true } => format!("{}?", digit(store)),
+        let operation = match self.wish {
+            AccessWish::Join { store, either: false } => format!("{}", to_digit(store)),
+            AccessWish::Join { store, either: true } => format!("{}?", to_digit(store)),
             AccessWish::Renew { epoch } => format!("r{epoch}"),
             AccessWish::Leave => "leave".into(),
             AccessWish::Look => "look".into(),
         };
         format!(
-            "{} {} {} {wish} {} {}\n",
+            "{} {} {} {operation} {} {}\n",
             self.client,
             self.number,
             self.span.as_micros(),
@@ -112,47 +117,49 @@ impl AccessRequest {
     }
 }
 
-fn request(fields: &mut SplitAsciiWhitespace<'_>) -> Result<AccessRequest, TextError> {
-    let (client, number, span) = (next(fields)?, next(fields)?, span(fields)?);
-    let wish = fields.next().ok_or(TextError::Malformed)?;
-    let wish = match wish.strip_prefix('r') {
+fn parse_request(fields: &mut SplitAsciiWhitespace<'_>) -> Result<AccessRequest, TextError> {
+    let (client, number, span) = (parse_next(fields)?, parse_next(fields)?, parse_micros(fields)?);
+    let field = fields.next().ok_or(TextError::Malformed)?;
+    let operation = match field.strip_prefix('r') {
         Some(epoch) => {
             AccessWish::Renew { epoch: epoch.parse().map_err(|_| TextError::Malformed)? }
         }
-        None if wish == "leave" => AccessWish::Leave,
-        None if wish == "look" => AccessWish::Look,
-        None => AccessWish::Join { store: store(wish.get(..1))?, either: wish.ends_with('?') },
+        None if field == "leave" => AccessWish::Leave,
+        None if field == "look" => AccessWish::Look,
+        None => {
+            AccessWish::Join { store: parse_store(field.get(..1))?, either: field.ends_with('?') }
+        }
     };
     Ok(AccessRequest {
         client,
         number,
-        first: name(fields).into(),
-        wish,
+        first: next_name(fields).into(),
+        wish: operation,
         span,
-        history: name(fields).into(),
+        history: next_name(fields).into(),
     })
 }
 
-fn next<T: FromStr>(fields: &mut SplitAsciiWhitespace<'_>) -> Result<T, TextError> {
+fn parse_next<T: FromStr>(fields: &mut SplitAsciiWhitespace<'_>) -> Result<T, TextError> {
     fields.next().and_then(|field| field.parse().ok()).ok_or(TextError::Malformed)
 }
 
-fn span(fields: &mut SplitAsciiWhitespace<'_>) -> Result<Duration, TextError> {
-    next(fields).map(Duration::from_micros)
+fn parse_micros(fields: &mut SplitAsciiWhitespace<'_>) -> Result<Duration, TextError> {
+    parse_next(fields).map(Duration::from_micros)
 }
 
-fn name<'a>(fields: &mut SplitAsciiWhitespace<'a>) -> &'a str {
+fn next_name<'a>(fields: &mut SplitAsciiWhitespace<'a>) -> &'a str {
     fields.next().unwrap_or_default()
 }
 
-fn digit(store: WhichStore) -> char {
+fn to_digit(store: WhichStore) -> char {
     match store {
         WhichStore::First => '1',
         WhichStore::Second => '2',
     }
 }
 
-fn store(digit: Option<&str>) -> Result<WhichStore, TextError> {
+fn parse_store(digit: Option<&str>) -> Result<WhichStore, TextError> {
     match digit {
         Some("1") => Ok(WhichStore::First),
         Some("2") => Ok(WhichStore::Second),

@@ -22,10 +22,10 @@
 //! - a request that times out has an unknown outcome, and is retried with its id and a new number;
 //! - `Done` is emitted exactly once, as the last event.
 
-mod ask;
-mod end;
+mod acquire;
 mod hold;
 mod parts;
+mod release;
 #[cfg(test)]
 mod tests;
 
@@ -37,13 +37,13 @@ use crate::request::{
 };
 use crate::time::Instant;
 use crate::token::Token;
+use acquire::Acquiring;
 use alloc::collections::VecDeque;
-use ask::Asking;
 use core::fmt;
 use core::time::Duration;
-use end::Ending;
 use hold::Hold;
-use parts::{Call, Jitter, SentAsks};
+use parts::{Call, Jitter, SentClaims};
+use release::Releasing;
 
 /// What the state machine needs to know about an engine's error.
 pub trait RequestError: Clone {
@@ -238,13 +238,13 @@ pub enum Released<E> {
 /// documentation says how to drive it.
 #[derive(Debug)]
 pub struct Holder<E> {
-    start: Start,
+    params: Start,
     phase: Phase<E>,
-    calls: Calls,
-    sent_asks: SentAsks,
+    calls: PendingCalls,
+    sent_claims: SentClaims,
     jitter: Jitter,
     events: VecDeque<Event<E>>,
-    last_no: u32,
+    last_req_no: u32,
 }
 
 impl Start {
@@ -256,18 +256,18 @@ impl Start {
 
 #[derive(Debug)]
 enum Phase<E> {
-    Asking(Asking<E>),
+    Acquiring(Acquiring<E>),
     Held(Hold),
     /// The loss was reported. The machine waits until the task releases the lock.
     Lost {
-        by_time: bool,
+        is_expired: bool,
     },
-    Ending(Ending),
+    Releasing(Releasing),
     Done,
 }
 
 #[derive(Debug, Default)]
-struct Calls {
+struct PendingCalls {
     claim: Option<Call>,
     renew: Option<Call>,
     release: Option<Call>,
@@ -275,21 +275,21 @@ struct Calls {
 
 impl<E: RequestError> Holder<E> {
     /// Creates a holder, which sends its first request after [`Start::pause`].
-    pub fn new(start: Start, now: Instant) -> Holder<E> {
+    pub fn new(params: Start, now: Instant) -> Holder<E> {
         Holder {
-            start,
-            phase: Phase::Asking(Asking::new(now + start.pause)),
-            calls: Calls::default(),
-            sent_asks: SentAsks::default(),
-            jitter: Jitter::new(start.seed),
+            params,
+            phase: Phase::Acquiring(Acquiring::new(now + params.pause)),
+            calls: PendingCalls::default(),
+            sent_claims: SentClaims::default(),
+            jitter: Jitter::new(params.seed),
             events: VecDeque::new(),
-            last_no: 0,
+            last_req_no: 0,
         }
     }
 
     /// The id of this attempt.
     pub fn claim(&self) -> ClaimId {
-        self.start.claim
+        self.params.claim
     }
 
     /// Until when the holder may assume that it holds the lock; `None` unless it holds.
@@ -301,21 +301,21 @@ impl<E: RequestError> Holder<E> {
     }
 
     #[cfg(test)]
-    fn awaits(&self, no: ReqNo) -> bool {
+    fn is_awaiting(&self, no: ReqNo) -> bool {
         let in_flight = [self.calls.claim, self.calls.renew, self.calls.release];
         in_flight.iter().flatten().any(|call| call.no == no)
     }
 
     /// True while a release or a withdrawal is in progress.
     pub fn is_ending(&self) -> bool {
-        matches!(self.phase, Phase::Ending(_))
+        matches!(self.phase, Phase::Releasing(_))
     }
 
     /// The token of the hold; `None` unless a grant was reported and is still valid.
     #[cfg(test)]
     fn token(&self) -> Option<Token> {
         match &self.phase {
-            Phase::Held(hold) if hold.told => Some(hold.token),
+            Phase::Held(hold) if hold.is_reported => Some(hold.token),
             _ => None,
         }
     }
@@ -325,11 +325,11 @@ impl<E: RequestError> Holder<E> {
     }
 
     /// True while other tasks of the process may still get the lock through this claim.
-    pub(crate) fn is_open(&self) -> bool {
+    pub(crate) fn is_shareable(&self) -> bool {
         match &self.phase {
-            Phase::Asking(_) => true,
+            Phase::Acquiring(_) => true,
             Phase::Held(hold) => !hold.detaching,
-            Phase::Lost { .. } | Phase::Ending(_) | Phase::Done => false,
+            Phase::Lost { .. } | Phase::Releasing(_) | Phase::Done => false,
         }
     }
 
@@ -339,18 +339,18 @@ impl<E: RequestError> Holder<E> {
     }
 
     /// The send time of the last successful renewal, if its reply said that no other claim waits.
-    pub(crate) fn alone_at(&self) -> Option<Instant> {
+    pub(crate) fn uncontended_at(&self) -> Option<Instant> {
         match &self.phase {
-            Phase::Held(hold) => hold.alone_at(),
+            Phase::Held(hold) => hold.uncontended_at(),
             _ => None,
         }
     }
 
     /// Why no grant was reported yet. `None` before the first result, or if the claim holds.
-    pub(crate) fn obstacle(&self) -> Option<Failed<E>> {
+    pub(crate) fn failure_reason(&self) -> Option<Failed<E>> {
         match &self.phase {
-            Phase::Asking(asking) if asking.answered => Some(asking.obstacle()),
-            Phase::Held(hold) => hold.obstacle(),
+            Phase::Acquiring(acquiring) if acquiring.has_result => Some(acquiring.failure_reason()),
+            Phase::Held(hold) => hold.failure_reason(),
             _ => None,
         }
     }
@@ -358,12 +358,12 @@ impl<E: RequestError> Holder<E> {
     /// True if the claim holds, unless it found the lock free and still waits for the renewal that
     /// reports the grant.
     pub(crate) fn shows_contention(&self) -> bool {
-        matches!(&self.phase, Phase::Held(hold) if hold.told || !hold.is_uncontended)
+        matches!(&self.phase, Phase::Held(hold) if hold.is_reported || !hold.is_uncontended)
     }
 
     /// The lease terms to send to the store.
     pub fn terms(&self) -> LeaseTerms {
-        let policy = &self.start.policy;
+        let policy = &self.params.policy;
         LeaseTerms {
             ttl: policy.ttl,
             lock_delay: policy.lock_delay,
@@ -374,17 +374,17 @@ impl<E: RequestError> Holder<E> {
 
     /// Processes an input.
     pub fn handle(&mut self, now: Instant, input: Input<E>) {
-        self.pass_time(now);
+        self.advance_time(now);
         match input {
-            Input::AskAgain => self.ask_again(now),
+            Input::AskAgain => self.retry_pending(now),
             Input::Cancel => self.cancel(now),
             Input::Detach => self.detach(now),
-            Input::Granted(grant) => self.pushed(now, grant),
-            Input::HandOn => self.hand_on(now),
+            Input::Granted(grant) => self.on_pushed_grant(now, grant),
+            Input::HandOn => self.hand_off(now),
             Input::Refresh => self.refresh(now),
             Input::Release => self.release(now),
-            Input::Reply(no, reply) => self.answered(now, no, reply),
-            Input::Revoked => self.revoked(now),
+            Input::Reply(no, reply) => self.on_reply(now, no, reply),
+            Input::Revoked => self.on_revoked(now),
             Input::Tick => {}
         }
     }
@@ -392,23 +392,25 @@ impl<E: RequestError> Holder<E> {
     /// The next request to send now, if any.
     pub fn poll_request(&mut self, now: Instant) -> Option<Request> {
         let verb = match &self.phase {
-            Phase::Asking(asking) if self.calls.claim.is_none() && asking.next_ask <= now => {
-                self.next_ask()
+            Phase::Acquiring(acquiring)
+                if self.calls.claim.is_none() && acquiring.next_send <= now =>
+            {
+                self.claim_request()
             }
             Phase::Held(hold)
                 if self.calls.renew.is_none() && hold.next_renew.is_some_and(|at| at <= now) =>
             {
-                self.next_renewal()?
+                self.renew_request()?
             }
-            Phase::Ending(ending)
+            Phase::Releasing(releasing)
                 if self.calls.release.is_none()
-                    && ending.next_release.is_some_and(|at| at <= now) =>
+                    && releasing.next_release.is_some_and(|at| at <= now) =>
             {
-                Verb::Release { keep: ending.keep }
+                Verb::Release { keep: releasing.cooldown }
             }
             _ => return None,
         };
-        Some(self.stamp(now, verb))
+        Some(self.register_request(now, verb))
     }
 
     /// The next event, if any.
@@ -420,69 +422,69 @@ impl<E: RequestError> Holder<E> {
     pub fn poll_wake(&self) -> Option<Instant> {
         let in_flight = [self.calls.claim, self.calls.renew, self.calls.release];
         let io = in_flight.iter().flatten().map(|call| call.io_deadline).min();
-        let own = match &self.phase {
-            Phase::Asking(asking) => self.wake_of_asking(asking),
-            Phase::Held(hold) => Some(hold.wake(self.calls.renew.is_some())),
-            Phase::Ending(ending) => ending.wake(self.calls.release.is_some()),
+        let timer = match &self.phase {
+            Phase::Acquiring(acquiring) => self.acquiring_wake(acquiring),
+            Phase::Held(hold) => Some(hold.next_wake(self.calls.renew.is_some())),
+            Phase::Releasing(releasing) => releasing.next_wake(self.calls.release.is_some()),
             Phase::Lost { .. } | Phase::Done => None,
         };
-        match (io, own) {
-            (Some(io), Some(own)) => Some(io.min(own)),
+        match (io, timer) {
+            (Some(io), Some(timer)) => Some(io.min(timer)),
             (one, other) => one.or(other),
         }
     }
 
-    fn pass_time(&mut self, now: Instant) {
+    fn advance_time(&mut self, now: Instant) {
         // Invariant: past the deadline, the loss is reported before any other event.
         if let Phase::Held(hold) = &self.phase
             && now >= hold.deadline
         {
-            let why = if hold.renewing() { LostWhy::Expired } else { LostWhy::Ended };
-            self.lose(now, why);
+            let reason = if hold.is_renewing() { LostWhy::Expired } else { LostWhy::Ended };
+            self.mark_lost(now, reason);
         }
-        self.expire_calls(now);
+        self.time_out_calls(now);
         match &mut self.phase {
-            Phase::Asking(_) => self.give_up_in_time(now),
+            Phase::Acquiring(_) => self.check_wait_timeout(now),
             Phase::Held(hold) => {
-                hold.keep_max_hold(&self.start, now);
-                if hold.falls_in_doubt(now) {
+                hold.enforce_max_hold(&self.params, now);
+                if hold.try_enter_doubt(now) {
                     self.events.push_back(Event::InDoubt);
                 }
             }
-            Phase::Ending(ending) if now >= ending.horizon => self.finish(),
-            Phase::Lost { .. } | Phase::Ending(_) | Phase::Done => {}
+            Phase::Releasing(releasing) if now >= releasing.give_up_at => self.finish(),
+            Phase::Lost { .. } | Phase::Releasing(_) | Phase::Done => {}
         }
     }
 
-    fn expire_calls(&mut self, now: Instant) {
-        let late =
+    fn time_out_calls(&mut self, now: Instant) {
+        let overdue =
             |call: Option<Call>| call.filter(|call| now >= call.io_deadline).map(|call| call.no);
-        if let Some(no) = late(self.calls.claim) {
-            self.answered(now, no, Reply::Claim(Err(E::unanswered())));
+        if let Some(no) = overdue(self.calls.claim) {
+            self.on_reply(now, no, Reply::Claim(Err(E::unanswered())));
         }
-        if let Some(no) = late(self.calls.renew) {
-            self.answered(now, no, Reply::Renew(Err(E::unanswered())));
+        if let Some(no) = overdue(self.calls.renew) {
+            self.on_reply(now, no, Reply::Renew(Err(E::unanswered())));
         }
-        if let Some(no) = late(self.calls.release) {
-            self.answered(now, no, Reply::Release(Err(E::unanswered())));
+        if let Some(no) = overdue(self.calls.release) {
+            self.on_reply(now, no, Reply::Release(Err(E::unanswered())));
         }
     }
 
-    fn answered(&mut self, now: Instant, no: ReqNo, reply: Reply<E>) {
+    fn on_reply(&mut self, now: Instant, no: ReqNo, reply: Reply<E>) {
         match reply {
-            Reply::Claim(answer) => {
+            Reply::Claim(result) => {
                 if let Some(call) = Call::take(&mut self.calls.claim, no) {
-                    self.claim_answered(now, call, answer);
+                    self.on_claim_reply(now, call, result);
                 }
             }
-            Reply::Renew(answer) => {
+            Reply::Renew(result) => {
                 if let Some(call) = Call::take(&mut self.calls.renew, no) {
-                    self.renew_answered(now, call, answer);
+                    self.on_renew_reply(now, call, result);
                 }
             }
-            Reply::Release(answer) => {
+            Reply::Release(result) => {
                 if Call::take(&mut self.calls.release, no).is_some() {
-                    self.release_answered(now, answer);
+                    self.on_release_reply(now, result);
                 }
             }
         }
@@ -491,22 +493,27 @@ impl<E: RequestError> Holder<E> {
     /// Numbers a request and records that it is in flight.
     // Safe: `now` is read before the request is sent, so the store cannot start to count a lease
     // earlier than `now`.
-    fn stamp(&mut self, now: Instant, verb: Verb) -> Request {
-        self.last_no += 1;
-        let no = ReqNo(self.last_no);
+    fn register_request(&mut self, now: Instant, verb: Verb) -> Request {
+        self.last_req_no += 1;
+        let no = ReqNo(self.last_req_no);
         let verb = match verb {
-            Verb::Claim(ask) => Verb::Claim(ClaimOptions { no, ..ask }),
+            Verb::Claim(options) => Verb::Claim(ClaimOptions { no, ..options }),
             other => other,
         };
         let (detached, tokens) = match verb {
             Verb::Renew { detached, tokens } => (detached, tokens),
             Verb::Claim(_) | Verb::Release { .. } => (false, 0),
         };
-        let call =
-            Call { no, sent_at: now, io_deadline: now + self.patience(verb), detached, tokens };
+        let call = Call {
+            no,
+            sent_at: now,
+            io_deadline: now + self.request_timeout(verb),
+            detached,
+            tokens,
+        };
         match verb {
             Verb::Claim(_) => {
-                self.sent_asks.push(no, now);
+                self.sent_claims.push(no, now);
                 self.calls.claim = Some(call);
             }
             Verb::Renew { .. } => self.calls.renew = Some(call),
@@ -516,26 +523,26 @@ impl<E: RequestError> Holder<E> {
     }
 
     /// Usually one heartbeat interval, and less for a release that only confirms a loss.
-    fn patience(&self, verb: Verb) -> Duration {
-        let beat = self.start.policy.beat();
+    fn request_timeout(&self, verb: Verb) -> Duration {
+        let heartbeat = self.params.policy.beat();
         match (&self.phase, verb) {
-            (Phase::Ending(ending), Verb::Release { .. }) if ending.expired => {
-                beat.min(Duration::from_millis(250))
+            (Phase::Releasing(releasing), Verb::Release { .. }) if releasing.expired => {
+                heartbeat.min(Duration::from_millis(250))
             }
             // The only attempt may first have to connect to a distant server for confirmations.
             (_, Verb::Claim(_))
-                if self.start.wait == Wait::Once
-                    && self.start.policy.durability != Durability::Server =>
+                if self.params.wait == Wait::Once
+                    && self.params.policy.durability != Durability::Server =>
             {
-                (self.start.policy.ttl / 3).min(Duration::from_secs(5))
+                (self.params.policy.ttl / 3).min(Duration::from_secs(5))
             }
             // A server may sync its disk only once a second, and for other locks first.
             (_, Verb::Claim(_) | Verb::Renew { .. })
-                if self.start.policy.durability == Durability::Fsync =>
+                if self.params.policy.durability == Durability::Fsync =>
             {
-                (self.start.policy.ttl / 3).min(Duration::from_secs(3))
+                (self.params.policy.ttl / 3).min(Duration::from_secs(3))
             }
-            _ => beat,
+            _ => heartbeat,
         }
     }
 }

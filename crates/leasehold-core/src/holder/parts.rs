@@ -29,26 +29,26 @@ impl Call {
 /// The send times of the latest claim requests. A pushed grant counts from one of them.
 // Nearly every claim sends only one request, so `earlier` rarely allocates.
 #[derive(Debug, Default)]
-pub(super) struct SentAsks {
+pub(super) struct SentClaims {
     last: Option<(ReqNo, Instant)>,
-    before: VecDeque<(ReqNo, Instant)>,
+    earlier: VecDeque<(ReqNo, Instant)>,
 }
 
-impl SentAsks {
+impl SentClaims {
     /// A queue entry lives for three heartbeat intervals. A waiter sends one request per interval,
     /// or a few more if the connection breaks often.
-    const REMEMBERED: usize = 16;
+    const MAX_ENTRIES: usize = 16;
 
     pub(super) fn push(&mut self, no: ReqNo, sent_at: Instant) {
-        self.before.extend(self.last.replace((no, sent_at)));
-        if self.before.len() == Self::REMEMBERED {
-            self.before.pop_front();
+        self.earlier.extend(self.last.replace((no, sent_at)));
+        if self.earlier.len() == Self::MAX_ENTRIES {
+            self.earlier.pop_front();
         }
     }
 
     /// `None` if the request is too old. A grant that names it then has no deadline.
     pub(super) fn sent_at(&self, no: ReqNo) -> Option<Instant> {
-        self.last.iter().chain(&self.before).find(|(sent, _)| *sent == no).map(|(_, at)| *at)
+        self.last.iter().chain(&self.earlier).find(|(sent, _)| *sent == no).map(|(_, at)| *at)
     }
 }
 
@@ -58,9 +58,9 @@ pub(super) struct SpareTokens(VecDeque<Block>);
 
 impl SpareTokens {
     /// Ignores a block that is out of order, since tokens must never decrease.
-    pub(super) fn add(&mut self, block: Block, held: Token) {
+    pub(super) fn add(&mut self, block: Block, current: Token) {
         let last = self.0.back().and_then(|block| block.first.after(block.count.saturating_sub(1)));
-        if block.count > 0 && block.first > last.unwrap_or(held) {
+        if block.count > 0 && block.first > last.unwrap_or(current) {
             self.0.push_back(block);
         }
     }
@@ -91,16 +91,16 @@ impl Jitter {
     }
 
     /// Returns 80 to 100 % of `base`.
-    pub(super) fn shorten(&mut self, span: Duration) -> Duration {
-        span - span / 5 * self.next() / 255
+    pub(super) fn shorten(&mut self, base: Duration) -> Duration {
+        base - base / 5 * self.next_byte() / 255
     }
 
     /// Returns 100 to 110 % of `base`.
-    pub(super) fn lengthen(&mut self, span: Duration) -> Duration {
-        span + span / 10 * self.next() / 255
+    pub(super) fn lengthen(&mut self, base: Duration) -> Duration {
+        base + base / 10 * self.next_byte() / 255
     }
 
-    fn next(&mut self) -> u32 {
+    fn next_byte(&mut self) -> u32 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
@@ -108,9 +108,9 @@ impl Jitter {
     }
 
     /// The delay before attempt number `failures + 1`. It doubles from 25 ms up to `max`.
-    pub(super) fn backoff(&mut self, failures: u32, most: Duration) -> Duration {
-        let pause = Duration::from_millis(25) * (1 << failures.min(10));
-        self.shorten(pause.min(most))
+    pub(super) fn backoff(&mut self, failures: u32, max: Duration) -> Duration {
+        let delay = Duration::from_millis(25) * (1 << failures.min(10));
+        self.shorten(delay.min(max))
     }
 }
 
@@ -119,16 +119,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn beats_are_spread_over_a_tenth_and_never_come_early() {
-        let span = Duration::from_secs(2);
-        let pauses: alloc::vec::Vec<Duration> =
-            (0..200).map(|seed| Jitter::new(seed << 40).lengthen(span)).collect();
-        let most = Duration::from_millis(2_200);
-        assert!(pauses.iter().all(|pause| (span..=most).contains(pause)), "{pauses:?}");
-        let spread = *pauses.iter().max().unwrap() - *pauses.iter().min().unwrap();
+    fn heartbeat_jitter_adds_up_to_ten_percent() {
+        let base = Duration::from_secs(2);
+        let delays: alloc::vec::Vec<Duration> =
+            (0..200).map(|seed| Jitter::new(seed << 40).lengthen(base)).collect();
+        let max = Duration::from_millis(2_200);
+        assert!(delays.iter().all(|delay| (base..=max).contains(delay)), "{delays:?}");
+        let spread = *delays.iter().max().unwrap() - *delays.iter().min().unwrap();
         assert!(spread > Duration::from_millis(150), "{spread:?}");
         let mut jitter = Jitter::new(7);
-        let mean = (0..1000).map(|_| jitter.lengthen(span)).sum::<Duration>() / 1000;
+        let mean = (0..1000).map(|_| jitter.lengthen(base)).sum::<Duration>() / 1000;
         assert!(
             (Duration::from_millis(2_080)..Duration::from_millis(2_120)).contains(&mean),
             "{mean:?}"

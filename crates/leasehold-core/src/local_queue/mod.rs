@@ -25,9 +25,9 @@
 //! - each task is notified once, and never after it has left;
 //! - only the task that holds the lock can hand it off, and only within the tenure.
 
-mod line;
 #[cfg(test)]
 mod tests;
+mod waiters;
 
 use crate::claim::{ClaimId, Want};
 use crate::holder::{self, Failed, Holder, Input, LostWhy, Request, RequestError, Start, Wait};
@@ -39,14 +39,14 @@ use crate::token::Token;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
-use line::Line;
-pub use line::Ticket;
+pub use waiters::Ticket;
+use waiters::Waiters;
 
 /// Applies once another claim may be waiting in the store. A hold in progress is not cut short.
-const TENURE: Duration = Duration::from_millis(50);
+const TENURE_LIMIT: Duration = Duration::from_millis(50);
 
 /// Hand-offs per tenure, unless the store reported an empty queue within [`TENURE_LIMIT`].
-const HAND_OFFS: u32 = 16;
+const MAX_HAND_OFFS: u32 = 16;
 
 /// The options that all tasks of one queue share.
 #[derive(Clone, Copy, Debug)]
@@ -93,14 +93,14 @@ pub enum QueueEvent<T, E> {
 #[derive(Debug)]
 pub struct LocalQueue<T, E> {
     options: QueueOptions,
-    line: Line<T>,
+    waiters: Waiters<T>,
     stage: Stage,
     /// The shared claim, and earlier ones that may still exist in the store.
     claims: Vec<Holder<E>>,
     /// How many claims in a row were granted too late.
     late_grants: u32,
     /// True if the previous claim held the lock, and did not lose it to an unresponsive store.
-    held_before: bool,
+    was_held: bool,
     events: VecDeque<QueueEvent<T, E>>,
 }
 
@@ -117,7 +117,7 @@ enum Stage {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Tenure {
-    began: Instant,
+    started_at: Instant,
     hand_offs: u32,
     /// When the current task got the lock.
     held_since: Instant,
@@ -128,23 +128,23 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     pub fn new(options: QueueOptions) -> LocalQueue<T, E> {
         LocalQueue {
             options,
-            line: Line::default(),
+            waiters: Waiters::default(),
             stage: Stage::Idle,
             // A holder is large, and most queues never have a second one.
             claims: Vec::with_capacity(1),
             late_grants: 0,
-            held_before: false,
+            was_held: false,
             events: VecDeque::new(),
         }
     }
 
     /// Adds a task, which waits until `deadline` at most.
-    pub fn join(&mut self, now: Instant, task: T, give_up: Instant) -> Ticket {
-        let first = self.line.is_empty();
-        let ticket = self.line.push(task, give_up);
+    pub fn join(&mut self, now: Instant, task: T, deadline: Instant) -> Ticket {
+        let is_first = self.waiters.is_empty();
+        let ticket = self.waiters.push(task, deadline);
         match self.stage {
             Stage::Idle => self.stage = Stage::NeedsClaim,
-            Stage::Held(..) if first => self.prepare_hand_off(now),
+            Stage::Held(..) if is_first => self.prepare_hand_off(now),
             _ => {}
         }
         ticket
@@ -152,17 +152,17 @@ impl<T, E: RequestError> LocalQueue<T, E> {
 
     /// Removes a task that stops waiting. `None` if it was already notified of its result.
     pub fn leave(&mut self, now: Instant, ticket: Ticket) -> Option<T> {
-        let task = self.line.remove(ticket);
-        self.withdraw_if_unwanted(now);
+        let task = self.waiters.remove(ticket);
+        self.withdraw_if_no_waiters(now);
         task
     }
 
     /// Fails all waiting tasks with this reason.
-    pub fn end_waits(&mut self, now: Instant, why: &Failed<E>) {
-        while let Some(task) = self.line.pop() {
-            self.events.push_back(QueueEvent::Failed { task, why: why.clone() });
+    pub fn end_waits(&mut self, now: Instant, reason: &Failed<E>) {
+        while let Some(task) = self.waiters.pop() {
+            self.events.push_back(QueueEvent::Failed { task, why: reason.clone() });
         }
-        self.withdraw_if_unwanted(now);
+        self.withdraw_if_no_waiters(now);
     }
 
     /// True if tasks wait without a claim. The driver must then call [`LocalQueue::start_claim`].
@@ -181,8 +181,8 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             wait: if waits { Wait::Until(Instant::FAR) } else { Wait::Once },
             full_ttl,
             // A single task would waste spare tokens.
-            spare: if self.line.len() > 1 { HAND_OFFS } else { 0 },
-            pause: pause_after(self.late_grants),
+            spare: if self.waiters.len() > 1 { MAX_HAND_OFFS } else { 0 },
+            pause: initial_delay(self.late_grants),
             seed,
         };
         self.claims.push(Holder::new(start, now));
@@ -196,11 +196,11 @@ impl<T, E: RequestError> LocalQueue<T, E> {
 
     /// Passes an input to one of the claims.
     pub fn handle(&mut self, now: Instant, claim: ClaimId, input: Input<E>) {
-        let Some(at) = self.claims.iter().position(|holder| holder.claim() == claim) else {
+        let Some(index) = self.claims.iter().position(|holder| holder.claim() == claim) else {
             return;
         };
-        self.claims[at].handle(now, input);
-        self.follow(now, at);
+        self.claims[index].handle(now, input);
+        self.drain_events(now, index);
     }
 
     /// Releases the current task's hold. `used` is false if the task never learnt of the grant.
@@ -208,7 +208,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     /// Returns true if the lock went to the next task, so that no reply from the store will follow.
     pub fn give_back(&mut self, now: Instant, claim: ClaimId, used: bool) -> bool {
         self.handle(now, claim, Input::Tick);
-        if let Some(tenure) = self.next_in_tenure(now, claim, used) {
+        if let Some(tenure) = self.continue_tenure(now, claim, used) {
             self.stage = Stage::Waiting(claim, Some(tenure));
             self.events.push_back(QueueEvent::PassedOn(claim));
             self.handle(now, claim, Input::HandOn);
@@ -221,23 +221,23 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     /// Overrides `min_hold` for the current task: its release starts a cooldown until `end`.
     pub fn keep_until(&mut self, claim: ClaimId, end: Instant) {
         if let Some(holder) = self.claims.iter_mut().find(|holder| holder.claim() == claim) {
-            holder.keep_until(end);
+            holder.set_cooldown_end(end);
         }
     }
 
     /// Advances time: fails the tasks that have timed out, and ticks each claim.
     pub fn tick(&mut self, now: Instant) {
-        if self.line.next_give_up().is_some_and(|at| at <= now) {
-            let why = self.obstacle();
-            while let Some(task) = self.line.take_late(now) {
-                self.events.push_back(QueueEvent::Failed { task, why: why.clone() });
+        if self.waiters.next_deadline().is_some_and(|at| at <= now) {
+            let reason = self.failure_reason();
+            while let Some(task) = self.waiters.pop_timed_out(now) {
+                self.events.push_back(QueueEvent::Failed { task, why: reason.clone() });
             }
-            self.withdraw_if_unwanted(now);
+            self.withdraw_if_no_waiters(now);
         }
         // In reverse, because finished claims are removed.
-        for at in (0..self.claims.len()).rev() {
-            self.claims[at].handle(now, Input::Tick);
-            self.follow(now, at);
+        for index in (0..self.claims.len()).rev() {
+            self.claims[index].handle(now, Input::Tick);
+            self.drain_events(now, index);
         }
     }
 
@@ -253,42 +253,42 @@ impl<T, E: RequestError> LocalQueue<T, E> {
 
     /// When to call [`LocalQueue::tick`], if nothing else happens before.
     pub fn poll_wake(&self) -> Option<Instant> {
-        self.claims.iter().filter_map(Holder::poll_wake).chain(self.line.next_give_up()).min()
+        self.claims.iter().filter_map(Holder::poll_wake).chain(self.waiters.next_deadline()).min()
     }
 
     /// Handles the events of the claim at `index`, and removes the claim once it has finished.
-    fn follow(&mut self, now: Instant, at: usize) {
-        let claim = self.claims[at].claim();
-        let (mut granted, mut failed, mut silent) = (None, None, false);
-        while let Some(event) = self.claims[at].poll_event() {
+    fn drain_events(&mut self, now: Instant, index: usize) {
+        let claim = self.claims[index].claim();
+        let (mut granted, mut failed, mut expired) = (None, None, false);
+        while let Some(event) = self.claims[index].poll_event() {
             match event {
                 holder::Event::Granted(token) => granted = Some(token),
-                holder::Event::Failed(why) => failed = Some(why),
+                holder::Event::Failed(reason) => failed = Some(reason),
                 event => {
-                    silent |= matches!(event, holder::Event::Lost(LostWhy::Expired));
+                    expired |= matches!(event, holder::Event::Lost(LostWhy::Expired));
                     self.events.push_back(QueueEvent::Claim(claim, event));
                 }
             }
         }
-        let is_open = self.claims[at].is_open();
-        if self.claims[at].is_done() {
-            self.claims.remove(at);
+        let is_shareable = self.claims[index].is_shareable();
+        if self.claims[index].is_done() {
+            self.claims.remove(index);
         }
         if self.stage.claim() != Some(claim) {
             return;
         }
-        if !is_open {
-            self.claim_is_over(now, failed, silent);
+        if !is_shareable {
+            self.on_claim_ended(now, failed, expired);
         } else if let Some(token) = granted {
             self.grant(now, claim, token);
         }
     }
 
     fn grant(&mut self, now: Instant, claim: ClaimId, token: Token) {
-        let Some(task) = self.line.pop() else { return self.withdraw_if_unwanted(now) };
+        let Some(task) = self.waiters.pop() else { return self.withdraw_if_no_waiters(now) };
         let tenure = match self.stage {
             Stage::Waiting(_, Some(tenure)) => Tenure { held_since: now, ..tenure },
-            _ => Tenure { began: now, hand_offs: 0, held_since: now },
+            _ => Tenure { started_at: now, hand_offs: 0, held_since: now },
         };
         self.stage = Stage::Held(claim, tenure);
         self.late_grants = 0;
@@ -297,25 +297,25 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     }
 
     /// The shared claim can no longer be granted or handed off, so waiting tasks need a new one.
-    fn claim_is_over(&mut self, now: Instant, failed: Option<Failed<E>>, silent: bool) {
-        self.held_before = matches!(self.stage, Stage::Held(..)) && !silent;
+    fn on_claim_ended(&mut self, now: Instant, failed: Option<Failed<E>>, expired: bool) {
+        self.was_held = matches!(self.stage, Stage::Held(..)) && !expired;
         self.stage = Stage::NeedsClaim;
         match failed {
             Some(Failed::GrantTooLate) if self.options.waits => self.late_grants += 1,
-            Some(why) => self.end_waits(now, &why),
+            Some(reason) => self.end_waits(now, &reason),
             None => {}
         }
-        self.withdraw_if_unwanted(now);
+        self.withdraw_if_no_waiters(now);
     }
 
-    fn withdraw_if_unwanted(&mut self, now: Instant) {
-        if !self.line.is_empty() {
+    fn withdraw_if_no_waiters(&mut self, now: Instant) {
+        if !self.waiters.is_empty() {
             return;
         }
         match self.stage {
             Stage::Waiting(claim, _) => self.handle(now, claim, Input::Cancel),
             Stage::NeedsClaim => {
-                (self.stage, self.late_grants, self.held_before) = (Stage::Idle, 0, false)
+                (self.stage, self.late_grants, self.was_held) = (Stage::Idle, 0, false)
             }
             Stage::Idle | Stage::Held(..) => {}
         }
@@ -324,37 +324,37 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     /// Renews early if the next hand-off would lack tokens or a recent poll of the store's queue.
     fn prepare_hand_off(&mut self, now: Instant) {
         let Stage::Held(claim, tenure) = self.stage else { return };
-        let left = HAND_OFFS.saturating_sub(tenure.hand_offs);
-        if !self.line.is_empty()
-            && self.claim(claim).is_some_and(|holder| holder.needs_refresh(now, left))
+        let remaining = MAX_HAND_OFFS.saturating_sub(tenure.hand_offs);
+        if !self.waiters.is_empty()
+            && self.claim(claim).is_some_and(|holder| holder.needs_refresh(now, remaining))
         {
             self.handle(now, claim, Input::Refresh);
         }
     }
 
     /// The tenure after a hand-off to the next task; `None` if the lock must return to the store.
-    fn next_in_tenure(&self, now: Instant, claim: ClaimId, used: bool) -> Option<Tenure> {
+    fn continue_tenure(&self, now: Instant, claim: ClaimId, used: bool) -> Option<Tenure> {
         let Stage::Held(shared, tenure) = self.stage else { return None };
-        if shared != claim || self.line.is_empty() {
+        if shared != claim || self.waiters.is_empty() {
             return None;
         }
-        let by_policy = tenure.held_since + self.options.policy.min_hold;
-        let others_are_kept_out =
-            used && now < self.claim(claim)?.kept_until().unwrap_or(by_policy);
+        let min_hold_end = tenure.held_since + self.options.policy.min_hold;
+        let needs_cooldown =
+            used && now < self.claim(claim)?.cooldown_end().unwrap_or(min_hold_end);
         let tenure = Tenure { hand_offs: tenure.hand_offs + 1, ..tenure };
-        let is_over = others_are_kept_out || tenure.is_over(now, self.claim(claim)?.alone_at());
+        let is_over = needs_cooldown || tenure.is_over(now, self.claim(claim)?.uncontended_at());
         (!is_over).then_some(tenure)
     }
 
     /// Why the waiting tasks don't hold the lock.
-    fn obstacle(&self) -> Failed<E> {
+    fn failure_reason(&self) -> Failed<E> {
         let holder = self.stage.claim().and_then(|claim| self.claim(claim));
-        if let Some(why) = holder.and_then(Holder::obstacle) {
-            return why;
+        if let Some(reason) = holder.and_then(Holder::failure_reason) {
+            return reason;
         }
         match holder {
             // Until the store replies, assume that the lock is still held.
-            Some(holder) if holder.shows_contention() || self.held_before => {
+            Some(holder) if holder.shows_contention() || self.was_held => {
                 Failed::Held(Blocker { by: Some(holder.claim()), lease_left: None })
             }
             _ => Failed::Error(E::unanswered()),
@@ -374,16 +374,16 @@ impl Stage {
 impl Tenure {
     /// `uncontended_at` is when the store last reported that no other claim waits. That report is
     /// trusted for [`TENURE_LIMIT`], which bounds the wait of a claim that has arrived since.
-    fn is_over(self, now: Instant, alone_at: Option<Instant>) -> bool {
-        let used_up = self.hand_offs > HAND_OFFS || now.since(self.began) >= TENURE;
-        used_up && alone_at.is_none_or(|at| now.since(at) >= TENURE)
+    fn is_over(self, now: Instant, uncontended_at: Option<Instant>) -> bool {
+        let used_up = self.hand_offs > MAX_HAND_OFFS || now.since(self.started_at) >= TENURE_LIMIT;
+        used_up && uncontended_at.is_none_or(|at| now.since(at) >= TENURE_LIMIT)
     }
 }
 
 /// Delays a claim's first request, to avoid a hot loop if all grants arrive too late.
-fn pause_after(late_grants: u32) -> Duration {
+fn initial_delay(late_grants: u32) -> Duration {
     match late_grants {
         0 | 1 => Duration::ZERO,
-        more => Duration::from_millis(25) * (1 << more.min(6)),
+        count => Duration::from_millis(25) * (1 << count.min(6)),
     }
 }

@@ -228,9 +228,9 @@ impl Table {
         &mut self,
         now: Instant,
         resource: &ResourceName,
-        wish: &ClaimRequest,
+        request: &ClaimRequest,
     ) -> Result<Outcome<ClaimReply>, Refusal> {
-        Ok(self.write(resource, |record, tokens| record.claim(now, wish, tokens)))
+        Ok(self.write(resource, |record, tokens| record.claim(now, request, tokens)))
     }
 
     /// Extends a held lease to the full TTL from now. Never acquires, revives or shortens one.
@@ -238,9 +238,9 @@ impl Table {
         &mut self,
         now: Instant,
         resource: &ResourceName,
-        upkeep: &RenewRequest,
+        renewal: &RenewRequest,
     ) -> Outcome<RenewReply> {
-        self.write(resource, |record, tokens| record.renew(now, upkeep, tokens))
+        self.write(resource, |record, tokens| record.renew(now, renewal, tokens))
     }
 
     /// Ends a hold or removes a queue entry, on behalf of its owner or an operator.
@@ -249,9 +249,9 @@ impl Table {
         now: Instant,
         resource: &ResourceName,
         claim: ClaimId,
-        manner: ReleaseMode,
+        mode: ReleaseMode,
     ) -> Outcome<ReleaseReply> {
-        self.write(resource, |record, tokens| record.release(now, (claim, manner), tokens))
+        self.write(resource, |record, tokens| record.release(now, (claim, mode), tokens))
     }
 
     /// Changes the capacity of a resource, and returns the previous one. Returns `None` and changes
@@ -285,7 +285,7 @@ impl Table {
 
     /// Expires a resource's leases and cooldowns now, starting any `lock_delay`, and settles it.
     pub fn expire(&mut self, now: Instant, resource: &ResourceName) -> Vec<Grant> {
-        self.write(resource, |record, tokens| record.cut(now, tokens))
+        self.write(resource, |record, tokens| record.expire_now(now, tokens))
     }
 
     /// Settles every record, and deletes those without holders and waiters.
@@ -326,10 +326,10 @@ impl Table {
     fn write<R>(
         &mut self,
         resource: &ResourceName,
-        act: impl FnOnce(&mut Record, &mut Tokens) -> R,
+        update: impl FnOnce(&mut Record, &mut Tokens) -> R,
     ) -> R {
         let record = self.records.entry(resource.clone()).or_default();
-        let result = act(record, &mut self.tokens);
+        let result = update(record, &mut self.tokens);
         if record.is_idle() {
             self.records.remove(resource);
         }
@@ -359,12 +359,12 @@ impl<R> Outcome<R> {
 #[derive(Debug)]
 pub struct Tokens {
     last: u64,
-    end: u64,
+    limit: u64,
 }
 
 impl Default for Tokens {
     fn default() -> Tokens {
-        Tokens { last: 0, end: Token::MAX_COUNTER }
+        Tokens { last: 0, limit: Token::MAX_COUNTER }
     }
 }
 
@@ -379,7 +379,7 @@ impl Tokens {
     /// [`Tokens::PER_WRITE`] pending tokens, for a write whose number the store assigns. Convert
     /// each with [`Tokens::resolve`].
     pub fn of_next_write() -> Tokens {
-        Tokens { last: Tokens::PENDING, end: Tokens::PENDING + u64::from(Tokens::PER_WRITE) }
+        Tokens { last: Tokens::PENDING, limit: Tokens::PENDING + u64::from(Tokens::PER_WRITE) }
     }
 
     /// Tokens that follow `last`, for a store that keeps the last token's counter.
@@ -400,12 +400,12 @@ impl Tokens {
     /// The real token, given the number of its write; `None` if it would be too large.
     pub fn resolve(token: Token, write: u64) -> Option<Token> {
         Tokens::place_in_write(token)
-            .map_or(Some(token), |place| Token::new(0, write.checked_add(place)?))
+            .map_or(Some(token), |index| Token::new(0, write.checked_add(index)?))
     }
 
     /// True if the next grant must wait for another write.
     pub fn is_used_up(&self) -> bool {
-        self.last >= self.end
+        self.last >= self.limit
     }
 
     fn next(&mut self) -> Token {
@@ -413,8 +413,8 @@ impl Tokens {
         Token::new(0, self.last).expect("floors are capped at 2^52, which leaves 2^52 grants")
     }
 
-    fn block(&mut self, count: u32) -> Option<Block> {
-        let count = count.min(u32::try_from(self.end - self.last).unwrap_or(u32::MAX));
+    fn reserve(&mut self, count: u32) -> Option<Block> {
+        let count = count.min(u32::try_from(self.limit - self.last).unwrap_or(u32::MAX));
         let last = count.checked_sub(1)?;
         let first = self.next();
         self.last += u64::from(last);

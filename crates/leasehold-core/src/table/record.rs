@@ -94,11 +94,11 @@ impl Record {
             let id = LeaseId { claim: hold.claim, token: Some(hold.token), number: hold.changes };
             (id, &mut hold.since, &mut hold.lease_end)
         });
-        let places = self.places.iter_mut().map(|place| {
-            let id = LeaseId { claim: place.claim, token: None, number: place.no.0 };
-            (id, &mut place.since, &mut place.end)
+        let entries = self.places.iter_mut().map(|entry| {
+            let id = LeaseId { claim: entry.claim, token: None, number: entry.no.0 };
+            (id, &mut entry.since, &mut entry.end)
         });
-        holds.chain(places)
+        holds.chain(entries)
     }
 
     /// The clients that hold or wait.
@@ -107,7 +107,7 @@ impl Record {
             .holds
             .iter()
             .map(|hold| hold.claim)
-            .chain(self.places.iter().map(|place| place.claim));
+            .chain(self.places.iter().map(|entry| entry.claim));
         claims.map(ClaimId::client).collect()
     }
 
@@ -121,12 +121,12 @@ impl Record {
         let RecordRequest { claim, want, terms, operation } = *request;
         match operation {
             Operation::Claim(ask) => {
-                let wish = ClaimRequest { claim, want, terms, ask };
-                self.claim(now, &wish, tokens).map(RecordReply::Claim)
+                let claim_request = ClaimRequest { claim, want, terms, ask };
+                self.claim(now, &claim_request, tokens).map(RecordReply::Claim)
             }
             Operation::Renew { detached, tokens: count } => {
-                let upkeep = RenewRequest { claim, want, terms, detached, tokens: count };
-                self.renew(now, &upkeep, tokens).map(RecordReply::Renew)
+                let renewal = RenewRequest { claim, want, terms, detached, tokens: count };
+                self.renew(now, &renewal, tokens).map(RecordReply::Renew)
             }
             Operation::Release(mode) => {
                 self.release(now, (claim, mode), tokens).map(RecordReply::Release)
@@ -143,8 +143,8 @@ impl Record {
 
     /// How many claims wait ahead of this one, or in total if it is not in the queue.
     pub fn waiters_before(&self, now: Instant, claim: ClaimId) -> usize {
-        let waiting = self.places.iter().filter(|place| now < place.end);
-        waiting.take_while(|place| place.claim != claim).count()
+        let waiting = self.places.iter().filter(|entry| now < entry.end);
+        waiting.take_while(|entry| entry.claim != claim).count()
     }
 
     /// How many permits the holders share; `None` for a mutex, or if no claim holds.
@@ -162,89 +162,89 @@ impl Record {
     /// n-th waiter, so that one waiter retries at the end of each cooldown.
     pub fn to_ask_again(&self, operation: Operation) -> Option<ClaimId> {
         let Operation::Release(ReleaseMode::Own { keep }) = operation else { return None };
-        let at = self.cooldowns().checked_sub(1).filter(|_| !keep.is_zero())?;
-        Some(self.places.get(at)?.claim)
+        let index = self.cooldowns().checked_sub(1).filter(|_| !keep.is_zero())?;
+        Some(self.places.get(index)?.claim)
     }
 
     /// True if a waiter's [appended line](Record::place_line) contains all that other clients need.
     /// Otherwise its request needs a full write of the record.
     pub fn knows_waiter(&self, claim: ClaimId, want: Want) -> bool {
-        let place = self.places.iter().find(|place| place.claim == claim);
-        let says_all = |place: &Place| place.asked.is_some() || !self.is_mixed();
-        self.capacity == want.capacity() && place.is_some_and(says_all)
+        let entry = self.places.iter().find(|entry| entry.claim == claim);
+        let is_complete = |entry: &Place| entry.asked.is_some() || !self.is_mixed();
+        self.capacity == want.capacity() && entry.is_some_and(is_complete)
     }
 
     /// Returns a predicate for the entries whose [note](Place::asked) must be hidden from earlier
     /// versions. They would act on it by letting a semaphore share a read-write lock's permits.
     pub fn hides_note(&self) -> impl Fn(&Place) -> bool + use<> {
         let is_rw =
-            |place: &Place| place.asked.is_some_and(|asked| asked.capacity() == Want::READERS);
+            |entry: &Place| entry.asked.is_some_and(|asked| asked.capacity() == Want::READERS);
         let has_rw = self.capacity == Want::READERS || self.places.iter().any(is_rw);
-        move |place| has_rw && place.asked.is_some_and(|asked| asked.is_other_kind(Want::READERS))
+        move |entry| has_rw && entry.asked.is_some_and(|asked| asked.is_other_kind(Want::READERS))
     }
 
     /// As [`Table::claim`](super::Table::claim).
     pub fn claim(
         &mut self,
         now: Instant,
-        wish: &ClaimRequest,
+        request: &ClaimRequest,
         tokens: &mut Tokens,
     ) -> Outcome<ClaimReply> {
         self.expire(now);
-        if self.holds.iter().any(|hold| hold.claim == wish.claim && hold.is_marked()) {
+        if self.holds.iter().any(|hold| hold.claim == request.claim && hold.is_terminated()) {
             return Outcome::new(ClaimReply::Stale, self.promote(now, tokens, None));
         }
-        if let Some(hold) = self.live_hold(now, wish.claim) {
+        if let Some(hold) = self.live_hold(now, request.claim) {
             // It has no queue entry: the entry became the hold, and a live holder gets no new one.
-            let grant = hold.grant_again(now, wish, tokens);
+            let grant = hold.grant_again(now, request, tokens);
             return Outcome::new(ClaimReply::Granted(grant), self.promote(now, tokens, None));
         }
         if self.is_idle() {
-            self.capacity = wish.want.capacity();
+            self.capacity = request.want.capacity();
         }
-        self.take_place(now, wish);
-        let mut grants = self.promote(now, tokens, Some(wish));
-        if let Some(at) = grants.iter().position(|grant| grant.claim == wish.claim) {
-            let grant = grants.remove(at);
+        self.enqueue(now, request);
+        let mut grants = self.promote(now, tokens, Some(request));
+        if let Some(index) = grants.iter().position(|grant| grant.claim == request.claim) {
+            let grant = grants.remove(index);
             return Outcome::new(ClaimReply::Granted(grant), grants);
         }
-        if wish.ask.wait {
-            return Outcome::new(ClaimReply::Queued(self.contention(now)), grants);
+        if request.ask.wait {
+            return Outcome::new(ClaimReply::Queued(self.blocker(now)), grants);
         }
-        self.places.retain(|place| place.claim != wish.claim);
+        self.places.retain(|entry| entry.claim != request.claim);
         // The removed claim may have blocked smaller ones behind it.
         grants.extend(self.promote(now, tokens, None));
-        Outcome::new(ClaimReply::Busy(self.contention(now)), grants)
+        Outcome::new(ClaimReply::Busy(self.blocker(now)), grants)
     }
 
     /// As [`Table::renew`](super::Table::renew).
     pub fn renew(
         &mut self,
         now: Instant,
-        upkeep: &RenewRequest,
+        renewal: &RenewRequest,
         tokens: &mut Tokens,
     ) -> Outcome<RenewReply> {
         self.expire(now);
-        let kept = upkeep.want.permits_of(self.capacity);
-        let held = match self.live_hold(now, upkeep.claim) {
-            Some(hold) if !hold.is_marked() => {
-                hold.lengthen(now + upkeep.terms.ttl, upkeep.terms.lock_delay);
-                hold.permits = hold.permits.min(kept);
-                if upkeep.detached {
+        let kept_permits = renewal.want.permits_of(self.capacity);
+        let reserved = match self.live_hold(now, renewal.claim) {
+            Some(hold) if !hold.is_terminated() => {
+                hold.extend_lease(now + renewal.terms.ttl, renewal.terms.lock_delay);
+                hold.permits = hold.permits.min(kept_permits);
+                if renewal.detached {
                     hold.standing = HoldState::Detached;
                 }
-                Some(tokens.block(upkeep.tokens))
+                Some(tokens.reserve(renewal.tokens))
             }
             _ => None,
         };
         let grants = self.promote(now, tokens, None);
         let renewed = |block| Renewed {
-            bound: LeaseSpan::FromSend(upkeep.terms.ttl),
+            bound: LeaseSpan::FromSend(renewal.terms.ttl),
             block,
             others_wait: !self.places.is_empty(),
         };
         Outcome::new(
-            held.map_or(RenewReply::Lost, |block| RenewReply::Renewed(renewed(block))),
+            reserved.map_or(RenewReply::Lost, |block| RenewReply::Renewed(renewed(block))),
             grants,
         )
     }
@@ -253,18 +253,18 @@ impl Record {
     pub fn release(
         &mut self,
         now: Instant,
-        whom: (ClaimId, ReleaseMode),
+        target: (ClaimId, ReleaseMode),
         tokens: &mut Tokens,
     ) -> Outcome<ReleaseReply> {
-        let (claim, manner) = whom;
+        let (claim, mode) = target;
         self.expire(now);
         let known = self.holds.iter().any(|hold| hold.claim == claim)
-            || self.places.iter().any(|place| place.claim == claim);
-        self.places.retain(|place| place.claim != claim);
-        match manner {
-            ReleaseMode::Own { keep } => self
-                .holds
-                .retain_mut(|hold| hold.claim != claim || hold.outlives_release(now, keep)),
+            || self.places.iter().any(|entry| entry.claim == claim);
+        self.places.retain(|entry| entry.claim != claim);
+        match mode {
+            ReleaseMode::Own { keep } => {
+                self.holds.retain_mut(|hold| hold.claim != claim || hold.apply_release(now, keep))
+            }
             ReleaseMode::Revoke => {
                 self.holds.iter_mut().filter(|hold| hold.claim == claim).for_each(HoldEntry::revoke)
             }
@@ -276,10 +276,10 @@ impl Record {
         let reply = match (known, is_taken) {
             (true, _) => ReleaseReply::Released,
             (false, false) => ReleaseReply::Absent,
-            (false, true) => ReleaseReply::Taken(self.contention(now)),
+            (false, true) => ReleaseReply::Taken(self.blocker(now)),
         };
-        let taken_away = known && !matches!(manner, ReleaseMode::Own { .. });
-        Outcome { reply, grants, revoked: if taken_away { Vec::from([claim]) } else { Vec::new() } }
+        let is_revoked = known && !matches!(mode, ReleaseMode::Own { .. });
+        Outcome { reply, grants, revoked: if is_revoked { Vec::from([claim]) } else { Vec::new() } }
     }
 
     /// As [`Table::resize`](super::Table::resize).
@@ -298,14 +298,15 @@ impl Record {
             return Outcome::new(None, self.promote(now, tokens, None));
         }
         let permits = self.holds.iter_mut().map(|hold| &mut hold.permits);
-        for permits in permits.chain(self.places.iter_mut().map(|place| &mut place.permits)) {
-            *permits = Want::new(*permits, before).map_or(capacity, |of| of.permits_of(capacity));
+        for permits in permits.chain(self.places.iter_mut().map(|entry| &mut entry.permits)) {
+            *permits = Want::new(*permits, before)
+                .map_or(capacity, |request| request.permits_of(capacity));
         }
         self.capacity = capacity;
         Outcome::new(Some(before), self.promote(now, tokens, None))
     }
 
-    pub(super) fn cut(&mut self, now: Instant, tokens: &mut Tokens) -> Vec<Grant> {
+    pub(super) fn expire_now(&mut self, now: Instant, tokens: &mut Tokens) -> Vec<Grant> {
         for hold in &mut self.holds {
             hold.lease_end = hold.lease_end.min(now);
         }
@@ -320,71 +321,72 @@ impl Record {
 
     /// The holders and waiters whose time has not expired.
     pub fn view(&self, now: Instant) -> View {
-        let holders = self.holds.iter().filter(|hold| now < hold.end()).map(|hold| hold.seat(now));
+        let holders = self.holds.iter().filter(|hold| now < hold.end()).map(|hold| hold.view(now));
         let waiters =
-            self.places.iter().filter(|place| now < place.end).map(|place| place.seat(now));
+            self.places.iter().filter(|entry| now < entry.end).map(|entry| entry.view(now));
         View { holders: holders.collect(), waiters: waiters.collect() }
     }
 
     fn expire(&mut self, now: Instant) {
         self.holds.retain(|hold| now < hold.end());
-        self.places.retain(|place| now < place.end);
+        self.places.retain(|entry| now < entry.end);
     }
 
     /// Appends the claim to the queue, or refreshes its entry. Never shortens an entry's life.
-    fn take_place(&mut self, now: Instant, wish: &ClaimRequest) {
-        let ClaimRequest { claim, want, terms, ask } = *wish;
-        let takes_turns = match self.capacity {
+    fn enqueue(&mut self, now: Instant, request: &ClaimRequest) {
+        let ClaimRequest { claim, want, terms, ask } = *request;
+        let needs_note = match self.capacity {
             1 => want.capacity() > 1 || self.is_mixed(),
             capacity => want.is_other_kind(capacity),
         };
         let new = Place {
             claim,
             permits: want.permits_of(self.capacity),
-            asked: takes_turns.then_some(want),
+            asked: needs_note.then_some(want),
             no: ask.no,
             since: now,
             end: now + terms.place_life,
             margin: terms.place_margin,
             lock_delay: terms.lock_delay,
         };
-        match self.places.iter_mut().find(|place| place.claim == claim) {
-            Some(place) => place.refresh(&new),
+        match self.places.iter_mut().find(|entry| entry.claim == claim) {
+            Some(entry) => entry.refresh(&new),
             None => self.places.push(new),
         }
     }
 
     /// True if a mutex is in use while claims of other kinds wait.
     fn is_mixed(&self) -> bool {
-        self.capacity == 1 && self.places.iter().any(|place| place.asked.is_some())
+        self.capacity == 1 && self.places.iter().any(|entry| entry.asked.is_some())
     }
 
     /// Once no claim holds, the next waiter determines the kind of lock and its capacity. Waiters
     /// of the previous kind then get a note.
-    fn follow_next_waiter(&mut self, is_due: impl Fn(&Place) -> bool) {
+    fn adopt_next_capacity(&mut self, is_eligible: impl Fn(&Place) -> bool) {
         if !self.holds.is_empty() {
             return;
         }
         let before = self.capacity;
-        let next = self.places.iter().find(|place| is_due(place)).and_then(|place| place.asked);
+        let next =
+            self.places.iter().find(|entry| is_eligible(entry)).and_then(|entry| entry.asked);
         let Some(want) = next.filter(|want| want.capacity() > 1) else { return };
         // A mutex waiter without a note may be a client that only knows mutexes. It would renew one
         // permit out of many.
-        if before == 1 && self.places.iter().any(|place| place.asked.is_none()) {
+        if before == 1 && self.places.iter().any(|entry| entry.asked.is_none()) {
             return;
         }
         // A semaphore waiter may belong to an earlier version, which would continue as a reader. So
         // readers use the semaphore's permits until no such waiter is left.
-        let is_part = |place: &Place| place.asked.is_none() && place.permits < before;
-        if before != Want::READERS && self.places.iter().any(is_part) {
+        let is_partial = |entry: &Place| entry.asked.is_none() && entry.permits < before;
+        if before != Want::READERS && self.places.iter().any(is_partial) {
             return;
         }
         let capacity = want.capacity();
         self.capacity = capacity;
-        for place in &mut self.places {
-            let asked = place.asked.or(Want::new(place.permits, before));
-            place.permits = asked.map_or(capacity, |asked| asked.permits_of(capacity));
-            place.asked = asked.filter(|asked| asked.is_other_kind(capacity));
+        for entry in &mut self.places {
+            let asked = entry.asked.or(Want::new(entry.permits, before));
+            entry.permits = asked.map_or(capacity, |asked| asked.permits_of(capacity));
+            entry.asked = asked.filter(|asked| asked.is_other_kind(capacity));
         }
     }
 
@@ -394,33 +396,34 @@ impl Record {
         &mut self,
         now: Instant,
         tokens: &mut Tokens,
-        asker: Option<&ClaimRequest>,
+        caller: Option<&ClaimRequest>,
     ) -> Vec<Grant> {
-        let asks = |place: &Place| asker.filter(|wish| wish.claim == place.claim);
-        let is_due = |place: &Place| asks(place).is_some() || place.end.since(now) >= place.margin;
-        self.follow_next_waiter(is_due);
+        let request_of = |entry: &Place| caller.filter(|request| request.claim == entry.claim);
+        let is_eligible =
+            |entry: &Place| request_of(entry).is_some() || entry.end.since(now) >= entry.margin;
+        self.adopt_next_capacity(is_eligible);
         let held = self.holds.iter().fold(0u32, |sum, hold| sum.saturating_add(hold.permits));
         let mut free = self.capacity.saturating_sub(held);
         let mut grants = Vec::new();
-        let mut at = 0;
-        while free > 0 && at < self.places.len() && !tokens.is_used_up() {
-            let place = &self.places[at];
-            if !is_due(place) {
-                at += 1;
+        let mut index = 0;
+        while free > 0 && index < self.places.len() && !tokens.is_used_up() {
+            let entry = &self.places[index];
+            if !is_eligible(entry) {
+                index += 1;
                 continue;
             }
-            if place.permits > free {
+            if entry.permits > free {
                 break;
             }
-            let place = self.places.remove(at);
-            free -= place.permits;
-            let (lease_end, bound) = match asks(&place) {
-                Some(wish) => (now + wish.terms.ttl, LeaseSpan::FromSend(wish.terms.ttl)),
+            let entry = self.places.remove(index);
+            free -= entry.permits;
+            let (lease_end, bound) = match request_of(&entry) {
+                Some(request) => (now + request.terms.ttl, LeaseSpan::FromSend(request.terms.ttl)),
                 // Safe: the entry was refreshed after that request was sent, so it expires no
                 // sooner than `place_life` after the send time.
-                None => (place.end, LeaseSpan::FromClaim(place.no)),
+                None => (entry.end, LeaseSpan::FromClaim(entry.no)),
             };
-            let hold = place.into_hold(now, lease_end, tokens.next());
+            let hold = entry.into_hold(now, lease_end, tokens.next());
             grants.push(Grant { claim: hold.claim, token: hold.token, spare: 0, bound });
             self.holds.push(hold);
         }
@@ -433,7 +436,7 @@ impl Record {
     }
 
     /// The hold that expires first, since that is when a waiter should retry.
-    fn contention(&self, now: Instant) -> Blocker {
+    fn blocker(&self, now: Instant) -> Blocker {
         let next = self.holds.iter().min_by_key(|hold| hold.end());
         Blocker {
             by: next.map(|hold| hold.claim),
@@ -448,31 +451,31 @@ impl HoldEntry {
     }
 
     /// True if no renewal or claim may revive it.
-    fn is_marked(&self) -> bool {
+    fn is_terminated(&self) -> bool {
         matches!(self.standing, HoldState::Cooldown | HoldState::Revoked)
     }
 
-    fn lengthen(&mut self, lease_end: Instant, lock_delay: Duration) {
+    fn extend_lease(&mut self, lease_end: Instant, lock_delay: Duration) {
         self.lease_end = self.lease_end.max(lease_end);
         // Even if the expiry is unchanged: another client may have measured an earlier one.
         self.changes = self.changes.wrapping_add(1);
         self.lock_delay = self.lock_delay.max(lock_delay);
     }
 
-    fn grant_again(&mut self, now: Instant, wish: &ClaimRequest, tokens: &mut Tokens) -> Grant {
-        self.lengthen(now + wish.terms.ttl, wish.terms.lock_delay);
+    fn grant_again(&mut self, now: Instant, request: &ClaimRequest, tokens: &mut Tokens) -> Grant {
+        self.extend_lease(now + request.terms.ttl, request.terms.lock_delay);
         self.token = tokens.next();
         Grant {
             claim: self.claim,
             token: self.token,
             spare: 0,
-            bound: LeaseSpan::FromSend(wish.terms.ttl),
+            bound: LeaseSpan::FromSend(request.terms.ttl),
         }
     }
 
     /// Applies the holder's own release. Returns true if the entry stays, as a cooldown of length
     /// `keep`. `min_hold` does not apply to a lost or revoked lease.
-    fn outlives_release(&mut self, now: Instant, keep: Duration) -> bool {
+    fn apply_release(&mut self, now: Instant, keep: Duration) -> bool {
         if self.standing == HoldState::Cooldown {
             return true;
         }
@@ -491,7 +494,7 @@ impl HoldEntry {
         }
     }
 
-    fn seat(&self, now: Instant) -> ClaimView {
+    fn view(&self, now: Instant) -> ClaimView {
         let in_delay = self.lease_end <= now && self.standing != HoldState::Revoked;
         ClaimView {
             claim: self.claim,
@@ -532,7 +535,7 @@ impl Place {
         }
     }
 
-    fn seat(&self, now: Instant) -> ClaimView {
+    fn view(&self, now: Instant) -> ClaimView {
         ClaimView {
             claim: self.claim,
             permits: self.permits,

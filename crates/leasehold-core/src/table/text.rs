@@ -69,7 +69,7 @@ impl Record {
             let HoldEntry { claim, permits, token, .. } = hold;
             let _ = write!(text, "h {claim} {permits} ");
             let _ = match Tokens::place_in_write(*token) {
-                Some(place) => write!(text, "+{place}"),
+                Some(index) => write!(text, "+{index}"),
                 None => write!(text, "{token}"),
             };
             let (since, end, delay) = (
@@ -77,17 +77,21 @@ impl Record {
                 offset(hold.lease_end, base),
                 hold.lock_delay.as_micros(),
             );
-            let _ =
-                writeln!(text, " {since} {end} {delay} {} {}", letter(hold.standing), hold.changes);
+            let _ = writeln!(
+                text,
+                " {since} {end} {delay} {} {}",
+                to_letter(hold.standing),
+                hold.changes
+            );
         }
         let hides_note = self.hides_note();
-        for place in &self.places {
-            let Place { claim, permits, no, margin, lock_delay, .. } = place;
-            let (since, end) = (offset(place.since, base), offset(place.end, base));
+        for entry in &self.places {
+            let Place { claim, permits, no, margin, lock_delay, .. } = entry;
+            let (since, end) = (offset(entry.since, base), offset(entry.end, base));
             let (margin, delay) = (margin.as_micros(), lock_delay.as_micros());
             let _ = write!(text, "w {claim} {permits} {} {since} {end} {margin} {delay}", no.0);
-            if let Some(asked) = place.asked {
-                let mark = if hides_note(place) { "?" } else { "" };
+            if let Some(asked) = entry.asked {
+                let mark = if hides_note(entry) { "?" } else { "" };
                 let _ = write!(text, " {mark}{} {}", asked.permits(), asked.capacity());
             }
             text.push('\n');
@@ -114,10 +118,10 @@ impl Record {
     ///
     /// # Errors
     /// A [`TextError`] if the text is malformed or has a newer format.
-    pub fn read(text: &str, base: Instant, tokens: u64) -> Result<Record, TextError> {
+    pub fn read(text: &str, base: Instant, write_number: u64) -> Result<Record, TextError> {
         let mut lines = text.lines();
-        let Some(first) = lines.next() else { return Ok(Record::default()) };
-        let mut fields = Fields(first.split_ascii_whitespace());
+        let Some(header) = lines.next() else { return Ok(Record::default()) };
+        let mut fields = Fields(header.split_ascii_whitespace());
         let format = fields.next()?;
         if format != FORMAT {
             return Err(if format > FORMAT {
@@ -130,8 +134,8 @@ impl Record {
         for line in lines {
             let mut fields = Fields(line.get(1..).unwrap_or_default().split_ascii_whitespace());
             match line.as_bytes().first() {
-                Some(b'h') => record.holds.push(fields.hold(base, tokens)?),
-                Some(b'w') => record.places.push(fields.place(base)?),
+                Some(b'h') => record.holds.push(fields.hold(base, write_number)?),
+                Some(b'w') => record.places.push(fields.queue_entry(base)?),
                 Some(b'+') => fields.append(base, &mut record)?,
                 _ => {}
             }
@@ -147,19 +151,19 @@ impl Fields<'_> {
         self.0.next().and_then(|field| field.parse().ok()).ok_or(TextError::Malformed)
     }
 
-    fn span(&mut self) -> Result<Duration, TextError> {
+    fn duration(&mut self) -> Result<Duration, TextError> {
         self.next().map(Duration::from_micros)
     }
 
     fn instant(&mut self, base: Instant) -> Result<Instant, TextError> {
         let micros: i64 = self.next()?;
-        let span = Duration::from_micros(micros.unsigned_abs());
-        Ok(if micros < 0 { base.before(span) } else { base + span })
+        let distance = Duration::from_micros(micros.unsigned_abs());
+        Ok(if micros < 0 { base.before(distance) } else { base + distance })
     }
 
     fn token(&mut self, write: u64) -> Result<Token, TextError> {
         let field = self.0.next().ok_or(TextError::Malformed)?;
-        let (base, digits) = field.strip_prefix('+').map_or((0, field), |place| (write, place));
+        let (base, digits) = field.strip_prefix('+').map_or((0, field), |index| (write, index));
         let number = digits.parse::<u64>().ok().and_then(|number| number.checked_add(base));
         number.and_then(|number| Token::new(0, number)).ok_or(TextError::Malformed)
     }
@@ -167,8 +171,8 @@ impl Fields<'_> {
     fn hold(&mut self, base: Instant, write: u64) -> Result<HoldEntry, TextError> {
         let (claim, permits, token) = (self.next()?, self.next()?, self.token(write)?);
         let (since, lease_end, lock_delay) =
-            (self.instant(base)?, self.instant(base)?, self.span()?);
-        let standing = state(self.next()?)?;
+            (self.instant(base)?, self.instant(base)?, self.duration()?);
+        let state = parse_state(self.next()?)?;
         Ok(HoldEntry {
             claim,
             permits,
@@ -176,15 +180,15 @@ impl Fields<'_> {
             since,
             lease_end,
             lock_delay,
-            standing,
+            standing: state,
             changes: self.next()?,
         })
     }
 
-    fn place(&mut self, base: Instant) -> Result<Place, TextError> {
+    fn queue_entry(&mut self, base: Instant) -> Result<Place, TextError> {
         let (claim, permits, no) = (self.next()?, self.next()?, ReqNo(self.next()?));
         let (since, end) = (self.instant(base)?, self.instant(base)?);
-        let (margin, lock_delay) = (self.span()?, self.span()?);
+        let (margin, lock_delay) = (self.duration()?, self.duration()?);
         let asked = self.note();
         Ok(Place { claim, permits, asked, no, since, end, margin, lock_delay })
     }
@@ -206,17 +210,17 @@ impl Fields<'_> {
             asked: None,
             no,
             since,
-            end: since + self.span()?,
-            margin: self.span()?,
-            lock_delay: self.span()?,
+            end: since + self.duration()?,
+            margin: self.duration()?,
+            lock_delay: self.duration()?,
         };
         if capacity != record.capacity || record.holds.iter().any(|hold| hold.claim == claim) {
             return Ok(());
         }
         // If the claim's entry had expired by then, it queues again as a new waiter.
-        record.places.retain(|place| place.claim != claim || since < place.end);
-        match record.places.iter_mut().find(|place| place.claim == claim) {
-            Some(place) => place.refresh(&new),
+        record.places.retain(|entry| entry.claim != claim || since < entry.end);
+        match record.places.iter_mut().find(|entry| entry.claim == claim) {
+            Some(entry) => entry.refresh(&new),
             None => record.places.push(new),
         }
         Ok(())
@@ -224,11 +228,11 @@ impl Fields<'_> {
 }
 
 fn offset(instant: Instant, base: Instant) -> i64 {
-    let micros = |span: Duration| i64::try_from(span.as_micros()).unwrap_or(i64::MAX);
+    let micros = |duration: Duration| i64::try_from(duration.as_micros()).unwrap_or(i64::MAX);
     micros(instant.since(base)) - micros(base.since(instant))
 }
 
-fn letter(state: HoldState) -> char {
+fn to_letter(state: HoldState) -> char {
     match state {
         HoldState::Live => 'l',
         HoldState::Detached => 'd',
@@ -237,7 +241,7 @@ fn letter(state: HoldState) -> char {
     }
 }
 
-fn state(letter: char) -> Result<HoldState, TextError> {
+fn parse_state(letter: char) -> Result<HoldState, TextError> {
     match letter {
         'l' => Ok(HoldState::Live),
         'd' => Ok(HoldState::Detached),

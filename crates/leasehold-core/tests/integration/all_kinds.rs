@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use std::time::Duration;
 
 /// Each client's request: mutexes, readers, a writer, and semaphores with different capacities.
-const WANTS: [(u32, u32); 12] = [
+const REQUESTS: [(u32, u32); 12] = [
     (1, 1),
     (1, 1),
     (1, 1),
@@ -26,7 +26,7 @@ const WANTS: [(u32, u32); 12] = [
 const READER: (u32, u32) = (1, Want::READERS);
 
 /// The first this many clients run the earlier version.
-const OLD: usize = 2;
+const OLD_CLIENTS: usize = 2;
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -45,34 +45,34 @@ enum Step {
     },
     /// A client of the release `bebb3f0` rewrites the record.
     DropHiddenNotes,
-    Pass {
+    Advance {
         ms: u64,
     },
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let client = 0..WANTS.len();
+    let client = 0..REQUESTS.len();
     let step = prop_oneof![
         8 => (client.clone(), any::<bool>()).prop_map(|(client, wait)| Step::Claim { client, wait }),
         3 => client.clone().prop_map(|client| Step::Renew { client }),
         5 => client.prop_map(|client| Step::Release { client }),
         1 => (1..12u32).prop_map(|capacity| Step::Resize { capacity }),
         1 => Just(Step::DropHiddenNotes),
-        4 => (1..300u64).prop_map(|ms| Step::Pass { ms }),
+        4 => (1..300u64).prop_map(|ms| Step::Advance { ms }),
     ];
     prop::collection::vec(step, 1..80)
 }
 
-struct Game {
+struct Model {
     record: Record,
     now: Instant,
     /// The serial of each client's claim.
-    claims: [u64; WANTS.len()],
+    claims: [u64; REQUESTS.len()],
 }
 
-impl Game {
+impl Model {
     fn execute(&mut self, client: usize, operation: Operation) {
-        let is_old = client < OLD;
+        let is_old = client < OLD_CLIENTS;
         let is_claim = matches!(operation, Operation::Claim(_));
         if is_old {
             let in_use = !self.record.view(self.now).is_free();
@@ -81,9 +81,9 @@ impl Game {
                 return;
             }
             // An old client does not know notes, so it drops them when it writes.
-            self.record.places.iter_mut().for_each(|place| place.asked = None);
+            self.record.places.iter_mut().for_each(|entry| entry.asked = None);
         }
-        let (permits, capacity) = WANTS[client];
+        let (permits, capacity) = REQUESTS[client];
         let want = Want::new(permits, capacity).unwrap();
         let want =
             if is_claim || is_old || client.is_multiple_of(2) { want } else { Want::AS_HELD };
@@ -92,7 +92,7 @@ impl Game {
         self.record.execute(self.now, &request, &mut Tokens::of_next_write());
     }
 
-    fn take(&mut self, step: Step) {
+    fn apply(&mut self, step: Step) {
         match step {
             Step::Claim { client, wait } => {
                 let ask = ClaimOptions { no: ReqNo(1), first: false, wait, spare: 0 };
@@ -102,8 +102,8 @@ impl Game {
                 self.execute(client, Operation::Renew { detached: false, tokens: 0 })
             }
             Step::Release { client } => {
-                let own = ReleaseMode::Own { keep: Duration::ZERO };
-                self.execute(client, Operation::Release(own));
+                let mode = ReleaseMode::Own { keep: Duration::ZERO };
+                self.execute(client, Operation::Release(mode));
                 self.claims[client] += 1;
             }
             Step::Resize { capacity } => {
@@ -111,10 +111,10 @@ impl Game {
             }
             Step::DropHiddenNotes => {
                 let hides_note = self.record.hides_note();
-                let hidden = self.record.places.iter_mut().filter(|place| hides_note(place));
-                hidden.for_each(|place| place.asked = None);
+                let hidden = self.record.places.iter_mut().filter(|entry| hides_note(entry));
+                hidden.for_each(|entry| entry.asked = None);
                 // That release applies the first note to all waiters, if it can read every note.
-                let notes = self.record.places.iter().map(|place| place.asked);
+                let notes = self.record.places.iter().map(|entry| entry.asked);
                 let notes: Vec<Want> = notes.collect::<Option<_>>().unwrap_or_default();
                 if notes.first().is_some_and(|first| first.capacity() == Want::READERS) {
                     assert!(
@@ -123,7 +123,7 @@ impl Game {
                     );
                 }
             }
-            Step::Pass { ms } => self.now = self.now + Duration::from_millis(ms),
+            Step::Advance { ms } => self.now = self.now + Duration::from_millis(ms),
         }
     }
 }
@@ -137,28 +137,28 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 3000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn nobody_holds_beside_a_claim_for_all_permits_and_a_semaphore_keeps_a_limit(steps in steps()) {
+    fn mixed_kinds_keep_exclusion_and_semaphore_limits(steps in steps()) {
         let now = Instant::from_nanos(1_800_000_000_000_000_000);
-        let mut game = Game { record: Record::default(), now, claims: [1; WANTS.len()] };
+        let mut model = Model { record: Record::default(), now, claims: [1; REQUESTS.len()] };
         for step in steps {
-            game.take(step);
-            let holders = game.record.view(game.now).holders;
-            let wants_all = |client: u64| WANTS[client as usize].0 == WANTS[client as usize].1;
+            model.apply(step);
+            let holders = model.record.view(model.now).holders;
+            let is_exclusive = |client: u64| REQUESTS[client as usize].0 == REQUESTS[client as usize].1;
             prop_assert!(
-                holders.len() < 2 || !holders.iter().any(|held| wants_all(held.claim.client())),
+                holders.len() < 2 || !holders.iter().any(|hold| is_exclusive(hold.claim.client())),
                 "{step:?} broke an exclusive hold: {holders:?}"
             );
-            let has_semaphore = holders.iter().any(|held| WANTS[held.claim.client() as usize] != READER);
+            let has_semaphore = holders.iter().any(|hold| REQUESTS[hold.claim.client() as usize] != READER);
             prop_assert!(
-                holders.len() < 2 || !has_semaphore || game.record.capacity != Want::READERS,
-                "{step:?} turned a semaphore's claim into a reader: {:?}", game.record
+                holders.len() < 2 || !has_semaphore || model.record.capacity != Want::READERS,
+                "{step:?} turned a semaphore's claim into a reader: {:?}", model.record
             );
 
             let mut text = String::new();
-            game.record.write(game.now, &mut text);
-            let read = Record::read(&text, game.now, Tokens::PER_WRITE.into()).unwrap();
-            prop_assert_eq!(read.view(game.now).holders.len(), holders.len());
-            prop_assert!(game.record.is_idle() || read.places == game.record.places);
+            model.record.write(model.now, &mut text);
+            let read = Record::read(&text, model.now, Tokens::PER_WRITE.into()).unwrap();
+            prop_assert_eq!(read.view(model.now).holders.len(), holders.len());
+            prop_assert!(model.record.is_idle() || read.places == model.record.places);
         }
     }
 }

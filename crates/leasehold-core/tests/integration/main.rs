@@ -2,4 +2,4 @@
 
 mod all_kinds;
 mod record_text;
-mod table_laws;
+mod table_invariants;

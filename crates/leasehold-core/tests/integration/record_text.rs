@@ -32,7 +32,7 @@ enum Step {
     Resize {
         capacity: u32,
     },
-    Pass {
+    Advance {
         ms: u64,
     },
 }
@@ -48,18 +48,18 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
             .prop_map(|(claim, permits, detached, tokens)| Step::Renew { claim, permits, detached, tokens }),
         2 => (0..9u64, mode).prop_map(|(claim, mode)| Step::Release { claim, mode }),
         1 => (0..9u32).prop_map(|capacity| Step::Resize { capacity }),
-        2 => (0..400u64).prop_map(|ms| Step::Pass { ms }),
+        2 => (0..400u64).prop_map(|ms| Step::Advance { ms }),
     ];
     prop::collection::vec(step, 1..60)
 }
 
 fn terms(ms: u64) -> LeaseTerms {
-    let span = Duration::from_millis;
+    let millis = Duration::from_millis;
     LeaseTerms {
-        ttl: span(ms),
-        lock_delay: span(ms % 3 * 50),
-        place_life: span(ms / 2 + 1),
-        place_margin: span(ms / 6),
+        ttl: millis(ms),
+        lock_delay: millis(ms % 3 * 50),
+        place_life: millis(ms / 2 + 1),
+        place_margin: millis(ms / 6),
     }
 }
 
@@ -70,7 +70,7 @@ fn claim_request(claim: u64, permits: u32, wait: bool, ms: u64) -> ClaimRequest 
 }
 
 /// Returns the record's reply, as text.
-fn answer(record: &mut Record, now: Instant, step: &Step, tokens: &mut Tokens) -> String {
+fn apply_step(record: &mut Record, now: Instant, step: &Step, tokens: &mut Tokens) -> String {
     let (claim, want, terms, operation) = match *step {
         Step::Claim { claim, permits, wait, ms } => {
             let ask = ClaimOptions { no: ReqNo(ms as u32), first: false, wait, spare: 0 };
@@ -85,14 +85,14 @@ fn answer(record: &mut Record, now: Instant, step: &Step, tokens: &mut Tokens) -
             (claim, Want::AS_HELD, terms(500), Operation::Release(mode))
         }
         Step::Resize { capacity } => return format!("{:?}", record.resize(now, capacity, tokens)),
-        Step::Pass { .. } => return String::new(),
+        Step::Advance { .. } => return String::new(),
     };
     let claim = ClaimId::new(claim, claim);
     let request = RecordRequest { claim, want, terms, operation };
     format!("{:?}", record.execute(now, &request, tokens))
 }
 
-fn through_text(record: &Record, base: Instant) -> Record {
+fn round_trip(record: &Record, base: Instant) -> Record {
     let mut text = String::new();
     record.write(base, &mut text);
     Record::read(&text, base, 0).unwrap_or_else(|error| panic!("{error}: {text}"))
@@ -100,17 +100,17 @@ fn through_text(record: &Record, base: Instant) -> Record {
 
 proptest! {
     #[test]
-    fn a_record_through_its_text_obeys_the_same_laws(steps in steps()) {
+    fn record_behaves_the_same_after_round_trip(steps in steps()) {
         let mut now = Instant::from_nanos(1_800_000_000_000_000_000);
         let (mut record, mut tokens) = (Record::default(), Tokens::default());
         let (mut copy, mut copied_tokens) = (Record::default(), Tokens::default());
         for step in &steps {
-            if let Step::Pass { ms } = step {
+            if let Step::Advance { ms } = step {
                 now = now + Duration::from_millis(*ms);
             }
-            let expected = answer(&mut record, now, step, &mut tokens);
-            prop_assert_eq!(answer(&mut copy, now, step, &mut copied_tokens), expected);
-            let read = through_text(&copy, now.before(Duration::from_millis(7)));
+            let expected = apply_step(&mut record, now, step, &mut tokens);
+            prop_assert_eq!(apply_step(&mut copy, now, step, &mut copied_tokens), expected);
+            let read = round_trip(&copy, now.before(Duration::from_millis(7)));
             if !copy.is_idle() {
                 prop_assert_eq!(&read, &copy);
             }
@@ -119,23 +119,23 @@ proptest! {
     }
 
     #[test]
-    fn no_text_makes_the_reader_panic(text in "([1hw+] ?[-+0-9a-f lx]{0,80}\n?){0,4}") {
+    fn parser_never_panics(text in "([1hw+] ?[-+0-9a-f lx]{0,80}\n?){0,4}") {
         let _ = Record::read(&text, Instant::from_nanos(5), u64::MAX);
     }
 }
 
 #[test]
-fn a_lease_whose_changes_cannot_be_counted_any_more_is_renewed() {
+fn renewal_survives_change_counter_overflow() {
     let now = Instant::from_nanos(9_000_000);
     let text = format!("1 4\nh {} 1 16 0 900000 0 l {}\n", ClaimId::new(1, 1), u32::MAX);
     let mut record = Record::read(&text, now, 0).unwrap();
     let renewal = Step::Renew { claim: 1, permits: 1, detached: false, tokens: 0 };
-    let reply = answer(&mut record, now, &renewal, &mut Tokens::default());
+    let reply = apply_step(&mut record, now, &renewal, &mut Tokens::default());
     assert!(reply.contains("Renewed"), "{reply}");
 }
 
 #[test]
-fn a_token_counts_from_the_write_that_brought_it() {
+fn pending_token_resolves_from_write_number() {
     let (now, mut record) = (Instant::from_nanos(9_000_000), Record::default());
     let mut tokens = Tokens::of_next_write();
     for claim in 1..=2 {
@@ -145,20 +145,20 @@ fn a_token_counts_from_the_write_that_brought_it() {
     record.write(now, &mut text);
     let view = Record::read(&text, now, 160).unwrap().view(now);
     assert_eq!(
-        view.holders.iter().map(|seat| seat.token).collect::<Vec<_>>(),
+        view.holders.iter().map(|hold| hold.token).collect::<Vec<_>>(),
         [Token::new(0, 160), Token::new(0, 161)]
     );
 }
 
 #[test]
-fn one_write_grants_no_more_than_it_has_tokens_for() {
+fn one_write_grants_only_as_many_as_it_has_tokens() {
     let now = Instant::from_nanos(9_000_000);
-    let (mut record, mut all) = (Record::default(), Tokens::default());
+    let (mut record, mut tokens) = (Record::default(), Tokens::default());
     let want = |permits| Want::new(permits, 20).unwrap();
     let request =
         |claim, permits| ClaimRequest { want: want(permits), ..claim_request(claim, 1, true, 900) };
-    record.claim(now, &request(0, 20), &mut all);
-    (1..=20).for_each(|claim| drop(record.claim(now, &request(claim, 1), &mut all)));
+    record.claim(now, &request(0, 20), &mut tokens);
+    (1..=20).for_each(|claim| drop(record.claim(now, &request(claim, 1), &mut tokens)));
 
     let first = record.release(
         now,
@@ -170,7 +170,7 @@ fn one_write_grants_no_more_than_it_has_tokens_for() {
 }
 
 #[test]
-fn an_appended_place_stands_behind_all_others() {
+fn appended_waiter_joins_end_of_queue() {
     let now = Instant::from_nanos(9_000_000);
     let mut record = Record::default();
     record.claim(now, &claim_request(1, 4, true, 900), &mut Tokens::default());
@@ -182,36 +182,39 @@ fn an_appended_place_stands_behind_all_others() {
     text += &format!("+2000 {}", Record::place_line(&other_capacity));
 
     let mut read = Record::read(&text, now, 0).unwrap();
-    let then = now + Duration::from_millis(2);
-    let reply = record.claim(then, &late, &mut Tokens::default()).reply;
+    let later = now + Duration::from_millis(2);
+    let reply = record.claim(later, &late, &mut Tokens::default()).reply;
     assert!(matches!(reply, ClaimReply::Queued(_)));
-    assert_eq!(read.view(then), record.view(then));
+    assert_eq!(read.view(later), record.view(later));
     assert!(read.knows_waiter(late.claim, late.want));
     assert!(!read.knows_waiter(other_capacity.claim, other_capacity.want));
-    assert!(matches!(read.claim(then, &late, &mut Tokens::default()).reply, ClaimReply::Queued(_)));
+    assert!(matches!(
+        read.claim(later, &late, &mut Tokens::default()).reply,
+        ClaimReply::Queued(_)
+    ));
 }
 
 #[test]
-fn an_appended_request_of_a_waiter_keeps_its_place_for_longer() {
-    let (begun, ms) = (Instant::from_nanos(9_000_000), Duration::from_millis);
+fn appended_request_extends_queue_entry() {
+    let (start, ms) = (Instant::from_nanos(9_000_000), Duration::from_millis);
     let mut record = Record::default();
     (1..=3).for_each(|claim| {
-        drop(record.claim(begun, &claim_request(claim, 4, true, 900), &mut Tokens::default()))
+        drop(record.claim(start, &claim_request(claim, 4, true, 900), &mut Tokens::default()))
     });
     let mut text = String::new();
-    record.write(begun, &mut text);
+    record.write(start, &mut text);
     let again = claim_request(2, 4, true, 900);
     for at in [200, 400] {
         text += &format!("+{}000 {}", at, Record::place_line(&again));
-        record.claim(begun + ms(at), &again, &mut Tokens::default());
+        record.claim(start + ms(at), &again, &mut Tokens::default());
     }
 
-    let read = Record::read(&text, begun, 0).unwrap();
-    assert_eq!(read.view(begun + ms(700)), record.view(begun + ms(700)));
+    let read = Record::read(&text, start, 0).unwrap();
+    assert_eq!(read.view(start + ms(700)), record.view(start + ms(700)));
 }
 
 #[test]
-fn a_waiter_that_takes_turns_with_a_mutex_says_what_it_asked_for() {
+fn waiter_behind_mutex_notes_its_original_request() {
     let (now, mut record) = (Instant::from_nanos(9_000_000), Record::default());
     let mutex =
         |claim| ClaimRequest { want: Want::ALL_OF_ONE, ..claim_request(claim, 1, true, 900) };
@@ -232,7 +235,7 @@ fn a_waiter_that_takes_turns_with_a_mutex_says_what_it_asked_for() {
 }
 
 #[test]
-fn a_record_of_a_newer_format_is_refused() {
+fn record_of_newer_format_is_rejected() {
     let read = |text: &str| Record::read(text, Instant::from_nanos(0), 0);
     assert_eq!(read("2 1\n"), Err(TextError::Newer { format: 2 }));
     assert_eq!(read("{}"), Err(TextError::Malformed));

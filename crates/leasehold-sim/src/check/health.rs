@@ -76,11 +76,7 @@ impl Checker<'_> {
     }
 
     /// The faults that may keep a host's requests or their replies from arriving in this period.
-    pub(super) fn obstacles(
-        &self,
-        host: usize,
-        span: Period,
-    ) -> impl Iterator<Item = &Fault> {
+    pub(super) fn obstacles(&self, host: usize, span: Period) -> impl Iterator<Item = &Fault> {
         self.scene.faults.iter().filter(move |fault| {
             fault.affects(host)
                 && fault.kind != FaultKind::Flush

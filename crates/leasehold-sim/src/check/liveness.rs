@@ -57,13 +57,14 @@ impl Checker<'_> {
         // one heartbeat interval, in which it may lose many races.
         let races = self.scene.round_trip * 8 * self.scene.jobs.len() as u32;
         let min_timeout = self.heartbeat.max(races);
-        let is_hurried = attempt.job.timeout.is_some_and(|it| {
-        if it.is_zero() { self.heartbeat < races } else { it < min_timeout }
-        });
+        let is_hurried = attempt
+            .job
+            .timeout
+            .is_some_and(|it| if it.is_zero() { self.heartbeat < races } else { it < min_timeout });
         // A set's second lock gets only what is left of the timeout after the first one.
         let began = attempt.began?;
         let is_late = attempt.job.timeout.is_some_and(|timeout| {
-        let last_moments = (began + timeout).saturating_sub(min_timeout)..began + timeout;
+            let last_moments = (began + timeout).saturating_sub(min_timeout)..began + timeout;
             let mut ends = self.rivals(attempt).map(|it| self.end_of(it, Some(began)));
             ends.any(|end| last_moments.contains(&end.saturating_sub(self.slack())))
         });
@@ -156,7 +157,7 @@ impl Checker<'_> {
         let most = each * if self.scene.store == StoreKind::Redlock { 3.0 } else { 1.0 };
         let (sent, is_checked) = (attempt.requests, is_alone_on_host && !is_disturbed);
         (is_checked && sent as f64 > most)
-        .then(|| (wait.end, format!("sent {sent} requests in {seconds:.0} s, limit {most:.0}")))
+            .then(|| (wait.end, format!("sent {sent} requests in {seconds:.0} s, limit {most:.0}")))
     }
 
     /// When a claim stops blocking a waiter, or a newly arriving client if `wait_start` is `None`.

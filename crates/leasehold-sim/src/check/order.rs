@@ -45,7 +45,7 @@ impl Checker<'_> {
         })?;
         let host = waiter.job.host;
         (winner.job.kind != LockKind::Set)
-        .then(|| (at, format!("got the lock from its own client while client {host} waits")))
+            .then(|| (at, format!("got the lock from its own client while client {host} waits")))
     }
 
     /// The waiters that a grant skipped, except those that a fault or an operator has disturbed.

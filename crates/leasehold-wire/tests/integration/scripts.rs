@@ -253,10 +253,7 @@ impl Walk {
                 RenewOutcome::Renewed { others_wait, tokens: (last, count) },
                 RenewReply::Renewed(expected),
             ) => {
-                assert!(
-                    others_wait >= expected.others_wait,
-                    "an expired entry may still count"
-                );
+                assert!(others_wait >= expected.others_wait, "an expired entry may still count");
                 assert_eq!(count, tokens);
                 assert!(
                     count == 0 || last >= resource.last_token + u64::from(count),

@@ -115,7 +115,7 @@ pub async fn a_second_release_changes_nothing(store: &dyn Store) {
     match first.release(own).await {
         ReleaseReply::Released => {}
         ReleaseReply::Taken(blocker) => {
-        assert!(blocker.by.is_none_or(|id| id == second.claim), "wrong blocker: {blocker:?}")
+            assert!(blocker.by.is_none_or(|id| id == second.claim), "wrong blocker: {blocker:?}")
         }
         ReleaseReply::Absent => panic!("another claim holds the lock, got Absent"),
     }

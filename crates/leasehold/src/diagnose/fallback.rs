@@ -55,8 +55,8 @@ fn changes(epoch: u16) -> Finding {
     }
     if used == MOST_CHANGES {
         return Finding::warning(id, "locks stay in the database permanently", seen)
-        .means("They work as before, but without the speed of Redis.")
-        .remedy("remove the fallback, and use the database alone");
+            .means("They work as before, but without the speed of Redis.")
+            .remedy("remove the fallback, and use the database alone");
     }
     Finding::warning(id, "locks will soon stay in the database", seen)
         .means("Each change raises the tokens, which are close to their limit.")

@@ -34,7 +34,7 @@ pub(crate) fn loss(why: LostWhy) -> &'static str {
 }
 
 pub(super) fn answer(result: &Result<Released, Error>) -> &'static str {
-match result {
+    match result {
         Ok(Released::Expired) => "expired",
         Ok(Released::Gone) => "gone",
         // Only a guard returns `StillHeld`, never the store.

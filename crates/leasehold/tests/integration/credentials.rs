@@ -92,8 +92,8 @@ async fn locks_in_postgres_outlast_a_rotation() {
     let proxy = Proxy::to(server.port());
     let url = format!("postgres://app@127.0.0.1:{}/postgres", proxy.port());
     let rotate = || {
-    server.query(&format!("ALTER ROLE app PASSWORD '{NEW}'"));
-    proxy.cut();
+        server.query(&format!("ALTER ROLE app PASSWORD '{NEW}'"));
+        proxy.cut();
     };
     locks_outlast_a_rotation(&url, rotate).await;
 }

@@ -318,10 +318,7 @@ async fn all_guards_report_a_loss_before_the_access_lease_ends_if_the_database_d
     assert_eq!(guard.state(), GuardState::Lost);
     let error = client.mutex("b").unwrap().try_acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
-    assert!(
-        error.to_string().contains("the active store is unknown"),
-        "{error}"
-    );
+    assert!(error.to_string().contains("the active store is unknown"), "{error}");
     pair.second.fail(None);
     assert!(token(&client).await > guard.token());
 }

@@ -65,14 +65,14 @@ impl Scene {
         let (granted, grant) = channel();
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let rival_thread = thread::spawn(move || {
-        let rival = runtime.block_on(lock.acquire()).unwrap();
-        let seen = Grant {
-        at: clock::now(),
-        old_state: old.state(),
-        old_deadline: old.deadline().as_nanos(),
-        rival,
-        };
-        granted.send(seen).unwrap();
+            let rival = runtime.block_on(lock.acquire()).unwrap();
+            let seen = Grant {
+                at: clock::now(),
+                old_state: old.state(),
+                old_deadline: old.deadline().as_nanos(),
+                rival,
+            };
+            granted.send(seen).unwrap();
         });
         self.await_waiter();
         assert_ne!(self.guard.state(), GuardState::Lost, "nothing is broken yet");

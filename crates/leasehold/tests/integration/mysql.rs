@@ -32,7 +32,8 @@ async fn a_refused_client_is_told_what_to_change() {
         told(&as_user("app:wrong@")).await,
         (
             ErrorKind::Permission,
-            "refuses this user or password, or accepts them over TLS only (mysql+tls://)".to_owned()
+            "refuses this user or password, or accepts them over TLS only (mysql+tls://)"
+                .to_owned()
         )
     );
     assert_eq!(
@@ -50,10 +51,7 @@ async fn a_refused_client_is_told_what_to_change() {
     server.query("SET GLOBAL read_only = 1");
     assert_eq!(
         told(&server.url("app")).await,
-        (
-            ErrorKind::Unavailable,
-            "accepts no writes (read_only is on): use the primary".to_owned()
-        )
+        (ErrorKind::Unavailable, "accepts no writes (read_only is on): use the primary".to_owned())
     );
     server.query("SET GLOBAL read_only = 0");
 }

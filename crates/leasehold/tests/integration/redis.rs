@@ -541,7 +541,11 @@ async fn a_client_shows_what_it_holds_until_it_closes_and_what_it_detached_longe
     let (kept, _) = first.hold("kept").await;
     first.hold("left").await;
     first.renew_as("kept", kept, true).await.unwrap();
-    assert_eq!(names().await[0], (name("kept"), ClaimState::Detached, 0), "listed before the reply");
+    assert_eq!(
+        names().await[0],
+        (name("kept"), ClaimState::Detached, 0),
+        "listed before the reply"
+    );
     let until = tokio::time::Instant::now() + Duration::from_secs(20);
     while names().await.len() < 2 {
         assert!(tokio::time::Instant::now() < until);

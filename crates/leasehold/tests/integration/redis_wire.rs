@@ -58,7 +58,7 @@ impl Bare {
                 .stream
                 .read(&mut some)
                 .unwrap_or_else(|error| panic!("{text} did not arrive: {error}"));
-                assert!(count > 0, "the connection closed before {text} arrived");
+            assert!(count > 0, "the connection closed before {text} arrived");
             read.extend(&some[..count]);
         }
     }

@@ -49,7 +49,7 @@ macro_rules! only_holders_sell {
             .expect_err("the lock was lost");
         sell!(pool, next.transaction_check().unwrap(), async {}).await.unwrap();
         let stock: (i32,) =
-        sqlx::query_as("SELECT pieces FROM stock").fetch_one(&pool).await.unwrap();
+            sqlx::query_as("SELECT pieces FROM stock").fetch_one(&pool).await.unwrap();
         assert_eq!(stock, (7,));
     };
 }

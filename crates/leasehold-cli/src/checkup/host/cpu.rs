@@ -69,7 +69,7 @@ fn quota(directory: &Path) -> Option<f64> {
 fn judge(cpus: usize, limit: Option<&CpuLimit>) -> Finding {
     let (id, unlimited) = ("host.cpu", "no CPU limit throttles this process");
     let Some(limit) = limit else {
-    return Finding::ok(id, unlimited, format!("{cpus} processors; no cgroup limit found"));
+        return Finding::ok(id, unlimited, format!("{cpus} processors; no cgroup limit found"));
     };
     let allowed =
         limit.cpus.map_or("no limit".into(), |cpus| format!("limited to {cpus:.2} of them"));

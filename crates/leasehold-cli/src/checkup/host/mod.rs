@@ -73,8 +73,10 @@ fn sync() -> Finding {
     // Only a lock file's lowest token depends on this clock. VMs are often synchronised externally.
     let seen = "the kernel's clock is marked unsynchronised";
     Finding::note(id, "the clock is not synchronised", seen)
-    .means("exclusion does not depend on it; the order of tokens does if the store loses its data")
-    .remedy("timedatectl set-ntp true")
+        .means(
+            "exclusion does not depend on it; the order of tokens does if the store loses its data",
+        )
+        .remedy("timedatectl set-ntp true")
 }
 
 fn hidden(id: &'static str) -> Finding {
@@ -117,8 +119,8 @@ fn processes() -> Finding {
     if missing.is_empty() {
         let seen = "subreaper, parent-death signal, /proc";
         return Finding::ok(id, "leasehold run can terminate the whole process tree", seen);
-        }
-        Finding::warning(id, "leasehold run cannot terminate the whole process tree", missing.join(", "))
+    }
+    Finding::warning(id, "leasehold run cannot terminate the whole process tree", missing.join(", "))
         .means("background processes of a command under `leasehold run` may outlive the lease, and overlap with the next holder")
         .remedy("mount | grep '^proc'    # /proc must be mounted, and the kernel needs CONFIG_PROC_CHILDREN")
 }

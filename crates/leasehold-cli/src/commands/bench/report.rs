@@ -87,7 +87,7 @@ impl MeasureReport {
             ),
             (true, 0) => "no two held at once, every token increased".into(),
             (true, lost) => format!(
-            "no two held at once, every token increased; {lost} leases were lost because the store or this host was too slow"
+                "no two held at once, every token increased; {lost} leases were lost because the store or this host was too slow"
             ),
         };
         format!(

@@ -92,13 +92,13 @@ impl Records {
     /// Starts from the state in a history file. `interval` is the time between two polls.
     pub fn new(every: Duration, kept: Kept) -> Records {
         Records {
-        history: History::new(every),
-        past: kept.past,
-        troubles: kept.troubles,
-        samples: kept.samples,
-        kept_holds: kept.open_holds,
-        kept_outage: kept.outage,
-        ..Records::default()
+            history: History::new(every),
+            past: kept.past,
+            troubles: kept.troubles,
+            samples: kept.samples,
+            kept_holds: kept.open_holds,
+            kept_outage: kept.outage,
+            ..Records::default()
         }
     }
 
@@ -342,10 +342,10 @@ fn deadlock(cycle: &[WaitsFor]) -> Sighting {
 }
 
 fn step(edge: &WaitsFor) -> DeadlockStep {
-DeadlockStep {
-name: edge.resource.to_string(),
-waiter: ClaimBar::of(ClaimRole::Waits, edge.waiter),
-holder: ClaimBar::of(ClaimRole::Holds, edge.holder),
+    DeadlockStep {
+        name: edge.resource.to_string(),
+        waiter: ClaimBar::of(ClaimRole::Waits, edge.waiter),
+        holder: ClaimBar::of(ClaimRole::Holds, edge.holder),
     }
 }
 

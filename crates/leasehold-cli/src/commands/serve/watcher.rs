@@ -70,9 +70,9 @@ impl Watcher {
         let (file, kept) = file.map(HistoryFile::open).transpose()?.unzip();
         let records = Records::new(EVERY * UNWATCHED, kept.unwrap_or_default());
         let watcher = Watcher {
-        monitor,
-        clock: SteadyClock::new(),
-        records: Mutex::new(records),
+            monitor,
+            clock: SteadyClock::new(),
+            records: Mutex::new(records),
             pattern,
             news: watch::Sender::new(false),
             opened: Notify::new(),
@@ -193,7 +193,7 @@ impl Watcher {
 
     /// Sleeps for `delay`, or longer if no dashboard is open and nothing is urgent.
     async fn pause(&self, delay: Duration) {
-    sleep(delay).await;
+        sleep(delay).await;
         // One receiver belongs to `run`.
         if self.news.receiver_count() <= 1 && !self.records().is_urgent() {
             let extra = (EVERY * UNWATCHED).saturating_sub(delay);

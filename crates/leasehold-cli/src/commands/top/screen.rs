@@ -162,7 +162,7 @@ mod tests {
             .draw(|buffer| buffer.set_string(0, 0, "shown", ratatui::style::Style::new()))
             .unwrap();
         if whose == "main" {
-        panic!("test panic");
+            panic!("test panic");
         }
         std::thread::spawn(|| panic!("test panic"));
         std::thread::park();

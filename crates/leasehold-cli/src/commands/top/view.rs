@@ -130,9 +130,8 @@ fn counts(model: &Model) -> String {
 fn alert(model: &Model, context: &ScreenContext) -> Option<(String, TextKind)> {
     let age = |at: Duration| context.now.saturating_sub(at);
     let seen = model.health.last.map(|(when, _)| when);
-    let old = seen.map_or(String::new(), |when| {
-        format!(" — data is {} old", humane(age(when.answered)))
-    });
+    let old =
+        seen.map_or(String::new(), |when| format!(" — data is {} old", humane(age(when.answered))));
     if let Some((since, why)) = &model.health.down {
         let text = format!("store down since {}: {}{old}", humane(age(*since)), printable(why));
         return Some((text, TextKind::Bad));

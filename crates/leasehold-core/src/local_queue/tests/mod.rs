@@ -1,7 +1,7 @@
 //! A simulation of processes with local queues, a store and the messages between them.
 
 mod random;
-mod scenes;
+mod scenarios;
 
 use super::*;
 use crate::holder::{Released, Reply, Verb};
@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 const TTL: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Debug, PartialEq)]
-struct Silence;
+struct Timeout;
 
-impl RequestError for Silence {
+impl RequestError for Timeout {
     fn is_permanent(&self) -> bool {
         false
     }
@@ -25,13 +25,13 @@ impl RequestError for Silence {
         true
     }
 
-    fn unanswered() -> Silence {
-        Silence
+    fn unanswered() -> Timeout {
+        Timeout
     }
 }
 
 /// Several processes, and the store of the one lock that they share.
-struct World {
+struct Simulation {
     now: Instant,
     store: Table,
     processes: Vec<Process>,
@@ -41,7 +41,7 @@ struct World {
     /// True while the store drops all requests.
     frozen: bool,
     /// True while the store replies `Stale` to every claim.
-    refuses: bool,
+    rejects_claims: bool,
     /// How many requests the store has received.
     requests: u32,
     last_claim: u64,
@@ -53,13 +53,13 @@ struct World {
 
 struct Process {
     options: QueueOptions,
-    queue: LocalQueue<u32, Silence>,
+    queue: LocalQueue<u32, Timeout>,
     waiting: BTreeMap<u32, Ticket>,
     /// The last one has the lock. The others were lost, and their tasks have not noticed yet.
     holds: Vec<TaskHold>,
-    failed: Vec<(u32, Failed<Silence>)>,
+    failed: Vec<(u32, Failed<Timeout>)>,
     lost: Vec<LostWhy>,
-    released: Vec<Released<Silence>>,
+    released: Vec<Released<Timeout>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -71,7 +71,7 @@ struct TaskHold {
 
 enum Message {
     ToStore(ClaimId, Want, Request),
-    ToClient(ClaimId, Input<Silence>),
+    ToClient(ClaimId, Input<Timeout>),
 }
 
 fn lock() -> ResourceName {
@@ -92,13 +92,13 @@ fn options(policy: HoldPolicy) -> QueueOptions {
     }
 }
 
-impl World {
-    fn new(processes: usize) -> World {
-        World::with(&alloc::vec![options(HoldPolicy::with_ttl(TTL)); processes])
+impl Simulation {
+    fn new(processes: usize) -> Simulation {
+        Simulation::with_options(&alloc::vec![options(HoldPolicy::with_ttl(TTL)); processes])
     }
 
-    fn with(processes: &[QueueOptions]) -> World {
-        World {
+    fn with_options(processes: &[QueueOptions]) -> Simulation {
+        Simulation {
             now: Instant::from_nanos(1_000_000_000_000),
             store: Table::default(),
             processes: processes.iter().copied().map(Process::new).collect(),
@@ -106,7 +106,7 @@ impl World {
             last_message: 0,
             latency: Duration::from_micros(100),
             frozen: false,
-            refuses: false,
+            rejects_claims: false,
             requests: 0,
             last_claim: 0,
             last_task: 0,
@@ -120,10 +120,10 @@ impl World {
         self.join_until(process, Instant::FAR)
     }
 
-    fn join_until(&mut self, process: usize, give_up: Instant) -> u32 {
+    fn join_until(&mut self, process: usize, deadline: Instant) -> u32 {
         self.last_task += 1;
         let task = self.last_task;
-        let ticket = self.processes[process].queue.join(self.now, task, give_up);
+        let ticket = self.processes[process].queue.join(self.now, task, deadline);
         self.processes[process].waiting.insert(task, ticket);
         self.settle(process);
         task
@@ -136,15 +136,15 @@ impl World {
     }
 
     /// Releases the oldest hold of the process. Returns true if the lock was handed off.
-    fn give_back(&mut self, process: usize) -> bool {
+    fn release(&mut self, process: usize) -> bool {
         let hold = self.processes[process].holds.remove(0);
-        let passed_on = self.processes[process].queue.give_back(self.now, hold.claim, true);
+        let handed_off = self.processes[process].queue.give_back(self.now, hold.claim, true);
         self.settle(process);
-        passed_on
+        handed_off
     }
 
     /// Passes an input to the claim of the process's current hold.
-    fn input(&mut self, process: usize, input: Input<Silence>) {
+    fn input(&mut self, process: usize, input: Input<Timeout>) {
         let claim = self.hold(process).claim;
         self.processes[process].queue.handle(self.now, claim, input);
         self.settle(process);
@@ -164,17 +164,17 @@ impl World {
         self.store.inspect(self.now, &lock()).waiters.len()
     }
 
-    fn pass(&mut self, span: Duration) {
-        let end = self.now + span;
+    fn advance(&mut self, duration: Duration) {
+        let end = self.now + duration;
         while self.step(end) {}
         self.now = end;
     }
 
     /// Runs until `condition` is true, for a minute at most.
-    fn until(&mut self, what: &str, found: impl Fn(&World) -> bool) {
+    fn run_until(&mut self, description: &str, condition: impl Fn(&Simulation) -> bool) {
         let end = self.now + Duration::from_secs(60);
-        while !found(self) {
-            assert!(self.step(end), "timed out waiting for {what}");
+        while !condition(self) {
+            assert!(self.step(end), "timed out waiting for {description}");
         }
     }
 
@@ -192,7 +192,7 @@ impl World {
         self.now = next.max(self.now);
         if message == Some(next) {
             let (_, message) = self.messages.pop_first().expect("a message is due");
-            self.arrive(message);
+            self.deliver(message);
         } else if let Some((_, process)) = wake {
             self.processes[process].queue.tick(self.now);
             self.settle(process);
@@ -200,7 +200,7 @@ impl World {
         true
     }
 
-    fn arrive(&mut self, message: Message) {
+    fn deliver(&mut self, message: Message) {
         match message {
             Message::ToStore(..) if self.frozen => {}
             Message::ToStore(claim, want, request) => self.serve(claim, want, request),
@@ -214,37 +214,40 @@ impl World {
 
     fn serve(&mut self, claim: ClaimId, want: Want, request: Request) {
         self.requests += 1;
-        let terms =
-            Holder::<Silence>::new(self.processes[claim.client() as usize].start(claim), self.now)
-                .terms();
+        let terms = Holder::<Timeout>::new(
+            self.processes[claim.client() as usize].holder_params(claim),
+            self.now,
+        )
+        .terms();
         let reply = match request.verb {
-            Verb::Claim(_) if self.refuses => Reply::Claim(Ok(ClaimReply::Stale)),
+            Verb::Claim(_) if self.rejects_claims => Reply::Claim(Ok(ClaimReply::Stale)),
             Verb::Claim(ask) => {
-                let told = self
+                let outcome = self
                     .store
                     .claim(self.now, &lock(), &ClaimRequest { claim, want, terms, ask })
                     .unwrap();
-                Reply::Claim(Ok(self.tell_others(told)))
+                Reply::Claim(Ok(self.notify_others(outcome)))
             }
             Verb::Renew { detached, tokens } => {
-                let told = self.store.renew(
+                let outcome = self.store.renew(
                     self.now,
                     &lock(),
                     &RenewRequest { claim, want, terms, detached, tokens },
                 );
-                Reply::Renew(Ok(self.tell_others(told)))
+                Reply::Renew(Ok(self.notify_others(outcome)))
             }
             Verb::Release { keep } => {
-                let told = self.store.release(self.now, &lock(), claim, ReleaseMode::Own { keep });
-                Reply::Release(Ok(self.tell_others(told)))
+                let outcome =
+                    self.store.release(self.now, &lock(), claim, ReleaseMode::Own { keep });
+                Reply::Release(Ok(self.notify_others(outcome)))
             }
         };
         self.send(Message::ToClient(claim, Input::Reply(request.no, reply)));
     }
 
     fn revoke(&mut self, claim: ClaimId) {
-        let told = self.store.release(self.now, &lock(), claim, ReleaseMode::Revoke);
-        self.tell_others(told);
+        let outcome = self.store.release(self.now, &lock(), claim, ReleaseMode::Revoke);
+        self.notify_others(outcome);
     }
 
     /// Expires every lease in the store early, as a flush would.
@@ -256,12 +259,12 @@ impl World {
         self.send_grants(grants);
     }
 
-    fn tell_others<R>(&mut self, told: Outcome<R>) -> R {
-        self.send_grants(told.grants);
-        for claim in told.revoked {
+    fn notify_others<R>(&mut self, outcome: Outcome<R>) -> R {
+        self.send_grants(outcome.grants);
+        for claim in outcome.revoked {
             self.send(Message::ToClient(claim, Input::Revoked));
         }
-        told.reply
+        outcome.reply
     }
 
     fn send_grants(&mut self, grants: Vec<Grant>) {
@@ -276,46 +279,48 @@ impl World {
     }
 
     /// Executes the requests and events of a process's queue until there are none left.
-    fn settle(&mut self, at: usize) {
+    fn settle(&mut self, index: usize) {
         loop {
-            let process = &mut self.processes[at];
+            let process = &mut self.processes[index];
             if process.queue.needs_claim() {
                 self.last_claim += 1;
-                let claim = ClaimId::new(at as u64, self.last_claim);
+                let claim = ClaimId::new(index as u64, self.last_claim);
                 process.queue.start_claim(self.now, claim, self.last_claim << 40);
             } else if let Some((claim, request)) = process.queue.poll_request(self.now) {
                 let want = process.options.want;
                 self.send(Message::ToStore(claim, want, request));
             } else if let Some(event) = process.queue.poll_event() {
-                self.hear(at, event);
+                self.on_event(index, event);
             } else {
                 return;
             }
         }
     }
 
-    fn hear(&mut self, at: usize, event: QueueEvent<u32, Silence>) {
+    fn on_event(&mut self, index: usize, event: QueueEvent<u32, Timeout>) {
         match event {
             QueueEvent::Granted { task, claim, token } => {
                 if !self.ended_early.contains(&claim) {
                     self.check_grant(token);
                 }
-                let process = &mut self.processes[at];
+                let process = &mut self.processes[index];
                 let first = process.waiting.pop_first().map(|(task, _)| task);
                 assert_eq!(first, Some(task), "the task that has waited longest holds");
                 process.holds.push(TaskHold { task, claim, token });
             }
             QueueEvent::Failed { task, why } => {
-                let process = &mut self.processes[at];
+                let process = &mut self.processes[index];
                 assert!(
                     process.waiting.remove(&task).is_some(),
                     "a task is notified once, and never after it has left"
                 );
                 process.failed.push((task, why));
             }
-            QueueEvent::Claim(_, holder::Event::Lost(why)) => self.processes[at].lost.push(why),
-            QueueEvent::Claim(_, holder::Event::Released(answer)) => {
-                self.processes[at].released.push(answer)
+            QueueEvent::Claim(_, holder::Event::Lost(reason)) => {
+                self.processes[index].lost.push(reason)
+            }
+            QueueEvent::Claim(_, holder::Event::Released(result)) => {
+                self.processes[index].released.push(result)
             }
             QueueEvent::Claim(..) | QueueEvent::PassedOn(_) => {}
         }
@@ -339,15 +344,15 @@ impl World {
     }
 
     /// Runs until all claims have finished, and checks that the queues and the store are empty.
-    fn nothing_is_left(&mut self) {
-        self.until("the end of every claim", |world| {
-            world.processes.iter().all(|process| process.queue.claims.is_empty())
+    fn assert_drained(&mut self) {
+        self.run_until("the end of every claim", |sim| {
+            sim.processes.iter().all(|process| process.queue.claims.is_empty())
         });
         for process in &self.processes {
             assert_eq!((process.queue.stage, process.queue.poll_wake()), (Stage::Idle, None));
         }
         // Wait out any cooldown from `min_hold`.
-        self.pass(TTL);
+        self.advance(TTL);
         let grants = self.store.sweep(self.now);
         assert_eq!((grants.len(), self.store.len()), (0, 0));
     }
@@ -366,7 +371,7 @@ impl Process {
         }
     }
 
-    fn start(&self, claim: ClaimId) -> Start {
+    fn holder_params(&self, claim: ClaimId) -> Start {
         let QueueOptions { want, policy, timing, full_ttl, .. } = self.options;
         Start {
             claim,

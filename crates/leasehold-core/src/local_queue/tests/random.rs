@@ -2,12 +2,12 @@
 
 use super::*;
 
-const ORDERS: u64 = 10_000;
+const SEED_COUNT: u64 = 10_000;
 
 /// Prints the seed on a panic. To reproduce the failure, call [`run_seed`] with it.
-struct Order(u64);
+struct SeedReporter(u64);
 
-impl Drop for Order {
+impl Drop for SeedReporter {
     fn drop(&mut self) {
         if std::thread::panicking() {
             std::eprintln!("failed with seed {}", self.0);
@@ -15,78 +15,79 @@ impl Drop for Order {
     }
 }
 
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
-    fn roll(&mut self, below: u64) -> u64 {
+impl Rng {
+    fn below(&mut self, limit: u64) -> u64 {
         self.0 =
             self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % below
+        (self.0 >> 33) % limit
     }
 }
 
 #[test]
-fn the_laws_hold_in_any_order_of_events() {
-    for seed in 0..ORDERS {
-        let order = Order(seed);
-        play(seed);
-        drop(order);
+fn invariants_hold_for_random_event_orders() {
+    for seed in 0..SEED_COUNT {
+        let reporter = SeedReporter(seed);
+        run_seed(seed);
+        drop(reporter);
     }
 }
 
 /// Runs sixty random events, and then checks that each waiting task gets the lock and nothing is
 /// left. The simulation checks the invariants at each event.
-fn play(seed: u64) {
-    let mut dice = Dice(seed);
-    let min_hold = ms(dice.roll(2) * dice.roll(100));
-    let renew = if dice.roll(4) == 0 { Renewal::Off } else { Renewal::Auto };
-    let mut world =
-        World::with(&[options(HoldPolicy { min_hold, renew, ..HoldPolicy::with_ttl(TTL) }); 2]);
+fn run_seed(seed: u64) {
+    let mut rng = Rng(seed);
+    let min_hold = ms(rng.below(2) * rng.below(100));
+    let renew = if rng.below(4) == 0 { Renewal::Off } else { Renewal::Auto };
+    let mut sim = Simulation::with_options(
+        &[options(HoldPolicy { min_hold, renew, ..HoldPolicy::with_ttl(TTL) }); 2],
+    );
     for _ in 0..60 {
-        happens(&mut world, &mut dice);
+        random_step(&mut sim, &mut rng);
     }
-    world.frozen = false;
+    sim.frozen = false;
     for _ in 0..1_000 {
         for process in 0..2 {
-            while world.holder(process).is_some() {
-                world.give_back(process);
+            while sim.holder(process).is_some() {
+                sim.release(process);
             }
         }
-        if world
+        if sim
             .processes
             .iter()
             .all(|process| process.waiting.is_empty() && process.holds.is_empty())
         {
-            return world.nothing_is_left();
+            return sim.assert_drained();
         }
-        world.until("a task that holds", |world| {
-            world.processes.iter().any(|process| !process.holds.is_empty())
-                || world.processes.iter().all(|process| process.waiting.is_empty())
+        sim.run_until("a task that holds", |sim| {
+            sim.processes.iter().any(|process| !process.holds.is_empty())
+                || sim.processes.iter().all(|process| process.waiting.is_empty())
         });
     }
     panic!("some waiting tasks never got the lock");
 }
 
-fn happens(world: &mut World, dice: &mut Dice) {
-    let process = dice.roll(2) as usize;
-    match dice.roll(24) {
-        0..=6 => drop(world.join(process)),
-        7 => drop(world.join_until(process, world.now + ms(dice.roll(3_000)))),
+fn random_step(sim: &mut Simulation, rng: &mut Rng) {
+    let process = rng.below(2) as usize;
+    match rng.below(24) {
+        0..=6 => drop(sim.join(process)),
+        7 => drop(sim.join_until(process, sim.now + ms(rng.below(3_000)))),
         8 | 9 => {
-            let waiting = &world.processes[process].waiting;
-            let task = waiting.keys().nth(dice.roll(waiting.len().max(1) as u64) as usize).copied();
-            task.into_iter().for_each(|task| world.leave(process, task));
+            let waiting = &sim.processes[process].waiting;
+            let task = waiting.keys().nth(rng.below(waiting.len().max(1) as u64) as usize).copied();
+            task.into_iter().for_each(|task| sim.leave(process, task));
         }
-        10..=15 if world.holder(process).is_some() => drop(world.give_back(process)),
-        16 => drop(world.messages.pop_last()),
-        17 => drop(world.messages.pop_first()),
-        18 => world.frozen = dice.roll(2) == 0,
+        10..=15 if sim.holder(process).is_some() => drop(sim.release(process)),
+        16 => drop(sim.messages.pop_last()),
+        17 => drop(sim.messages.pop_first()),
+        18 => sim.frozen = rng.below(2) == 0,
         19 => {
-            let holders = world.store.inspect(world.now, &lock()).holders;
-            holders.first().into_iter().for_each(|holder| world.revoke(holder.claim));
+            let holders = sim.store.inspect(sim.now, &lock()).holders;
+            holders.first().into_iter().for_each(|holder| sim.revoke(holder.claim));
         }
-        20 => world.expire(),
-        21 if dice.roll(4) == 0 => world.pass(ms(dice.roll(6_000))),
-        _ => world.pass(Duration::from_micros(dice.roll(300))),
+        20 => sim.expire(),
+        21 if rng.below(4) == 0 => sim.advance(ms(rng.below(6_000))),
+        _ => sim.advance(Duration::from_micros(rng.below(300))),
     }
 }

@@ -44,9 +44,7 @@ impl Target {
         let mut own = StoreUrl::split(url, OPTIONS)?;
         let encrypted = own.wants_tls(wants_tls(&own)?)?;
         if own.hosts.contains(',') {
-            return Err(Error::config(
-                "the URL names several servers: name only the primary",
-            ));
+            return Err(Error::config("the URL names several servers: name only the primary"));
         }
         let (name, port) = host_and_port(&own.hosts).ok_or_else(unreadable)?;
         let name = decoded(name).ok_or_else(unreadable)?;

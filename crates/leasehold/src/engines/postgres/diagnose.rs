@@ -62,9 +62,13 @@ pub(crate) async fn diagnose(
     findings.push(if value("notifications") == "true" {
         Finding::ok("postgres.push", "waiters are notified", "no pooler in between")
     } else {
-        Finding::note("postgres.push", "waiters are not notified", "a pooler drops the settings of this client")
-            .means("It may lose notifications too. Waiters poll instead, up to 100 times per second.")
-            .remedy("connect to the server itself")
+        Finding::note(
+            "postgres.push",
+            "waiters are not notified",
+            "a pooler drops the settings of this client",
+        )
+        .means("It may lose notifications too. Waiters poll instead, up to 100 times per second.")
+        .remedy("connect to the server itself")
     });
     findings.push(schemas(value("schemas"), value("schema")));
     if value("timeline").is_empty() {

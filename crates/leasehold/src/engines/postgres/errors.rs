@@ -117,7 +117,8 @@ pub(super) fn of_connect(error: PgError, sql: &Sql, host: &Host) -> Error {
         #[cfg(feature = "tls")]
         None if is_of_tls(&error, &cause) => {
             let host = "accept any name with ca=FILE&sslmode=verify-ca";
-            let roots = "name its CA file with ?ca=, or disable verification with sslmode=no-verify";
+            let roots =
+                "name its CA file with ?ca=, or disable verification with sslmode=no-verify";
             return blame(tls::refused(
                 &Remedies { roots, host, ..Remedies::IN_URL },
                 place,

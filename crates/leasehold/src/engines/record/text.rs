@@ -12,8 +12,7 @@ use std::collections::BTreeMap;
 pub(crate) struct Clients<'a>(BTreeMap<u64, &'a str>);
 
 pub(crate) fn client_line(client: u64, about: &ClientInfo) -> String {
-    let about =
-        serde_json::to_string(about).expect("strings and a number serialize to JSON");
+    let about = serde_json::to_string(about).expect("strings and a number serialize to JSON");
     format!("i {client:016x} {about}\n")
 }
 

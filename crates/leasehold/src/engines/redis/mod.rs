@@ -51,7 +51,7 @@ pub(crate) fn read_any(bytes: &[u8]) {
             entries.iter().for_each(|entry| drop(leasehold_wire::SlotRange::read(entry)));
         }
         Ok(rejection) => drop(transport::cluster::Redirect::from_error(
-        &transport::errors::CommandError::rejected(rejection, "GET"),
+            &transport::errors::CommandError::rejected(rejection, "GET"),
         )),
         Err(_) => {}
     }

@@ -89,7 +89,8 @@ impl Files {
                 Err(Error::config(format!("{} is not a file", self.db.display())))
             }
             Ok(_) if files::facts(&self.db).is_ok_and(|found| found.names > 1) => {
-                let message = "has several hard links, and SQLite keeps a log for each: give it one name";
+                let message =
+                    "has several hard links, and SQLite keeps a log for each: give it one name";
                 Err(Error::config(format!("the lock database {} {message}", self.db.display())))
             }
             // SQLite removes the index before the WAL, so a lone index belongs to a deleted WAL.

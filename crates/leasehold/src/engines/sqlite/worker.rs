@@ -66,7 +66,7 @@ impl Job {
 
 /// Replies to the caller, unless it has dropped the future.
 fn answer<T>(reply: Answered<T>, result: Result<T, Error>) {
-reply.send(result.map_err(|error| error.on(NAME))).ok();
+    reply.send(result.map_err(|error| error.on(NAME))).ok();
 }
 
 #[derive(Debug)]

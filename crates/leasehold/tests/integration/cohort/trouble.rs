@@ -257,7 +257,8 @@ fn only_a_release_that_the_store_answers_takes_time() {
         let lost = fixed.acquire().await.unwrap();
         lost.lost().await;
         drop(lost);
-        let expected = [("released", false), ("released", true), ("lost", false), ("after loss", false)];
+        let expected =
+            [("released", false), ("released", true), ("lost", false), ("after loss", false)];
         let expected = expected.map(|(what, took)| (what.to_owned(), took));
         until("the end of each hold", async || *ends.0.lock().unwrap() == expected).await;
     });

@@ -149,8 +149,7 @@ impl Client {
         let deadline = tokio::time::Instant::now() + PATIENCE;
         loop {
             let notice = tokio::time::timeout_at(deadline, self.inbox.recv()).await;
-            let notice =
-                notice.unwrap_or_else(|_| panic!("timed out after {PATIENCE:?}: {what}"));
+            let notice = notice.unwrap_or_else(|_| panic!("timed out after {PATIENCE:?}: {what}"));
             if let Some(found) = pick(notice.expect("the engine keeps the channel open")) {
                 return found;
             }
@@ -167,8 +166,7 @@ impl Client {
 
     /// Waits until the engine has reconnected, which it reports to each of its claims.
     pub async fn hear_reconnect(&mut self) {
-        self.hear("a reconnect", |event| matches!(event, Event::AskAgain(_)).then_some(()))
-            .await;
+        self.hear("a reconnect", |event| matches!(event, Event::AskAgain(_)).then_some(())).await;
     }
 }
 

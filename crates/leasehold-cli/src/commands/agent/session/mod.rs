@@ -242,7 +242,7 @@ impl Session {
 
     /// Registers a new hold, and sends the grant to the client.
     fn hold(&self, id: u64, new_hold: AgentHold, read_at: Instant) {
-    let mut hold = Box::new(new_hold);
+        let mut hold = Box::new(new_hold);
         let for_ms = millis(hold.tell(read_at));
         let (guards, order) = (hold.guards(), hold.order());
         for guard in guards {

@@ -106,7 +106,8 @@ pub(super) async fn replicas(server: &Server, own: &ClockReading) -> Option<Find
     else {
         let what = format!("{count} connected, none of which this host reaches");
         let unseen = || Finding::note(id, "the clocks of the replicas cannot be seen", what);
-        let means = "nothing by itself; a replica with a wrong clock endangers locks once it takes over";
+        let means =
+            "nothing by itself; a replica with a wrong clock endangers locks once it takes over";
         return (count > 0).then(|| unseen().means(means));
     };
     let way = if *ahead < 0 { "behind" } else { "ahead of" };

@@ -63,8 +63,7 @@ pub(super) async fn checks(server: &Server) -> Result<Vec<Finding>, Error> {
         Some(why) => format!("; {why}, so there may be more"),
         None => String::new(),
     };
-    let looked =
-        format!("{} keys under {:?}{scope}", found.seen, server.space().prefix());
+    let looked = format!("{} keys under {:?}{scope}", found.seen, server.space().prefix());
     Ok(vec![
         endless(server, &found, &looked),
         odd(server, &found, &looked),

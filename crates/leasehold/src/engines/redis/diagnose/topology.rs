@@ -87,7 +87,9 @@ pub(super) async fn cluster(
                     format!("{place} cannot be used"),
                     error.on(NAME).to_string(),
                 )
-                .means("its locks are unavailable until a replica takes over; other locks still work"),
+                .means(
+                    "its locks are unavailable until a replica takes over; other locks still work",
+                ),
             ),
         }
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 impl Locks {
     pub(crate) fn message(self: &Arc<Locks>, payload: &[u8]) {
-    match Push::read(payload) {
+        match Push::read(payload) {
             Some(Push::Revoked(claim)) => self.events.send(Event::Revoked(claim)),
             // A claim for permits waited in the mutex queue. Its next request writes the record.
             Some(Push::Granted { claim, .. }) if self.has_permits(claim) => {

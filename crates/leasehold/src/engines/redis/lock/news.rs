@@ -56,8 +56,7 @@ impl Locks {
             space,
             world,
             client,
-            about: serde_json::to_string(&about)
-                .expect("client info is serializable"),
+            about: serde_json::to_string(&about).expect("client info is serializable"),
             events,
             floors: (0..counters).map(|_| AtomicU64::new(0)).collect(),
             notifications: Notifications::default(),

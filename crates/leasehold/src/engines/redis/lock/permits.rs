@@ -21,8 +21,8 @@ use leasehold_wire::record::{
     FoundRecord, NewRecord, RecordMessage, RecordOutcome, RecordSwap, RecordValue, create, swap,
 };
 use leasehold_wire::{
-    Call, ClaimOutcome, HoldState, Malformed, Record as LockValue, ReleaseOutcome, Reply as WireReply,
-    claim, release,
+    Call, ClaimOutcome, HoldState, Malformed, Record as LockValue, ReleaseOutcome,
+    Reply as WireReply, claim, release,
 };
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -158,8 +158,8 @@ impl Quorum {
                 left.await;
             });
             if request.number == ReqNo(1) {
-            let now = self.world.now();
-            self.members[0].locks.claims().met(&request.resource, false, now);
+                let now = self.world.now();
+                self.members[0].locks.claims().met(&request.resource, false, now);
             }
         }
         self.list_as(request, HoldState::Held, Some(token));

@@ -137,7 +137,7 @@ impl Releases {
 
     /// Only the gate's server reports that another claim waits.
     fn notice_waiters(&self, quorum: &Quorum, reply: &Result<WireReply, Error>) {
-    if matches!(reply, Ok(WireReply::Int(4 | 5))) {
+        if matches!(reply, Ok(WireReply::Int(4 | 5))) {
             quorum.met_others(&self.resource);
         }
     }

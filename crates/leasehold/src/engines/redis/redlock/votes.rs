@@ -52,7 +52,7 @@ impl Quorum {
             let member = Arc::clone(member);
             let asked = voting.map(|(by, membership)| {
                 let request_vote =
-                VoteRequest { claim: request.claim, terms: request.terms, ballot, spare };
+                    VoteRequest { claim: request.claim, terms: request.terms, ballot, spare };
                 let call = vote(&keys, request_vote, &membership);
                 ask(&member, &by, call, request.deadline)
             });

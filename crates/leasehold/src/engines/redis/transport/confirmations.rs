@@ -111,8 +111,8 @@ impl Node {
         // Each claim needs its reply before its caller times out.
         let deadline = deadlines.filter(|deadline| *deadline > now).min().unwrap_or(now);
         let confirmed = async {
-        let by = self.on_demand(Side::Waits).await?;
-        self.wait(&by, &batch, deadline).await
+            let by = self.on_demand(Side::Waits).await?;
+            self.wait(&by, &batch, deadline).await
         };
         let confirmed = self.world.until(deadline + GRACE, confirmed).await;
         let confirmed = confirmed.unwrap_or_else(|| {

@@ -284,7 +284,9 @@ impl Node {
         if silent.contains(&true) {
             let suspects = connections.iter().zip(silent);
             suspects
-                .filter(|(connection, silent)| *silent || connection.is_quiet(now, MAX_CHECK_INTERVAL))
+                .filter(|(connection, silent)| {
+                    *silent || connection.is_quiet(now, MAX_CHECK_INTERVAL)
+                })
                 .for_each(|(connection, _)| connection.abandon());
         }
         let next = connections.iter().filter_map(|connection| connection.next_deadline()).min()?;

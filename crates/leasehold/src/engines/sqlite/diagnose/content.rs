@@ -56,8 +56,7 @@ fn schema(path: &Path) -> (Finding, bool) {
         );
     }
     let number = |at: usize| {
-        head.get(at..at + 4)
-            .map(|bytes| i32::from_be_bytes(bytes.try_into().expect("four bytes")))
+        head.get(at..at + 4).map(|bytes| i32::from_be_bytes(bytes.try_into().expect("four bytes")))
     };
     let (application, version) = (number(68).unwrap_or(0), number(60).unwrap_or(0));
     if !head.starts_with(b"SQLite format 3\0") || application != APPLICATION_ID || version != SCHEMA

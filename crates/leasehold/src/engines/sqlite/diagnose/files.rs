@@ -82,11 +82,8 @@ fn absent(config: &Config, directory: &Path) -> Finding {
             .remedy(shown(&["rm"], &config.path));
     }
     if let Some(leftover) = unusable_leftover(&config.path) {
-        return broken(
-            "a leftover file blocks the lock database",
-            leftover.display().to_string(),
-        )
-        .remedy(shown(&["ls", "-ld"], &leftover));
+        return broken("a leftover file blocks the lock database", leftover.display().to_string())
+            .remedy(shown(&["ls", "-ld"], &leftover));
     }
     let missing = config.path.parent().filter(|parent| !parent.exists());
     if let Some(parent) = missing.filter(|_| !config.makes_directory) {
@@ -335,9 +332,9 @@ fn size(config: &Config, found: &Metadata) -> Finding {
             .remedy(shown(&["fuser", "-v"], &config.path) + "    # find the long-running reader");
     }
     if found.len() > LARGE {
-        return Finding::warning(id, "the lock database is large", seen)
-            .means(means)
-            .remedy(format!("sqlite3 {} VACUUM    # while it is not in use", quoted(&config.path)));
+        return Finding::warning(id, "the lock database is large", seen).means(means).remedy(
+            format!("sqlite3 {} VACUUM    # while it is not in use", quoted(&config.path)),
+        );
     }
     Finding::ok(id, "the lock database is small", seen)
 }

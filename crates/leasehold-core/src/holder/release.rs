@@ -6,49 +6,49 @@ use crate::time::Instant;
 use core::time::Duration;
 
 #[derive(Debug)]
-pub(super) struct Ending {
+pub(super) struct Releasing {
     /// When to send the next release, unless one is in flight; `None` if no more are needed.
     pub(super) next_release: Option<Instant>,
-    pub(super) keep: Duration,
+    pub(super) cooldown: Duration,
     /// By this time the claim has expired in the store, with or without a release.
-    pub(super) horizon: Instant,
+    pub(super) give_up_at: Instant,
     /// True if the lease had expired by the local clock when the release was requested.
     pub(super) expired: bool,
     /// True if a caller waits for the result of the release.
-    pub(super) wanted: bool,
+    pub(super) is_awaited: bool,
     /// The lease deadline, if the release starts a cooldown. Until then a failed release is retried
     /// instead of reported, because the cooldown would be lost if the caller exited.
     pub(super) cooldown_due: Option<Instant>,
     pub(super) failures: u32,
     /// True if a claim was granted while the release was in flight: the store may have executed the
     /// release first.
-    pub(super) again: bool,
+    pub(super) must_repeat: bool,
 }
 
-impl Ending {
+impl Releasing {
     /// A withdrawal: it starts no cooldown, and no caller waits for its result.
-    pub(super) fn quiet(start: &Start, now: Instant) -> Ending {
-        let policy = &start.policy;
+    pub(super) fn new(params: &Start, now: Instant) -> Releasing {
+        let policy = &params.policy;
         // One full lease and its lock delay. The extra 2 % below covers clock drift.
-        let life = policy.ttl.max(policy.place_life()) + policy.lock_delay;
-        Ending {
+        let lifetime = policy.ttl.max(policy.place_life()) + policy.lock_delay;
+        Releasing {
             next_release: Some(now),
-            keep: Duration::ZERO,
-            horizon: now + life + life / 50,
+            cooldown: Duration::ZERO,
+            give_up_at: now + lifetime + lifetime / 50,
             expired: false,
-            wanted: false,
+            is_awaited: false,
             cooldown_due: None,
             failures: 0,
-            again: false,
+            must_repeat: false,
         }
     }
 
-    pub(super) fn wake(&self, release_in_flight: bool) -> Option<Instant> {
+    pub(super) fn next_wake(&self, release_in_flight: bool) -> Option<Instant> {
         let next = self.next_release.filter(|_| !release_in_flight).unwrap_or(Instant::FAR);
-        Some(next.min(self.horizon))
+        Some(next.min(self.give_up_at))
     }
 
-    pub(super) fn hurry(&mut self, now: Instant) {
+    pub(super) fn retry_now(&mut self, now: Instant) {
         if self.next_release.is_some() {
             self.next_release = Some(now);
         }
@@ -57,41 +57,41 @@ impl Ending {
 
 impl<E: RequestError> Holder<E> {
     /// Overrides `min_hold` for the current task: its release starts a cooldown until `end`.
-    pub(crate) fn keep_until(&mut self, end: Instant) {
+    pub(crate) fn set_cooldown_end(&mut self, end: Instant) {
         if let Phase::Held(hold) = &mut self.phase {
-            hold.keep_until = Some(end);
+            hold.cooldown_end = Some(end);
         }
     }
 
-    pub(crate) fn kept_until(&self) -> Option<Instant> {
+    pub(crate) fn cooldown_end(&self) -> Option<Instant> {
         let Phase::Held(hold) = &self.phase else { return None };
-        hold.keep_until
+        hold.cooldown_end
     }
 
     /// The deadline by which a pending release must succeed to start its cooldown.
     pub fn cooldown_due(&self) -> Option<Instant> {
-        let Phase::Ending(ending) = &self.phase else { return None };
-        ending.cooldown_due
+        let Phase::Releasing(state) = &self.phase else { return None };
+        state.cooldown_due
     }
 
     pub(super) fn release(&mut self, now: Instant) {
-        let (expired, keep) = match &self.phase {
+        let (expired, cooldown) = match &self.phase {
             Phase::Held(hold) => {
-                let by_policy = hold.granted_at + self.start.policy.min_hold;
-                (false, hold.keep_until.unwrap_or(by_policy).since(now))
+                let min_hold_end = hold.granted_at + self.params.policy.min_hold;
+                (false, hold.cooldown_end.unwrap_or(min_hold_end).since(now))
             }
-            Phase::Lost { by_time } => (*by_time, Duration::ZERO),
-            Phase::Asking(_) => return self.cancel(now),
-            Phase::Ending(_) | Phase::Done => return,
+            Phase::Lost { is_expired } => (*is_expired, Duration::ZERO),
+            Phase::Acquiring(_) => return self.cancel(now),
+            Phase::Releasing(_) | Phase::Done => return,
         };
-        let ending = Ending::quiet(&self.start, now);
-        self.phase = Phase::Ending(Ending {
-            keep,
+        let state = Releasing::new(&self.params, now);
+        self.phase = Phase::Releasing(Releasing {
+            cooldown,
             expired,
-            wanted: true,
-            cooldown_due: self.deadline().filter(|_| !keep.is_zero()),
-            horizon: ending.horizon + keep,
-            ..ending
+            is_awaited: true,
+            cooldown_due: self.deadline().filter(|_| !cooldown.is_zero()),
+            give_up_at: state.give_up_at + cooldown,
+            ..state
         });
     }
 
@@ -99,46 +99,46 @@ impl<E: RequestError> Holder<E> {
     /// if the grant came while the release was in flight, unless a caller awaits the result: a hold
     /// is released long after its last claim request was sent.
     pub(super) fn release_again(&mut self, now: Instant) {
-        let Phase::Ending(ending) = &mut self.phase else { return };
-        match ending.next_release {
-            None => ending.next_release = Some(now),
-            Some(_) => ending.again |= self.calls.release.is_some() && !ending.wanted,
+        let Phase::Releasing(state) = &mut self.phase else { return };
+        match state.next_release {
+            None => state.next_release = Some(now),
+            Some(_) => state.must_repeat |= self.calls.release.is_some() && !state.is_awaited,
         }
     }
 
-    pub(super) fn release_answered(&mut self, now: Instant, answer: Result<ReleaseReply, E>) {
-        let Phase::Ending(ending) = &mut self.phase else { return };
-        let told = match answer {
+    pub(super) fn on_release_reply(&mut self, now: Instant, result: Result<ReleaseReply, E>) {
+        let Phase::Releasing(state) = &mut self.phase else { return };
+        let released = match result {
             Ok(reply) => {
-                ending.next_release = core::mem::take(&mut ending.again).then_some(now);
-                told(reply, ending.expired)
+                state.next_release = core::mem::take(&mut state.must_repeat).then_some(now);
+                to_released(reply, state.expired)
             }
             Err(error) => {
-                let retry_at = now + self.jitter.backoff(ending.failures, Duration::from_secs(2));
-                ending.next_release = (!error.is_permanent()).then_some(retry_at);
-                ending.failures += 1;
-                if let Some(due) = ending.cooldown_due.filter(|due| now < *due)
+                let retry_at = now + self.jitter.backoff(state.failures, Duration::from_secs(2));
+                state.next_release = (!error.is_permanent()).then_some(retry_at);
+                state.failures += 1;
+                if let Some(due) = state.cooldown_due.filter(|due| now < *due)
                     && !error.is_permanent()
                 {
-                    ending.next_release = Some(retry_at.min(due));
+                    state.next_release = Some(retry_at.min(due));
                     return self.events.push_back(Event::RequestFailed(error));
                 }
                 // If the lease has expired by the local clock, the store's reply does not matter.
-                if ending.expired { Released::Expired } else { Released::Unknown(error) }
+                if state.expired { Released::Expired } else { Released::Unknown(error) }
             }
         };
-        ending.cooldown_due = None;
-        if core::mem::take(&mut ending.wanted) {
-            self.events.push_back(Event::Released(told));
+        state.cooldown_due = None;
+        if core::mem::take(&mut state.is_awaited) {
+            self.events.push_back(Event::Released(released));
         }
         self.finish_if_idle();
     }
 
     /// Finishes once the release is settled and no claim request that it could miss is in flight.
     pub(super) fn finish_if_idle(&mut self) {
-        let answered =
-            matches!(&self.phase, Phase::Ending(ending) if ending.next_release.is_none());
-        if answered && self.calls.claim.is_none() && self.calls.release.is_none() {
+        let is_settled =
+            matches!(&self.phase, Phase::Releasing(state) if state.next_release.is_none());
+        if is_settled && self.calls.claim.is_none() && self.calls.release.is_none() {
             self.finish();
         }
     }
@@ -146,15 +146,15 @@ impl<E: RequestError> Holder<E> {
     pub(super) fn finish(&mut self) {
         if !matches!(self.phase, Phase::Done) {
             self.phase = Phase::Done;
-            self.calls = super::Calls::default();
+            self.calls = super::PendingCalls::default();
             self.events.push_back(Event::Done);
         }
     }
 }
 
-fn told<E>(reply: ReleaseReply, expired: bool) -> Released<E> {
+fn to_released<E>(reply: ReleaseReply, expired: bool) -> Released<E> {
     match reply {
-        ReleaseReply::Taken(by) => Released::Taken(by),
+        ReleaseReply::Taken(blocker) => Released::Taken(blocker),
         _ if expired => Released::Expired,
         ReleaseReply::Released => Released::Released,
         ReleaseReply::Absent => Released::Gone,

@@ -8,20 +8,20 @@ use alloc::collections::{BTreeMap, BTreeSet};
 pub struct Ticket(u64);
 
 #[derive(Debug)]
-pub(super) struct Line<T> {
+pub(super) struct Waiters<T> {
     tasks: BTreeMap<Ticket, (T, Instant)>,
     /// Only for tasks that wait with a timeout.
-    give_ups: BTreeSet<(Instant, Ticket)>,
+    deadlines: BTreeSet<(Instant, Ticket)>,
     last: Ticket,
 }
 
-impl<T> Default for Line<T> {
-    fn default() -> Line<T> {
-        Line { tasks: BTreeMap::new(), give_ups: BTreeSet::new(), last: Ticket(0) }
+impl<T> Default for Waiters<T> {
+    fn default() -> Waiters<T> {
+        Waiters { tasks: BTreeMap::new(), deadlines: BTreeSet::new(), last: Ticket(0) }
     }
 }
 
-impl<T> Line<T> {
+impl<T> Waiters<T> {
     pub(super) fn is_empty(&self) -> bool {
         self.tasks.is_empty()
     }
@@ -30,18 +30,18 @@ impl<T> Line<T> {
         self.tasks.len()
     }
 
-    pub(super) fn push(&mut self, task: T, give_up: Instant) -> Ticket {
+    pub(super) fn push(&mut self, task: T, deadline: Instant) -> Ticket {
         self.last.0 += 1;
-        self.tasks.insert(self.last, (task, give_up));
-        if give_up < Instant::FAR {
-            self.give_ups.insert((give_up, self.last));
+        self.tasks.insert(self.last, (task, deadline));
+        if deadline < Instant::FAR {
+            self.deadlines.insert((deadline, self.last));
         }
         self.last
     }
 
     pub(super) fn remove(&mut self, ticket: Ticket) -> Option<T> {
-        let (task, give_up) = self.tasks.remove(&ticket)?;
-        self.give_ups.remove(&(give_up, ticket));
+        let (task, deadline) = self.tasks.remove(&ticket)?;
+        self.deadlines.remove(&(deadline, ticket));
         Some(task)
     }
 
@@ -51,12 +51,12 @@ impl<T> Line<T> {
         self.remove(ticket)
     }
 
-    pub(super) fn next_give_up(&self) -> Option<Instant> {
-        self.give_ups.first().map(|(at, _)| *at)
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.deadlines.first().map(|(at, _)| *at)
     }
 
-    pub(super) fn take_late(&mut self, now: Instant) -> Option<T> {
-        let (_, ticket) = *self.give_ups.first().filter(|(at, _)| *at <= now)?;
+    pub(super) fn pop_timed_out(&mut self, now: Instant) -> Option<T> {
+        let (_, ticket) = *self.deadlines.first().filter(|(at, _)| *at <= now)?;
         self.remove(ticket)
     }
 }
