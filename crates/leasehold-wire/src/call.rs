@@ -32,12 +32,12 @@ impl Call {
     /// its declared keys are split between the two nodes of a migrating slot.
     #[must_use]
     pub fn declaring_all_keys(mut self) -> Call {
-        let among_args = match self.script.name {
+        let key_args = match self.script.name {
             name if name == RENEW.name => 3..5,
             name if name == RECORD_CREATE.name => 4..5,
             _ => return self,
         };
-        self.keys.extend_from_slice(&self.args[among_args]);
+        self.keys.extend_from_slice(&self.args[key_args]);
         self
     }
 }
@@ -72,7 +72,7 @@ impl NativeClaim<'_> {
         NativeClaim {
             lock: keys.lock.clone(),
             value: lock_value(claim, terms.lock_delay),
-            px_ms: millis(terms.ttl) + millis(terms.lock_delay),
+            px_ms: ceil_millis(terms.ttl) + ceil_millis(terms.lock_delay),
             counter: &keys.counter,
         }
     }
@@ -86,23 +86,23 @@ fn lock_value(claim: ClaimId, lock_delay: Duration) -> String {
     value.push_str(str::from_utf8(&claim.digits()).expect("digits are ASCII"));
     value.push('+');
     if !lock_delay.is_zero() {
-        value.push_str(&millis(lock_delay).to_string());
+        value.push_str(&ceil_millis(lock_delay).to_string());
     }
     value
 }
 
 /// Requests a lock with the claim script.
-pub fn claim(keys: Keys, claim: ClaimId, terms: LeaseTerms, ask: ClaimOptions) -> Call {
+pub fn claim(keys: Keys, claim: ClaimId, terms: LeaseTerms, options: ClaimOptions) -> Call {
     let args = vec![
         claim.to_string(),
         keys.channels,
-        ask.no.0.to_string(),
-        u8::from(ask.wait).to_string(),
-        millis(terms.ttl).to_string(),
-        millis(terms.lock_delay).to_string(),
-        ask.spare.to_string(),
-        micros(terms.place_life).to_string(),
-        micros(terms.place_margin).to_string(),
+        options.no.0.to_string(),
+        u8::from(options.wait).to_string(),
+        ceil_millis(terms.ttl).to_string(),
+        ceil_millis(terms.lock_delay).to_string(),
+        options.spare.to_string(),
+        ceil_micros(terms.place_life).to_string(),
+        ceil_micros(terms.place_margin).to_string(),
     ];
     Call { script: &CLAIM, keys: vec![keys.lock, keys.queue, keys.places, keys.counter], args }
 }
@@ -112,7 +112,9 @@ pub fn release(keys: Keys, claim: ClaimId, mode: ReleaseMode) -> Call {
     let mut args = vec![lock_value(claim, Duration::ZERO), keys.channels];
     match mode {
         ReleaseMode::Own { keep } if keep.is_zero() => {}
-        ReleaseMode::Own { keep } => args.extend(["keep".to_owned(), millis(keep).to_string()]),
+        ReleaseMode::Own { keep } => {
+            args.extend(["keep".to_owned(), ceil_millis(keep).to_string()])
+        }
         ReleaseMode::Revoke => args.push("revoke".to_owned()),
         ReleaseMode::RevokeNow => args.push("now".to_owned()),
     }
@@ -123,8 +125,8 @@ pub fn release(keys: Keys, claim: ClaimId, mode: ReleaseMode) -> Call {
 pub fn renew(keys: Keys, claim: ClaimId, terms: LeaseTerms, tokens: u32) -> Call {
     let args = vec![
         claim.to_string(),
-        millis(terms.ttl).to_string(),
-        millis(terms.lock_delay).to_string(),
+        ceil_millis(terms.ttl).to_string(),
+        ceil_millis(terms.lock_delay).to_string(),
         keys.queue,
         keys.counter,
         tokens.to_string(),
@@ -138,11 +140,11 @@ pub fn raise(counter: &str) -> Call {
 }
 
 /// Reads a lock's holder and at most `max_waiters` waiters.
-pub fn inspect(keys: Keys, most: usize) -> Call {
+pub fn inspect(keys: Keys, max_waiters: usize) -> Call {
     Call {
         script: &INSPECT,
         keys: vec![keys.lock, keys.queue, keys.places],
-        args: vec![most.to_string()],
+        args: vec![max_waiters.to_string()],
     }
 }
 
@@ -197,21 +199,21 @@ pub struct ClientRegistry<'a> {
 pub fn registry(
     space: &Space,
     ClientRegistry { client, life, about }: ClientRegistry<'_>,
-    gone: &[ClaimId],
+    removed: &[ClaimId],
     changes: &[Change],
 ) -> Call {
     let mut args = vec![
         format!("{client:016x}"),
-        millis(life).to_string(),
+        ceil_millis(life).to_string(),
         about.to_owned(),
-        gone.len().to_string(),
+        removed.len().to_string(),
     ];
-    args.extend(gone.iter().map(|claim| registry_field(*claim)));
+    args.extend(removed.iter().map(|claim| registry_field(*claim)));
     for change in changes {
         args.push(registry_field(change.claim));
-        args.push(micros(change.age).to_string());
+        args.push(ceil_micros(change.age).to_string());
         args.push(change.state.letter().to_owned());
-        args.push(token_text(change.token));
+        args.push(encode_token(change.token));
         args.push(change.resource.to_string());
     }
     Call { script: &REGISTRY, keys: vec![space.clients(), space.client(client)], args }
@@ -235,9 +237,9 @@ pub fn detach(space: &Space, hold: &Detach) -> Call {
     let client = hold.claim.client();
     let args = vec![
         format!("{client:016x}"),
-        millis(hold.life).to_string(),
+        ceil_millis(hold.life).to_string(),
         registry_field(hold.claim),
-        token_text(hold.token),
+        encode_token(hold.token),
         hold.resource.to_string(),
     ];
     Call { script: &DETACH, keys: vec![space.clients(), space.client(client)], args }
@@ -257,13 +259,13 @@ pub fn registry_field(claim: ClaimId) -> String {
 
 /// Parses a field in the registry of `client`. Returns `None` if it does not name a claim.
 pub fn registry_claim(client: u64, field: &[u8]) -> Option<ClaimId> {
-    let digits = field.iter().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
-    let text = std::str::from_utf8(field).ok().filter(|text| text.len() == 16 && digits)?;
+    let is_hex = field.iter().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
+    let text = std::str::from_utf8(field).ok().filter(|text| text.len() == 16 && is_hex)?;
     Some(ClaimId::new(client, u64::from_str_radix(text, 16).ok()?))
 }
 
 /// Encodes a token in base 36, which saves six digits per lock.
-fn token_text(token: Option<Token>) -> String {
+fn encode_token(token: Option<Token>) -> String {
     let (mut rest, mut digits) = (token.map_or(0, Token::as_u64), Vec::new());
     loop {
         digits.push(char::from_digit((rest % 36) as u32, 36).expect("a digit of base 36"));
@@ -275,12 +277,12 @@ fn token_text(token: Option<Token>) -> String {
 }
 
 /// Rounds up, because a store must not expire a lease before the holder's own deadline.
-pub(crate) fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+pub(crate) fn ceil_millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
-pub(crate) fn micros(span: Duration) -> u64 {
-    u64::try_from(span.as_nanos().div_ceil(1_000)).unwrap_or(u64::MAX)
+pub(crate) fn ceil_micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos().div_ceil(1_000)).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -299,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_release_has_no_mode() {
+    fn plain_release_has_no_mode_argument() {
         let keys = Space::new("p:").unwrap().keys(&ResourceName::new("a").unwrap());
         let args = |mode| release(keys.clone(), ClaimId::new(1, 2), mode).args()[2..].to_vec();
         assert_eq!(args(ReleaseMode::Own { keep: Duration::ZERO }), Vec::<String>::new());
@@ -311,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_registry_names_a_claim_by_its_own_half() {
+    fn registry_field_is_claim_serial_number() {
         let claim = ClaimId::new(7, 0xab);
         assert_eq!(registry_field(claim), "00000000000000ab");
         assert_eq!(registry_claim(7, b"00000000000000ab"), Some(claim));
@@ -327,18 +329,18 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_written_in_base_36_and_read_again() {
-        assert_eq!(token_text(None), "0");
+    fn token_round_trips_in_base_36() {
+        assert_eq!(encode_token(None), "0");
         for counter in [1, 35, 36, 1_700_000_000_000_000, (1 << 53) - 1] {
             let token = Token::new(0, counter);
-            let listed =
-                crate::Listed::read(format!("17 h {} a", token_text(token)).as_bytes()).unwrap();
-            assert_eq!(listed.token, token);
+            let entry =
+                crate::Listed::read(format!("17 h {} a", encode_token(token)).as_bytes()).unwrap();
+            assert_eq!(entry.token, token);
         }
     }
 
     #[test]
-    fn spans_are_rounded_up_so_that_the_store_never_ends_a_lease_early() {
+    fn durations_round_up_so_leases_never_expire_early() {
         let space = Space::new("p:").unwrap();
         let name = ResourceName::new("a").unwrap();
         let keys = space.keys(&name);
@@ -353,8 +355,8 @@ mod tests {
             renew(keys.clone(), ClaimId::new(1, 2), terms(), 0).args()[1..3],
             ["10000", "5"]
         );
-        let ask = ClaimOptions { no: ReqNo(7), first: false, wait: true, spare: 16 };
-        let claim = claim(keys, ClaimId::new(1, 2), terms(), ask);
+        let options = ClaimOptions { no: ReqNo(7), first: false, wait: true, spare: 16 };
+        let claim = claim(keys, ClaimId::new(1, 2), terms(), options);
         assert_eq!(claim.args()[2..], ["7", "1", "10000", "5", "16", "6000000", "2000000"]);
     }
 }

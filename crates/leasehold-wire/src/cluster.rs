@@ -21,14 +21,14 @@ impl SlotRange {
         let [Reply::Int(first), Reply::Int(last), Reply::List(primary), ..] = &fields[..] else {
             return None;
         };
-        let [host, Reply::Int(port), more @ ..] = &primary[..] else { return None };
+        let [host, Reply::Int(port), extra @ ..] = &primary[..] else { return None };
         let slots = (u16::try_from(*first).ok()?, u16::try_from(*last).ok()?);
         if slots.0 > slots.1 || usize::from(slots.1) >= SLOTS {
             return None;
         }
-        let host = match text(host) {
+        let host = match as_str(host) {
             // A node without a host name, in a Cluster that prefers them.
-            Some("?") => Some(address(more)?),
+            Some("?") => Some(ip_address(extra)?),
             host => host,
         };
         let host = host.filter(|host| !host.is_empty());
@@ -38,13 +38,13 @@ impl SlotRange {
 
 /// Finds the IP address in the fields after the port: the node's id, then name-value pairs. The
 /// address is empty if the node does not know it.
-fn address(more: &[Reply]) -> Option<&str> {
-    let Some(Reply::List(pairs)) = more.get(1) else { return None };
-    let ip = pairs.chunks_exact(2).find(|pair| text(&pair[0]) == Some("ip"))?;
-    text(&ip[1])
+fn ip_address(extra: &[Reply]) -> Option<&str> {
+    let Some(Reply::List(pairs)) = extra.get(1) else { return None };
+    let ip = pairs.chunks_exact(2).find(|pair| as_str(&pair[0]) == Some("ip"))?;
+    as_str(&ip[1])
 }
 
-fn text(reply: &Reply) -> Option<&str> {
+fn as_str(reply: &Reply) -> Option<&str> {
     let Reply::Bytes(bytes) = reply else { return None };
     std::str::from_utf8(bytes).ok()
 }
@@ -57,25 +57,25 @@ mod tests {
         Reply::Bytes(text.as_bytes().to_vec())
     }
 
-    fn entry((first, last): (i64, i64), host: Reply, more: Vec<Reply>) -> Reply {
-        let primary = [vec![host, Reply::Int(7000), bytes("id")], more].concat();
+    fn entry((first, last): (i64, i64), host: Reply, extra: Vec<Reply>) -> Reply {
+        let primary = [vec![host, Reply::Int(7000), bytes("id")], extra].concat();
         Reply::List(vec![Reply::Int(first), Reply::Int(last), Reply::List(primary)])
     }
 
     #[test]
-    fn a_node_is_found_by_its_name_its_address_or_as_the_one_that_was_asked() {
-        let host = |host: Reply, more| SlotRange::read(&entry((0, 9), host, more)).unwrap().host;
+    fn host_is_name_or_ip_address_or_unknown() {
+        let host = |host: Reply, extra| SlotRange::read(&entry((0, 9), host, extra)).unwrap().host;
         let ip = |ip| vec![Reply::List(vec![bytes("ip"), bytes(ip)])];
         assert_eq!(host(bytes("a"), ip("10.0.0.1")).as_deref(), Some("a"));
         assert_eq!(host(bytes("?"), ip("10.0.0.1")).as_deref(), Some("10.0.0.1"));
-        for (name, more) in [("", vec![]), ("?", ip(""))] {
-            assert_eq!(host(bytes(name), more), None);
+        for (name, extra) in [("", vec![]), ("?", ip(""))] {
+            assert_eq!(host(bytes(name), extra), None);
         }
         assert_eq!(host(Reply::Nil, ip("10.0.0.1")), None);
     }
 
     #[test]
-    fn an_entry_of_another_form_is_left_out() {
+    fn malformed_entry_is_skipped() {
         for slots in [(9, 3), (-1, 3), (0, SLOTS as i64), (0, i64::MAX)] {
             assert_eq!(SlotRange::read(&entry(slots, bytes("a"), vec![])), None, "{slots:?}");
         }

@@ -15,7 +15,7 @@ pub struct Space {
     prefix: String,
     counter: String,
     /// True if each lock has its own slot in a Cluster.
-    by_slot: bool,
+    is_sharded: bool,
 }
 
 /// The keys of one lock, as its scripts declare them.
@@ -47,21 +47,21 @@ impl Space {
         if prefix.chars().any(char::is_control) {
             return Err(PrefixError::Control);
         }
-        if prefix.contains('{') && tag(prefix).is_none() {
+        if prefix.contains('{') && hash_tag(prefix).is_none() {
             return Err(PrefixError::Brace);
         }
         let counter = [prefix, "\u{1}token"].concat();
-        Ok(Space { prefix: prefix.to_owned(), counter, by_slot: false })
+        Ok(Space { prefix: prefix.to_owned(), counter, is_sharded: false })
     }
 
     /// Spreads the keys over the slots of a Cluster. A prefix with a hash tag keeps them in one.
     pub fn on_cluster(self) -> Space {
-        Space { by_slot: tag(&self.prefix).is_none(), ..self }
+        Space { is_sharded: hash_tag(&self.prefix).is_none(), ..self }
     }
 
     /// The slot of a resource's keys; `None` if all resources share their counter.
     pub fn slot_of(&self, name: &ResourceName) -> Option<u16> {
-        self.by_slot.then(|| slot(&self.lock(name)))
+        self.is_sharded.then(|| slot(&self.lock(name)))
     }
 
     /// The prefix.
@@ -78,7 +78,7 @@ impl Space {
     /// has a token counter of its own. On a single server, all locks share one.
     pub fn keys(&self, name: &ResourceName) -> Keys {
         let slot = self.slot_of(name);
-        let slot_tag = slot.map(|slot| format!("{{{}}}", SLOT_NUMBERS[usize::from(slot)]));
+        let slot_tag = slot.map(|slot| format!("{{{}}}", SLOT_TAGS[usize::from(slot)]));
         let slot_tag = slot_tag.as_deref().unwrap_or_default();
         let (prefix, name) = (self.prefix.as_str(), name.as_str());
         Keys {
@@ -107,7 +107,7 @@ impl Space {
 
     /// Puts the registries of all clients into one slot.
     fn registry_tag(&self) -> &'static str {
-        if self.by_slot { "{r}" } else { "" }
+        if self.is_sharded { "{r}" } else { "" }
     }
 
     /// Returns the prefix of each client's channel name.
@@ -122,7 +122,7 @@ impl Space {
 }
 
 /// For each slot, the smallest number that maps to it when used as a hash tag.
-static SLOT_NUMBERS: LazyLock<Vec<u32>> = LazyLock::new(|| {
+static SLOT_TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
     let (mut numbers, mut missing) = (vec![None; SLOTS], SLOTS);
     for number in 0u32.. {
         let found = &mut numbers[usize::from(slot(&number.to_string()))];
@@ -159,7 +159,7 @@ impl fmt::Display for PrefixError {
 impl std::error::Error for PrefixError {}
 
 /// Returns the text between a key's first `{` and the next `}`, unless it is empty.
-fn tag(key: &str) -> Option<&str> {
+fn hash_tag(key: &str) -> Option<&str> {
     let (_, rest) = key.split_once('{')?;
     let (tag, _) = rest.split_once('}')?;
     (!tag.is_empty()).then_some(tag)
@@ -170,7 +170,7 @@ pub const SLOTS: usize = 16_384;
 
 /// The slot of a key in a Cluster: CRC-16/XMODEM of its tag, or of the whole key, modulo 16,384.
 pub fn slot(key: &str) -> u16 {
-    let crc = tag(key).unwrap_or(key).bytes().fold(0u16, |crc, byte| {
+    let crc = hash_tag(key).unwrap_or(key).bytes().fold(0u16, |crc, byte| {
         (0..8).fold(crc ^ (u16::from(byte) << 8), |crc, _| {
             if crc & 0x8000 == 0 { crc << 1 } else { (crc << 1) ^ 0x1021 }
         })
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
     use std::collections::HashSet;
 
-    const ODD: [&str; 16] = [
+    const UNUSUAL_NAMES: [&str; 16] = [
         "a",
         "order:123:pay",
         "{a}b",
@@ -207,18 +207,18 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_those_of_the_cluster_specification() {
+    fn slots_match_cluster_specification() {
         assert_eq!(slot("123456789"), 0x31c3);
         assert_eq!(slot("foo{bar}baz"), slot("bar"));
         assert_eq!(slot("foo{}{bar}"), 8363);
     }
 
     #[test]
-    fn all_keys_of_a_resource_share_its_slot_on_a_cluster_whatever_its_name() {
+    fn keys_of_lock_share_one_cluster_slot() {
         for prefix in ["", "leasehold:", "{app}:"] {
             let space = Space::new(prefix).unwrap().on_cluster();
             assert_eq!(slot(&space.clients()), slot(&space.client(7)));
-            for text in ODD {
+            for text in UNUSUAL_NAMES {
                 let Keys { lock, queue, places, counter, .. } = space.keys(&name(text));
                 for key in [queue, places, counter] {
                     assert_eq!(slot(&key), slot(&lock), "{key:?} of {prefix}{text}");
@@ -228,13 +228,15 @@ mod tests {
     }
 
     #[test]
-    fn on_a_single_server_all_locks_share_one_counter() {
+    fn locks_on_single_server_share_one_counter() {
         let space = Space::new("leasehold:").unwrap();
-        assert!(ODD.iter().all(|text| space.keys(&name(text)).counter == space.counter()));
+        assert!(
+            UNUSUAL_NAMES.iter().all(|text| space.keys(&name(text)).counter == space.counter())
+        );
     }
 
     #[test]
-    fn no_two_keys_are_equal_whatever_the_names() {
+    fn keys_never_collide() {
         for prefix in ["", "leasehold:", "{app}:"] {
             let space = Space::new(prefix).unwrap();
             for space in [space.clone(), space.on_cluster()] {
@@ -244,7 +246,7 @@ mod tests {
                     space.client(1),
                     space.channel(1),
                 ]);
-                for text in ODD {
+                for text in UNUSUAL_NAMES {
                     let keys = space.keys(&name(text));
                     assert!(keys.counter.starts_with(space.counter()));
                     for key in [keys.lock, keys.queue, keys.places] {
@@ -257,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_of_the_first_schema_have_other_queues() {
+    fn queue_keys_differ_from_first_schema() {
         // The first schema named them `q{…}…` and `p{…}…`.
         let space = Space::new("").unwrap();
         for keys in [space.clone(), space.on_cluster()].map(|space| space.keys(&name("a"))) {
@@ -269,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_that_would_split_a_resource_over_slots_is_refused() {
+    fn prefix_that_splits_lock_over_slots_is_rejected() {
         assert_eq!(Space::new("{app:"), Err(PrefixError::Brace));
         assert_eq!(Space::new("{}app:"), Err(PrefixError::Brace));
         assert_eq!(Space::new("a\n"), Err(PrefixError::Control));

@@ -1,6 +1,6 @@
 //! Locks on a quorum of independent servers (nodes): key names, calls, replies and membership.
 
-use crate::call::{Call, millis};
+use crate::call::{Call, ceil_millis};
 use crate::keys::{Keys, Space, slot};
 use crate::reply::{Malformed, Reply, malformed};
 use crate::scripts::{QUORUM_JOIN, QUORUM_RELEASE, QUORUM_RENEW, QUORUM_VOTE};
@@ -76,8 +76,8 @@ pub fn vote(keys: &QuorumKeys, request: VoteRequest, membership: &Membership) ->
         claim.to_string(),
         ballot.to_string(),
         (ballot + u64::from(spare)).to_string(),
-        millis(terms.ttl).to_string(),
-        millis(terms.lock_delay).to_string(),
+        ceil_millis(terms.ttl).to_string(),
+        ceil_millis(terms.lock_delay).to_string(),
         keys.slot(),
         membership.to_string(),
     ];
@@ -99,7 +99,9 @@ pub fn quorum_release(
     let mut args = vec![claim.to_string(), ballot, keys.slot(), keys.gate.channels.clone()];
     match mode {
         ReleaseMode::Own { keep } if keep.is_zero() => {}
-        ReleaseMode::Own { keep } => args.extend(["keep".to_owned(), millis(keep).to_string()]),
+        ReleaseMode::Own { keep } => {
+            args.extend(["keep".to_owned(), ceil_millis(keep).to_string()])
+        }
         ReleaseMode::Revoke => args.push("revoke".to_owned()),
         ReleaseMode::RevokeNow => args.push("now".to_owned()),
     }
@@ -117,20 +119,28 @@ pub fn quorum_renew(
     ballot: Option<u64>,
     terms: LeaseTerms,
 ) -> Call {
-    let args =
-        vec![claim.to_string(), millis(terms.ttl).to_string(), ballot.unwrap_or(0).to_string()];
+    let args = vec![
+        claim.to_string(),
+        ceil_millis(terms.ttl).to_string(),
+        ballot.unwrap_or(0).to_string(),
+    ];
     Call { script: &QUORUM_RENEW, keys: vec![keys.lock.clone(), keys.gate.lock.clone()], args }
 }
 
 /// Requests the gate, with the lifetime of a queue entry as its TTL.
-pub fn gate_claim(keys: &QuorumKeys, claim: ClaimId, terms: LeaseTerms, ask: ClaimOptions) -> Call {
+pub fn gate_claim(
+    keys: &QuorumKeys,
+    claim: ClaimId,
+    terms: LeaseTerms,
+    options: ClaimOptions,
+) -> Call {
     let terms = LeaseTerms { ttl: terms.place_life, lock_delay: Duration::ZERO, ..terms };
-    crate::call::claim(keys.gate.clone(), claim, terms, ClaimOptions { spare: 0, ..ask })
+    crate::call::claim(keys.gate.clone(), claim, terms, ClaimOptions { spare: 0, ..options })
 }
 
 /// Replaces a node's membership by compare-and-swap.
-pub fn join(space: &Space, read: Option<&Membership>, new: &Membership) -> Call {
-    let args = vec![read.map(Membership::to_string).unwrap_or_default(), new.to_string()];
+pub fn join(space: &Space, expected: Option<&Membership>, new: &Membership) -> Call {
+    let args = vec![expected.map(Membership::to_string).unwrap_or_default(), new.to_string()];
     Call { script: &QUORUM_JOIN, keys: vec![membership_key(space)], args }
 }
 
@@ -168,11 +178,12 @@ impl VoteReply {
                 [Reply::Int(3), Reply::Int(left_ms), Reply::Bytes(value)] => {
                     let (by, lease_left) = (
                         VotedFor::read(value).map(|vote| vote.claim),
-                        crate::reply::left(*left_ms),
+                        crate::reply::parse_pttl(*left_ms),
                     );
-                    let single = by.is_none() && crate::Record::read(value).claim().is_some();
+                    let is_single_server =
+                        by.is_none() && crate::Record::read(value).claim().is_some();
                     let vote = VoteReply::Vote(Vote::Held(Blocker { by, lease_left }));
-                    return Ok(if single { VoteReply::SingleServer } else { vote });
+                    return Ok(if is_single_server { VoteReply::SingleServer } else { vote });
                 }
                 _ => {}
             },
@@ -275,11 +286,11 @@ impl fmt::Display for Membership {
 impl Membership {
     /// Parses a membership record. Returns `None` if it is malformed.
     pub fn read(value: &[u8]) -> Option<Membership> {
-        let mut words = std::str::from_utf8(value).ok()?.split(' ');
-        let quorum = words.next()?.to_owned();
-        let (nodes, max_ttl_ms) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-        let run = words.next()?.to_owned();
-        let (state, time_us) = (words.next()?, words.next()?.parse().ok()?);
+        let mut fields = std::str::from_utf8(value).ok()?.split(' ');
+        let quorum = fields.next()?.to_owned();
+        let (nodes, max_ttl_ms) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let run = fields.next()?.to_owned();
+        let (state, time_us) = (fields.next()?, fields.next()?.parse().ok()?);
         let state = match state {
             "new" => MemberState::New,
             "until" => MemberState::Quarantined(time_us),
@@ -296,7 +307,7 @@ mod tests {
 
     const CLAIM: &str = "00000000deadbeef0000000000000007";
 
-    fn refused(value: &str) -> VoteReply {
+    fn blocked_by(value: &str) -> VoteReply {
         let reply = Reply::List(vec![
             Reply::Int(3),
             Reply::Int(17),
@@ -306,24 +317,24 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_claim_that_has_the_node() {
+    fn rejection_names_blocking_claim() {
         let held = |by| {
             VoteReply::Vote(Vote::Held(Blocker { by, lease_left: Some(Duration::from_millis(17)) }))
         };
-        assert_eq!(refused(&format!("{CLAIM}+0@7")), held(CLAIM.parse().ok()));
-        assert_eq!(refused(&format!("~{CLAIM}+50@7")), held(CLAIM.parse().ok()));
-        assert_eq!(refused("a foreign value"), held(None));
+        assert_eq!(blocked_by(&format!("{CLAIM}+0@7")), held(CLAIM.parse().ok()));
+        assert_eq!(blocked_by(&format!("~{CLAIM}+50@7")), held(CLAIM.parse().ok()));
+        assert_eq!(blocked_by("a foreign value"), held(None));
     }
 
     #[test]
-    fn a_name_in_use_on_a_single_server_is_told_from_a_foreign_value() {
+    fn single_server_lock_is_not_foreign_value() {
         for value in [format!("{CLAIM}+"), format!("{CLAIM}+0"), format!("~{CLAIM}")] {
-            assert_eq!(refused(&value), VoteReply::SingleServer, "{value}");
+            assert_eq!(blocked_by(&value), VoteReply::SingleServer, "{value}");
         }
     }
 
     #[test]
-    fn a_membership_is_read_as_it_was_written() {
+    fn membership_round_trips() {
         for state in [MemberState::New, MemberState::Quarantined(7), MemberState::Votes(8)] {
             let max_ttl = Duration::from_secs(300);
             let membership = Membership {
@@ -339,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn the_keys_of_a_quorum_are_those_of_no_other_lock() {
+    fn quorum_keys_do_not_collide_with_other_keys() {
         let space = Space::new("p:").unwrap();
         let name = ResourceName::new("a").unwrap();
         let (single, quorum) = (space.keys(&name), QuorumKeys::new(&space, &name));

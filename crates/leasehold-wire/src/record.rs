@@ -1,8 +1,8 @@
 //! The record of a lock with several permits, which is stored in the lock's key.
 
-use crate::call::{Call, micros, millis};
+use crate::call::{Call, ceil_micros, ceil_millis};
 use crate::keys::Keys;
-use crate::reply::{Malformed, Reply, left, malformed};
+use crate::reply::{Malformed, Reply, malformed, parse_pttl};
 use crate::scripts::{RECORD_CREATE, RECORD_SWAP};
 use std::time::Duration;
 
@@ -25,8 +25,8 @@ pub fn create(keys: Keys, new: NewRecord<'_>) -> Call {
     let args = vec![
         new.text.to_owned(),
         new.place.to_owned(),
-        millis(new.life).to_string(),
-        millis(new.place_life).to_string(),
+        ceil_millis(new.life).to_string(),
+        ceil_millis(new.place_life).to_string(),
         keys.queue,
         keys.channels,
     ];
@@ -68,9 +68,9 @@ pub fn swap<'a>(
     let mut args = vec![
         change.write.to_string(),
         change.base_us.map(|base| base.to_string()).unwrap_or_default(),
-        micros(change.valid_for).to_string(),
+        ceil_micros(change.valid_for).to_string(),
         change.text.to_owned(),
-        micros(change.life).to_string(),
+        ceil_micros(change.life).to_string(),
         keys.channels,
     ];
     for RecordMessage { client, text, token } in messages {
@@ -111,7 +111,8 @@ impl RecordOutcome {
         match items.as_slice() {
             [Reply::Int(1), Reply::Int(write)] => Ok(RecordOutcome::Done(write.unsigned_abs())),
             [Reply::Int(kind), Reply::Int(left_ms), Reply::Bytes(value), Reply::Int(now_us)] => {
-                let (left, value, now_us) = (left(*left_ms), value.clone(), now_us.unsigned_abs());
+                let (left, value, now_us) =
+                    (parse_pttl(*left_ms), value.clone(), now_us.unsigned_abs());
                 let found = FoundRecord { left, value, now_us };
                 Ok(if *kind == 2 {
                     RecordOutcome::Appended(found)
@@ -152,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_told_from_the_value_of_a_mutex() {
+    fn mutex_value_is_not_parsed_as_record() {
         let value = RecordValue::read(b"=48 32 7\n1 4\nh x\n").unwrap();
         assert_eq!((value.write, value.token_base, value.base_us), (48, 32, 7));
         assert_eq!(value.text, "1 4\nh x\n");

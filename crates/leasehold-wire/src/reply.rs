@@ -31,7 +31,7 @@ impl Reply {
         let wrapped = detail
             .strip_prefix("Error running script")
             .and_then(|rest| rest.rsplit_once("@user_script:"));
-        let Some((_, message)) = wrapped.and_then(|(_, place)| place.split_once(": ")) else {
+        let Some((_, message)) = wrapped.and_then(|(_, suffix)| suffix.split_once(": ")) else {
             return Reply::Error(code.to_owned(), detail.to_owned());
         };
         match message.trim_start_matches('-').split_once(' ') {
@@ -77,16 +77,16 @@ pub enum Record {
 impl Record {
     /// Reads the value of a lock's key.
     pub fn read(value: &[u8]) -> Record {
-        let known = match value {
+        let parsed = match value {
             [] => Some(Record::Free),
             [b'~', rest @ ..] => claim_and_delay(rest).map(|(claim, _)| Record::Cooldown(claim)),
             [b'!', rest @ ..] => claim_and_delay(rest).map(|(claim, _)| Record::Revoked(claim)),
             // Without the `+`, a foreign client wrote these 32 digits.
-            all => claim_and_delay(all)
-                .filter(|_| all.contains(&b'+'))
+            bytes => claim_and_delay(bytes)
+                .filter(|_| bytes.contains(&b'+'))
                 .map(|(claim, delay)| Record::Held(claim, delay)),
         };
-        known.unwrap_or_else(|| Record::Foreign(value.to_vec()))
+        parsed.unwrap_or_else(|| Record::Foreign(value.to_vec()))
     }
 
     /// The claim that the record names, in any state.
@@ -191,8 +191,8 @@ impl ClaimOutcome {
                         spare: u32::try_from(*spare).unwrap_or(0),
                     })
                 }
-                [Reply::Int(2), rest @ ..] => lock_state(rest).map(ClaimOutcome::Queued),
-                [Reply::Int(3), rest @ ..] => lock_state(rest).map(ClaimOutcome::Busy),
+                [Reply::Int(2), rest @ ..] => parse_lock_state(rest).map(ClaimOutcome::Queued),
+                [Reply::Int(3), rest @ ..] => parse_lock_state(rest).map(ClaimOutcome::Busy),
                 _ => None,
             },
             _ => None,
@@ -225,7 +225,7 @@ impl ReleaseOutcome {
             Reply::Int(2) => Some(ReleaseOutcome::Absent),
             Reply::Int(5) => Some(ReleaseOutcome::Again),
             Reply::List(items) => match items.as_slice() {
-                [Reply::Int(3), rest @ ..] => lock_state(rest).map(ReleaseOutcome::Taken),
+                [Reply::Int(3), rest @ ..] => parse_lock_state(rest).map(ReleaseOutcome::Taken),
                 _ => None,
             },
             _ => None,
@@ -283,22 +283,22 @@ pub fn counter(reply: Reply) -> Result<u64, Malformed> {
     }
 }
 
-fn lock_state(items: &[Reply]) -> Option<LockState> {
+fn parse_lock_state(items: &[Reply]) -> Option<LockState> {
     let [Reply::Int(left_ms), Reply::Bytes(value)] = items else { return None };
-    Some(lock_state_of(value, *left_ms))
+    Some(to_lock_state(value, *left_ms))
 }
 
-fn lock_state_of(value: &[u8], left_ms: i64) -> LockState {
+fn to_lock_state(value: &[u8], left_ms: i64) -> LockState {
     // An empty value is a foreign client's, unless there is no key at all.
     let record = if value.is_empty() && left_ms != -2 {
         Record::Foreign(Vec::new())
     } else {
         Record::read(value)
     };
-    LockState { record, left: left(left_ms) }
+    LockState { record, left: parse_pttl(left_ms) }
 }
 
-pub(crate) fn left(ms: i64) -> Option<Duration> {
+pub(crate) fn parse_pttl(ms: i64) -> Option<Duration> {
     match ms {
         -1 => None,
         ms => Some(Duration::from_millis(u64::try_from(ms).unwrap_or(0))),
@@ -331,7 +331,7 @@ impl LockView {
     /// # Errors
     /// [`Malformed`].
     pub fn read(reply: &Reply) -> Result<LockView, Malformed> {
-        let read = |items: &[Reply]| {
+        let parse = |items: &[Reply]| {
             let [
                 Reply::Bytes(value),
                 Reply::Int(left_ms),
@@ -341,16 +341,17 @@ impl LockView {
             else {
                 return None;
             };
-            let waiters = waiters.chunks(2).map(waiting).collect::<Option<Vec<WaiterView>>>()?;
-            let holder = lock_state_of(value, *left_ms);
+            let waiters =
+                waiters.chunks(2).map(parse_waiter).collect::<Option<Vec<WaiterView>>>()?;
+            let holder = to_lock_state(value, *left_ms);
             Some(LockView { holder, now_us: u64::try_from(*now_us).ok()?, waiters })
         };
         let Reply::List(items) = reply else { return Err(malformed(reply)) };
-        read(items).ok_or_else(|| malformed(reply))
+        parse(items).ok_or_else(|| malformed(reply))
     }
 }
 
-fn waiting(pair: &[Reply]) -> Option<WaiterView> {
+fn parse_waiter(pair: &[Reply]) -> Option<WaiterView> {
     let [Reply::Bytes(claim), Reply::Int(left_us)] = pair else { return None };
     let claim = std::str::from_utf8(claim).ok()?.parse().ok()?;
     Some(WaiterView { claim, left: Duration::from_micros(u64::try_from(*left_us).unwrap_or(0)) })
@@ -379,19 +380,19 @@ pub enum Push {
 impl Push {
     /// Reads a message; `None` if it is not one of ours.
     pub fn read(message: &[u8]) -> Option<Push> {
-        let mut words = std::str::from_utf8(message).ok()?.split(' ');
-        let push = match (words.next()?, words.next()?.parse().ok()?) {
+        let mut fields = std::str::from_utf8(message).ok()?.split(' ');
+        let push = match (fields.next()?, fields.next()?.parse().ok()?) {
             ("revoked", claim) => Push::Revoked(claim),
             ("again", claim) => Push::AskAgain(claim),
             ("granted", claim) => Push::Granted {
                 claim,
-                ask: ReqNo(words.next()?.parse().ok()?),
-                counter: words.next()?.parse().ok()?,
-                spare: words.next()?.parse().ok()?,
+                ask: ReqNo(fields.next()?.parse().ok()?),
+                counter: fields.next()?.parse().ok()?,
+                spare: fields.next()?.parse().ok()?,
             },
             _ => return None,
         };
-        words.next().is_none().then_some(push)
+        fields.next().is_none().then_some(push)
     }
 }
 
@@ -411,16 +412,16 @@ pub struct Listed {
 impl Listed {
     /// Parses the value of a registry field. Returns `None` if it has another schema.
     pub fn read(value: &[u8]) -> Option<Listed> {
-        let mut words = std::str::from_utf8(value).ok()?.splitn(4, ' ');
-        let since_ms = words.next()?.parse().ok()?;
-        let state = match words.next()? {
+        let mut fields = std::str::from_utf8(value).ok()?.splitn(4, ' ');
+        let since_ms = fields.next()?.parse().ok()?;
+        let state = match fields.next()? {
             "h" => HoldState::Held,
             "w" => HoldState::Waiting,
             "d" => HoldState::Detached,
             _ => return None,
         };
-        let token = Token::new(0, u64::from_str_radix(words.next()?, 36).ok()?);
-        let resource = ResourceName::stored(words.next()?).ok()?;
+        let token = Token::new(0, u64::from_str_radix(fields.next()?, 36).ok()?);
+        let resource = ResourceName::stored(fields.next()?).ok()?;
         Some(Listed { since_ms, state, token, resource })
     }
 }
@@ -436,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_another_shape_is_a_foreign_clients() {
+    fn unrecognized_value_is_foreign() {
         let claim = CLAIM.parse().unwrap();
         assert_eq!(
             Record::read(format!("{CLAIM}+").as_bytes()),
@@ -462,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_inside_a_script_is_the_same_on_redis_6_2() {
+    fn script_error_is_unwrapped_on_redis_6_2() {
         let on_6_2 = |message: &str| {
             Reply::error(
                 "ERR",
@@ -488,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn the_items_of_a_native_claim_are_read_singly() {
+    fn native_claim_replies_are_parsed_individually() {
         let error = Reply::Error("OOM".to_owned(), "too much".to_owned());
         assert_eq!(
             NativeOutcome::read(&[Reply::Ok, Reply::Int(7)], "x"),
@@ -513,16 +514,16 @@ mod tests {
             NativeOutcome::read(&[Reply::Ok, Reply::Int(7), error.clone()], "x"),
             Ok(NativeOutcome::Set(Err(error)))
         );
-        for taken_away in [bytes("y"), Reply::Nil] {
+        for after_revoke in [bytes("y"), Reply::Nil] {
             assert_eq!(
-                NativeOutcome::read(&[Reply::Ok, Reply::Int(7), taken_away], "x"),
+                NativeOutcome::read(&[Reply::Ok, Reply::Int(7), after_revoke], "x"),
                 Ok(NativeOutcome::Held)
             );
         }
     }
 
     #[test]
-    fn a_queued_claim_learns_what_the_lock_says_whatever_its_value() {
+    fn queued_reply_carries_any_lock_value() {
         let queued = |ms, value: &str| {
             ClaimOutcome::read(&Reply::List(vec![Reply::Int(2), Reply::Int(ms), bytes(value)]))
         };
@@ -537,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_of_another_form_is_an_error() {
+    fn malformed_reply_is_error() {
         let list = |numbers: &[i64]| Reply::List(numbers.iter().copied().map(Reply::Int).collect());
         for other in [
             Reply::Nil,
@@ -557,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_tells_whether_others_wait_and_which_tokens_it_set_aside() {
+    fn renewal_reports_waiters_and_reserved_tokens() {
         let renewed = |numbers: &[i64]| {
             RenewOutcome::read(&Reply::List(numbers.iter().copied().map(Reply::Int).collect()))
         };
@@ -574,18 +575,18 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_without_an_end_is_told_apart_from_one_that_is_over() {
+    fn lease_without_expiry_differs_from_expired_lease() {
         let busy = |ms| {
             ClaimOutcome::read(&Reply::List(vec![Reply::Int(3), Reply::Int(ms), bytes("foreign")]))
                 .unwrap()
         };
-        let ClaimOutcome::Busy(endless) = busy(-1) else { panic!() };
-        let ClaimOutcome::Busy(over) = busy(-2) else { panic!() };
-        assert_eq!((endless.left, over.left), (None, Some(Duration::ZERO)));
+        let ClaimOutcome::Busy(persistent) = busy(-1) else { panic!() };
+        let ClaimOutcome::Busy(expired) = busy(-2) else { panic!() };
+        assert_eq!((persistent.left, expired.left), (None, Some(Duration::ZERO)));
     }
 
     #[test]
-    fn only_whole_messages_of_ours_are_pushes() {
+    fn only_well_formed_messages_parse_as_pushes() {
         let claim = CLAIM.parse().unwrap();
         let granted =
             Push::Granted { claim, ask: ReqNo(3), counter: 1_700_000_000_000_000, spare: 16 };
@@ -607,10 +608,10 @@ mod tests {
     }
 
     #[test]
-    fn a_registry_entry_keeps_a_name_with_spaces() {
-        let listed = Listed::read(b"17 w 0 a b  c").unwrap();
+    fn registry_entry_keeps_spaces_in_name() {
+        let entry = Listed::read(b"17 w 0 a b  c").unwrap();
         assert_eq!(
-            (listed.resource.as_str(), listed.token, listed.state),
+            (entry.resource.as_str(), entry.token, entry.state),
             ("a b  c", None, HoldState::Waiting)
         );
         assert_eq!(Listed::read(b"17 x 0 a"), None);

@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn every_script_says_its_purpose_keys_arguments_result_and_complexity() {
+    fn script_headers_have_all_sections() {
         for script in ALL {
             for part in ["\n-- KEYS    1 ", "\n-- ARGV    ", "\n-- returns ", "\n-- O("] {
                 assert!(header(script).contains(part), "{} lacks {part:?}", script.name);
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_and_argument_that_a_script_uses_is_in_its_header() {
+    fn script_headers_list_every_key_and_argument() {
         for script in ALL {
             let (keys, args) = header(script).split_once("-- ARGV").expect("a list of arguments");
             for n in 1..20 {
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn no_script_builds_the_name_of_a_key() {
+    fn scripts_do_not_build_key_names() {
         for script in ALL {
             let code: Vec<&str> =
                 script.source.lines().filter(|line| !line.trim_start().starts_with("--")).collect();

@@ -528,7 +528,7 @@ impl ClientBuilder {
                 }
                 None => engines::open_as(url, credentials, context).await,
             };
-            source.connected();
+            source.mark_connected();
             engine
         };
         Ok(Client { url_warnings: url_warnings.into(), ..self.connect_with(open).await? })

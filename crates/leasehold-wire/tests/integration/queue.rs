@@ -8,10 +8,10 @@ use leasehold_wire::{
 };
 use std::time::Duration;
 
-const SECOND: i64 = 1_000_000;
+const SECOND_US: i64 = 1_000_000;
 
 /// Terms under which nothing expires during a test.
-const LASTING: LeaseTerms = LeaseTerms {
+const LONG_TERMS: LeaseTerms = LeaseTerms {
     ttl: Duration::from_secs(90),
     lock_delay: Duration::ZERO,
     place_life: Duration::from_secs(60),
@@ -40,7 +40,7 @@ impl Lock {
     }
 
     /// Held by claim 1, with the value that allows for waiters.
-    fn held_by_one() -> Lock {
+    fn held_by_first_claim() -> Lock {
         let mut lock = Lock::held();
         lock.set(&held_by(1));
         lock
@@ -51,13 +51,15 @@ impl Lock {
     }
 
     /// Sends a request that must be queued.
-    fn wait(&mut self, serial: u64, no: u32) {
-        self.wait_for_spare(serial, no, 0);
+    fn enqueue(&mut self, serial: u64, request_no: u32) {
+        self.enqueue_with_spare(serial, request_no, 0);
     }
 
-    fn wait_for_spare(&mut self, serial: u64, no: u32, spare: u32) {
-        let ask = ClaimOptions { no: ReqNo(no), first: no == 1, wait: true, spare };
-        let reply = self.connection.call(&claim(self.keys.clone(), id(serial), LASTING, ask));
+    fn enqueue_with_spare(&mut self, serial: u64, request_no: u32, spare: u32) {
+        let options =
+            ClaimOptions { no: ReqNo(request_no), first: request_no == 1, wait: true, spare };
+        let reply =
+            self.connection.call(&claim(self.keys.clone(), claim_id(serial), LONG_TERMS, options));
         assert!(
             matches!(ClaimOutcome::read(&reply), Ok(ClaimOutcome::Queued(_))),
             "{serial}: {reply:?}"
@@ -66,21 +68,21 @@ impl Lock {
 
     fn release(&mut self, serial: u64) -> ReleaseOutcome {
         let call =
-            release(self.keys.clone(), id(serial), ReleaseMode::Own { keep: Duration::ZERO });
+            release(self.keys.clone(), claim_id(serial), ReleaseMode::Own { keep: Duration::ZERO });
         ReleaseOutcome::read(&self.connection.call(&call)).unwrap()
     }
 
     /// Appends a queue entry with the given remaining time and grant margin. Returns its expiry.
     /// All times are in µs.
-    fn enter(&mut self, serial: u64, (left, margin): (i64, i64)) -> u64 {
-        let until = self.now_us().checked_add_signed(left).unwrap();
-        self.connection.send(&["RPUSH", &self.keys.queue, &id(serial).to_string()]);
-        self.set_place(serial, &format!("1 {until} {margin} 0 0"));
-        until
+    fn insert_entry(&mut self, serial: u64, (remaining, margin): (i64, i64)) -> u64 {
+        let expiry = self.now_us().checked_add_signed(remaining).unwrap();
+        self.connection.send(&["RPUSH", &self.keys.queue, &claim_id(serial).to_string()]);
+        self.set_entry(serial, &format!("1 {expiry} {margin} 0 0"));
+        expiry
     }
 
-    fn set_place(&mut self, serial: u64, place: &str) {
-        self.connection.send(&["HSET", &self.keys.places, &id(serial).to_string(), place]);
+    fn set_entry(&mut self, serial: u64, entry: &str) {
+        self.connection.send(&["HSET", &self.keys.places, &claim_id(serial).to_string(), entry]);
     }
 
     fn now_us(&mut self) -> u64 {
@@ -108,7 +110,7 @@ impl Lock {
     }
 
     /// Runs `work` and returns how often it called each command.
-    fn commands(&mut self, work: impl FnOnce(&mut Lock)) -> Vec<String> {
+    fn count_commands(&mut self, work: impl FnOnce(&mut Lock)) -> Vec<String> {
         self.connection.send(&["CONFIG", "RESETSTAT"]);
         work(self);
         let stats = text(&self.connection.send(&["INFO", "commandstats"]));
@@ -119,13 +121,13 @@ impl Lock {
     }
 }
 
-fn id(serial: u64) -> ClaimId {
+fn claim_id(serial: u64) -> ClaimId {
     ClaimId::new(1, serial)
 }
 
 /// The lock's value after a queued claim was granted.
 fn held_by(serial: u64) -> String {
-    format!("{}+0", id(serial))
+    format!("{}+0", claim_id(serial))
 }
 
 fn text(reply: &Reply) -> String {
@@ -137,28 +139,28 @@ fn text(reply: &Reply) -> String {
 }
 
 #[test]
-fn a_waiter_keeps_its_rank_and_a_withdrawal_removes_it_wherever_it_stands() {
+fn waiter_keeps_position_until_it_withdraws() {
     let mut lock = Lock::held();
-    let mut left: Vec<u64> = (1..=200).collect();
-    left.iter().for_each(|serial| lock.wait(*serial, 1));
+    let mut expected: Vec<u64> = (1..=200).collect();
+    expected.iter().for_each(|serial| lock.enqueue(*serial, 1));
     for step in 0..200 {
         let serial = (step * 7 + 3) % 200 + 1;
-        lock.wait(serial, 2);
-        assert_eq!(lock.queue(), left, "{serial} keeps its position");
+        lock.enqueue(serial, 2);
+        assert_eq!(lock.queue(), expected, "{serial} keeps its position");
         assert_eq!(lock.release(serial), ReleaseOutcome::Released);
         assert!(matches!(lock.release(serial), ReleaseOutcome::Taken(_)));
-        left.retain(|other| *other != serial);
-        assert_eq!(lock.queue(), left);
+        expected.retain(|other| *other != serial);
+        assert_eq!(lock.queue(), expected);
     }
     assert!(lock.has_no_queue());
 }
 
 #[test]
-fn a_waiters_next_request_runs_the_same_commands_however_long_the_queue_is() {
+fn heartbeat_cost_is_independent_of_queue_length() {
     let commands = [2, 2_000].map(|waiters| {
         let mut lock = Lock::held();
-        (1..=waiters).for_each(|serial| lock.wait(serial, 1));
-        lock.commands(|lock| lock.wait(waiters / 2, 2))
+        (1..=waiters).for_each(|serial| lock.enqueue(serial, 1));
+        lock.count_commands(|lock| lock.enqueue(waiters / 2, 2))
     });
     assert_eq!(commands[0], commands[1]);
     assert!(
@@ -169,116 +171,120 @@ fn a_waiters_next_request_runs_the_same_commands_however_long_the_queue_is() {
 }
 
 #[test]
-fn of_two_requests_that_overtake_each_other_one_place_is_left() {
+fn reordered_requests_leave_one_entry() {
     let mut lock = Lock::held();
     // The first request of claim 1 arrives after its second.
-    lock.wait(1, 2);
-    lock.wait(2, 1);
-    lock.wait(1, 1);
+    lock.enqueue(1, 2);
+    lock.enqueue(2, 1);
+    lock.enqueue(1, 1);
     assert_eq!(lock.queue(), [1, 2]);
     assert_eq!(lock.release(1), ReleaseOutcome::Released);
     assert_eq!(lock.queue(), [2]);
 }
 
 #[test]
-fn a_claim_whose_place_has_expired_regains_its_rank_unless_a_grant_has_passed_it() {
-    let mut lock = Lock::held_by_one();
-    lock.enter(8, (-SECOND, 0));
-    lock.enter(9, (-SECOND, 0));
-    lock.wait(2, 1);
+fn expired_entry_keeps_position_until_grant_skips_it() {
+    let mut lock = Lock::held_by_first_claim();
+    lock.insert_entry(8, (-SECOND_US, 0));
+    lock.insert_entry(9, (-SECOND_US, 0));
+    lock.enqueue(2, 1);
 
-    lock.wait(9, 2);
+    lock.enqueue(9, 2);
     assert_eq!(lock.queue(), [8, 9, 2]);
     lock.release(1);
     assert_eq!(lock.value(), held_by(9), "an expired entry is never granted");
-    lock.wait(8, 2);
+    lock.enqueue(8, 2);
     assert_eq!(lock.queue(), [2, 8]);
 }
 
 #[test]
-fn a_waiter_is_shown_as_long_as_its_place_lives() {
+fn waiter_is_listed_until_its_entry_expires() {
     let mut lock = Lock::held();
-    lock.enter(1, (-SECOND, 0));
-    let shown = |lock: &mut Lock| {
+    lock.insert_entry(1, (-SECOND_US, 0));
+    let waiter_count = |lock: &mut Lock| {
         LockView::read(&lock.connection.call(&inspect(lock.keys.clone(), 9))).unwrap().waiters.len()
     };
-    assert_eq!(shown(&mut lock), 0);
-    lock.wait(1, 2);
-    assert_eq!(shown(&mut lock), 1);
+    assert_eq!(waiter_count(&mut lock), 0);
+    lock.enqueue(1, 2);
+    assert_eq!(waiter_count(&mut lock), 1);
 }
 
 #[test]
-fn a_place_never_gets_shorter_and_keeps_its_largest_number_but_takes_the_rest_from_the_last_request()
- {
-    let (soon, long) = (20 * SECOND, 600 * SECOND);
-    for (number, left) in [(9, long), (9, soon), (1, long), (1, soon)] {
+fn entry_expiry_and_request_number_never_decrease() {
+    let (short, long) = (20 * SECOND_US, 600 * SECOND_US);
+    for (number, remaining) in [(9, long), (9, short), (1, long), (1, short)] {
         let mut lock = Lock::held();
-        let until = lock.enter(1, (left, 5));
-        lock.set_place(1, &format!("{number} {until} 5 7 3"));
-        let least = lock.now_us() + 60 * SECOND as u64;
-        lock.wait_for_spare(1, 2, 16);
-        let place = text(&lock.connection.send(&["HGET", &lock.keys.places, &id(1).to_string()]));
-        let [no, now_until, rest] = place.splitn(3, ' ').collect::<Vec<_>>()[..] else {
-            panic!("{place}")
+        let expiry = lock.insert_entry(1, (remaining, 5));
+        lock.set_entry(1, &format!("{number} {expiry} 5 7 3"));
+        let min_expiry = lock.now_us() + 60 * SECOND_US as u64;
+        lock.enqueue_with_spare(1, 2, 16);
+        let entry =
+            text(&lock.connection.send(&["HGET", &lock.keys.places, &claim_id(1).to_string()]));
+        let [request_no, new_expiry, rest] = entry.splitn(3, ' ').collect::<Vec<_>>()[..] else {
+            panic!("{entry}")
         };
-        assert_eq!((no, rest), (&*number.max(2).to_string(), "1000000 0 16"));
-        let now_until: u64 = now_until.parse().unwrap();
+        assert_eq!((request_no, rest), (&*number.max(2).to_string(), "1000000 0 16"));
+        let new_expiry: u64 = new_expiry.parse().unwrap();
         assert!(
-            if left == long { now_until == until } else { now_until >= least },
-            "{now_until} after {until}"
+            if remaining == long { new_expiry == expiry } else { new_expiry >= min_expiry },
+            "{new_expiry} after {expiry}"
         );
     }
 }
 
 #[test]
-fn a_place_that_no_client_of_ours_wrote_counts_for_nothing() {
-    let mut lock = Lock::held_by_one();
+fn foreign_entry_is_ignored() {
+    let mut lock = Lock::held_by_first_claim();
     for serial in [2, 3] {
-        lock.enter(serial, (60 * SECOND, 0));
-        lock.set_place(serial, "foreign");
+        lock.insert_entry(serial, (60 * SECOND_US, 0));
+        lock.set_entry(serial, "foreign");
     }
-    lock.wait(2, 2);
+    lock.enqueue(2, 2);
     assert_eq!(lock.queue(), [3, 2]);
     assert_eq!(lock.release(1), ReleaseOutcome::Released);
     assert_eq!(lock.value(), held_by(2));
 }
 
 #[test]
-fn a_granted_waiter_holds_for_the_rest_of_its_place() {
-    let mut lock = Lock::held_by_one();
-    let until = lock.enter(2, (50 * SECOND, SECOND));
+fn granted_waiter_holds_until_its_entry_would_expire() {
+    let mut lock = Lock::held_by_first_claim();
+    let expiry = lock.insert_entry(2, (50 * SECOND_US, SECOND_US));
     assert_eq!(lock.release(1), ReleaseOutcome::Released);
     assert_eq!(lock.value(), held_by(2));
     // Redis 6.2 has no PEXPIRETIME.
-    let time = "local t = redis.call('TIME') return t[1] * 1000 + math.floor(t[2] / 1000) + redis.call('PTTL', KEYS[1])";
-    let Reply::Int(end_ms) = lock.connection.send(&["EVAL", time, "1", &lock.keys.lock]) else {
+    let script = "local t = redis.call('TIME') return t[1] * 1000 + math.floor(t[2] / 1000) + redis.call('PTTL', KEYS[1])";
+    let Reply::Int(lease_end_ms) = lock.connection.send(&["EVAL", script, "1", &lock.keys.lock])
+    else {
         panic!("a number")
     };
-    let end = end_ms.unsigned_abs() * 1_000;
-    assert!((until - 1_000..until + 5_000).contains(&end), "{end}, expected {until}");
+    let lease_end = lease_end_ms.unsigned_abs() * 1_000;
+    assert!(
+        (expiry - 1_000..expiry + 5_000).contains(&lease_end),
+        "{lease_end}, expected {expiry}"
+    );
     assert!(lock.has_no_queue());
 }
 
 #[test]
-fn a_granted_waiter_has_enough_of_its_place_left() {
+fn grant_skips_entries_that_expire_within_margin() {
     // The first entry's remaining time and margin in seconds, and the expected holder and waiters.
-    for (left, margin, holder, waits) in
+    for (ttl, margin, holder, waiters) in
         [(-5, 0, 3, vec![]), (9, 10, 3, vec![2]), (11, 10, 2, vec![3])]
     {
-        let mut lock = Lock::held_by_one();
-        lock.enter(2, (left * SECOND, margin * SECOND));
-        lock.enter(3, (50 * SECOND, SECOND));
+        let mut lock = Lock::held_by_first_claim();
+        lock.insert_entry(2, (ttl * SECOND_US, margin * SECOND_US));
+        lock.insert_entry(3, (50 * SECOND_US, SECOND_US));
         assert_eq!(lock.release(1), ReleaseOutcome::Released);
-        assert_eq!((lock.value(), lock.queue()), (held_by(holder), waits), "{left}");
+        assert_eq!((lock.value(), lock.queue()), (held_by(holder), waiters), "{ttl}");
     }
 }
 
 #[test]
-fn a_release_that_is_cut_short_still_holds_whether_the_first_waiter_is_dead_or_late() {
-    for first in [(-1, 0), (5 * SECOND, 10 * SECOND)] {
-        let mut lock = Lock::held_by_one();
-        let places = [first].into_iter().chain([(-1, 0); 100]).chain([(60 * SECOND, 0)]);
-        (2..).zip(places).for_each(|(serial, place)| _ = lock.enter(serial, place));
+fn unfinished_release_keeps_lock_held() {
+    for first in [(-1, 0), (5 * SECOND_US, 10 * SECOND_US)] {
+        let mut lock = Lock::held_by_first_claim();
+        let entries = [first].into_iter().chain([(-1, 0); 100]).chain([(60 * SECOND_US, 0)]);
+        (2..).zip(entries).for_each(|(serial, entry)| _ = lock.insert_entry(serial, entry));
         assert_eq!(lock.release(1), ReleaseOutcome::Again);
         assert_eq!(lock.value(), held_by(1));
         assert_eq!(lock.release(1), ReleaseOutcome::Released);
@@ -287,29 +293,30 @@ fn a_release_that_is_cut_short_still_holds_whether_the_first_waiter_is_dead_or_l
 }
 
 #[test]
-fn a_request_for_a_free_lock_is_granted_behind_any_number_of_late_waiters() {
+fn free_lock_is_granted_despite_many_late_waiters() {
     let mut lock = Lock::held();
-    (2..=150).for_each(|serial| _ = lock.enter(serial, (5 * SECOND, 10 * SECOND)));
+    (2..=150).for_each(|serial| _ = lock.insert_entry(serial, (5 * SECOND_US, 10 * SECOND_US)));
     lock.connection.send(&["DEL", &lock.keys.lock]);
-    let ask = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };
-    let reply = lock.connection.call(&claim(lock.keys.clone(), id(1), LASTING, ask));
+    let options = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };
+    let reply = lock.connection.call(&claim(lock.keys.clone(), claim_id(1), LONG_TERMS, options));
     assert!(matches!(ClaimOutcome::read(&reply), Ok(ClaimOutcome::Granted { .. })), "{reply:?}");
     assert_eq!(lock.queue(), (2..=150).collect::<Vec<_>>(), "they keep their positions");
 }
 
 #[test]
-fn a_grant_names_the_counter_however_large_and_what_was_set_aside_behind_it() {
+fn grant_message_has_exact_counter_and_spare_tokens() {
     for counter in [0, 9_999_998, 9_999_999, 1_699_999_999_999_999, (1 << 53) - 3] {
-        let mut lock = Lock::held_by_one();
+        let mut lock = Lock::held_by_first_claim();
         lock.connection.send(&["SET", &lock.keys.counter, &counter.to_string()]);
         let mut messages = lock.server.connect();
         messages.send(&["SUBSCRIBE", &format!("{}{:016x}", lock.keys.channels, 1)]);
-        lock.wait_for_spare(2, 1, 16);
+        lock.enqueue_with_spare(2, 1, 16);
         // No spare tokens if the counter would overtake the clock.
         let spare = if counter < lock.now_us() { 16 } else { 0 };
         assert_eq!(lock.release(1), ReleaseOutcome::Released);
         let Reply::List(message) = messages.receive() else { panic!("a message") };
-        let granted = Push::Granted { claim: id(2), ask: ReqNo(1), counter: counter + 1, spare };
+        let granted =
+            Push::Granted { claim: claim_id(2), ask: ReqNo(1), counter: counter + 1, spare };
         assert_eq!(Push::read(text(&message[2]).as_bytes()), Some(granted));
         let last = text(&lock.connection.send(&["GET", &lock.keys.counter]));
         assert_eq!(last, (counter + 1 + u64::from(spare)).to_string());
@@ -317,10 +324,10 @@ fn a_grant_names_the_counter_however_large_and_what_was_set_aside_behind_it() {
 }
 
 #[test]
-fn a_claim_that_gives_back_is_not_granted_by_a_place_that_it_left_behind() {
+fn releasing_claim_is_not_granted_by_its_stale_entry() {
     for others in [0, 1] {
-        let mut lock = Lock::held_by_one();
-        (1..=1 + others).for_each(|serial| _ = lock.enter(serial, (60 * SECOND, 0)));
+        let mut lock = Lock::held_by_first_claim();
+        (1..=1 + others).for_each(|serial| _ = lock.insert_entry(serial, (60 * SECOND_US, 0)));
         assert_eq!(lock.release(1), ReleaseOutcome::Released);
         assert_eq!(lock.value(), if others > 0 { held_by(2) } else { String::new() });
         assert!(lock.has_no_queue());
@@ -328,14 +335,14 @@ fn a_claim_that_gives_back_is_not_granted_by_a_place_that_it_left_behind() {
 }
 
 #[test]
-fn with_memory_short_holders_renew_and_release_and_waiters_are_granted_but_nobody_new() {
+fn out_of_memory_rejects_only_new_claims() {
     let mut lock = Lock::held_on(Server::start());
     lock.set(&held_by(1));
-    lock.wait(2, 1);
+    lock.enqueue(2, 1);
     lock.connection.send(&["SET", &lock.keys.counter, "1"]);
     lock.connection.send(&["CONFIG", "SET", "maxmemory", "1"]);
 
-    let renewal = lock.connection.call(&renew(lock.keys.clone(), id(1), LASTING, 16));
+    let renewal = lock.connection.call(&renew(lock.keys.clone(), claim_id(1), LONG_TERMS, 16));
     assert_eq!(
         RenewOutcome::read(&renewal),
         Ok(RenewOutcome::Renewed { others_wait: true, tokens: (17, 16) })
@@ -343,8 +350,9 @@ fn with_memory_short_holders_renew_and_release_and_waiters_are_granted_but_nobod
     assert_eq!(lock.release(1), ReleaseOutcome::Released);
     assert_eq!(lock.value(), held_by(2));
     assert_eq!(lock.release(2), ReleaseOutcome::Released);
-    let ask = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };
-    let refused = lock.connection.try_call(&claim(lock.keys.clone(), id(3), LASTING, ask));
-    assert!(matches!(&refused, Reply::Error(code, _) if code == "OOM"), "{refused:?}");
+    let options = ClaimOptions { no: ReqNo(1), first: true, wait: true, spare: 0 };
+    let rejected =
+        lock.connection.try_call(&claim(lock.keys.clone(), claim_id(3), LONG_TERMS, options));
+    assert!(matches!(&rejected, Reply::Error(code, _) if code == "OOM"), "{rejected:?}");
     assert!(lock.value().is_empty() && lock.has_no_queue());
 }

@@ -11,7 +11,7 @@ use leasehold_wire::{Reply, Space};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-const PLAIN: ReleaseMode = ReleaseMode::Own { keep: Duration::ZERO };
+const PLAIN_RELEASE: ReleaseMode = ReleaseMode::Own { keep: Duration::ZERO };
 const YES: VoteReply = VoteReply::Vote(Vote::Yes);
 
 /// A node that votes.
@@ -56,15 +56,15 @@ impl Node {
             &self.keys,
             ClaimId::new(claim, claim),
             Some(ballot),
-            PLAIN,
+            PLAIN_RELEASE,
         ))
     }
 
     fn renew(&mut self, claim: u64) -> Reply {
-        self.renew_under(claim, None)
+        self.renew_ballot(claim, None)
     }
 
-    fn renew_under(&mut self, claim: u64, ballot: Option<u64>) -> Reply {
+    fn renew_ballot(&mut self, claim: u64, ballot: Option<u64>) -> Reply {
         self.connection.call(&quorum_renew(&self.keys, ClaimId::new(claim, claim), ballot, terms()))
     }
 }
@@ -80,11 +80,11 @@ fn terms() -> LeaseTerms {
 }
 
 #[test]
-fn a_node_votes_for_one_claim_at_a_time_and_never_for_a_ballot_twice() {
+fn node_votes_for_one_claim_and_each_ballot_once() {
     let mut node = Node::new();
     assert_eq!(node.vote(1, 10), YES);
     assert!(
-        matches!(node.vote(2, 20), VoteReply::Vote(Vote::Held(by)) if by.by == Some(ClaimId::new(1, 1)))
+        matches!(node.vote(2, 20), VoteReply::Vote(Vote::Held(blocker)) if blocker.by == Some(ClaimId::new(1, 1)))
     );
     assert_eq!(node.vote(1, 10), VoteReply::TooLow(10), "also not for the claim that it voted for");
     assert_eq!(node.vote(1, 11), YES);
@@ -95,7 +95,7 @@ fn a_node_votes_for_one_claim_at_a_time_and_never_for_a_ballot_twice() {
 }
 
 #[test]
-fn a_release_of_an_earlier_round_leaves_the_vote_of_a_later_one() {
+fn release_of_earlier_round_keeps_later_vote() {
     let mut node = Node::new();
     node.vote(1, 10);
     node.vote(1, 20);
@@ -106,18 +106,18 @@ fn a_release_of_an_earlier_round_leaves_the_vote_of_a_later_one() {
 /// The node may have missed the vote request of the round that was granted. Its old vote counts
 /// once it is renewed.
 #[test]
-fn a_release_of_an_earlier_round_leaves_a_vote_that_was_renewed_since() {
+fn release_of_earlier_round_keeps_renewed_vote() {
     let mut node = Node::new();
     node.vote(1, 10);
-    assert_eq!(node.renew_under(1, Some(20)), Reply::Int(1));
+    assert_eq!(node.renew_ballot(1, Some(20)), Reply::Int(1));
     assert!(matches!(node.release(1, 10), Reply::List(_)));
-    assert_eq!(node.renew_under(1, Some(20)), Reply::Int(1));
+    assert_eq!(node.renew_ballot(1, Some(20)), Reply::Int(1));
     assert_eq!(node.release(1, 20), Reply::Int(1));
 }
 
 /// The request and the release may use different connections.
 #[test]
-fn a_vote_request_that_its_release_has_overtaken_is_refused() {
+fn vote_request_after_its_release_is_rejected() {
     let mut node = Node::new();
     assert_eq!(node.release(1, 10), Reply::Int(2));
     assert_eq!(node.vote(1, 10), VoteReply::TooLow(10));
@@ -128,7 +128,7 @@ fn a_vote_request_that_its_release_has_overtaken_is_refused() {
 }
 
 #[test]
-fn a_node_whose_membership_has_changed_does_not_vote() {
+fn node_with_changed_membership_does_not_vote() {
     let mut node = Node::new();
     node.connection.send(&["FLUSHALL"]);
     assert_eq!(node.vote(1, 10), VoteReply::NoMember);
@@ -137,7 +137,7 @@ fn a_node_whose_membership_has_changed_does_not_vote() {
 
 /// Out of memory, Redis rejects only a script's first write, and never one that frees memory.
 #[test]
-fn without_memory_a_vote_is_refused_and_a_release_and_a_renewal_are_not() {
+fn out_of_memory_rejects_only_votes() {
     let mut node = Node::new();
     node.vote(1, 10);
     node.connection.send(&["CONFIG", "SET", "maxmemory", "1"]);

@@ -10,7 +10,7 @@ use leasehold_wire::{
 };
 use std::time::Duration;
 
-const MINUTE: Duration = Duration::from_secs(60);
+const TTL: Duration = Duration::from_secs(60);
 
 struct Lock {
     connection: Connection,
@@ -28,7 +28,7 @@ impl Lock {
     }
 
     fn create(&mut self, text: &str, place: &str) -> RecordOutcome {
-        let new = NewRecord { text, life: MINUTE, place, place_life: MINUTE };
+        let new = NewRecord { text, life: TTL, place, place_life: TTL };
         RecordOutcome::read(&self.connection.call(&create(self.keys.clone(), new))).unwrap()
     }
 
@@ -38,7 +38,7 @@ impl Lock {
         text: &str,
         message: Option<RecordMessage<'_>>,
     ) -> RecordOutcome {
-        let change = RecordSwap { write, base_us: None, valid_for: MINUTE, text, life: MINUTE };
+        let change = RecordSwap { write, base_us: None, valid_for: TTL, text, life: TTL };
         let call = swap(self.keys.clone(), change, message.into_iter());
         RecordOutcome::read(&self.connection.call(&call)).unwrap()
     }
@@ -46,58 +46,58 @@ impl Lock {
     /// Claims the same name as a mutex.
     fn claim(&mut self, wait: bool) -> ClaimOutcome {
         let terms = LeaseTerms {
-            ttl: MINUTE,
+            ttl: TTL,
             lock_delay: Duration::ZERO,
-            place_life: MINUTE,
+            place_life: TTL,
             place_margin: Duration::ZERO,
         };
-        let ask = ClaimOptions { no: ReqNo(1), first: false, wait, spare: 0 };
-        let call = claim(self.keys.clone(), ClaimId::new(1, 1), terms, ask);
+        let options = ClaimOptions { no: ReqNo(1), first: false, wait, spare: 0 };
+        let call = claim(self.keys.clone(), ClaimId::new(1, 1), terms, options);
         ClaimOutcome::read(&self.connection.call(&call)).unwrap()
     }
 }
 
-fn done(outcome: RecordOutcome) -> u64 {
+fn expect_done(outcome: RecordOutcome) -> u64 {
     let RecordOutcome::Done(write) = outcome else { panic!("{outcome:?}") };
     write
 }
 
-fn text_of(found: &FoundRecord) -> &str {
+fn record_text(found: &FoundRecord) -> &str {
     RecordValue::read(&found.value).unwrap().text
 }
 
 #[test]
-fn a_record_is_written_appended_to_and_replaced_by_the_client_that_read_it() {
+fn record_is_created_appended_to_and_swapped() {
     let mut lock = Lock::new();
     assert_eq!(lock.create("", ""), RecordOutcome::Done(0), "a read of a free lock");
-    let first = done(lock.create("one\n", "place\n"));
+    let first = expect_done(lock.create("one\n", "place\n"));
     let RecordOutcome::Appended(found) = lock.create("two\n", "place\n") else { panic!("taken") };
     let value = RecordValue::read(&found.value).unwrap();
     assert_eq!((value.token_base, value.write > first + 15), (first, true));
     assert!(value.text.starts_with("one\n+") && value.text.ends_with(" place\n"), "{value:?}");
 
     let RecordOutcome::Found(late) = lock.swap(first, "late\n", None) else { panic!("too late") };
-    assert_eq!(text_of(&late), value.text);
-    let second = done(lock.swap(value.write, "three\n", None));
+    assert_eq!(record_text(&late), value.text);
+    let second = expect_done(lock.swap(value.write, "three\n", None));
     let RecordOutcome::Found(found) = lock.create("", "") else { panic!("a read") };
-    assert_eq!(text_of(&found), "three\n");
+    assert_eq!(record_text(&found), "three\n");
     // The expiry is rounded up.
-    assert!(found.left.unwrap() <= MINUTE + Duration::from_millis(2));
+    assert!(found.left.unwrap() <= TTL + Duration::from_millis(2));
 
-    done(lock.swap(second, "", None));
+    expect_done(lock.swap(second, "", None));
     assert_eq!(lock.connection.send(&["EXISTS", &lock.keys.lock]), Reply::Int(0));
 }
 
 #[test]
-fn a_message_carries_the_token_of_its_write() {
+fn message_carries_token_of_its_write() {
     let mut lock = Lock::new();
-    let first = done(lock.create("one\n", ""));
+    let first = expect_done(lock.create("one\n", ""));
     let mut messages = lock.server.connect();
     let channel = Space::new("p:").unwrap().channel(7);
     messages.send(&["SUBSCRIBE", &channel]);
 
     let message = RecordMessage { client: 7, text: "g x ", token: 3 };
-    let write = done(lock.swap(first, "two\n", Some(message)));
+    let write = expect_done(lock.swap(first, "two\n", Some(message)));
 
     let Reply::List(items) = messages.receive() else { panic!("a message") };
     let expected = format!("g x {}", write + 3);
@@ -105,23 +105,23 @@ fn a_message_carries_the_token_of_its_write() {
 }
 
 #[test]
-fn a_mutex_that_meets_a_record_takes_no_place_in_its_own_queue() {
+fn mutex_claim_is_not_queued_behind_record() {
     let mut lock = Lock::new();
-    done(lock.create("one\n", ""));
+    expect_done(lock.create("one\n", ""));
     for wait in [false, true] {
         let ClaimOutcome::Busy(state) = lock.claim(wait) else { panic!("it must be busy") };
         let Record::Foreign(value) = state.record else { panic!("{state:?}") };
         assert_eq!(RecordValue::read(&value).unwrap().text, "one\n");
     }
     assert_eq!(lock.connection.send(&["EXISTS", &lock.keys.queue]), Reply::Int(0));
-    let own = ReleaseMode::Own { keep: Duration::ZERO };
-    let call = release(lock.keys.clone(), ClaimId::new(1, 1), own);
+    let mode = ReleaseMode::Own { keep: Duration::ZERO };
+    let call = release(lock.keys.clone(), ClaimId::new(1, 1), mode);
     let released = ReleaseOutcome::read(&lock.connection.call(&call)).unwrap();
     assert!(matches!(released, ReleaseOutcome::Taken(_)), "{released:?}");
 }
 
 #[test]
-fn a_record_neither_replaces_a_mutex_nor_a_foreign_clients_lock() {
+fn record_does_not_replace_mutex_or_foreign_lock() {
     let mut lock = Lock::new();
     assert!(matches!(lock.claim(false), ClaimOutcome::Granted { .. }));
     for _ in 0..2 {
@@ -133,28 +133,28 @@ fn a_record_neither_replaces_a_mutex_nor_a_foreign_clients_lock() {
 }
 
 #[test]
-fn a_claim_that_has_its_turn_among_mutexes_writes_the_record_and_calls_the_others() {
+fn mutex_holder_writes_record_and_notifies_waiters() {
     let mut lock = Lock::new();
     assert!(matches!(lock.claim(true), ClaimOutcome::Granted { .. }));
-    let (waits, mut messages) = (ClaimId::new(7, 1), lock.server.connect());
+    let (waiter, mut messages) = (ClaimId::new(7, 1), lock.server.connect());
     messages.send(&["SUBSCRIBE", &Space::new("p:").unwrap().channel(7)]);
-    lock.connection.send(&["RPUSH", &lock.keys.queue, &waits.to_string()]);
+    lock.connection.send(&["RPUSH", &lock.keys.queue, &waiter.to_string()]);
     let held_by = |claim: ClaimId| format!("1 4\nh {claim} 1\n");
 
     assert!(matches!(lock.create(&held_by(ClaimId::new(1, 2)), ""), RecordOutcome::Found(_)));
-    done(lock.create(&held_by(ClaimId::new(1, 1)), ""));
+    expect_done(lock.create(&held_by(ClaimId::new(1, 1)), ""));
 
     let Reply::List(items) = messages.receive() else { panic!("a message") };
-    assert_eq!(items.last(), Some(&Reply::Bytes(format!("again {waits}").into_bytes())));
+    assert_eq!(items.last(), Some(&Reply::Bytes(format!("again {waiter}").into_bytes())));
 }
 
 #[test]
-fn tokens_rise_after_the_counter_was_lost() {
+fn tokens_increase_after_counter_is_lost() {
     let mut lock = Lock::new();
-    let first = done(lock.create("one\n", ""));
+    let first = expect_done(lock.create("one\n", ""));
     lock.connection.send(&["DEL", &lock.keys.counter]);
-    let second = done(lock.swap(first, "two\n", None));
+    let second = expect_done(lock.swap(first, "two\n", None));
     lock.connection.send(&["FLUSHALL"]);
-    let third = done(lock.create("one\n", ""));
+    let third = expect_done(lock.create("one\n", ""));
     assert!(first < second && second < third, "{first} {second} {third}");
 }

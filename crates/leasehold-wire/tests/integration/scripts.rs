@@ -17,27 +17,27 @@ use std::time::{Duration, SystemTime};
 
 /// Requests are sent only in the first part of each window, and leases expire only in the middle of
 /// one. It is therefore certain whether a lease has expired when a request arrives.
-const WINDOW: Duration = Duration::from_millis(60);
-const REQUESTS: Duration = Duration::from_millis(12);
-const WINDOWS: u128 = 40;
+const WINDOW_DURATION: Duration = Duration::from_millis(60);
+const REQUEST_PERIOD: Duration = Duration::from_millis(12);
+const WINDOW_COUNT: u128 = 40;
 
 const CLIENTS: u64 = 3;
 
 #[test]
-fn random_requests_are_answered_as_by_the_reference() {
-    walk(&Server::start(), |space| space);
+fn random_requests_match_reference() {
+    run_random_walk(&Server::start(), |space| space);
 }
 
 #[test]
-fn random_requests_are_answered_as_by_the_reference_on_a_cluster() {
-    walk(&Server::start_cluster(), Space::on_cluster);
+fn random_requests_match_reference_on_cluster() {
+    run_random_walk(&Server::start_cluster(), Space::on_cluster);
 }
 
 #[test]
-fn a_lease_is_renewed_while_a_cluster_moves_its_slot() {
+fn lease_is_renewed_during_cluster_slot_migration() {
     let source = Server::start_cluster();
     let target = source.start_second_node();
-    let (mut from, mut to) = (source.connect(), target.connect());
+    let (mut source_conn, mut target_conn) = (source.connect(), target.connect());
     let keys = Space::new(Space::DEFAULT_PREFIX)
         .unwrap()
         .on_cluster()
@@ -50,9 +50,9 @@ fn a_lease_is_renewed_while_a_cluster_moves_its_slot() {
         place_life: second * 60,
         place_margin: second,
     };
-    from.call(&raise(&keys.counter));
+    source_conn.call(&raise(&keys.counter));
     for id in [holder, waiter] {
-        from.call(&claim(
+        source_conn.call(&claim(
             keys.clone(),
             id,
             terms,
@@ -60,41 +60,50 @@ fn a_lease_is_renewed_while_a_cluster_moves_its_slot() {
         ));
     }
     let slot = slot(&keys.lock).to_string();
-    let id = |connection: &mut Connection| match connection.send(&["CLUSTER", "MYID"]) {
+    let node_id = |connection: &mut Connection| match connection.send(&["CLUSTER", "MYID"]) {
         Reply::Bytes(id) => String::from_utf8(id).unwrap(),
         other => panic!("{other:?}"),
     };
-    let (source_id, target_id) = (id(&mut from), id(&mut to));
-    assert_eq!(to.send(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &source_id]), Reply::Ok);
-    assert_eq!(from.send(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &target_id]), Reply::Ok);
+    let (source_id, target_id) = (node_id(&mut source_conn), node_id(&mut target_conn));
+    assert_eq!(
+        target_conn.send(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &source_id]),
+        Reply::Ok
+    );
+    assert_eq!(
+        source_conn.send(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &target_id]),
+        Reply::Ok
+    );
 
     let renewal = renew(keys.clone(), holder, terms, 16);
-    let before = RenewOutcome::read(&from.call(&renewal)).unwrap();
+    let before = RenewOutcome::read(&source_conn.call(&renewal)).unwrap();
     assert!(
         matches!(before, RenewOutcome::Renewed { others_wait: true, tokens: (1.., 16) }),
         "{before:?}"
     );
     let port = target.port.to_string();
-    assert_eq!(from.send(&["MIGRATE", "127.0.0.1", &port, &keys.lock, "0", "5000"]), Reply::Ok);
-    to.send(&["ASKING"]);
-    let between = RenewOutcome::read(&to.call(&renewal)).unwrap();
-    assert!(matches!(between, RenewOutcome::Renewed { tokens: (0, 0), .. }), "{between:?}");
     assert_eq!(
-        to.send(&["CLUSTER", "COUNTKEYSINSLOT", &slot]),
+        source_conn.send(&["MIGRATE", "127.0.0.1", &port, &keys.lock, "0", "5000"]),
+        Reply::Ok
+    );
+    target_conn.send(&["ASKING"]);
+    let during = RenewOutcome::read(&target_conn.call(&renewal)).unwrap();
+    assert!(matches!(during, RenewOutcome::Renewed { tokens: (0, 0), .. }), "{during:?}");
+    assert_eq!(
+        target_conn.send(&["CLUSTER", "COUNTKEYSINSLOT", &slot]),
         Reply::Int(1),
         "no second counter was made"
     );
 }
 
 /// Sends random requests, and retries until one walk finishes without a stall of the machine.
-fn walk(server: &Server, spread: fn(Space) -> Space) {
+fn run_random_walk(server: &Server, layout: fn(Space) -> Space) {
     let seed = std::env::var("LEASEHOLD_SEED")
         .ok()
         .map(|seed| seed.parse().expect("LEASEHOLD_SEED is a number"));
     for attempt in 0..30 {
         let seed = seed.unwrap_or_else(|| u64::try_from(now().as_nanos()).unwrap()) + attempt;
         eprintln!("LEASEHOLD_SEED={seed} makes the same requests");
-        if Walk::new(server, spread, seed).run() {
+        if RandomWalk::new(server, layout, seed).run() {
             return;
         }
     }
@@ -105,17 +114,17 @@ fn now() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap()
 }
 
-fn instant(time: Duration) -> Instant {
+fn to_instant(time: Duration) -> Instant {
     Instant::from_nanos(time.as_nanos().try_into().unwrap())
 }
 
 /// Runs the same requests against the server and the reference.
-struct Walk {
+struct RandomWalk {
     connection: Connection,
     messages: Connection,
     table: Table,
     resources: Vec<Resource>,
-    dice: u64,
+    rng_state: u64,
 }
 
 struct Resource {
@@ -126,9 +135,9 @@ struct Resource {
     last_token: u64,
 }
 
-impl Walk {
-    fn new(server: &Server, spread: fn(Space) -> Space, seed: u64) -> Walk {
-        let space = spread(Space::new(Space::DEFAULT_PREFIX).unwrap());
+impl RandomWalk {
+    fn new(server: &Server, layout: fn(Space) -> Space, seed: u64) -> RandomWalk {
+        let space = layout(Space::new(Space::DEFAULT_PREFIX).unwrap());
         let (mut connection, mut messages) = (server.connect(), server.connect());
         for client in 1..=CLIENTS {
             messages.send(&["SUBSCRIBE", &space.channel(client)]);
@@ -144,23 +153,24 @@ impl Walk {
         for resource in &resources {
             connection.call(&raise(&resource.keys.counter));
         }
-        Walk { connection, messages, table: Table::new(0), resources, dice: seed }
+        RandomWalk { connection, messages, table: Table::new(0), resources, rng_state: seed }
     }
 
     /// Returns false if the machine was too slow to know which replies are correct.
     fn run(mut self) -> bool {
-        let first = now().as_nanos() / WINDOW.as_nanos() + 1;
-        for window in first..first + WINDOWS {
-            let begin = Duration::from_nanos(u64::try_from(window * WINDOW.as_nanos()).unwrap());
-            sleep(begin.saturating_sub(now()));
+        let first = now().as_nanos() / WINDOW_DURATION.as_nanos() + 1;
+        for window in first..first + WINDOW_COUNT {
+            let start =
+                Duration::from_nanos(u64::try_from(window * WINDOW_DURATION.as_nanos()).unwrap());
+            sleep(start.saturating_sub(now()));
             for _ in 0..12 {
-                let at = now();
-                if at >= begin + REQUESTS {
+                let sent_at = now();
+                if sent_at >= start + REQUEST_PERIOD {
                     break;
                 }
-                let step = catch_unwind(AssertUnwindSafe(|| self.step(instant(at))));
+                let step = catch_unwind(AssertUnwindSafe(|| self.step(to_instant(sent_at))));
                 // If the machine stalled, a lease may have expired before the request arrived.
-                if now() >= begin + REQUESTS * 2 {
+                if now() >= start + REQUEST_PERIOD * 2 {
                     return false;
                 }
                 step.unwrap_or_else(|panic| resume_unwind(panic));
@@ -170,36 +180,36 @@ impl Walk {
     }
 
     fn step(&mut self, now: Instant) {
-        let at = self.below(self.resources.len());
-        match self.below(20) {
-            0..10 => self.claim(now, at),
-            10..13 => self.renew(now, at),
-            13..17 => self.release(now, at, ReleaseMode::Own { keep: Duration::ZERO }),
+        let index = self.random(self.resources.len());
+        match self.random(20) {
+            0..10 => self.claim(now, index),
+            10..13 => self.renew(now, index),
+            13..17 => self.release(now, index, ReleaseMode::Own { keep: Duration::ZERO }),
             17 => {
-                let keep = self.span();
-                self.release(now, at, ReleaseMode::Own { keep });
+                let keep = self.random_duration();
+                self.release(now, index, ReleaseMode::Own { keep });
             }
-            18 => self.release(now, at, ReleaseMode::Revoke),
-            _ => self.release(now, at, ReleaseMode::RevokeNow),
+            18 => self.release(now, index, ReleaseMode::Revoke),
+            _ => self.release(now, index, ReleaseMode::RevokeNow),
         }
-        self.same_view(now, at);
+        self.assert_same_state(now, index);
     }
 
-    fn claim(&mut self, now: Instant, at: usize) {
-        let (terms, wait, overtaken) = (self.terms(), self.below(4) > 0, self.below(4) == 0);
-        let which = if self.below(2) == 0 { self.pick(now, at) } else { None };
-        let which = which.unwrap_or_else(|| {
-            let client = 1 + self.below(CLIENTS as usize) as u64;
-            let claims = &mut self.resources[at].claims;
+    fn claim(&mut self, now: Instant, index: usize) {
+        let (terms, wait, overtaken) = (self.terms(), self.random(4) > 0, self.random(4) == 0);
+        let claim_index = if self.random(2) == 0 { self.pick_claim(now, index) } else { None };
+        let claim_index = claim_index.unwrap_or_else(|| {
+            let client = 1 + self.random(CLIENTS as usize) as u64;
+            let claims = &mut self.resources[index].claims;
             claims.push((ClaimId::new(client, claims.len() as u64 + 1), 0));
             claims.len() - 1
         });
-        let resource = &mut self.resources[at];
-        let (id, number) = &mut resource.claims[which];
+        let resource = &mut self.resources[index];
+        let (id, number) = &mut resource.claims[claim_index];
         *number += 1;
         // As if this request had been sent before the last two.
         let no = ReqNo(if overtaken { number.saturating_sub(2) } else { *number });
-        let (id, ask) = (*id, ClaimOptions { no, first: false, wait, spare: 0 });
+        let (id, options) = (*id, ClaimOptions { no, first: false, wait, spare: 0 });
 
         // Only on Redis does an expired entry regain its position, which `queue.rs` tests. The
         // reference has dropped the entry, so the server must drop it too.
@@ -209,9 +219,9 @@ impl Walk {
             self.connection.send(&["HDEL", &resource.keys.places, &id.to_string()]);
         }
 
-        let wish = ClaimRequest { claim: id, want: Want::ALL_OF_ONE, terms, ask };
-        let expected = self.table.claim(now, &resource.name, &wish).unwrap();
-        let reply = self.connection.call(&claim(resource.keys.clone(), id, terms, ask));
+        let request = ClaimRequest { claim: id, want: Want::ALL_OF_ONE, terms, ask: options };
+        let expected = self.table.claim(now, &resource.name, &request).unwrap();
+        let reply = self.connection.call(&claim(resource.keys.clone(), id, terms, options));
         match (ClaimOutcome::read(&reply).unwrap(), expected.reply) {
             (ClaimOutcome::Granted { counter, .. }, ClaimReply::Granted(_)) => {
                 assert!(counter > resource.last_token, "tokens rise");
@@ -226,17 +236,19 @@ impl Walk {
             (ClaimOutcome::Stale, ClaimReply::Stale) => {}
             (outcome, expected) => panic!("claim {id}: {outcome:?}, by the reference {expected:?}"),
         }
-        self.hear(at, &expected);
+        self.expect_pushes(index, &expected);
     }
 
-    fn renew(&mut self, now: Instant, at: usize) {
-        let (Some(which), terms) = (self.pick(now, at), self.terms()) else { return };
-        let tokens = if self.below(2) == 0 { 0 } else { 16 };
-        let resource = &mut self.resources[at];
-        let id = resource.claims[which].0;
-        let upkeep =
+    fn renew(&mut self, now: Instant, index: usize) {
+        let (Some(claim_index), terms) = (self.pick_claim(now, index), self.terms()) else {
+            return;
+        };
+        let tokens = if self.random(2) == 0 { 0 } else { 16 };
+        let resource = &mut self.resources[index];
+        let id = resource.claims[claim_index].0;
+        let renewal =
             RenewRequest { claim: id, want: Want::ALL_OF_ONE, terms, detached: false, tokens };
-        let expected = self.table.renew(now, &resource.name, &upkeep);
+        let expected = self.table.renew(now, &resource.name, &renewal);
         let reply = self.connection.call(&renew(resource.keys.clone(), id, terms, tokens));
         match (RenewOutcome::read(&reply).unwrap(), expected.reply) {
             (RenewOutcome::Lost, RenewReply::Lost) => {}
@@ -265,14 +277,14 @@ impl Walk {
                 panic!("renewal of {id}: {outcome:?}, by the reference {expected:?}")
             }
         }
-        self.hear(at, &expected);
+        self.expect_pushes(index, &expected);
     }
 
-    fn release(&mut self, now: Instant, at: usize, mode: ReleaseMode) {
-        let Some(which) = self.pick(now, at) else { return };
-        let resource = &self.resources[at];
-        let id = resource.claims[which].0;
-        let has_place = self.connection.send(&["HEXISTS", &resource.keys.places, &id.to_string()])
+    fn release(&mut self, now: Instant, index: usize, mode: ReleaseMode) {
+        let Some(claim_index) = self.pick_claim(now, index) else { return };
+        let resource = &self.resources[index];
+        let id = resource.claims[claim_index].0;
+        let has_entry = self.connection.send(&["HEXISTS", &resource.keys.places, &id.to_string()])
             == Reply::Int(1);
         let mut expected = self.table.release(now, &resource.name, id, mode);
         let reply = self.connection.call(&release(resource.keys.clone(), id, mode));
@@ -280,7 +292,7 @@ impl Walk {
             (ReleaseOutcome::Released, ReleaseReply::Released)
             | (ReleaseOutcome::Absent, ReleaseReply::Absent) => {}
             // The queue entry has expired, but no request has removed it yet.
-            (ReleaseOutcome::Released, _) if has_place => {
+            (ReleaseOutcome::Released, _) if has_entry => {
                 expected.revoked.extend((!matches!(mode, ReleaseMode::Own { .. })).then_some(id));
             }
             (ReleaseOutcome::Taken(holder), ReleaseReply::Taken(blocker)) => {
@@ -290,27 +302,27 @@ impl Walk {
                 panic!("release of {id}: {outcome:?}, by the reference {expected:?}")
             }
         }
-        self.hear(at, &expected);
+        self.expect_pushes(index, &expected);
     }
 
     /// Receives every message that the reference expects, in any order of revocations and grants.
-    fn hear<R>(&mut self, at: usize, expected: &Outcome<R>) {
-        let resource = &mut self.resources[at];
+    fn expect_pushes<R>(&mut self, index: usize, expected: &Outcome<R>) {
+        let resource = &mut self.resources[index];
         for _ in 0..expected.grants.len() + expected.revoked.len() {
             // The first waiter is notified of a cooldown, which the reference does not model.
-            let next = || message(&mut self.messages);
+            let next = || next_push(&mut self.messages);
             match std::iter::repeat_with(next).find(|push| !matches!(push, Push::AskAgain(_))) {
                 None | Some(Push::AskAgain(_)) => unreachable!("these are skipped"),
                 Some(Push::Revoked(claim)) => {
                     assert!(expected.revoked.contains(&claim), "{claim} was not revoked")
                 }
-                Some(Push::Granted { claim, ask, counter, .. }) => {
-                    let is_it = |grant: &&Grant| {
-                        (grant.claim, grant.bound) == (claim, LeaseSpan::FromClaim(ask))
+                Some(Push::Granted { claim, ask: request_no, counter, .. }) => {
+                    let is_match = |grant: &&Grant| {
+                        (grant.claim, grant.bound) == (claim, LeaseSpan::FromClaim(request_no))
                     };
                     assert!(
-                        expected.grants.iter().any(|grant| is_it(&grant)),
-                        "{claim} by {ask:?}, not {:?}",
+                        expected.grants.iter().any(|grant| is_match(&grant)),
+                        "{claim} by {request_no:?}, not {:?}",
                         expected.grants
                     );
                     assert!(counter > resource.last_token, "tokens rise");
@@ -320,14 +332,14 @@ impl Walk {
         }
     }
 
-    fn same_view(&mut self, now: Instant, at: usize) {
-        let resource = &self.resources[at];
+    fn assert_same_state(&mut self, now: Instant, index: usize) {
+        let resource = &self.resources[index];
         let expected = self.table.inspect(now, &resource.name);
-        let seen =
+        let actual =
             LockView::read(&self.connection.call(&inspect(resource.keys.clone(), 1_000))).unwrap();
         let holder = expected.holders.first().map(|holder| (holder.claim, holder.standing));
-        let LockState { record, left } = seen.holder;
-        let seen_holder = match record {
+        let LockState { record, left } = actual.holder;
+        let actual_holder = match record {
             Record::Free => None,
             Record::Held(claim, delay) if left <= Some(delay) => Some((claim, HoldState::Cooldown)),
             Record::Held(claim, _) => Some((claim, HoldState::Live)),
@@ -335,40 +347,45 @@ impl Walk {
             Record::Revoked(claim) => Some((claim, HoldState::Revoked)),
             Record::Foreign(value) => panic!("{value:?}"),
         };
-        assert_eq!(seen_holder, holder, "the holder, by the server and by the reference");
+        assert_eq!(actual_holder, holder, "the holder, by the server and by the reference");
         let waiters: Vec<ClaimId> = expected.waiters.iter().map(|waiter| waiter.claim).collect();
-        let seen: Vec<ClaimId> = seen.waiters.iter().map(|waiter| waiter.claim).collect();
-        assert_eq!(seen, waiters, "the waiters, by the server and by the reference");
+        let actual: Vec<ClaimId> = actual.waiters.iter().map(|waiter| waiter.claim).collect();
+        assert_eq!(actual, waiters, "the waiters, by the server and by the reference");
     }
 
     /// Usually picks a current holder or waiter, and otherwise one of the latest claims.
-    fn pick(&mut self, now: Instant, at: usize) -> Option<usize> {
-        let view = self.table.inspect(now, &self.resources[at].name);
+    fn pick_claim(&mut self, now: Instant, index: usize) -> Option<usize> {
+        let view = self.table.inspect(now, &self.resources[index].name);
         let present: Vec<ClaimId> =
             view.holders.iter().chain(&view.waiters).map(|seen| seen.claim).collect();
-        if !present.is_empty() && self.below(4) > 0 {
-            let claim = present[self.below(present.len())];
-            return self.resources[at].claims.iter().position(|(id, _)| *id == claim);
+        if !present.is_empty() && self.random(4) > 0 {
+            let claim = present[self.random(present.len())];
+            return self.resources[index].claims.iter().position(|(id, _)| *id == claim);
         }
-        let count = self.resources[at].claims.len();
-        (count > 0).then(|| count - 1 - self.below(count.min(10)))
+        let count = self.resources[index].claims.len();
+        (count > 0).then(|| count - 1 - self.random(count.min(10)))
     }
 
     /// Returns whole windows minus a half, so that a lease expires between two request periods.
-    fn span(&mut self) -> Duration {
-        WINDOW * (1 + self.below(4) as u32) - WINDOW / 2
+    fn random_duration(&mut self) -> Duration {
+        WINDOW_DURATION * (1 + self.random(4) as u32) - WINDOW_DURATION / 2
     }
 
     fn terms(&mut self) -> LeaseTerms {
         let (lock_delay, place_margin) =
-            (WINDOW * self.below(3) as u32, WINDOW * self.below(2) as u32);
-        LeaseTerms { ttl: self.span(), lock_delay, place_life: self.span(), place_margin }
+            (WINDOW_DURATION * self.random(3) as u32, WINDOW_DURATION * self.random(2) as u32);
+        LeaseTerms {
+            ttl: self.random_duration(),
+            lock_delay,
+            place_life: self.random_duration(),
+            place_margin,
+        }
     }
 
     /// Returns a number below `bound`, using SplitMix64.
-    fn below(&mut self, bound: usize) -> usize {
-        self.dice = self.dice.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.dice;
+    fn random(&mut self, bound: usize) -> usize {
+        self.rng_state = self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut z = self.rng_state;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         ((z ^ (z >> 31)) % bound as u64) as usize
@@ -376,7 +393,7 @@ impl Walk {
 }
 
 /// The next message that is not empty.
-fn message(messages: &mut Connection) -> Push {
+fn next_push(messages: &mut Connection) -> Push {
     loop {
         let Reply::List(items) = messages.receive() else { panic!("only messages come here") };
         if let Some(Reply::Bytes(text)) = items.last()

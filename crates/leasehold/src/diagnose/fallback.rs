@@ -1,18 +1,18 @@
 //! The checks of a store with a fallback.
 
-use super::{connect, finish, unique_name};
+use super::{clean_up, connect, unique_name};
 use crate::client::Client;
 use crate::error::Error;
 use crate::finding::Finding;
 use std::collections::BTreeSet;
 
 /// After this many switches between the stores, locks stay in the database.
-const MOST_CHANGES: u16 = 1021;
+const MAX_SWITCHES: u16 = 1021;
 
 /// Returns the only finding about a first store that cannot be reached.
-pub(super) fn first_is_down(error: &Error) -> Finding {
-    let seen = format!("{error:?}");
-    Finding::warning("fallback.first", "the first store cannot be reached from here", seen)
+pub(super) fn first_store_unreachable(error: &Error) -> Finding {
+    let detail = format!("{error:?}");
+    Finding::warning("fallback.first", "the first store cannot be reached from here", detail)
         .means("Locks are in the database, once no other process uses the first store.")
 }
 
@@ -20,7 +20,7 @@ pub(super) fn first_is_down(error: &Error) -> Finding {
 ///
 /// # Errors
 /// The database cannot be reached, or the other clients name another first store.
-pub(super) async fn checks(url: &str, database: &str) -> Result<Vec<Finding>, Error> {
+pub(super) async fn run_checks(url: &str, database: &str) -> Result<Vec<Finding>, Error> {
     let builder = Client::builder().label("doctor".to_owned()).fallback(database);
     let client = builder.connect(url).await?;
     let name = unique_name();
@@ -30,8 +30,8 @@ pub(super) async fn checks(url: &str, database: &str) -> Result<Vec<Finding>, Er
         guard.release().await?;
         Ok::<_, Error>(Some(epoch))
     };
-    let mut checks = vec![match acquire_and_release.await {
-        Ok(Some(epoch)) => changes(epoch),
+    let mut findings = vec![match acquire_and_release.await {
+        Ok(Some(epoch)) => check_switches(epoch),
         Ok(None) => Finding::note(
             "fallback.lock",
             "the fallback was not tried",
@@ -41,40 +41,40 @@ pub(super) async fn checks(url: &str, database: &str) -> Result<Vec<Finding>, Er
             Finding::warning("fallback.lock", "this host cannot get a lock", error.to_string())
         }
     }];
-    checks.extend(strangers(&client, url).await);
-    let _ = finish(client, &name).await;
-    Ok(checks)
+    findings.extend(check_clients(&client, url).await);
+    let _ = clean_up(client, &name).await;
+    Ok(findings)
 }
 
-fn changes(epoch: u16) -> Finding {
-    let used = epoch.saturating_sub(1).min(MOST_CHANGES);
-    let (id, seen) =
-        ("fallback.changes", format!("{used} of {MOST_CHANGES} changes of store are used"));
-    if epoch < MOST_CHANGES - 100 {
-        return Finding::ok(id, "locks can change the store", seen);
+fn check_switches(epoch: u16) -> Finding {
+    let used = epoch.saturating_sub(1).min(MAX_SWITCHES);
+    let (id, detail) =
+        ("fallback.changes", format!("{used} of {MAX_SWITCHES} changes of store are used"));
+    if epoch < MAX_SWITCHES - 100 {
+        return Finding::ok(id, "locks can change the store", detail);
     }
-    if used == MOST_CHANGES {
-        return Finding::warning(id, "locks stay in the database permanently", seen)
+    if used == MAX_SWITCHES {
+        return Finding::warning(id, "locks stay in the database permanently", detail)
             .means("They work as before, but without the speed of Redis.")
             .remedy("remove the fallback, and use the database alone");
     }
-    Finding::warning(id, "locks will soon stay in the database", seen)
+    Finding::warning(id, "locks will soon stay in the database", detail)
         .means("Each change raises the tokens, which are close to their limit.")
         .remedy("remove the fallback, and use the database alone")
 }
 
 /// Finds lock names that are in use both by clients with the fallback and by clients without it.
-async fn strangers(client: &Client, url: &str) -> Option<Finding> {
-    let plain = connect(url).await.ok()?;
-    let (ours, theirs) = (client.list().await.ok()?, plain.list().await.ok()?);
-    plain.shutdown().await;
-    let ours: BTreeSet<&str> = ours.iter().map(|lock| lock.resource.as_str()).collect();
-    let both: Vec<&str> = theirs
+async fn check_clients(client: &Client, url: &str) -> Option<Finding> {
+    let direct = connect(url).await.ok()?;
+    let (with_fallback, without) = (client.list().await.ok()?, direct.list().await.ok()?);
+    direct.shutdown().await;
+    let names: BTreeSet<&str> = with_fallback.iter().map(|lock| lock.resource.as_str()).collect();
+    let shared: Vec<&str> = without
         .iter()
         .map(|lock| lock.resource.as_str())
-        .filter(|name| ours.contains(name))
+        .filter(|name| names.contains(name))
         .collect();
-    if both.is_empty() {
+    if shared.is_empty() {
         return Some(Finding::ok(
             "fallback.clients",
             "all clients have the fallback",
@@ -85,7 +85,7 @@ async fn strangers(client: &Client, url: &str) -> Option<Finding> {
         Finding::danger(
             "fallback.clients",
             "some clients do without the fallback",
-            both.join(", "),
+            shared.join(", "),
         )
         .means("They do not exclude the clients that have it.")
         .remedy("set LEASEHOLD_FALLBACK, or ClientBuilder::fallback, in all clients"),

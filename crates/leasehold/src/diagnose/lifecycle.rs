@@ -1,6 +1,6 @@
 //! Tests the full lifecycle of a temporary mutex and semaphore, with two clients.
 
-use super::{connect, finish, unique_name};
+use super::{clean_up, connect, unique_name};
 use crate::client::Client;
 use crate::engine::ClaimState;
 use crate::error::{Error, ErrorKind};
@@ -44,7 +44,7 @@ pub(super) struct FailedStep {
 ///
 /// # Errors
 /// The first step that has failed.
-pub(super) async fn checks(url: &str, world: &World) -> Result<Vec<Finding>, FailedStep> {
+pub(super) async fn run_checks(url: &str, world: &World) -> Result<Vec<Finding>, FailedStep> {
     let first = connect(url).await.map_err(FailedStep::at_connect)?;
     let second = match connect(url).await {
         Ok(second) => second,
@@ -55,7 +55,7 @@ pub(super) async fn checks(url: &str, world: &World) -> Result<Vec<Finding>, Fai
     };
     let capabilities = first.capabilities();
     let name = unique_name();
-    let checked = async {
+    let result = async {
         let mut findings = Vec::new();
         for id in [MUTEX].into_iter().chain(capabilities.permits.then_some(SEMAPHORE)) {
             let clients = [&first, &second];
@@ -63,15 +63,20 @@ pub(super) async fn checks(url: &str, world: &World) -> Result<Vec<Finding>, Fai
                 TestLock { id, name: &name, clients, world, step: "acquire", token: None };
             let notified_after = lock.run().await;
             let failed = |error| FailedStep { id, step: lock.step, error };
-            findings.push(passed(id, url, notified_after.map_err(failed)?, capabilities.push));
+            findings.push(report_success(
+                id,
+                url,
+                notified_after.map_err(failed)?,
+                capabilities.push,
+            ));
         }
         Ok(findings)
     };
-    let checked = checked.await;
+    let result = result.await;
     second.shutdown().await;
     // The latency check reports a missing privilege.
-    let _ = finish(first, &name).await;
-    checked
+    let _ = clean_up(first, &name).await;
+    result
 }
 
 /// The lifecycle test of one lock.
@@ -90,14 +95,14 @@ impl TestLock<'_> {
     /// Runs all steps, and returns the time from the release until the waiter had the lock.
     async fn run(&mut self) -> Result<Duration, Error> {
         let (first, second) = (self.lock(0)?, self.lock(1)?);
-        let holder = self.granted(first.try_acquire().await?)?;
+        let holder = self.check_grant(first.try_acquire().await?)?;
 
         self.step = "queue";
         let mut waiter = pin!(second.acquire_timeout(WAIT_TIMEOUT));
-        match select(waiter.as_mut(), pin!(self.until_queued())).await {
+        match select(waiter.as_mut(), pin!(self.wait_until_queued())).await {
             Either::Right((queued, _)) => queued?,
-            Either::Left((ended, _)) => {
-                require(ended?.is_none(), "a second client got the lock while it was held")?;
+            Either::Left((acquired, _)) => {
+                require(acquired?.is_none(), "a second client got the lock while it was held")?;
                 require(false, "the waiter never appeared in the queue")?;
             }
         }
@@ -112,23 +117,23 @@ impl TestLock<'_> {
 
         self.step = "hand off";
         let released_at = world::boottime();
-        let holder = self.granted(waiter.await?)?;
+        let holder = self.check_grant(waiter.await?)?;
         let notified_after = world::boottime().since(released_at);
 
         self.step = "force-release";
         require(self.clients[0].revoke(self.name, false).await? == 1, "the holder was not found")?;
         let holders = self.clients[0].inspect(self.name).await?.holders;
         require(
-            holders.iter().all(|it| it.state != ClaimState::Live),
+            holders.iter().all(|claim| claim.state != ClaimState::Live),
             "the holder was not revoked",
         )?;
         holder.release().await?;
-        let holder = self.granted(first.acquire_timeout(WAIT_TIMEOUT).await?)?;
+        let holder = self.check_grant(first.acquire_timeout(WAIT_TIMEOUT).await?)?;
 
         self.step = "release";
         release(holder).await?;
-        let left = self.clients[1].inspect(self.name).await?;
-        require(left.holders.is_empty() && left.waiters.is_empty(), "the lock is still in use")?;
+        let state = self.clients[1].inspect(self.name).await?;
+        require(state.holders.is_empty() && state.waiters.is_empty(), "the lock is still in use")?;
         Ok(notified_after)
     }
 
@@ -144,7 +149,7 @@ impl TestLock<'_> {
     }
 
     /// Checks that the lock was granted, with a larger token than before.
-    fn granted(&mut self, guard: Option<Guard>) -> Result<Guard, Error> {
+    fn check_grant(&mut self, guard: Option<Guard>) -> Result<Guard, Error> {
         let guard = guard.ok_or_else(|| Error::unsupported("the free lock was not granted"))?;
         let token = guard.token();
         match self.token.replace(token) {
@@ -155,7 +160,7 @@ impl TestLock<'_> {
         }
     }
 
-    async fn until_queued(&self) -> Result<(), Error> {
+    async fn wait_until_queued(&self) -> Result<(), Error> {
         while self.clients[0].inspect(self.name).await?.waiters.is_empty() {
             self.world.sleep(QUEUE_POLL_INTERVAL).await;
         }
@@ -167,24 +172,29 @@ async fn release(holder: Guard) -> Result<(), Error> {
     require(holder.release().await? == Released::Released, "the store has lost the lease")
 }
 
-fn require(is_so: bool, otherwise: &str) -> Result<(), Error> {
-    if is_so { Ok(()) } else { Err(Error::unsupported(otherwise)) }
+fn require(condition: bool, message: &str) -> Result<(), Error> {
+    if condition { Ok(()) } else { Err(Error::unsupported(message)) }
 }
 
-fn kind_of(id: &str) -> &str {
+fn lock_kind(id: &str) -> &str {
     id.trim_start_matches("lock.")
 }
 
-fn passed(id: &'static str, url: &str, notified_after: Duration, should_notify: bool) -> Finding {
-    let (kind, store) = (kind_of(id), Url::parse(url).title());
-    let seen = format!(
+fn report_success(
+    id: &'static str,
+    url: &str,
+    notified_after: Duration,
+    should_notify: bool,
+) -> Finding {
+    let (kind, store) = (lock_kind(id), Url::parse(url).title());
+    let detail = format!(
         "{store}: acquired, queued, renewed, handed off, force-released and released, with rising tokens"
     );
     if !should_notify || notified_after < NOTIFY_TIMEOUT {
-        return Finding::ok(id, &format!("a {kind} works"), seen);
+        return Finding::ok(id, &format!("a {kind} works"), detail);
     }
-    let seen = format!("{store}: the waiter learned of its grant after {notified_after:.1?}");
-    Finding::warning(id, format!("a {kind} fails at the step \"notify\""), seen)
+    let detail = format!("{store}: the waiter learned of its grant after {notified_after:.1?}");
+    Finding::warning(id, format!("a {kind} fails at the step \"notify\""), detail)
         .means("locks stay safe; but a waiter finds its grant only by its next heartbeat, up to 2 s later")
         .remedy("# let notifications pass the proxy or pooler, or connect to the store directly")
 }
@@ -204,7 +214,7 @@ impl FailedStep {
     }
 
     pub(super) fn into_danger(self) -> Finding {
-        let title = format!("a {} fails at the step \"{}\"", kind_of(self.id), self.step);
+        let title = format!("a {} fails at the step \"{}\"", lock_kind(self.id), self.step);
         self.into_finding(Severity::Danger, title).means("locks do not work on this store")
     }
 
@@ -224,16 +234,16 @@ impl FailedStep {
             _ => "# fix what the error names; behind a proxy, also try one primary directly",
         };
         // SQL that fixes the error follows on its own line.
-        let (seen, remedy) = text.split_once('\n').unwrap_or((&text, advice));
-        Finding::found(self.id, severity, title, seen).remedy(remedy)
+        let (detail, remedy) = text.split_once('\n').unwrap_or((&text, advice));
+        Finding::found(self.id, severity, title, detail).remedy(remedy)
     }
 }
 
 /// Reports that `cause` prevents the test lock. At least one of the two findings is a warning, so
 /// that a store never passes without the test lock.
-pub(super) fn skipped(cause: &Finding) -> Finding {
+pub(super) fn report_skipped(cause: &Finding) -> Finding {
     let severity =
         if cause.severity == Severity::Note { Severity::Warning } else { Severity::Note };
-    let seen = format!("{} ({})", cause.title, cause.id);
-    Finding::found(MUTEX, severity, "the test lock was skipped", seen)
+    let detail = format!("{} ({})", cause.title, cause.id);
+    Finding::found(MUTEX, severity, "the test lock was skipped", detail)
 }

@@ -32,7 +32,7 @@ use std::time::Duration;
 /// # }
 /// ```
 pub async fn diagnose(url: &str, fallback: Option<&str>) -> Result<Vec<Finding>, Error> {
-    on_own_thread(url, fallback, false).await
+    run_on_thread(url, fallback, false).await
 }
 
 /// Runs only the read-only checks of [`diagnose`], which mainly cover the server's settings.
@@ -43,103 +43,104 @@ pub async fn diagnose(url: &str, fallback: Option<&str>) -> Result<Vec<Finding>,
 /// # Cancel safety
 /// Nothing is changed.
 pub async fn diagnose_read_only(url: &str, fallback: Option<&str>) -> Result<Vec<Finding>, Error> {
-    on_own_thread(url, fallback, true).await
+    run_on_thread(url, fallback, true).await
 }
 
-async fn on_own_thread(
+async fn run_on_thread(
     url: &str,
     fallback: Option<&str>,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     let world = World::with_thread("leasehold-doctor")
         .map_err(|error| Error::unavailable("cannot start a thread").caused_by(error))?;
-    let thread = Thread(world.clone());
+    let thread = StopOnDrop(world.clone());
     let (url, fallback) = (clean_url(url)?, fallback.map(clean_url).transpose()?);
     let findings =
-        world.run(async move { all(&url, fallback.as_deref(), &thread.0, read_only).await });
+        world.run(async move { check_all(&url, fallback.as_deref(), &thread.0, read_only).await });
     findings.await.unwrap_or_else(|| Err(Error::unavailable("the checks ended early")))
 }
 
-struct Thread(World);
+struct StopOnDrop(World);
 
-impl Drop for Thread {
+impl Drop for StopOnDrop {
     fn drop(&mut self) {
         self.0.stop();
     }
 }
 
-async fn all(
+async fn check_all(
     url: &str,
     fallback: Option<&str>,
     world: &World,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let mut findings = of_stores(url, fallback, world, read_only).await?;
-    findings.extend([url].into_iter().chain(fallback).filter_map(tls_opt_out));
+    let mut findings = check_stores(url, fallback, world, read_only).await?;
+    findings.extend([url].into_iter().chain(fallback).filter_map(check_tls));
     Ok(findings)
 }
 
-fn tls_opt_out(url: &str) -> Option<Finding> {
+fn check_tls(url: &str) -> Option<Finding> {
     let url = Url::parse(url);
-    let seen = format!("{}: {}", url.title(), url.opt_out()?.1);
+    let detail = format!("{}: {}", url.title(), url.opt_out()?.1);
     let title = match url.missing_tls() {
         Some(_) => "the connection is not encrypted",
         None => "the server's certificate is not fully verified",
     };
-    Some(Finding::warning("tls.verify", title, seen).means(url.tls_warning()?))
+    Some(Finding::warning("tls.verify", title, detail).means(url.tls_warning()?))
 }
 
-async fn of_stores(
+async fn check_stores(
     url: &str,
     fallback: Option<&str>,
     world: &World,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let Some(database) = fallback else { return store(url, world, read_only).await };
+    let Some(database) = fallback else { return check_store(url, world, read_only).await };
     // The database must be up, unlike the first store.
-    let second = store(database, world, read_only).await?;
-    let first = store(url, world, read_only).await;
-    let mut findings = first.unwrap_or_else(|error| vec![fallback::first_is_down(&error)]);
+    let second = check_store(database, world, read_only).await?;
+    let first = check_store(url, world, read_only).await;
+    let mut findings =
+        first.unwrap_or_else(|error| vec![fallback::first_store_unreachable(&error)]);
     findings.extend(second);
     if !read_only && !findings.iter().any(forbids_locks) {
-        findings.extend(fallback::checks(url, database).await?);
+        findings.extend(fallback::run_checks(url, database).await?);
     }
     Ok(findings)
 }
 
 /// Runs the engine-specific checks, and then those that acquire locks.
-async fn store(url: &str, world: &World, read_only: bool) -> Result<Vec<Finding>, Error> {
-    let (mut findings, latency) = match own_checks(url, world, read_only).await {
+async fn check_store(url: &str, world: &World, read_only: bool) -> Result<Vec<Finding>, Error> {
+    let (mut findings, latency_id) = match engine_checks(url, world, read_only).await {
         Err(error)
             if !read_only
                 && error.kind() == ErrorKind::Permission
                 && can_read(url).await == Ok(true) =>
         {
-            let (mut findings, _) = own_checks(url, world, true).await?;
+            let (mut findings, _) = engine_checks(url, world, true).await?;
             findings.push(FailedStep::at_connect(error).into_skipped());
             return Ok(findings);
         }
-        checked => checked.map_err(|error| with_comment_hint(error, url))?,
+        result => result.map_err(|error| with_comment_hint(error, url))?,
     };
     if read_only || Url::parse(url).scheme().is_none_or(|scheme| scheme == Scheme::Memory) {
         return Ok(findings);
     }
     if let Some(cause) = findings.iter().find(|finding| forbids_locks(finding)) {
-        findings.push(lifecycle::skipped(cause));
+        findings.push(lifecycle::report_skipped(cause));
         return Ok(findings);
     }
     #[cfg(feature = "sqlite")]
     let stand_in = crate::engines::sqlite::diagnose::StandIn::if_absent(url)?;
     #[cfg(feature = "sqlite")]
     let url = stand_in.as_ref().map_or(url, |stand_in| stand_in.url());
-    match lifecycle::checks(url, world).await {
+    match lifecycle::run_checks(url, world).await {
         Ok(passed) => {
             findings.extend(passed);
-            if let Some(id) = latency {
-                findings.push(measure(url, id).await?);
+            if let Some(id) = latency_id {
+                findings.push(check_latency(url, id).await?);
             }
         }
-        Err(failed) => findings.push(explain(failed, url, &findings).await?),
+        Err(failed) => findings.push(explain_failure(failed, url, &findings).await?),
     }
     Ok(findings)
 }
@@ -148,7 +149,11 @@ async fn store(url: &str, world: &World, read_only: bool) -> Result<Vec<Finding>
 ///
 /// # Errors
 /// The store cannot even be read, and no other finding explains that.
-async fn explain(failed: FailedStep, url: &str, others: &[Finding]) -> Result<Finding, Error> {
+async fn explain_failure(
+    failed: FailedStep,
+    url: &str,
+    others: &[Finding],
+) -> Result<Finding, Error> {
     let is_explained = others.iter().any(|finding| finding.severity == Severity::Danger);
     let is_outage = |error: &Error| error.kind() == ErrorKind::Unavailable;
     match can_read(url).await {
@@ -186,7 +191,7 @@ async fn can_read(url: &str) -> Result<bool, Error> {
     )),
     allow(unused_variables, reason = "the other stores need no thread")
 )]
-async fn own_checks(
+async fn engine_checks(
     url: &str,
     world: &World,
     read_only: bool,
@@ -248,21 +253,21 @@ fn forbids_locks(finding: &Finding) -> bool {
 }
 
 /// Measures how long it takes to acquire and release a test lock.
-async fn measure(url: &str, id: &'static str) -> Result<Finding, Error> {
+async fn check_latency(url: &str, id: &'static str) -> Result<Finding, Error> {
     let (client, name) = (connect(url).await?, unique_name());
     let lock = client.mutex(&name)?;
     let mut times = Vec::new();
     // A store that allows one write per second would take most of a minute for all rounds.
     while times.len() < 20 && times.iter().sum::<Duration>() < Duration::from_secs(5) {
-        let begun = world::boottime();
+        let start = world::boottime();
         if let Some(guard) = lock.try_acquire().await? {
             guard.release().await?;
         }
-        times.push(world::boottime().since(begun));
+        times.push(world::boottime().since(start));
     }
     // Without this privilege, a database table would keep every lock name forever.
     let is_database = id.starts_with("postgres.") || id.starts_with("mysql.");
-    if let Err(error) = finish(client, &name).await
+    if let Err(error) = clean_up(client, &name).await
         && is_database
         && error.kind() == ErrorKind::Permission
     {
@@ -275,12 +280,12 @@ async fn measure(url: &str, id: &'static str) -> Result<Finding, Error> {
         .remedy("Grant DELETE on the table of the locks."));
     }
     times.sort();
-    let (median, longest) = (times[times.len() / 2], times[times.len() - 1]);
-    let seen = format!("a lock and its release took {median:.1?}, and {longest:.1?} at most");
-    Ok(if longest < Duration::from_millis(500) {
-        Finding::ok(id, "the server responds in time", seen)
+    let (median, max) = (times[times.len() / 2], times[times.len() - 1]);
+    let detail = format!("a lock and its release took {median:.1?}, and {max:.1?} at most");
+    Ok(if max < Duration::from_millis(500) {
+        Finding::ok(id, "the server responds in time", detail)
     } else {
-        Finding::warning(id, "the server is slow", seen)
+        Finding::warning(id, "the server is slow", detail)
             .means("A lease may expire before its renewal is confirmed; choose a longer TTL.")
     })
 }
@@ -293,7 +298,7 @@ async fn connect(url: &str) -> Result<Client, Error> {
 ///
 /// # Errors
 /// The record could not be deleted. Locks on object storage work without that permission.
-async fn finish(client: Client, name: &str) -> Result<(), Error> {
+async fn clean_up(client: Client, name: &str) -> Result<(), Error> {
     let discarded = client.discard(name).await;
     client.shutdown().await;
     discarded

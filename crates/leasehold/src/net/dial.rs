@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::net::{TcpStream, lookup_host};
 
 /// How long an attempt may take before the next one starts in parallel.
-const HEAD_START: Duration = Duration::from_millis(250);
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// The total time limit for connecting, even if it makes steady progress.
 pub(crate) const MAX_CONNECT_DURATION: Duration = Duration::from_secs(30);
@@ -38,7 +38,7 @@ pub(crate) const RETRANSMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 ///
 /// # Errors
 /// `NotFound` for an unknown host, which distinguishes it from a server that is down.
-pub(crate) async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     // In an empty directory tree, musl would wait for a name server.
     if host.eq_ignore_ascii_case("localhost") && !Path::new("/etc/hosts").exists() {
         return Ok(vec![(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()]);
@@ -51,18 +51,18 @@ pub(crate) async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAdd
 pub(crate) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = TcpStream::connect(address).await?;
     socket.set_nodelay(true)?;
-    keep_alive(&socket)?;
+    set_keepalive(&socket)?;
     limit_retransmissions(&socket);
     Ok(socket)
 }
 
 /// Keeps an idle connection alive, and closes it soon after the peer is gone.
-fn keep_alive(socket: &TcpStream) -> io::Result<()> {
-    let (idle, pause, count) = KEEP_ALIVE;
+fn set_keepalive(socket: &TcpStream) -> io::Result<()> {
+    let (idle, interval, count) = KEEP_ALIVE;
     sockopt::set_socket_keepalive(socket, true)?;
     // Some systems have fixed timings.
     let _ = sockopt::set_tcp_keepidle(socket, idle);
-    let _ = sockopt::set_tcp_keepintvl(socket, pause);
+    let _ = sockopt::set_tcp_keepintvl(socket, interval);
     let _ = sockopt::set_tcp_keepcnt(socket, count);
     Ok(())
 }
@@ -77,32 +77,32 @@ pub(crate) fn limit_retransmissions(socket: impl AsFd) {
 }
 
 /// Returns the error for a failed connection. An `address` that begins with `/` is a Unix socket.
-pub(crate) fn no_connection(place: &str, cause: io::ErrorKind) -> Error {
-    let why = match cause {
+pub(crate) fn no_connection(address: &str, cause: io::ErrorKind) -> Error {
+    let reason = match cause {
         io::ErrorKind::ConnectionRefused => ": no server listens there",
-        io::ErrorKind::NotFound if place.starts_with('/') => ": the socket does not exist",
+        io::ErrorKind::NotFound if address.starts_with('/') => ": the socket does not exist",
         io::ErrorKind::NotFound => ": the host name cannot be resolved",
         io::ErrorKind::TimedOut => ": it does not answer",
         _ => "",
     };
-    Error::unavailable(format!("no connection to {place}{why}"))
+    Error::unavailable(format!("no connection to {address}{reason}"))
 }
 
 /// Like [`no_connection`], but attaches the cause.
-pub(crate) fn failed(place: &str, cause: io::Error) -> Error {
-    no_connection(place, cause.kind()).caused_by(cause)
+pub(crate) fn connect_error(address: &str, cause: io::Error) -> Error {
+    no_connection(address, cause.kind()).caused_by(cause)
 }
 
 /// Returns the innermost cause of a driver's error, with its I/O error kind. The outer layers only
 /// repeat its text, or show Rust type names.
 pub(crate) fn root_cause(error: &(dyn StdError + 'static)) -> io::Error {
     let causes = || successors(Some(error), |&cause| cause.source());
-    let by_system = || causes().filter_map(|cause| cause.downcast_ref::<io::Error>());
+    let io_errors = || causes().filter_map(|cause| cause.downcast_ref::<io::Error>());
     // The errno is more specific than the kind: "too many open files" has no kind of its own.
-    if let Some(number) = by_system().find_map(io::Error::raw_os_error) {
-        return io::Error::from_raw_os_error(number);
+    if let Some(errno) = io_errors().find_map(io::Error::raw_os_error) {
+        return io::Error::from_raw_os_error(errno);
     }
-    let kind = by_system().next().map(io::Error::kind);
+    let kind = io_errors().next().map(io::Error::kind);
     let text = causes().last().map(|cause| cause.to_string()).unwrap_or_default();
     io::Error::new(kind.unwrap_or(io::ErrorKind::Other), text)
 }
@@ -122,13 +122,13 @@ pub(crate) fn causes<'a>(
 ///
 /// A handshake takes many round trips, so a single timeout would either rule out a distant store or
 /// be slow to detect a dead one. Any wake-up of `attempt` counts as progress.
-pub(crate) async fn unless_stalled<F: Future>(
+pub(crate) async fn with_stall_timeout<F: Future>(
     world: &World,
     step_timeout: Duration,
     attempt: F,
 ) -> Option<F::Output> {
-    let (mut attempt, end) = (pin!(attempt), world.now() + MAX_CONNECT_DURATION);
-    while world.now() < end {
+    let (mut attempt, deadline) = (pin!(attempt), world.now() + MAX_CONNECT_DURATION);
+    while world.now() < deadline {
         let (mut stalled, mut is_woken) = (pin!(world.sleep(step_timeout)), false);
         let step = poll_fn(|context| {
             if let Poll::Ready(output) = attempt.as_mut().poll(context) {
@@ -154,29 +154,29 @@ pub(crate) async fn unless_stalled<F: Future>(
 ///
 /// # Errors
 /// The error of the attempt that failed last.
-pub(crate) async fn first<T, E, F>(
+pub(crate) async fn first_success<T, E, F>(
     world: &World,
     attempts: impl IntoIterator<Item = F>,
 ) -> Option<Result<T, E>>
 where
     F: Future<Output = Result<T, E>>,
 {
-    let (mut later, mut running) = (attempts.into_iter().peekable(), FuturesUnordered::new());
-    let mut failed = None;
+    let (mut pending, mut running) = (attempts.into_iter().peekable(), FuturesUnordered::new());
+    let mut last_error = None;
     loop {
-        running.extend(later.next());
-        let ended = if later.peek().is_none() {
+        running.extend(pending.next());
+        let result = if pending.peek().is_none() {
             running.next().await
         } else {
-            match select(running.next(), pin!(world.sleep_anywhere(HEAD_START))).await {
-                Either::Left((ended, _)) => ended,
+            match select(running.next(), pin!(world.sleep_anywhere(ATTEMPT_DELAY))).await {
+                Either::Left((result, _)) => result,
                 Either::Right(_) => continue,
             }
         };
-        match ended {
-            Some(Err(error)) => failed = Some(Err(error)),
+        match result {
+            Some(Err(error)) => last_error = Some(Err(error)),
             Some(success) => return Some(success),
-            None => return failed,
+            None => return last_error,
         }
     }
 }
@@ -188,7 +188,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpSocket};
 
     /// Returns a listener that ignores connections because its backlog is full, and the backlog.
-    async fn silent() -> (TcpListener, Vec<TcpStream>) {
+    async fn silent_listener() -> (TcpListener, Vec<TcpStream>) {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let listener = socket.listen(0).unwrap();
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_innermost_cause_is_told_with_the_kind_of_the_system() {
+    fn root_cause_keeps_io_error_kind() {
         let refused = io::Error::new(io::ErrorKind::ConnectionRefused, "refused");
         let cause = root_cause(&crate::Error::unavailable("a driver's words").caused_by(refused));
         assert_eq!(
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_handshake_succeeds_and_a_stalled_one_times_out() {
+    async fn slow_handshake_succeeds_and_stalled_one_times_out() {
         let (world, second) = (World::with_thread("dial").unwrap(), Duration::from_secs(1));
         let handshake = async |steps: &[u32]| {
             for seconds in steps {
@@ -224,17 +224,17 @@ mod tests {
             }
         };
 
-        assert!(unless_stalled(&world, second * 2, handshake(&[1; 20])).await.is_some());
-        assert!(unless_stalled(&world, second * 2, handshake(&[1, 3, 1])).await.is_none());
+        assert!(with_stall_timeout(&world, second * 2, handshake(&[1; 20])).await.is_some());
+        assert!(with_stall_timeout(&world, second * 2, handshake(&[1, 3, 1])).await.is_none());
     }
 
     #[tokio::test]
-    async fn a_silent_address_does_not_hide_the_next_one() {
+    async fn silent_address_does_not_block_next_one() {
         let world = World::with_thread("dial").unwrap();
-        let (silent, _queue) = silent().await;
+        let (silent, _queue) = silent_listener().await;
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addresses = [&silent, &server].map(|listener| listener.local_addr().unwrap());
-        let connected = first(&world, addresses.map(connect)).await.unwrap().unwrap();
+        let connected = first_success(&world, addresses.map(connect)).await.unwrap().unwrap();
         assert_eq!(connected.peer_addr().unwrap(), addresses[1]);
         assert!(sockopt::socket_keepalive(&connected).unwrap(), "idle connections are dropped");
         #[cfg(target_os = "linux")]
@@ -242,13 +242,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_next_attempt_starts_at_once_after_a_failure_and_the_last_error_counts() {
+    async fn failure_starts_next_attempt_and_last_error_wins() {
         let world = World::with_thread("dial").unwrap();
         // Its timers never fire, so the attempt delay never elapses.
         world.stop();
         let attempts = [Err("first"), Err("last")].map(ready);
-        assert_eq!(first::<(), _, _>(&world, attempts).await, Some(Err("last")));
-        assert_eq!(first(&world, [Err("first"), Ok(7)].map(ready)).await, Some(Ok(7)));
-        assert_eq!(first(&world, Vec::<Ready<Result<(), ()>>>::new()).await, None);
+        assert_eq!(first_success::<(), _, _>(&world, attempts).await, Some(Err("last")));
+        assert_eq!(first_success(&world, [Err("first"), Ok(7)].map(ready)).await, Some(Ok(7)));
+        assert_eq!(first_success(&world, Vec::<Ready<Result<(), ()>>>::new()).await, None);
     }
 }

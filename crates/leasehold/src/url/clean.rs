@@ -1,16 +1,17 @@
 //! Normalizes a store URL that comes from a secret, an `.env` file or copied text.
 
 use super::comment;
-use super::foreign::{converted, refuse_split_password, with_login_first};
-use super::known::OPTIONS_OF_OTHERS;
+use super::dsn::{dsn_to_url, normalize_login, reject_split_password};
+use super::known::FOREIGN_OPTIONS;
 use super::opt_out::{
-    boolean, check_dropped, demand, has_insecure_mark, is_redis_with_tls, opt_out, was_dropped,
+    check_dropped_option, has_insecure_mark, is_legacy_dropped, is_redis_with_tls, parse_bool,
+    parse_demand, parse_opt_out,
 };
 use super::parse::{LOGIN_OPTIONS, Url, is_same_option};
 use super::redact::with_options;
 use crate::error::Error;
 
-const LONGEST: usize = 65_536;
+const MAX_URL_LEN: usize = 65_536;
 
 /// Normalizes a URL, so that two ways of writing it never select different locks. This crate passes
 /// every URL through this function.
@@ -39,17 +40,19 @@ const LONGEST: usize = 65_536;
 /// # Ok::<(), leasehold::Error>(())
 /// ```
 pub fn clean_url(url: &str) -> Result<String, Error> {
-    if url.len() > LONGEST {
-        return Err(Error::config(format!("the URL of the store has more than {LONGEST} bytes")));
+    if url.len() > MAX_URL_LEN {
+        return Err(Error::config(format!(
+            "the URL of the store has more than {MAX_URL_LEN} bytes"
+        )));
     }
-    let url = url.trim_matches(is_blank);
-    let cleaned = cleaned(url);
-    comment::check(url, cleaned.as_deref().ok())?;
+    let url = url.trim_matches(is_invisible);
+    let cleaned = normalize(url);
+    comment::reject_comment(url, cleaned.as_deref().ok())?;
     cleaned
 }
 
-fn cleaned(url: &str) -> Result<String, Error> {
-    let converted = converted(url)?;
+fn normalize(url: &str) -> Result<String, Error> {
+    let converted = dsn_to_url(url)?;
     let url = converted.as_deref().unwrap_or(url);
     let quotes = ['"', '\'', '`', '“', '”', '‘', '’', '„', '«', '»'];
     // A pasted command line may end with a quote, and gets a more specific message below.
@@ -60,33 +63,33 @@ fn cleaned(url: &str) -> Result<String, Error> {
         ));
     }
     let url = url.replace(['\t', '\n', '\r'], "");
-    if let Some(advice) = form_of_others(&url) {
+    if let Some(advice) = advice_for_non_url(&url) {
         return Err(Error::config(advice));
     }
     let Some((scheme, rest)) = url.split_once(':') else {
-        return refuse_misplaced_password(&url).map(|()| url);
+        return reject_misplaced_password(&url).map(|()| url);
     };
-    let scheme = usual_scheme(&scheme.to_ascii_lowercase());
-    let rest = with_joined_hosts(&with_escaped_login(&scheme, rest));
-    let rest = without_options_of_others(&scheme, &rest)?;
+    let scheme = canonical_scheme(&scheme.to_ascii_lowercase());
+    let rest = join_hosts(&escape_login(&scheme, rest));
+    let rest = strip_foreign_options(&scheme, &rest)?;
     let url = format!("{scheme}:{rest}");
-    refuse_split_password(&url)?;
-    refuse_misplaced_password(&url)?;
-    Ok(with_login_first(&url))
+    reject_split_password(&url)?;
+    reject_misplaced_password(&url)?;
+    Ok(normalize_login(&url))
 }
 
 /// Rejects a password that would be mistaken for a host, database or unknown option, and shown.
-fn refuse_misplaced_password(text: &str) -> Result<(), Error> {
+fn reject_misplaced_password(text: &str) -> Result<(), Error> {
     let url = Url::parse(text);
     let name = |option: &str| option.split('=').next().unwrap_or_default().to_ascii_lowercase();
-    let place = format!("{}{}", url.head, url.place).to_ascii_lowercase();
+    let address = format!("{}{}", url.head, url.address).to_ascii_lowercase();
     // A password that ends with such a word has no separator before it.
     let login = url.login.unwrap_or_default().to_ascii_lowercase();
-    let has = |name: &&str| {
-        place.contains(name)
+    let has_keyword = |name: &&str| {
+        address.contains(name)
             || login.split([',', ';', '(', ' ']).skip(1).any(|it| it.starts_with(name))
     };
-    let is_misplaced = ["password=", "pwd="].iter().any(has)
+    let is_misplaced = ["password=", "pwd="].iter().any(has_keyword)
         || url.options().any(|option| ["pass", "passwd", "pwd"].contains(&&*name(option)));
     if is_misplaced && !url.is_local() {
         return Err(Error::config(
@@ -98,7 +101,7 @@ fn refuse_misplaced_password(text: &str) -> Result<(), Error> {
 
 /// Returns advice for a command or connection string that was pasted in place of a URL. The advice
 /// never repeats the text, which may hold a password.
-fn form_of_others(text: &str) -> Option<&'static str> {
+fn advice_for_non_url(text: &str) -> Option<&'static str> {
     let first = text.split([' ', '=']).next().unwrap_or_default();
     let is_variable = |name: &str| name.chars().all(|c| c.is_ascii_uppercase() || c == '_');
     let has_port = || text.split(':').nth(1)?.chars().next().map(|c| c.is_ascii_digit());
@@ -127,7 +130,7 @@ fn form_of_others(text: &str) -> Option<&'static str> {
     }
 }
 
-fn usual_scheme(scheme: &str) -> String {
+fn canonical_scheme(scheme: &str) -> String {
     let (store, kind) = scheme.split_once('+').unwrap_or((scheme, ""));
     let store = match store {
         "valkey" => "redis",
@@ -155,9 +158,9 @@ fn usual_scheme(scheme: &str) -> String {
 
 /// Escapes password characters that would end the host, so that `//u:p@s/s@h/1` names the host `h`.
 /// This is unambiguous: a Redis database is a number, and no SQL database name has `@` before `/`.
-fn with_escaped_login(scheme: &str, rest: &str) -> String {
-    let place = rest.split('?').next().unwrap_or_default();
-    let parts = place.strip_prefix("//").and_then(|place| place.rsplit_once('@'));
+fn escape_login(scheme: &str, rest: &str) -> String {
+    let address = rest.split('?').next().unwrap_or_default();
+    let parts = address.strip_prefix("//").and_then(|address| address.rsplit_once('@'));
     let Some((login, host)) = parts else { return rest.to_owned() };
     let may_be_path = match scheme {
         "redis+unix" => true,
@@ -168,19 +171,20 @@ fn with_escaped_login(scheme: &str, rest: &str) -> String {
         _ => true,
     };
     // After a database number, `#` begins the fragment.
-    let is_whole =
-        place.split_once('#').and_then(|(url, _)| url.rsplit_once('@')?.1.split_once('/'));
-    let is_whole = is_whole.is_some_and(|(_, number)| number.bytes().all(|c| c.is_ascii_digit()));
+    let is_complete =
+        address.split_once('#').and_then(|(url, _)| url.rsplit_once('@')?.1.split_once('/'));
+    let is_complete =
+        is_complete.is_some_and(|(_, number)| number.bytes().all(|c| c.is_ascii_digit()));
     let starts_with_user = login.find([':', '/']).is_some_and(|at| login[at..].starts_with(':'));
-    if may_be_path || is_whole || !starts_with_user {
+    if may_be_path || is_complete || !starts_with_user {
         return rest.to_owned();
     }
     let login = login.replace('@', "%40").replace('/', "%2F").replace('#', "%23");
-    format!("//{login}@{host}{}", &rest[place.len()..])
+    format!("//{login}@{host}{}", &rest[address.len()..])
 }
 
-fn without_options_of_others(scheme: &str, rest: &str) -> Result<String, Error> {
-    let Some((place, options)) = rest.split_once('?').filter(|_| rest.starts_with("//")) else {
+fn strip_foreign_options(scheme: &str, rest: &str) -> Result<String, Error> {
+    let Some((address, options)) = rest.split_once('?').filter(|_| rest.starts_with("//")) else {
         return Ok(rest.to_owned());
     };
     let name = |option: &str| option.split('=').next().unwrap_or_default().to_owned();
@@ -189,35 +193,38 @@ fn without_options_of_others(scheme: &str, rest: &str) -> Result<String, Error> 
     if options.split('&').any(|option| option.contains('@') && !is_login(option)) {
         return Ok(rest.to_owned());
     }
-    options.split('&').try_for_each(check_dropped)?;
-    let is_marked = is_redis_with_tls(scheme) && has_insecure_mark(options);
+    options.split('&').try_for_each(check_dropped_option)?;
+    let is_insecure = is_redis_with_tls(scheme) && has_insecure_mark(options);
     let may_have_tls = is_redis_with_tls(scheme)
         || !["red", "sqlite", "memory"].iter().any(|plain| scheme.starts_with(plain));
-    let has_opt_out = has_insecure_mark(place)
-        || is_marked
-        || options.split('&').any(|option| opt_out(option).is_some());
-    let is_of_others = |option: &&str| {
-        let is_own = scheme.starts_with("postgres") && name(option) == "connect_timeout"
-            || may_have_tls && has_opt_out && opt_out(option).or(demand(option)).is_some();
+    let has_opt_out = has_insecure_mark(address)
+        || is_insecure
+        || options.split('&').any(|option| parse_opt_out(option).is_some());
+    let is_foreign = |option: &&str| {
+        let is_supported = scheme.starts_with("postgres") && name(option) == "connect_timeout"
+            || may_have_tls
+                && has_opt_out
+                && parse_opt_out(option).or(parse_demand(option)).is_some();
         let is_writable = option.split_once('=').is_some_and(|(name, value)| {
-            is_same_option(name, "readOnly") && boolean(value) == Some(false)
+            is_same_option(name, "readOnly") && parse_bool(value) == Some(false)
         });
         is_writable
-            || !is_own && OPTIONS_OF_OTHERS.iter().any(|other| is_same_option(other, &name(option)))
+            || !is_supported
+                && FOREIGN_OPTIONS.iter().any(|other| is_same_option(other, &name(option)))
     };
-    let mut own: Vec<&str> = options.split('&').filter(|option| !is_of_others(option)).collect();
+    let mut kept: Vec<&str> = options.split('&').filter(|option| !is_foreign(option)).collect();
     // Earlier releases dropped a fragment with these options. It would swallow a fallback's prefix.
-    for option in own.iter_mut().filter(|option| was_dropped(option)) {
+    for option in kept.iter_mut().filter(|option| is_legacy_dropped(option)) {
         *option = option.split('#').next().unwrap_or_default();
     }
-    if is_marked && !own.iter().any(|option| has_insecure_mark(option)) {
+    if is_insecure && !kept.iter().any(|option| has_insecure_mark(option)) {
         // The fragment was dropped with the option before it.
-        own.push("skip_verify=true");
+        kept.push("skip_verify=true");
     }
-    Ok(with_options(place, &own))
+    Ok(with_options(address, &kept))
 }
 
-fn is_blank(c: char) -> bool {
+fn is_invisible(c: char) -> bool {
     // A byte order mark, and what editors and web pages insert between words.
     c.is_whitespace()
         || c.is_control()
@@ -225,9 +232,10 @@ fn is_blank(c: char) -> bool {
 }
 
 /// Removes white space from the list of hosts: `//a, b` names the same servers as `//a,b`.
-fn with_joined_hosts(rest: &str) -> String {
-    let Some(place) = rest.strip_prefix("//") else { return rest.to_owned() };
-    let (authority, path) = place.split_at(place.find(['/', '?', '#']).unwrap_or(place.len()));
+fn join_hosts(rest: &str) -> String {
+    let Some(address) = rest.strip_prefix("//") else { return rest.to_owned() };
+    let (authority, path) =
+        address.split_at(address.find(['/', '?', '#']).unwrap_or(address.len()));
     let (user, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
     format!("//{user}{}{path}", hosts.replace(char::is_whitespace, ""))
 }
@@ -237,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nobody_sees_makes_no_other_url() {
+    fn invisible_characters_are_ignored() {
         let plain = "etcd://u:p w@a,b?prefix=x y/";
         for url in [
             "etcd://u:p w@a,b?prefix=x y/\r",
@@ -251,8 +259,8 @@ mod tests {
     }
 
     #[test]
-    fn the_url_of_another_client_becomes_the_usual_one() {
-        for (url, usual) in [
+    fn urls_of_other_clients_are_normalized() {
+        for (url, expected) in [
             ("valkey://h", "redis://h"),
             ("valkeys+cluster://a,b?prefix=x", "rediss+cluster://a,b?prefix=x"),
             ("zk://u:p@a,b/app", "zookeeper://u:p@a,b/app"),
@@ -270,12 +278,12 @@ mod tests {
             ("mysql://h/app?connectTimeout=9&cache_prep_stmts=1", "mysql://h/app"),
             ("postgres://h/app?connect_timeout=9", "postgres://h/app?connect_timeout=9"),
         ] {
-            assert_eq!(clean_url(url).unwrap(), usual);
+            assert_eq!(clean_url(url).unwrap(), expected);
         }
     }
 
     #[test]
-    fn a_password_with_an_at_and_a_slash_leads_to_no_other_host() {
+    fn at_and_slash_in_password_do_not_change_host() {
         for (url, clean) in [
             ("redis://:p@s/s@h:1/2?prefix=x", "redis://:p%40s%2Fs@h:1/2?prefix=x"),
             ("redis://u:a/b+c=@h", "redis://u:a%2Fb+c=@h"),
@@ -293,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_to_a_url_stays() {
+    fn significant_characters_are_kept() {
         let password = "postgres://u:a?pool&b@h/app";
         assert_eq!(clean_url(password).unwrap(), password);
         for url in ["sqlite:/My Files, a/L.db?fs=any", "redis://U:P@h/0?prefix=A%0A", "h", ""] {
@@ -302,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn quotes_are_named_and_the_password_is_not() {
+    fn quoted_url_is_rejected_without_showing_password() {
         for url in [
             "\"redis://:hunter2@h\"",
             "'redis://:hunter2@h'\n",

@@ -6,7 +6,7 @@ use crate::error::{Error, ErrorKind};
 use percent_encoding::percent_decode_str;
 
 /// The characters that begin a comment if white space precedes or follows them.
-const MARKS: [char; 2] = ['#', ';'];
+const COMMENT_MARKS: [char; 2] = ['#', ';'];
 
 /// The usual file extensions of a lock database.
 const FILE_EXTENSIONS: [&str; 4] = [".db", ".db3", ".sqlite", ".sqlite3"];
@@ -15,15 +15,15 @@ const FILE_EXTENSIONS: [&str; 4] = [".db", ".db3", ".sqlite", ".sqlite3"];
 ///
 /// # Errors
 /// Config, if a comment would become a part of the store's address.
-pub(super) fn check(written: &str, cleaned: Option<&str>) -> Result<(), Error> {
+pub(super) fn reject_comment(raw: &str, cleaned: Option<&str>) -> Result<(), Error> {
     let url = cleaned.map(Url::parse);
     let is_harmful = |comment: &Comment<'_>| match url {
         Some(url) if url.is_local() => !comment.is_in_file_name(),
         Some(url) => comment.changes_address(url),
         // Connection strings with other marks have messages of their own.
-        None => comment.is_usual(),
+        None => comment.is_shell_style(),
     };
-    let Some(Comment { mark, .. }) = comments(written).find(is_harmful) else { return Ok(()) };
+    let Some(Comment { mark, .. }) = find_comments(raw).find(is_harmful) else { return Ok(()) };
     Err(Error::config(format!(
         "the URL of the store ends with a {mark} comment, which is read as a part of it: remove the comment, or write a {mark} that belongs to the URL as %{:02X}; the URL without the comment may select other locks, so first stop all clients that have used it",
         u32::from(mark)
@@ -38,9 +38,11 @@ pub(crate) fn with_comment_hint(error: Error, url: &str) -> Error {
         let (name, value) = option.split_once('=')?;
         name.to_ascii_lowercase().ends_with("password").then_some(value)
     });
-    let mut passwords = in_options.chain(url.user_and_password().and_then(|(_, it)| it));
-    let has_comment =
-        |password| comments(&percent_decode_str(password).decode_utf8_lossy()).next().is_some();
+    let mut passwords =
+        in_options.chain(url.user_and_password().and_then(|(_, password)| password));
+    let has_comment = |password| {
+        find_comments(&percent_decode_str(password).decode_utf8_lossy()).next().is_some()
+    };
     if error.kind() != ErrorKind::Permission || !passwords.any(has_comment) {
         return error;
     }
@@ -57,11 +59,15 @@ struct Comment<'a> {
 }
 
 /// For each mark, returns its last occurrence after white space and its last one before it.
-fn comments(text: &str) -> impl Iterator<Item = Comment<'_>> {
-    MARKS.into_iter().flat_map(move |mark| {
+fn find_comments(text: &str) -> impl Iterator<Item = Comment<'_>> {
+    COMMENT_MARKS.into_iter().flat_map(move |mark| {
         let splits = move || {
-            let places = text.rmatch_indices(mark);
-            places.map(move |(at, _)| Comment { before: &text[..at], mark, after: &text[at + 1..] })
+            let matches = text.rmatch_indices(mark);
+            matches.map(move |(at, _)| Comment {
+                before: &text[..at],
+                mark,
+                after: &text[at + 1..],
+            })
         };
         [splits().find(Comment::follows_space), splits().find(Comment::precedes_space)]
             .into_iter()
@@ -78,7 +84,7 @@ impl Comment<'_> {
         self.after.starts_with(char::is_whitespace)
     }
 
-    fn is_usual(&self) -> bool {
+    fn is_shell_style(&self) -> bool {
         self.mark == '#' && self.follows_space()
     }
 
@@ -89,18 +95,20 @@ impl Comment<'_> {
             FILE_EXTENSIONS.iter().any(|extension| name.ends_with(extension))
         };
         let continues = self.after.contains(['/', '\\']) || has_extension(self.after);
-        continues && !has_extension(self.before) && !(self.is_usual() && self.precedes_space())
+        continues
+            && !has_extension(self.before)
+            && !(self.is_shell_style() && self.precedes_space())
     }
 
     /// False if the mark is in a password, or was dropped with an option that has no effect.
     fn changes_address(&self, url: Url<'_>) -> bool {
         // An address such as `ops@example.com` in the comment looks like the end of a login.
-        let separators: &[char] = if self.is_usual() { &['/', '?'] } else { &['?'] };
+        let separators: &[char] = if self.is_shell_style() { &['/', '?'] } else { &['?'] };
         if url.login.is_some_and(|login| login.contains(self.mark) && login.contains(separators)) {
             return true;
         }
         // Redis ignores a fragment, but not the white space between it and a path or an option.
-        let ignores_fragment = match self.is_usual() {
+        let ignores_fragment = match self.is_shell_style() {
             true => url.scheme() == Some(Scheme::Redis) && url.hosts().contains('#'),
             false => url.scheme().is_some_and(Scheme::is_redis),
         };
@@ -116,7 +124,7 @@ mod tests {
     use crate::url::clean_url;
 
     #[test]
-    fn a_trailing_comment_is_named() {
+    fn trailing_comment_is_rejected() {
         for url in [
             "redis://:hunter2@h?prefix=app:",
             "redis://h/1",
@@ -141,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comment_in_another_style_is_named() {
+    fn other_comment_styles_are_rejected() {
         for (url, mark) in [
             ("sqlite:a.db# prod", '#'),
             ("sqlite:locks# prod", '#'),
@@ -163,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rejected_login_names_a_comment_in_its_password() {
+    fn rejected_login_hints_at_comment_in_password() {
         for (url, has_hint) in [
             ("redis://h?db=1&password=hunter2 # prod", true),
             ("postgres://h/app?user=u&password=hunter2 # prod", true),
@@ -179,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_that_selects_no_other_locks_is_accepted() {
+    fn harmless_comment_mark_is_accepted() {
         for url in [
             "redis://h:6379 # prod",
             "redis://h:6379 # prod; ask first",

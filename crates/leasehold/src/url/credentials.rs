@@ -20,13 +20,13 @@ pub struct Credentials {
     pub(crate) user: Option<String>,
     pub(crate) password: Option<Vec<u8>>,
     /// The credentials for Redis Sentinels. `None` keeps those of the URL.
-    pub(crate) of_sentinels: Option<Box<Credentials>>,
+    pub(crate) sentinel: Option<Box<Credentials>>,
 }
 
 impl Credentials {
     /// A password or token, without percent-encoding, for the user that the URL names.
     pub fn password(password: impl Into<String>) -> Credentials {
-        Credentials { user: None, password: Some(password.into().into()), of_sentinels: None }
+        Credentials { user: None, password: Some(password.into().into()), sentinel: None }
     }
 
     /// Also replaces the user.
@@ -37,7 +37,7 @@ impl Credentials {
 
     /// Returns the user and the password as text. `user` applies unless these credentials replace
     /// it.
-    pub(crate) fn with_default(&self, user: Option<&str>) -> (Option<String>, Option<String>) {
+    pub(crate) fn with_default_user(&self, user: Option<&str>) -> (Option<String>, Option<String>) {
         let user = self.user.as_deref().or(user).filter(|user| !user.is_empty());
         let password = self.password.as_deref().map(String::from_utf8_lossy);
         (user.map(str::to_owned), password.map(Into::into))
@@ -70,10 +70,10 @@ impl Url<'_> {
 
     /// Returns everything but the credentials, in canonical form.
     fn settings(&self) -> (String, Vec<String>) {
-        let rest = self.without_secrets();
-        let url = Url { tail: &rest, ..*self }.split_at(None);
+        let public = self.without_secrets();
+        let url = Url { tail: &public, ..*self }.split_at(None);
         // The identity would cut the text at an `@`.
-        let bare = format!("{}{}", self.head, url.place.replace('@', "%40"));
+        let bare = format!("{}{}", self.head, url.address.replace('@', "%40"));
         let mut options: Vec<String> = url.options().map(str::to_owned).collect();
         options.sort();
         (Url::parse(&bare).identity(), options)
@@ -82,27 +82,27 @@ impl Url<'_> {
     fn credentials(&self) -> Credentials {
         let option = |name: &str| {
             let mut pairs = self.options().filter_map(|option| option.split_once('='));
-            let (_, value) = pairs.find(|(written, _)| is_same_option(written, name))?;
+            let (_, value) = pairs.find(|(key, _)| is_same_option(key, name))?;
             // Only the options of a Redis socket URL are form-encoded.
             let space = if self.scheme_name() == "redis+unix" { " " } else { "+" };
-            Some(decoded(&value.replace('+', space)))
+            Some(decode(&value.replace('+', space)))
         };
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         let (user, password) = self.user_and_password().unwrap_or_default();
-        let of_sentinels = Credentials {
+        let sentinel = Credentials {
             user: Some(text(option("sentinel_user").unwrap_or_default())),
             password: option("sentinel_password"),
-            of_sentinels: None,
+            sentinel: None,
         };
         Credentials {
-            user: Some(text(option("user").unwrap_or_else(|| decoded(user)))),
-            password: password.map(decoded).or_else(|| option("password")),
-            of_sentinels: Some(Box::new(of_sentinels)),
+            user: Some(text(option("user").unwrap_or_else(|| decode(user)))),
+            password: password.map(decode).or_else(|| option("password")),
+            sentinel: Some(Box::new(sentinel)),
         }
     }
 }
 
-fn decoded(text: &str) -> Vec<u8> {
+fn decode(text: &str) -> Vec<u8> {
     percent_decode_str(text).collect()
 }
 
@@ -111,17 +111,17 @@ pub(crate) type Provider =
     Arc<dyn Fn() -> Result<Credentials, Box<dyn StdError + Send + Sync>> + Send + Sync>;
 
 /// How long the first connection waits for the provider.
-const FIRST_PATIENCE: Duration = Duration::from_secs(10);
+const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Short, since leases keep running. If the provider is slower, a later attempt uses its result.
-const PATIENCE: Duration = Duration::from_millis(500);
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Connections that are opened within this time share one call.
-const FRESH: Duration = Duration::from_millis(250);
+const CACHE_TTL: Duration = Duration::from_millis(250);
 
 /// How long rejected credentials count as an outage: a store may change a password before the
 /// provider has the new one.
-const GRACE: Duration = Duration::from_secs(30);
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 /// Supplies the credentials for each new connection. By default, those of the URL apply.
 #[derive(Clone, Default)]
@@ -142,7 +142,7 @@ struct ProviderState {
     /// Closes when the last call has returned.
     call: Option<watch::Receiver<()>>,
     has_connected: bool,
-    refused_since: Option<Instant>,
+    rejected_since: Option<Instant>,
 }
 
 impl CredentialSource {
@@ -153,15 +153,15 @@ impl CredentialSource {
     pub(crate) async fn start(provider: Provider, world: &World) -> Result<Self, Error> {
         let calls =
             Arc::new(ProviderCalls { provider, world: world.clone(), state: Mutex::default() });
-        if calls.refreshed(FIRST_PATIENCE).await.is_some() {
+        if calls.refresh(FIRST_CALL_TIMEOUT).await.is_some() {
             return Ok(CredentialSource(Some(calls)));
         }
-        let slow = || Error::unavailable("the credential provider did not return within 10 s");
+        let timed_out = || Error::unavailable("the credential provider did not return within 10 s");
         let failure = calls.state.locked().failure.take();
-        Err(failure.unwrap_or_else(slow))
+        Err(failure.unwrap_or_else(timed_out))
     }
 
-    pub(crate) fn connected(&self) {
+    pub(crate) fn mark_connected(&self) {
         self.0.iter().for_each(|calls| calls.state.locked().has_connected = true);
     }
 
@@ -172,27 +172,27 @@ impl CredentialSource {
 
     /// Returns the credentials for a new connection; `None` if those of the URL apply.
     pub(crate) async fn current(&self) -> Option<Credentials> {
-        self.0.as_ref()?.refreshed(PATIENCE).await
+        self.0.as_ref()?.refresh(REFRESH_TIMEOUT).await
     }
 
     /// Records the result of a login. During the grace period, a rejection becomes an outage.
-    pub(crate) fn judge<T>(&self, login: Result<T, Error>) -> Result<T, Error> {
+    pub(crate) fn on_login<T>(&self, login: Result<T, Error>) -> Result<T, Error> {
         let Some(calls) = &self.0 else { return login };
         let (now, mut state) = (calls.world.now(), calls.state.locked());
         match login {
             Err(error) if error.kind() == ErrorKind::Permission && state.has_connected => {
-                let is_early = now.since(*state.refused_since.get_or_insert(now)) < GRACE;
-                let kind = if is_early { ErrorKind::Unavailable } else { ErrorKind::Permission };
+                let in_grace = now.since(*state.rejected_since.get_or_insert(now)) < GRACE_PERIOD;
+                let kind = if in_grace { ErrorKind::Unavailable } else { ErrorKind::Permission };
                 Err(match &state.failure {
                     Some(failure) => Error::new(kind, format!("{error}, and {failure:?}")),
                     None => Error::new(kind, format!("{error}: supply new credentials")),
                 })
             }
             Ok(session) => {
-                state.refused_since = None;
+                state.rejected_since = None;
                 Ok(session)
             }
-            failed => failed,
+            other => other,
         }
     }
 }
@@ -205,18 +205,18 @@ impl fmt::Debug for CredentialSource {
 
 impl ProviderCalls {
     /// Waits up to `timeout` for the provider, and returns the last good credentials.
-    async fn refreshed(self: &Arc<Self>, patience: Duration) -> Option<Credentials> {
-        if let Some(mut call) = self.call() {
+    async fn refresh(self: &Arc<Self>, timeout: Duration) -> Option<Credentials> {
+        if let Some(mut call) = self.start_call() {
             // The caller's runtime may have no timers.
-            self.world.run(async move { World::within(patience, call.changed()).await }).await;
+            self.world.run(async move { World::within(timeout, call.changed()).await }).await;
         }
         self.state.locked().last.clone()
     }
 
     /// Returns the running call, or starts one. `None` if the last result is fresh.
-    fn call(self: &Arc<Self>) -> Option<watch::Receiver<()>> {
+    fn start_call(self: &Arc<Self>) -> Option<watch::Receiver<()>> {
         let mut state = self.state.locked();
-        if state.returned_at.is_some_and(|at| self.world.now().since(at) < FRESH) {
+        if state.returned_at.is_some_and(|at| self.world.now().since(at) < CACHE_TTL) {
             return None;
         }
         if state.call.as_ref().is_none_or(|call| call.has_changed().is_err()) {
@@ -224,26 +224,26 @@ impl ProviderCalls {
             state.call = Some(call);
             // User code never runs on the driver's thread.
             let started = World::thread("leasehold-credentials", move || {
-                calls.ask();
+                calls.call_provider();
                 drop(running);
             });
-            state.failure = started.err().map(failed).or(state.failure.take());
+            state.failure = started.err().map(provider_error).or(state.failure.take());
         }
         state.call.clone()
     }
 
-    fn ask(&self) {
+    fn call_provider(&self) {
         let result = (self.provider)();
         let mut state = self.state.locked();
         state.returned_at = Some(self.world.now());
         match result {
             Ok(credentials) => (state.last, state.failure) = (Some(credentials), None),
-            Err(error) => state.failure = Some(failed(io::Error::other(error))),
+            Err(error) => state.failure = Some(provider_error(io::Error::other(error))),
         }
     }
 }
 
-fn failed(cause: io::Error) -> Error {
+fn provider_error(cause: io::Error) -> Error {
     Error::unavailable("the credential provider has failed").caused_by(cause)
 }
 
@@ -253,7 +253,7 @@ mod tests {
     use std::sync::mpsc::channel;
 
     #[test]
-    fn only_the_credentials_of_a_url_may_change() {
+    fn only_credentials_of_url_may_change() {
         let password = |old: &str, new: &str| {
             let fresh = Url::parse(new).credentials_for(&Url::parse(old))?;
             Some(String::from_utf8(fresh.password.unwrap_or_default()).unwrap())
@@ -283,28 +283,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_provider_that_hangs_or_fails_leaves_the_last_credentials_in_use() {
-        let (answer, answers) = channel::<Result<&str, &str>>();
-        let answers = Mutex::new(answers);
+    async fn failing_provider_keeps_last_credentials() {
+        let (sender, receiver) = channel::<Result<&str, &str>>();
+        let receiver = Mutex::new(receiver);
         let provider: Provider =
-            Arc::new(move || Ok(Credentials::password(answers.lock().unwrap().recv()??)));
+            Arc::new(move || Ok(Credentials::password(receiver.lock().unwrap().recv()??)));
         let world = World::with_thread("credentials").unwrap();
-        answer.send(Ok("one")).unwrap();
+        sender.send(Ok("one")).unwrap();
         let source = CredentialSource::start(provider, &world).await.unwrap();
-        let refusal = || source.judge::<()>(Err(Error::permission("refused"))).unwrap_err();
-        assert_eq!(refusal().kind(), ErrorKind::Permission);
-        source.connected();
+        let rejection = || source.on_login::<()>(Err(Error::permission("refused"))).unwrap_err();
+        assert_eq!(rejection().kind(), ErrorKind::Permission);
+        source.mark_connected();
 
-        tokio::time::sleep(FRESH).await;
+        tokio::time::sleep(CACHE_TTL).await;
         assert_eq!(source.current().await, Some(Credentials::password("one")));
-        answer.send(Err("the vault is sealed")).unwrap();
-        while !refusal().to_string().contains("the vault is sealed") {
+        sender.send(Err("the vault is sealed")).unwrap();
+        while !rejection().to_string().contains("the vault is sealed") {
             assert_eq!(source.current().await, Some(Credentials::password("one")));
         }
-        assert_eq!(refusal().kind(), ErrorKind::Unavailable);
-        answer.send(Ok("two")).unwrap();
+        assert_eq!(rejection().kind(), ErrorKind::Unavailable);
+        sender.send(Ok("two")).unwrap();
         while source.current().await != Some(Credentials::password("two")) {
-            tokio::time::sleep(FRESH).await;
+            tokio::time::sleep(CACHE_TTL).await;
         }
     }
 }

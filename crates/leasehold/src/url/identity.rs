@@ -2,7 +2,7 @@
 //!
 //! Different releases compare these texts, or their hashes, so they must never change.
 
-use super::opt_out::{is_preference, was_dropped};
+use super::opt_out::{is_legacy_dropped, is_prefer_tls};
 use super::parse::{Url, is_same_option};
 use super::redact::with_options;
 use super::scheme::Scheme;
@@ -25,8 +25,8 @@ impl Url<'_> {
         let (host, mut path) = (url.hosts(), url.path().to_owned());
         // An IPv6 address has colons inside its brackets.
         let has_port = host.rsplit(']').next().is_some_and(|end| end.contains(':'));
-        let is_one = !host.is_empty() && !host.contains(',');
-        let port = if is_one && !has_port { format!(":{port}") } else { String::new() };
+        let is_single = !host.is_empty() && !host.contains(',');
+        let port = if is_single && !has_port { format!(":{port}") } else { String::new() };
         let mut options: Vec<&str> = url.options().collect();
         if self.scheme() == Some(Scheme::Redis) {
             // The option overrides the path.
@@ -45,39 +45,39 @@ impl Url<'_> {
         let authority = self.tail.split(['/', '?', '#']).next().unwrap_or_default();
         let at = authority.rfind('@').or_else(|| self.tail.rfind('@'));
         let url = self.split_at(at.filter(|_| self.has_slashes()));
-        without_dropped(&format!("{}{}", self.head, url.without_secrets()))
+        without_tls_options(&format!("{}{}", self.head, url.without_secrets()))
     }
 
     /// Returns the name of a Redis store in the access record of its fallback. It has no white
     /// space, which would end it there.
     pub(crate) fn fallback_identity(&self) -> String {
-        let url = without_dropped(&format!("{}{}", self.head, self.tail));
+        let url = without_tls_options(&format!("{}{}", self.head, self.tail));
         let is_kept = |option: &&str| {
             let name = option.split('=').next().unwrap_or_default();
             !["user", "password", "ca", "cert", "key"].iter().any(|it| is_same_option(it, name))
         };
-        let url = filtered(&url, is_kept);
+        let url = filter_options(&url, is_kept);
         let (head, rest) = url.split_at(if self.has_slashes() { self.head.len() } else { 0 });
-        let place = rest.rsplit('@').next().unwrap_or_default();
-        format!("{head}{place}").replace(char::is_whitespace, "%20")
+        let address = rest.rsplit('@').next().unwrap_or_default();
+        format!("{head}{address}").replace(char::is_whitespace, "%20")
     }
 
     /// Returns the user if it selects the database, as in a PostgreSQL URL without a database.
     pub fn database_of_user(&self) -> Option<&str> {
-        let is_named = self.path().len() > 1 || self.option("dbname").is_some();
+        let has_database = self.path().len() > 1 || self.option("dbname").is_some();
         let user = self.option("user").or_else(|| self.login?.split([':', '@']).next());
-        user.filter(|_| self.scheme() == Some(Scheme::Postgres) && !is_named)
+        user.filter(|_| self.scheme() == Some(Scheme::Postgres) && !has_database)
     }
 }
 
 /// Removes the TLS options that released versions never saw.
-fn without_dropped(url: &str) -> String {
-    filtered(url, |option| !was_dropped(option) && !is_preference(option))
+fn without_tls_options(url: &str) -> String {
+    filter_options(url, |option| !is_legacy_dropped(option) && !is_prefer_tls(option))
 }
 
-fn filtered(url: &str, is_kept: impl Fn(&&str) -> bool) -> String {
-    let Some((place, options)) = url.split_once('?') else { return url.to_owned() };
-    with_options(place, &options.split('&').filter(is_kept).collect::<Vec<_>>())
+fn filter_options(url: &str, is_kept: impl Fn(&&str) -> bool) -> String {
+    let Some((address, options)) = url.split_once('?') else { return url.to_owned() };
+    with_options(address, &options.split('&').filter(is_kept).collect::<Vec<_>>())
 }
 
 #[cfg(test)]
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn identities_are_those_of_released_versions() {
+    fn identities_match_released_versions() {
         for (url, literal, identity) in [
             ("redis://u:p@h", "redis://h", "redis://h:6379/0"),
             (
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn the_user_selects_a_postgres_database_only_if_the_url_has_none() {
+    fn user_selects_postgres_database_if_url_has_none() {
         for (url, user) in [
             ("postgres://u:p@h", Some("u")),
             ("postgres://u:p@h/?user=v", Some("v")),

@@ -1,18 +1,18 @@
 //! The names of the options that a URL may have.
 
-use super::opt_out::is_about_verification;
+use super::opt_out::is_verify_option;
 use super::parse::{LOGIN_OPTIONS, is_same_option};
 
 /// True if some store that takes a password reads or ignores an option of this name. Any other name
 /// after a password may be the rest of that password.
 pub(crate) fn is_known_option(name: &str) -> bool {
-    let mut known = OPTIONS_OF_STORES.iter().chain(OPTIONS_OF_OTHERS).chain(&LOGIN_OPTIONS);
-    known.any(|known| is_same_option(known, name)) || is_about_verification(name)
+    let mut known = STORE_OPTIONS.iter().chain(FOREIGN_OPTIONS).chain(&LOGIN_OPTIONS);
+    known.any(|known| is_same_option(known, name)) || is_verify_option(name)
 }
 
 /// The options of the stores that take a password, and of MySQL's driver.
 #[rustfmt::skip]
-const OPTIONS_OF_STORES: &[&str] = &[
+const STORE_OPTIONS: &[&str] = &[
     "abs_conn_ttl", "abs_conn_ttl_jitter", "access_lease_ms", "application_name", "built_in_roots",
     "ca", "cert", "channel_binding", "compression", "conn_ttl", "db", "dbname",
     "enable_cleartext_plugin", "first_store", "host", "hostaddr", "inactive_connection_ttl",
@@ -28,7 +28,7 @@ const OPTIONS_OF_STORES: &[&str] = &[
 /// The pool, timeout and encoding options of other clients. They select neither the server nor its
 /// locks. No engine has ever had an option of such a name, except for PostgreSQL's
 /// `connect_timeout`. [`is_same_option`] matches their other spellings.
-pub(super) const OPTIONS_OF_OTHERS: &[&str] = &[
+pub(super) const FOREIGN_OPTIONS: &[&str] = &[
     "allowMultiQueries",
     "allowNativePasswords",
     "allowPublicKeyRetrieval",

@@ -3,7 +3,7 @@
 mod clean;
 mod comment;
 mod credentials;
-mod foreign;
+mod dsn;
 mod identity;
 pub(crate) mod known;
 pub(crate) mod opt_out;

@@ -5,8 +5,8 @@ use super::scheme::Scheme;
 use crate::error::Error;
 use crate::net::Verify;
 
-const NO: &[&str] = &["false", "f", "0", "no", "n", "off"];
-const YES: &[&str] = &["true", "t", "1", "yes", "y", "on"];
+const FALSY: &[&str] = &["false", "f", "0", "no", "n", "off"];
+const TRUTHY: &[&str] = &["true", "t", "1", "yes", "y", "on"];
 
 /// An option's name, its values in lower case, and the verification level that they select.
 type Setting = (&'static str, &'static [&'static str], Verify);
@@ -14,15 +14,15 @@ type Setting = (&'static str, &'static [&'static str], Verify);
 /// The opt-outs of other clients. None of them is a default of its client.
 const OPT_OUTS: &[Setting] = &[
     ("ssl_cert_reqs", &["none", "cert_none", "ssl.cert_none", "0"], Verify::Nothing),
-    ("ssl_check_hostname", NO, Verify::Chain),
-    ("skip_verify", YES, Verify::Nothing),
-    ("insecure_skip_verify", YES, Verify::Nothing),
-    ("insecure-skip-tls-verify", YES, Verify::Nothing),
-    ("rejectUnauthorized", NO, Verify::Nothing),
+    ("ssl_check_hostname", FALSY, Verify::Chain),
+    ("skip_verify", TRUTHY, Verify::Nothing),
+    ("insecure_skip_verify", TRUTHY, Verify::Nothing),
+    ("insecure-skip-tls-verify", TRUTHY, Verify::Nothing),
+    ("rejectUnauthorized", FALSY, Verify::Nothing),
     ("verifyPeer", &["none", "false"], Verify::Nothing),
     ("verifyPeer", &["ca"], Verify::Chain),
-    ("verifyServerCertificate", NO, Verify::Nothing),
-    ("trustServerCertificate", YES, Verify::Nothing),
+    ("verifyServerCertificate", FALSY, Verify::Nothing),
+    ("trustServerCertificate", TRUTHY, Verify::Nothing),
     ("sslaccept", &["accept_invalid_certs"], Verify::Nothing),
     ("sslfactory", &["org.postgresql.ssl.nonvalidatingfactory"], Verify::Nothing),
     ("sslmode", &["no-verify", "trust"], Verify::Nothing),
@@ -33,14 +33,14 @@ const OPT_OUTS: &[Setting] = &[
 /// Explicit demands to verify. Each cancels the opt-outs that would verify less.
 const DEMANDS: &[Setting] = &[
     ("ssl_cert_reqs", &["required", "cert_required", "ssl.cert_required", "2"], Verify::Chain),
-    ("ssl_check_hostname", YES, Verify::All),
-    ("skip_verify", NO, Verify::Chain),
-    ("insecure_skip_verify", NO, Verify::Chain),
-    ("insecure-skip-tls-verify", NO, Verify::Chain),
-    ("rejectUnauthorized", YES, Verify::Chain),
+    ("ssl_check_hostname", TRUTHY, Verify::All),
+    ("skip_verify", FALSY, Verify::Chain),
+    ("insecure_skip_verify", FALSY, Verify::Chain),
+    ("insecure-skip-tls-verify", FALSY, Verify::Chain),
+    ("rejectUnauthorized", TRUTHY, Verify::Chain),
     ("verifyPeer", &["full", "true"], Verify::All),
-    ("verifyServerCertificate", YES, Verify::Chain),
-    ("trustServerCertificate", NO, Verify::Chain),
+    ("verifyServerCertificate", TRUTHY, Verify::Chain),
+    ("trustServerCertificate", FALSY, Verify::Chain),
     ("sslaccept", &["strict"], Verify::All),
     ("sslmode", &["verify-ca", "verify_ca"], Verify::Chain),
     ("sslmode", &["verify-full", "verify_identity", "verify-identity"], Verify::All),
@@ -49,33 +49,34 @@ const DEMANDS: &[Setting] = &[
 ];
 
 /// Earlier releases dropped these options, so they are not part of a store's identity.
-const ONCE_DROPPED: [&str; 3] = ["ssl_cert_reqs", "ssl_check_hostname", "skip_verify"];
+const LEGACY_DROPPED: [&str; 3] = ["ssl_cert_reqs", "ssl_check_hostname", "skip_verify"];
 
 /// The option that tries TLS without verification, and uses plain text if the server has none.
 pub(super) const PREFER_TLS: &str = "sslmode=prefer";
 
 /// True for the spellings of [`PREFER_TLS`].
-pub(crate) fn is_preference(option: &str) -> bool {
+pub(crate) fn is_prefer_tls(option: &str) -> bool {
     let (name, value) = option.split_once('=').unwrap_or_default();
-    let is = |known: &&str| value.eq_ignore_ascii_case(known);
-    is_same_option(name, "sslmode") && ["prefer", "preferred", "allow"].iter().any(is)
+    let is_value = |known: &&str| value.eq_ignore_ascii_case(known);
+    is_same_option(name, "sslmode") && ["prefer", "preferred", "allow"].iter().any(is_value)
 }
 
-pub(super) fn boolean(value: &str) -> Option<bool> {
+pub(super) fn parse_bool(value: &str) -> Option<bool> {
     let value = value.to_ascii_lowercase();
-    if YES.contains(&&*value) { Some(true) } else { NO.contains(&&*value).then_some(false) }
+    if TRUTHY.contains(&&*value) { Some(true) } else { FALSY.contains(&&*value).then_some(false) }
 }
 
 /// Rejects a security option of other clients that would otherwise be dropped: one with an unknown
 /// value, and a demand for GSSAPI encryption.
-pub(super) fn check_dropped(option: &str) -> Result<(), Error> {
+pub(super) fn check_dropped_option(option: &str) -> Result<(), Error> {
     let (name, value) = option.split_once('=').unwrap_or((option, ""));
     let value = value.split('#').next().unwrap_or_default().to_ascii_lowercase();
     let expected = if is_same_option(name, "gssencmode") {
         let remedy =
             "disable or prefer, since GSSAPI encryption is not supported; use sslmode=verify-full";
         Some(remedy).filter(|_| !["disable", "prefer", "allow"].contains(&&*value))
-    } else if !was_dropped(option) || opt_out(option).or(demand(option)).is_some() {
+    } else if !is_legacy_dropped(option) || parse_opt_out(option).or(parse_demand(option)).is_some()
+    {
         None
     } else if is_same_option(name, "ssl_cert_reqs") {
         Some("required, optional or none").filter(|_| !value.ends_with("optional") && value != "1")
@@ -87,17 +88,17 @@ pub(super) fn check_dropped(option: &str) -> Result<(), Error> {
 }
 
 /// Returns what is still verified if `NAME=VALUE` is an opt-out.
-pub(crate) fn opt_out(option: &str) -> Option<Verify> {
+pub(crate) fn parse_opt_out(option: &str) -> Option<Verify> {
     look_up(OPT_OUTS, option)
 }
 
 /// Returns what must be verified if `NAME=VALUE` demands verification.
-pub(crate) fn demand(option: &str) -> Option<Verify> {
+pub(crate) fn parse_demand(option: &str) -> Option<Verify> {
     look_up(DEMANDS, option)
 }
 
 /// True for the name of an option that can turn verification off.
-pub(super) fn is_about_verification(name: &str) -> bool {
+pub(super) fn is_verify_option(name: &str) -> bool {
     OPT_OUTS.iter().any(|(known, ..)| is_same_option(known, name))
 }
 
@@ -105,15 +106,15 @@ fn look_up(settings: &[Setting], option: &str) -> Option<Verify> {
     let (name, value) = option.split('#').next()?.split_once('=')?;
     let value = percent_encoding::percent_decode_str(value).decode_utf8_lossy();
     let value = value.to_ascii_lowercase().replace(' ', "");
-    let is_it =
+    let is_match =
         |(known, values, _): &&Setting| is_same_option(known, name) && values.contains(&&*value);
-    settings.iter().find(is_it).map(|(.., verify)| *verify)
+    settings.iter().find(is_match).map(|(.., verify)| *verify)
 }
 
 /// True for an option that earlier releases dropped.
-pub(super) fn was_dropped(option: &str) -> bool {
+pub(super) fn is_legacy_dropped(option: &str) -> bool {
     let name = option.split('=').next().unwrap_or_default();
-    ONCE_DROPPED.iter().any(|dropped| is_same_option(dropped, name))
+    LEGACY_DROPPED.iter().any(|dropped| is_same_option(dropped, name))
 }
 
 /// True if a text has the fragment `#insecure`. A fallback appends its prefix to it.
@@ -130,24 +131,24 @@ pub(super) fn is_redis_with_tls(scheme: &str) -> bool {
 impl<'a> Url<'a> {
     /// Returns the opt-out that verifies least, as written, unless a demand cancels it.
     pub(crate) fn opt_out(&self) -> Option<(Verify, &'a str)> {
-        let is_marked = is_redis_with_tls(self.scheme_name())
-            && [self.place].into_iter().chain(self.query).any(has_insecure_mark);
-        let options = self.options().filter_map(|option| Some((opt_out(option)?, option)));
-        let all = options.chain(is_marked.then_some((Verify::Nothing, "#insecure")));
-        let least = self.options().filter_map(demand).max().unwrap_or(Verify::Nothing);
-        all.filter(|(verify, _)| !self.is_local() && *verify >= least).min()
+        let is_insecure = is_redis_with_tls(self.scheme_name())
+            && [self.address].into_iter().chain(self.query).any(has_insecure_mark);
+        let options = self.options().filter_map(|option| Some((parse_opt_out(option)?, option)));
+        let all = options.chain(is_insecure.then_some((Verify::Nothing, "#insecure")));
+        let required = self.options().filter_map(parse_demand).max().unwrap_or(Verify::Nothing);
+        all.filter(|(verify, _)| !self.is_local() && *verify >= required).min()
     }
 
     /// Returns how to turn TLS on, if the URL leaves it off.
     pub(crate) fn missing_tls(&self) -> Option<&'static str> {
         let (scheme, name) = (self.scheme()?, self.scheme_name());
-        let turns_on = |option: &str| {
+        let enables_tls = |option: &str| {
             let (name, value) = option.split_once('=').unwrap_or_default();
-            let is = |known| is_same_option(known, name);
-            let is_off = ["off", "false", "0", "disable", "disabled"];
-            (["tls", "ssl", "sslmode"].into_iter().any(is)
-                || scheme == Scheme::MySql && (is("sslaccept") || is("require_ssl")))
-                && !is_off.contains(&&*value.to_ascii_lowercase())
+            let is_name = |known| is_same_option(known, name);
+            let off_values = ["off", "false", "0", "disable", "disabled"];
+            (["tls", "ssl", "sslmode"].into_iter().any(is_name)
+                || scheme == Scheme::MySql && (is_name("sslaccept") || is_name("require_ssl")))
+                && !off_values.contains(&&*value.to_ascii_lowercase())
         };
         let is_http = |endpoint: &str| {
             percent_encoding::percent_decode_str(endpoint)
@@ -161,7 +162,7 @@ impl<'a> Url<'a> {
             _ if name.ends_with("+tls") || is_redis_with_tls(name) => None,
             Scheme::Redlock => Some("write redlocks://"),
             _ if scheme.is_redis() => Some("write rediss://"),
-            _ if self.options().any(turns_on) => None,
+            _ if self.options().any(enables_tls) => None,
             Scheme::Postgres => Some("write postgres+tls://"),
             Scheme::MySql => Some("write mysql+tls://"),
             Scheme::Etcd => Some("write etcd+tls://"),
@@ -196,7 +197,7 @@ mod tests {
     use crate::url::clean_url;
 
     #[test]
-    fn only_a_written_opt_out_counts_and_only_as_far_as_it_goes() {
+    fn only_explicit_opt_outs_weaken_verification() {
         for (url, expected) in [
             ("rediss://h?ssl_cert_reqs=CERT_NONE", Some(Verify::Nothing)),
             ("rediss://h?ssl_check_hostname=False", Some(Verify::Chain)),
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn an_opt_out_leaves_the_identity_of_a_store_as_released_versions_have_it() {
+    fn opt_out_keeps_identity_of_released_versions() {
         for (url, identity) in [
             ("rediss://:p@h?ssl_cert_reqs=none", "rediss://h:6379/0"),
             ("rediss://h/1?skip_verify=true&prefix=x", "rediss://h:6379/1?prefix=x"),
@@ -239,8 +240,8 @@ mod tests {
     }
 
     #[test]
-    fn an_opt_out_without_tls_warns_that_nothing_is_encrypted() {
-        for (url, words) in [
+    fn opt_out_without_tls_warns_of_no_encryption() {
+        for (url, expected) in [
             ("postgresql://h/d?ssl_check_hostname=false", "write postgres+tls://"),
             ("postgres://h/d?sslaccept=accept_invalid_certs", "write postgres+tls://"),
             ("postgres://h/d?sslmode=disable&skip_verify=true", "write postgres+tls://"),
@@ -255,7 +256,7 @@ mod tests {
             ("rediss://h#insecure", "is not verified"),
         ] {
             let warning = Url::parse(&clean_url(url).unwrap()).tls_warning().unwrap();
-            assert!(warning.contains(words), "{url}: {warning}");
+            assert!(warning.contains(expected), "{url}: {warning}");
         }
     }
 }

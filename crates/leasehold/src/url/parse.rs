@@ -36,7 +36,7 @@ pub struct Url<'a> {
     /// `USER:PASSWORD`, or `USER`.
     pub(crate) login: Option<&'a str>,
     /// The hosts and the path.
-    pub(crate) place: &'a str,
+    pub(crate) address: &'a str,
     /// Everything after the `?`.
     pub(crate) query: Option<&'a str>,
 }
@@ -45,11 +45,11 @@ impl<'a> Url<'a> {
     /// Splits a URL that [`clean_url`](super::clean_url) has returned. It never fails: the engine
     /// validates the parts when it connects.
     pub fn parse(url: &'a str) -> Url<'a> {
-        Url::with_options(url, &LOGIN_OPTIONS)
+        Url::parse_with_options(url, &LOGIN_OPTIONS)
     }
 
     /// Splits a URL in which an `@` in the value of a `known` option does not end a password.
-    pub(super) fn with_options(url: &'a str, known: &[&str]) -> Url<'a> {
+    pub(super) fn parse_with_options(url: &'a str, known: &[&str]) -> Url<'a> {
         let colon = url.find(':').map_or(0, |at| at + 1);
         let slashes = if url[colon..].starts_with("//") { 2 } else { 0 };
         let (head, tail) = url.split_at(colon + slashes);
@@ -60,13 +60,13 @@ impl<'a> Url<'a> {
     /// Splits the tail, with the login ending at the `@` at this index.
     pub(super) fn split_at(self, at: Option<usize>) -> Url<'a> {
         let rest = &self.tail[at.map_or(0, |at| at + 1)..];
-        let (place, query) = rest.split_once('?').map_or((rest, None), |(a, b)| (a, Some(b)));
-        Url { login: at.map(|at| &self.tail[..at]), place, query, ..self }
+        let (address, query) = rest.split_once('?').map_or((rest, None), |(a, b)| (a, Some(b)));
+        Url { login: at.map(|at| &self.tail[..at]), address, query, ..self }
     }
 
     /// Returns the kind of store, or `None` for an unknown scheme.
     pub fn scheme(&self) -> Option<Scheme> {
-        Scheme::named(self.scheme_name())
+        Scheme::from_name(self.scheme_name())
     }
 
     /// Returns the text before the first colon. In a malformed URL, it may be part of a password.
@@ -92,12 +92,12 @@ impl<'a> Url<'a> {
 
     /// Returns `HOST:PORT,HOST:PORT`, a bucket or a namespace. It may be empty.
     pub fn hosts(&self) -> &'a str {
-        self.place.split('/').next().filter(|_| !self.is_local()).unwrap_or_default()
+        self.address.split('/').next().filter(|_| !self.is_local()).unwrap_or_default()
     }
 
     /// Returns the path with its leading slash, or the file of a `sqlite:` URL. It may be empty.
     pub fn path(&self) -> &'a str {
-        let path = &self.place[self.hosts().len()..];
+        let path = &self.address[self.hosts().len()..];
         from_drive(path).filter(|_| places::HAS_DRIVES && self.is_local()).unwrap_or(path)
     }
 
@@ -136,11 +136,11 @@ fn login_end(tail: &str, known: &[&str]) -> Option<usize> {
 
 /// True if two option names differ only in letter case, `-` and `_`, as `sslMode` and `ssl-mode`
 /// do.
-pub(crate) fn is_same_option(one: &str, other: &str) -> bool {
+pub(crate) fn is_same_option(left: &str, right: &str) -> bool {
     fn letters(name: &str) -> impl Iterator<Item = char> {
         name.chars().filter(|c| !matches!(c, '-' | '_')).map(|c| c.to_ascii_lowercase())
     }
-    letters(one).eq(letters(other))
+    letters(left).eq(letters(right))
 }
 
 /// Returns the path from its drive letter on, if it has one: `/C:/a` is how URLs write `C:/a`.

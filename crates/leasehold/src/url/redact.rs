@@ -37,7 +37,7 @@ impl Url<'_> {
             _ => "the store",
         };
         // A PostgreSQL URL may have its host in an option.
-        format!("{kind} at {}", host.or(url.option("host")).unwrap_or(url.place))
+        format!("{kind} at {}", host.or(url.option("host")).unwrap_or(url.address))
     }
 
     /// Returns whether there is a login, and the text after it that is safe to show.
@@ -48,8 +48,9 @@ impl Url<'_> {
         }
         let rest = self.without_secrets();
         // If the login is absent or has unescaped characters, any later `@` may end a password.
-        let is_certain = self.is_local() || self.login.is_some_and(|it| !it.contains(['/', '?']));
-        match rest.rsplit_once('@').filter(|_| !is_certain) {
+        let is_unambiguous =
+            self.is_local() || self.login.is_some_and(|it| !it.contains(['/', '?']));
+        match rest.rsplit_once('@').filter(|_| !is_unambiguous) {
             Some((_, rest)) => (true, rest.to_owned()),
             None => (self.login.is_some(), rest),
         }
@@ -64,13 +65,13 @@ impl Url<'_> {
             !["user", "password"].iter().any(|secret| name.ends_with(secret))
         };
         let options = self.query.iter().flat_map(|query| query.split('&'));
-        with_options(self.place, &options.filter(is_harmless).collect::<Vec<_>>())
+        with_options(self.address, &options.filter(is_harmless).collect::<Vec<_>>())
     }
 }
 
 /// Appends options to a URL that has none.
-pub(crate) fn with_options(place: &str, options: &[&str]) -> String {
-    if options.is_empty() { place.to_owned() } else { format!("{place}?{}", options.join("&")) }
+pub(crate) fn with_options(base: &str, options: &[&str]) -> String {
+    if options.is_empty() { base.to_owned() } else { format!("{base}?{}", options.join("&")) }
 }
 
 impl fmt::Debug for Url<'_> {
@@ -85,7 +86,7 @@ mod tests {
     use crate::url::clean_url;
 
     #[test]
-    fn no_part_of_a_password_is_shown() {
+    fn no_part_of_password_is_shown() {
         let forms = [
             "redis://u:PW@h/0",
             "rediss+cluster://:PW@a,b?prefix=x",
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn all_but_the_login_is_shown() {
+    fn only_login_is_redacted() {
         for (url, redacted, title) in [
             ("redis://h:1/0", "redis://h:1/0", "Redis at h:1"),
             ("redis://u:p@h?prefix=a@b", "redis://…@h?prefix=a@b", "Redis at h"),

@@ -32,7 +32,7 @@ pub enum Scheme {
 
 impl Scheme {
     /// Looks up a scheme name that [`clean_url`](super::clean_url) has normalized.
-    pub(super) fn named(name: &str) -> Option<Scheme> {
+    pub(super) fn from_name(name: &str) -> Option<Scheme> {
         Some(match name {
             "memory" => Scheme::Memory,
             "sqlite" => Scheme::Sqlite,

@@ -1,7 +1,7 @@
 //! The decoded settings in the URL of a database: login, hosts, options and TLS.
 
 use super::clean::clean_url;
-use super::opt_out::{demand, is_preference, opt_out, was_dropped};
+use super::opt_out::{is_legacy_dropped, is_prefer_tls, parse_demand, parse_opt_out};
 use super::parse::{Url, is_same_option};
 use crate::error::Error;
 use crate::net::Verify;
@@ -22,7 +22,7 @@ pub(crate) struct StoreUrl {
     /// The options that the store supports.
     options: BTreeMap<String, String>,
     /// All other options, as `NAME=VALUE`.
-    pub(crate) others: Vec<String>,
+    pub(crate) unknown: Vec<String>,
     /// How much of the server's certificate is verified.
     pub(crate) verify: Verify,
     /// True if an opt-out also requests TLS, as `tls=skip-verify` does.
@@ -32,7 +32,7 @@ pub(crate) struct StoreUrl {
 }
 
 /// The options that name certificate and key files.
-const CERTIFICATES: [&str; 9] =
+const CERT_OPTIONS: [&str; 9] =
     ["ca", "cert", "key", "ssl-ca", "ssl-cert", "ssl-key", "sslrootcert", "sslcert", "sslkey"];
 
 impl StoreUrl {
@@ -40,10 +40,10 @@ impl StoreUrl {
     ///
     /// # Errors
     /// Config, for an option that is given twice or is not UTF-8.
-    pub(crate) fn split(url: &str, own: &[&str]) -> Result<StoreUrl, Error> {
+    pub(crate) fn parse(url: &str, supported: &[&str]) -> Result<StoreUrl, Error> {
         let url = clean_url(url)?;
-        let url = Url::with_options(&url, own);
-        let mut split = StoreUrl {
+        let url = Url::parse_with_options(&url, supported);
+        let mut parsed = StoreUrl {
             scheme: url.scheme_name().to_owned(),
             login: url.user_and_password().map(|(user, it)| (user.into(), it.map(Into::into))),
             verify: url.opt_out().map_or(Verify::All, |(verify, _)| verify),
@@ -53,40 +53,41 @@ impl StoreUrl {
         };
         for option in url.options() {
             let (name, value) = option.split_once('=').unwrap_or((option, ""));
-            if opt_out(option).is_some() {
-                let is = |known| is_same_option(known, name);
+            if parse_opt_out(option).is_some() {
+                let is_name = |known| is_same_option(known, name);
                 // Prisma encrypts a connection to MySQL once `sslaccept` is there.
-                split.implies_tls |= ["tls", "ssl", "sslmode"].into_iter().any(is)
-                    || is("sslaccept") && url.scheme() == Some(super::Scheme::MySql);
+                parsed.implies_tls |= ["tls", "ssl", "sslmode"].into_iter().any(is_name)
+                    || is_name("sslaccept") && url.scheme() == Some(super::Scheme::MySql);
                 continue;
             }
             let is_sql =
                 matches!(url.scheme(), Some(super::Scheme::MySql | super::Scheme::Postgres));
             // The second spelling is that of Go's MySQL driver.
-            if is_sql && (is_preference(option) || option.eq_ignore_ascii_case("tls=preferred")) {
-                split.prefers_tls = true;
+            if is_sql && (is_prefer_tls(option) || option.eq_ignore_ascii_case("tls=preferred")) {
+                parsed.prefers_tls = true;
                 continue;
             }
-            if was_dropped(option) && demand(option).is_some() {
+            if is_legacy_dropped(option) && parse_demand(option).is_some() {
                 continue;
             }
-            let Some(name) = own.iter().copied().find(|known| is_same_option(known, name)) else {
-                split.others.push(option.to_owned());
+            let Some(name) = supported.iter().copied().find(|known| is_same_option(known, name))
+            else {
+                parsed.unknown.push(option.to_owned());
                 continue;
             };
-            let value = decoded(value).ok_or_else(|| {
+            let value = decode(value).ok_or_else(|| {
                 Error::config(format!("the option {name} of the URL is not UTF-8"))
             })?;
-            match split.options.get_mut(name) {
+            match parsed.options.get_mut(name) {
                 // This is how SQLAlchemy lists several hosts.
                 Some(hosts) if name == "host" => *hosts = format!("{hosts},{value}"),
                 Some(_) => return Err(Error::config(format!("the option {name} is given twice"))),
                 None => {
-                    split.options.insert(name.to_owned(), value);
+                    parsed.options.insert(name.to_owned(), value);
                 }
             }
         }
-        Ok(split)
+        Ok(parsed)
     }
 
     /// The user's name and password, still encoded.
@@ -96,8 +97,8 @@ impl StoreUrl {
 
     /// Rejects an unknown option, which may be a typo that selects other locks. `known` lists the
     /// valid options for the error message.
-    pub(crate) fn refuse_others(&self, known: &str) -> Result<(), Error> {
-        match self.others.first() {
+    pub(crate) fn reject_unknown(&self, known: &str) -> Result<(), Error> {
+        match self.unknown.first() {
             Some(option) => Err(unknown_option(option, known)),
             None => Ok(()),
         }
@@ -107,17 +108,17 @@ impl StoreUrl {
     ///
     /// # Errors
     /// Config, for certificates that would not be used.
-    pub(crate) fn wants_tls(&self, asked: bool) -> Result<bool, Error> {
+    pub(crate) fn wants_tls(&self, requested: bool) -> Result<bool, Error> {
         let is_on = self.is_on("tls")? | self.is_on("ssl")?;
-        let encrypted = is_on || asked || self.implies_tls || self.scheme.ends_with("+tls");
-        if let Some(name) = CERTIFICATES.iter().find(|name| !encrypted && self.get(name).is_some())
+        let encrypted = is_on || requested || self.implies_tls || self.scheme.ends_with("+tls");
+        if let Some(name) = CERT_OPTIONS.iter().find(|name| !encrypted && self.get(name).is_some())
         {
             let scheme = self.scheme.replace("postgresql", "postgres");
             return Err(Error::config(format!(
                 "the option {name} needs TLS: write {scheme}+tls://"
             )));
         }
-        if self.certificate().is_none()
+        if self.client_cert().is_none()
             && ["cert", "key", "sslcert", "sslkey", "ssl-cert", "ssl-key"]
                 .iter()
                 .any(|name| self.get(name).is_some())
@@ -142,7 +143,7 @@ impl StoreUrl {
     }
 
     /// True if the scheme or an option says whether to use TLS.
-    pub(crate) fn decides_tls(&self) -> bool {
+    pub(crate) fn specifies_tls(&self) -> bool {
         let has_option = ["tls", "ssl", "sslmode"].iter().any(|name| self.get(name).is_some());
         has_option || self.prefers_tls || self.implies_tls || self.scheme.ends_with("+tls")
     }
@@ -160,19 +161,19 @@ impl StoreUrl {
     /// Returns the path of the CA file, if any. PostgreSQL and MySQL clients use other option
     /// names.
     #[cfg(feature = "tls")]
-    pub(crate) fn roots(&self) -> Option<&str> {
+    pub(crate) fn ca_file(&self) -> Option<&str> {
         ["ca", "sslrootcert", "ssl-ca"].iter().find_map(|name| self.get(name))
     }
 
     /// The files of the client's certificate and of its key.
-    pub(crate) fn certificate(&self) -> Option<(&str, &str)> {
-        let either = |names: [&str; 3]| names.iter().find_map(|name| self.get(name));
-        either(["cert", "sslcert", "ssl-cert"]).zip(either(["key", "sslkey", "ssl-key"]))
+    pub(crate) fn client_cert(&self) -> Option<(&str, &str)> {
+        let any_of = |names: [&str; 3]| names.iter().find_map(|name| self.get(name));
+        any_of(["cert", "sslcert", "ssl-cert"]).zip(any_of(["key", "sslkey", "ssl-key"]))
     }
 }
 
 /// Decodes a part of a URL. `None` if it is not UTF-8.
-pub(crate) fn decoded(text: &str) -> Option<String> {
+pub(crate) fn decode(text: &str) -> Option<String> {
     Some(percent_decode_str(text).decode_utf8().ok()?.into_owned())
 }
 
@@ -209,7 +210,7 @@ pub(crate) fn host_and_port(text: &str) -> Option<(&str, Option<u16>)> {
 }
 
 /// Formats `HOST:PORT`, with brackets around an IPv6 address.
-pub(crate) fn place(name: &str, port: u16) -> String {
+pub(crate) fn format_address(name: &str, port: u16) -> String {
     if name.contains(':') { format!("[{name}]:{port}") } else { format!("{name}:{port}") }
 }
 
@@ -218,8 +219,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_options_of_a_store_are_taken_out_and_all_others_stay() {
-        let url = StoreUrl::split(
+    fn known_options_are_separated_from_unknown() {
+        let url = StoreUrl::parse(
             "postgres://u:p@h1,h2/db?schema=a%20b&nope=3&ca=x",
             &["schema", "ca", "key"],
         )
@@ -230,26 +231,27 @@ mod tests {
             (url.get("schema"), url.get("ca"), url.get("key")),
             (Some("a b"), Some("x"), None)
         );
-        let refused = unknown_option(&url.others[0], "schema").to_string();
-        assert_eq!(refused, "the option \"nope\" of the URL is not known; known are schema");
-        assert!(StoreUrl::split("postgres://h?ca=1&ca=2", &["ca"]).is_err());
+        let message = unknown_option(&url.unknown[0], "schema").to_string();
+        assert_eq!(message, "the option \"nope\" of the URL is not known; known are schema");
+        assert!(StoreUrl::parse("postgres://h?ca=1&ca=2", &["ca"]).is_err());
     }
 
     #[test]
-    fn other_spellings_of_an_option_are_the_same_option() {
-        let own = &["ssl-mode", "host"];
+    fn option_names_ignore_case_and_separators() {
+        let supported = &["ssl-mode", "host"];
         for name in ["sslmode", "SSL_MODE", "sslMode"] {
-            let url = StoreUrl::split(&format!("mysql://h/app?{name}=REQUIRED"), own).unwrap();
+            let url =
+                StoreUrl::parse(&format!("mysql://h/app?{name}=REQUIRED"), supported).unwrap();
             assert_eq!(url.get("ssl-mode"), Some("REQUIRED"), "{name}");
         }
-        let url = StoreUrl::split("postgres:///app?host=a:1&host=b:2", own).unwrap();
+        let url = StoreUrl::parse("postgres:///app?host=a:1&host=b:2", supported).unwrap();
         assert_eq!(url.get("host"), Some("a:1,b:2"));
     }
 
     #[test]
-    fn tls_is_asked_for_as_other_clients_do() {
+    fn tls_options_of_other_clients_are_accepted() {
         let wants = |option: &str| {
-            let url = StoreUrl::split(&format!("mysql://h/app?{option}"), &["tls", "ssl"]);
+            let url = StoreUrl::parse(&format!("mysql://h/app?{option}"), &["tls", "ssl"]);
             url.unwrap().wants_tls(false)
         };
         for option in ["tls=on", "tls=true", "ssl=require", "ssl={\"rejectUnauthorized\": true}"] {
@@ -262,22 +264,22 @@ mod tests {
     }
 
     #[test]
-    fn a_password_may_have_characters_that_need_an_escape_elsewhere() {
+    fn password_may_contain_unescaped_characters() {
         for password in ["p@ss", "p/ss", "p?ss", "p/s@s", "p%40ss", "p#ss", "p:ss"] {
             let url =
-                StoreUrl::split(&format!("etcd://app:{password}@h:1/x?prefix=a"), &["prefix"]);
+                StoreUrl::parse(&format!("etcd://app:{password}@h:1/x?prefix=a"), &["prefix"]);
             let url = url.unwrap();
             assert_eq!(url.login(), Some(("app", Some(password))));
             assert_eq!((&*url.hosts, &*url.path, url.get("prefix")), ("h:1", "/x", Some("a")));
         }
-        let url = StoreUrl::split("etcd://h:1?prefix=a@b", &["prefix"]).unwrap();
+        let url = StoreUrl::parse("etcd://h:1?prefix=a@b", &["prefix"]).unwrap();
         assert_eq!((url.login(), &*url.hosts, url.get("prefix")), (None, "h:1", Some("a@b")));
-        let url = StoreUrl::split("etcd://h:1/?x=1&Prefix=a@b", &["x", "prefix"]).unwrap();
+        let url = StoreUrl::parse("etcd://h:1/?x=1&Prefix=a@b", &["x", "prefix"]).unwrap();
         assert_eq!((url.login(), &*url.hosts, url.get("prefix")), (None, "h:1", Some("a@b")));
     }
 
     #[test]
-    fn what_is_no_host_is_not_taken_for_one() {
+    fn invalid_host_is_rejected() {
         assert_eq!(host_and_port("h:1"), Some(("h", Some(1))));
         assert_eq!(host_and_port("[::1]:2"), Some(("::1", Some(2))));
         assert_eq!(host_and_port("::1"), Some(("::1", None)));

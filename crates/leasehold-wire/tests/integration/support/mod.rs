@@ -9,13 +9,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// How long a test waits for an expected reply or message.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A server that is killed when this is dropped.
 pub struct Server {
     _process: RedisServer,
     pub port: u16,
-    bus: u16,
+    bus_port: u16,
 }
 
 impl Server {
@@ -36,28 +36,28 @@ impl Server {
     /// Another node of the same Cluster, without slots.
     pub fn start_second_node(&self) -> Server {
         let second = Server::start_node();
-        let [port, bus] = [self.port, self.bus].map(|port| port.to_string());
+        let [port, bus_port] = [self.port, self.bus_port].map(|port| port.to_string());
         let mut connection = second.connect();
-        assert_eq!(connection.send(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus]), Reply::Ok);
+        assert_eq!(connection.send(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus_port]), Reply::Ok);
         connection.wait_for(&["CLUSTER", "INFO"], "cluster_state:ok");
         self.connect().wait_for(&["CLUSTER", "INFO"], "cluster_known_nodes:2");
         second
     }
 
     fn start_node() -> Server {
-        let bus = free_port();
-        let options = ["--cluster-enabled", "yes", "--cluster-port", &bus.to_string()];
-        Server { bus, ..Server::start_with(&options) }
+        let bus_port = free_port();
+        let options = ["--cluster-enabled", "yes", "--cluster-port", &bus_port.to_string()];
+        Server { bus_port, ..Server::start_with(&options) }
     }
 
     fn start_with(options: &[&str]) -> Server {
         let process = RedisServer::start_with(options);
-        Server { port: process.port(), _process: process, bus: 0 }
+        Server { port: process.port(), _process: process, bus_port: 0 }
     }
 
     pub fn connect(&self) -> Connection {
         let stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
-        stream.set_read_timeout(Some(PATIENCE / 4)).unwrap();
+        stream.set_read_timeout(Some(WAIT_TIMEOUT / 4)).unwrap();
         Connection { stream: BufReader::new(stream) }
     }
 }
@@ -80,27 +80,27 @@ impl Connection {
     /// Calls a script.
     pub fn try_call(&mut self, call: &Call) -> Reply {
         let count = call.keys().len().to_string();
-        let texts = call.keys().iter().chain(call.args()).map(String::as_str);
-        let words: Vec<&str> =
-            ["EVAL", call.script.source, &count].into_iter().chain(texts).collect();
-        self.send(&words)
+        let params = call.keys().iter().chain(call.args()).map(String::as_str);
+        let args: Vec<&str> =
+            ["EVAL", call.script.source, &count].into_iter().chain(params).collect();
+        self.send(&args)
     }
 
     /// Sends a command until its reply contains `text`.
-    fn wait_for(&mut self, words: &[&str], text: &str) {
-        let deadline = Instant::now() + PATIENCE;
-        while !matches!(self.send(words), Reply::Bytes(reply) if String::from_utf8_lossy(&reply).contains(text))
+    fn wait_for(&mut self, args: &[&str], text: &str) {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while !matches!(self.send(args), Reply::Bytes(reply) if String::from_utf8_lossy(&reply).contains(text))
         {
-            assert!(Instant::now() < deadline, "timed out waiting for {text} from {words:?}");
+            assert!(Instant::now() < deadline, "timed out waiting for {text} from {args:?}");
             sleep(Duration::from_millis(10));
         }
     }
 
     /// Sends a command and reads its reply.
-    pub fn send(&mut self, words: &[&str]) -> Reply {
-        let mut request = format!("*{}\r\n", words.len());
-        for word in words {
-            request += &format!("${}\r\n{word}\r\n", word.len());
+    pub fn send(&mut self, args: &[&str]) -> Reply {
+        let mut request = format!("*{}\r\n", args.len());
+        for arg in args {
+            request += &format!("${}\r\n{arg}\r\n", arg.len());
         }
         self.stream.get_mut().write_all(request.as_bytes()).unwrap();
         self.receive()

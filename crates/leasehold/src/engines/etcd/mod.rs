@@ -85,7 +85,7 @@ fn read(
     context: &Context,
     claims: &Claims,
 ) -> Result<(EtcdOpener, String), Error> {
-    let own = StoreUrl::split(url, &["prefix", "tls", "ca", "cert", "key"])?;
+    let own = StoreUrl::parse(url, &["prefix", "tls", "ca", "cert", "key"])?;
     let prefix = own.get("prefix").unwrap_or("leasehold/").to_owned();
     let inbox = inbox(&prefix, context.client);
     let inbox = WatchedInbox { key: inbox, claims: claims.clone() };

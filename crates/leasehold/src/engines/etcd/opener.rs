@@ -53,7 +53,7 @@ impl EtcdOpener {
         let servers = Servers::read(own, 2379, credentials)
             .filter(|servers| servers.path.is_empty())
             .ok_or_else(unreadable)?;
-        own.refuse_others("prefix, tls, ca, cert and key")?;
+        own.reject_unknown("prefix, tls, ca, cert and key")?;
         let encrypted = own.wants_tls(false)?;
         let (scheme, encrypt): (_, Encrypt) = if encrypted {
             ("https", with_tls(own)?)
@@ -80,10 +80,10 @@ impl EtcdOpener {
     async fn open_server(&self, host: &str) -> Result<(Session, Work), Error> {
         let (name, port) = host_and_port(host);
         let addresses =
-            dial::addresses(name, port).await.map_err(|error| dial::failed(host, error))?;
+            dial::resolve(name, port).await.map_err(|error| dial::connect_error(host, error))?;
         let attempts = addresses.into_iter().map(|address| self.open_at(host, address));
         let none = || Err(Error::unavailable(format!("the host {name} has no address")));
-        dial::first(&self.world, attempts).await.unwrap_or_else(none)
+        dial::first_success(&self.world, attempts).await.unwrap_or_else(none)
     }
 
     async fn open_at(&self, host: &str, address: SocketAddr) -> Result<(Session, Work), Error> {
@@ -91,11 +91,11 @@ impl EtcdOpener {
         let unreachable = |error: tonic::transport::Error| {
             #[cfg(feature = "tls")]
             if self.scheme == "https"
-                && let Some(failed) = crate::net::tls::failed(host, "etcd://", &error)
+                && let Some(failed) = crate::net::tls::handshake_error(host, "etcd://", &error)
             {
                 return failed;
             }
-            dial::failed(host, dial::root_cause(&error))
+            dial::connect_error(host, dial::root_cause(&error))
         };
         let channel = server.connect_with_connector(Dialer(address)).await.map_err(unreachable)?;
         let opened = Session::new(EtcdChannel::Grpc(channel), self.servers.login.clone()).await;
@@ -168,7 +168,7 @@ impl Opener for EtcdOpener {
             return self.open_simulated(pool).await;
         }
         let open = |which: usize| self.open_server(&self.servers.hosts[which]);
-        self.servers.login.source.judge(self.servers.first(&self.world, open).await)
+        self.servers.login.source.on_login(self.servers.first(&self.world, open).await)
     }
 
     fn place(&self) -> String {
@@ -195,12 +195,13 @@ fn unreadable() -> Error {
 
 #[cfg(feature = "tls")]
 fn with_tls(own: &StoreUrl) -> Result<Encrypt, Error> {
-    use crate::net::tls::{read, verifier};
+    use crate::net::tls::{build_verifier, read_file};
     use tonic::transport::{ClientTlsConfig, Identity};
-    let verifier = verifier(own.roots().into(), own.verify, None)?;
+    let verifier = build_verifier(own.ca_file().into(), own.verify, None)?;
     let mut config = ClientTlsConfig::new();
     if let Some((certificate, key)) = own.get("cert").zip(own.get("key")) {
-        let (certificate, key) = (read("certificates", certificate)?, read("private key", key)?);
+        let (certificate, key) =
+            (read_file("certificates", certificate)?, read_file("private key", key)?);
         config = config.identity(Identity::from_pem(certificate, key));
     }
     Ok(Box::new(move |endpoint, name| {

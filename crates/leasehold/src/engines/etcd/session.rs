@@ -64,7 +64,7 @@ impl Session {
     /// A new password invalidates the token at once, perhaps before the provider has the password.
     async fn log_in_again(&self) -> Result<AuthToken, Status> {
         let token = self.log_in().await;
-        let judged = self.login.source.judge(token.clone().map_err(explain));
+        let judged = self.login.source.on_login(token.clone().map_err(explain));
         token.map_err(|status| {
             let is_refusal = explain(status.clone()).kind() == ErrorKind::Permission;
             let may_pass = judged.is_err_and(|error| error.kind() == ErrorKind::Unavailable);

@@ -49,7 +49,7 @@ impl Api {
     ) -> Result<ApiReply, Error> {
         let response = self.open(method, path, body).await?;
         let status = response.status();
-        let lost = |error: reqwest::Error| self.http.unanswered(self.place(), &error);
+        let lost = |error: reqwest::Error| self.http.request_error(self.place(), &error);
         let text = response.bytes().await.map_err(lost)?;
         let answer: Value = serde_json::from_slice(&text).unwrap_or_default();
         match status {
@@ -113,8 +113,8 @@ impl Api {
             *request.body_mut() = Some(body.to_string().into());
         }
         let sent = self.http.client()?.execute(request).await;
-        let response = sent.map_err(|error| self.http.unanswered(self.place(), &*error))?;
-        self.http.note(response.status(), response.headers());
+        let response = sent.map_err(|error| self.http.request_error(self.place(), &*error))?;
+        self.http.on_response(response.status(), response.headers());
         Ok(response)
     }
 
@@ -124,8 +124,10 @@ impl Api {
         if shown.as_ref() != Some(&certificate) {
             let origin = "the output of the kubeconfig's plugin";
             let own = [&certificate, key].map(|it| Pem { text: it.0.as_bytes(), origin });
-            self.http
-                .set_trust(tls::client_config_of(self.cluster.verifier.clone(), Some(own.into()))?);
+            self.http.set_tls_config(tls::client_config_from_pem(
+                self.cluster.verifier.clone(),
+                Some(own.into()),
+            )?);
             *shown = Some(certificate);
         }
         Ok(())
@@ -145,8 +147,8 @@ impl Api {
             StatusCode::FORBIDDEN => Error::permission(format!(
                 "this user may not do that with leases in the namespace {namespace:?}: it needs the verbs get, list, watch, create, patch and delete"
             )),
-            _ if http::is_throttled(status) => http::throttled(status),
-            _ => http::unexpected(status),
+            _ if http::is_throttled(status) => http::throttled_error(status),
+            _ => http::unexpected_status(status),
         };
         let why = answer["message"].as_str().unwrap_or("no reason given");
         error.at(self.place()).caused_by(io::Error::other(why.to_owned()))

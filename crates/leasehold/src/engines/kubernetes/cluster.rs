@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::net::http::HttpRoute;
 use crate::net::tls::{self, Pem, Remedies, Roots, Verifier};
 use crate::net::{Verify, file};
-use crate::url::settings::{StoreUrl, place};
+use crate::url::settings::{StoreUrl, format_address};
 use crate::world::system::places;
 use reqwest::Url;
 use reqwest::header::{HOST, HeaderMap, HeaderValue};
@@ -73,14 +73,14 @@ const REMEDIES: Remedies = Remedies {
 
 /// Parses a URL. Fails with `Config` if it is invalid.
 pub(super) fn read(url: &str) -> Result<Address, Error> {
-    let own = StoreUrl::split(url, &["context", "kubeconfig", "in_cluster", "lease_names"])?;
+    let own = StoreUrl::parse(url, &["context", "kubeconfig", "in_cluster", "lease_names"])?;
     let is_label =
         own.hosts.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
     if !is_label || own.login().is_some() || !own.path.trim_matches('/').is_empty() {
         let why = "the URL names no namespace: write kubernetes://NAMESPACE; the server and the user come from the kubeconfig";
         return Err(Error::config(why));
     }
-    own.refuse_others("context, kubeconfig, in_cluster and lease_names")?;
+    own.reject_unknown("context, kubeconfig, in_cluster and lease_names")?;
     let lease_names = match own.get("lease_names").map(str::to_ascii_lowercase).as_deref() {
         None => None,
         Some("hashed") => Some(LeaseNames::Hashed),
@@ -130,7 +130,7 @@ impl Cluster {
         // Several files are merged, and missing ones are skipped.
         let files: Vec<PathBuf> = env::split_paths(&paths).filter(|file| file.exists()).collect();
         let pod = variable("KUBERNETES_SERVICE_HOST").zip(variable("KUBERNETES_SERVICE_PORT"));
-        let pod = pod.map(|(host, port)| place(&host, port.parse().unwrap_or(443)));
+        let pod = pod.map(|(host, port)| format_address(&host, port.parse().unwrap_or(443)));
         let has_account = account.join("token").exists() || files.is_empty();
         let prefers_pod = named.is_none() && address.context.is_none() && has_account;
         match (pod, address.in_cluster) {
@@ -158,7 +158,7 @@ impl Cluster {
         verifier: Verifier,
         credentials: UserCredentials,
     ) -> Result<Cluster, Error> {
-        let trust = tls::client_config_of(verifier.clone(), None)?;
+        let trust = tls::client_config_from_pem(verifier.clone(), None)?;
         let route = HttpRoute { remedies: &REMEDIES, ..HttpRoute::new(trust, &server) };
         let (base, namespace) = (server.clone(), String::new());
         let (headers, warnings) = (HeaderMap::new(), Vec::new());
@@ -195,7 +195,7 @@ fn in_pod(address: &Address, place: &str, account: &Path) -> Result<Cluster, Err
         namespace => namespace.to_owned(),
     };
     let roots = Pem { text: &read("ca.crt")?, origin: "the pod's ca.crt" };
-    let verifier = tls::verifier(Roots::Text(roots), address.verify, None)?;
+    let verifier = tls::build_verifier(Roots::Text(roots), address.verify, None)?;
     let credentials = UserCredentials::in_file(account.join("token"))?;
     Ok(Cluster { namespace, ..Cluster::new(format!("https://{place}"), verifier, credentials)? })
 }
@@ -243,7 +243,7 @@ fn of_context(address: &Address, context: &ContextEntries<'_>) -> Result<Cluster
     // kubectl rejects the two settings together. Here a CA means that verification is wanted.
     let is_insecure = entry.is_insecure() && authority.is_none();
     let verify = if is_insecure { Verify::Nothing } else { address.verify };
-    let verifier = tls::verifier(roots, verify, name.clone())?;
+    let verifier = tls::build_verifier(roots, verify, name.clone())?;
     let mut cluster = Cluster::new(server, verifier, context.credentials()?)?;
     (cluster.namespace, cluster.headers) =
         (address.namespace_or(namespace), context.impersonation()?);
@@ -253,7 +253,7 @@ fn of_context(address: &Address, context: &ContextEntries<'_>) -> Result<Cluster
     {
         let pem = |text| Pem { text, origin: "the kubeconfig" };
         let own = Some((pem(&certificate), pem(&key)));
-        cluster.route.trust = tls::client_config_of(cluster.verifier.clone(), own)?;
+        cluster.route.tls = tls::client_config_from_pem(cluster.verifier.clone(), own)?;
     }
     if let Some(ServerName::DnsName(name)) = name {
         cluster.ask_for(name.as_ref());

@@ -73,7 +73,7 @@ impl Lease {
 }
 
 pub(super) fn time(field: &Value) -> Option<Instant> {
-    http::stamp(DateTime::parse_from_rfc3339(field.as_str()?).ok()?.timestamp())
+    http::from_unix_secs(DateTime::parse_from_rfc3339(field.as_str()?).ok()?.timestamp())
 }
 
 /// Returns the field manager for a write, derived from its `renewTime`. Kubernetes 1.24 timestamps
@@ -167,7 +167,7 @@ mod tests {
     fn a_record_counts_until_another_client_takes_the_lease() {
         let own = Lease::read(&lease("")).unwrap();
         assert_eq!(own.record, Some(("a:b".to_owned(), String::new())));
-        assert_eq!((own.write, own.written), (7 * TOKENS, http::stamp(1_700_000_005)));
+        assert_eq!((own.write, own.written), (7 * TOKENS, http::from_unix_secs(1_700_000_005)));
         assert!(!own.is_adopted && version(own.write) == "7");
         let taken = Lease::read(&lease("pod-7_uuid")).unwrap();
         assert_eq!((taken.record, &*taken.holder), (None, "pod-7_uuid"));

@@ -243,7 +243,7 @@ impl Namespace {
     async fn write(&self, name: &ResourceName, text: &str) -> Result<Option<u64>, Error> {
         let (known, object) = (self.known.locked().get(name).cloned(), self.lease_name(name));
         let path = self.api.leases(&format!("/{object}"));
-        let fields = || with_record(name, text, known.as_ref(), self.api.http.micros());
+        let fields = || with_record(name, text, known.as_ref(), self.api.http.server_micros());
         let Some(before) = &known else {
             let mut lease = new_lease(&object);
             let fields = fields();

@@ -5,7 +5,7 @@ use crate::engines::record::statements::pasteable;
 use crate::error::Error;
 use crate::net::Verify;
 use crate::url::CredentialSource;
-use crate::url::settings::{StoreUrl, decoded, host_and_port, place, unknown_option};
+use crate::url::settings::{StoreUrl, decode, format_address, host_and_port, unknown_option};
 use mysql_async::{Conn, Opts, OptsBuilder, UrlError};
 use percent_encoding::percent_decode_str;
 use std::time::Duration;
@@ -41,13 +41,13 @@ const OPTIONS: &[&str] = &[
 impl Target {
     /// Parses a URL. Errors never include it, since it may contain a password.
     pub(super) fn read(url: &str) -> Result<Target, Error> {
-        let mut own = StoreUrl::split(url, OPTIONS)?;
+        let mut own = StoreUrl::parse(url, OPTIONS)?;
         let encrypted = own.wants_tls(wants_tls(&own)?)?;
         if own.hosts.contains(',') {
             return Err(Error::config("the URL names several servers: name only the primary"));
         }
         let (name, port) = host_and_port(&own.hosts).ok_or_else(unreadable)?;
-        let name = decoded(name).ok_or_else(unreadable)?;
+        let name = decode(name).ok_or_else(unreadable)?;
         let name = if name.is_empty() { "localhost".to_owned() } else { name };
         let port = port.unwrap_or(3306);
         let text = |encoded: &str| percent_decode_str(encoded).decode_utf8_lossy().into_owned();
@@ -56,7 +56,7 @@ impl Target {
             return Err(Error::config("the URL names no database: write mysql://HOST/DATABASE"));
         }
         let (user, password) = own.login().unwrap_or_default();
-        let others = Opts::from_url(&format!("mysql://host/?{}", own.others.join("&")));
+        let others = Opts::from_url(&format!("mysql://host/?{}", own.unknown.join("&")));
         let builder = OptsBuilder::from_opts(others.map_err(of_option)?)
             .ip_or_hostname(&*name)
             .tcp_port(port)
@@ -85,7 +85,7 @@ impl Target {
         }
         let options =
             if encrypted || prefers_tls { with_tls(builder, &own)?.into() } else { plain };
-        let place = options.socket().map_or_else(|| place(&name, port), str::to_owned);
+        let place = options.socket().map_or_else(|| format_address(&name, port), str::to_owned);
         Ok(Target {
             options,
             prefers_tls,
@@ -103,7 +103,7 @@ impl Target {
     /// Returns the driver's options with the credentials for a new connection.
     pub(super) async fn with_current_login(&self) -> Opts {
         let Some(fresh) = self.credentials.current().await else { return self.options.clone() };
-        let (user, password) = fresh.with_default(self.options.user());
+        let (user, password) = fresh.with_default_user(self.options.user());
         OptsBuilder::from_opts(self.options.clone()).user(user).pass(password).into()
     }
 
@@ -174,14 +174,14 @@ fn with_tls(builder: OptsBuilder, own: &StoreUrl) -> Result<OptsBuilder, Error> 
     use mysql_async::{ClientIdentity, SslOpts};
     use std::path::PathBuf;
 
-    let roots = match own.roots() {
+    let roots = match own.ca_file() {
         // An unusable file is reported later, once a server has been reached.
-        Some(file) => crate::net::tls::signers(file).unwrap_or_default(),
+        Some(file) => crate::net::tls::signing_certs(file).unwrap_or_default(),
         None if own.verify == Verify::Nothing => Vec::new(),
         None => crate::net::tls::system_roots(),
     };
     let roots = roots.into_iter().map(|root| root.to_vec().into()).collect();
-    let identity = own.certificate().map(|(certificate, key)| {
+    let identity = own.client_cert().map(|(certificate, key)| {
         ClientIdentity::new(PathBuf::from(certificate).into(), PathBuf::from(key).into())
     });
     let mut tls = SslOpts::default()
@@ -190,7 +190,7 @@ fn with_tls(builder: OptsBuilder, own: &StoreUrl) -> Result<OptsBuilder, Error> 
         .with_client_identity(identity);
     let mode = own.get("ssl-mode").unwrap_or_default();
     let any_host =
-        mode.replace('-', "_").eq_ignore_ascii_case("VERIFY_CA") && own.roots().is_some();
+        mode.replace('-', "_").eq_ignore_ascii_case("VERIFY_CA") && own.ca_file().is_some();
     if own.verify == Verify::Nothing {
         // The driver needs a root certificate even if it verifies nothing.
         tls = tls.with_danger_accept_invalid_certs(true).with_disable_built_in_roots(false);

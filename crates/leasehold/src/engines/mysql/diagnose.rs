@@ -19,7 +19,7 @@ pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, E
     let target = Target::read(url).map_err(|error| error.on(Mysql::NAME))?;
     let late = dial::no_connection(&target.place, ErrorKind::TimedOut);
     let name = target.database().to_owned();
-    let settings = dial::unless_stalled(world, PATIENCE, settings(target, world)).await;
+    let settings = dial::with_stall_timeout(world, PATIENCE, settings(target, world)).await;
     let (settings, tables) =
         settings.unwrap_or(Err(late)).map_err(|error| error.on(Mysql::NAME))?;
     let value = |name: &str| settings.get(name).map_or("", String::as_str);

@@ -159,7 +159,7 @@ fn is_of_tls(error: &MyError, cause: std::io::ErrorKind) -> bool {
 
 #[cfg(feature = "tls")]
 fn of_tls(error: &MyError, target: &Target) -> Error {
-    let (roots, own) = (target.url.roots(), target.url.certificate());
+    let (roots, own) = (target.url.ca_file(), target.url.client_cert());
     // The driver does not report which file is unusable.
     if let Err(unusable) = crate::net::tls::client_config(roots.into(), target.url.verify, own) {
         return unusable;
@@ -172,11 +172,11 @@ fn of_tls(error: &MyError, target: &Target) -> Error {
             "no TLS with {place}: a client certificate must be X.509 version 3, and the CA file must contain the server certificate's issuer"
         ));
     }
-    if roots.is_some() && crate::net::tls::has_other_form(error) {
+    if roots.is_some() && crate::net::tls::is_unsupported_cert(error) {
         return Error::config(format!(
             "no TLS with {place}: its certificate must be X.509 version 3, and not self-signed"
         ));
     }
     let host = "accept any name with ca=FILE&ssl-mode=VERIFY_CA";
-    crate::net::tls::refused(&Remedies { host, ..Remedies::IN_URL }, place, error)
+    crate::net::tls::rejection_error(&Remedies { host, ..Remedies::IN_URL }, place, error)
 }

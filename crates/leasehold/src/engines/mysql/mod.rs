@@ -246,7 +246,7 @@ impl Opener for Door {
     type Session = Session;
 
     async fn open(self: &Arc<Self>) -> Result<(Session, Work), Error> {
-        let (conn, set_up) = self.target.credentials.judge(self.connect().await)?;
+        let (conn, set_up) = self.target.credentials.on_login(self.connect().await)?;
         Ok(Session::new(conn, set_up, &self.world))
     }
 
@@ -277,8 +277,8 @@ impl Door {
     /// that grants the user its privileges.
     async fn connect(&self) -> Result<(Conn, String), Error> {
         let (options, place) = (&self.target.with_current_login().await, &self.target.place);
-        let addresses = dial::addresses(options.ip_or_hostname(), options.tcp_port()).await;
-        let addresses = addresses.map_err(|error| dial::failed(place, error))?;
+        let addresses = dial::resolve(options.ip_or_hostname(), options.tcp_port()).await;
+        let addresses = addresses.map_err(|error| dial::connect_error(place, error))?;
         let attempts = addresses.into_iter().map(|address| async move {
             let options = OptsBuilder::from_opts(options.clone());
             let options = options.resolved_ips(Some(vec![address.ip()]));
@@ -295,7 +295,7 @@ impl Door {
             self.prepare(&mut conn, &set_up).await.map_err(|error| error.at(place))?;
             Ok((conn, set_up))
         });
-        let connected = dial::first(&self.world, attempts).await;
+        let connected = dial::first_success(&self.world, attempts).await;
         connected.unwrap_or_else(|| Err(dial::no_connection(place, IoErrorKind::NotFound)))
     }
 

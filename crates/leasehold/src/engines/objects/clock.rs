@@ -34,7 +34,7 @@ pub(super) async fn read(bucket: &Bucket, etags: EtagForm) -> Result<Option<Inst
         written => written?,
     }
     let found = get().await.map_err(explain)?;
-    let stamp = http::stamp(found.meta.last_modified.timestamp());
+    let stamp = http::from_unix_secs(found.meta.last_modified.timestamp());
     // Read the response to its end, so that the connection can be reused.
     found.bytes().await.map_err(explain)?;
     Ok(stamp)

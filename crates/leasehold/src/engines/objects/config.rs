@@ -5,7 +5,7 @@ use super::transport::Transport;
 use crate::error::Error;
 use crate::net::http::{self, Http, HttpRoute};
 use crate::url::Url;
-use crate::url::settings::{StoreUrl, decoded};
+use crate::url::settings::{StoreUrl, decode};
 use crate::world::World;
 use object_store::ObjectStore;
 use object_store::path::Path;
@@ -41,7 +41,7 @@ enum Cloud {
 
 /// Returns the address and the options of a URL. Fails with `Config` if it is invalid.
 pub(super) fn read(url: &str) -> Result<(Address, StoreUrl), Error> {
-    let own = StoreUrl::split(url, &OPTIONS)?;
+    let own = StoreUrl::parse(url, &OPTIONS)?;
     let cloud = match Url::parse(url).scheme_name() {
         "s3" => Cloud::S3,
         "gs" => Cloud::Google,
@@ -59,11 +59,11 @@ pub(super) fn read(url: &str) -> Result<(Address, StoreUrl), Error> {
     let is_name = |name: &str| {
         !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
     };
-    let prefix = decoded(&own.path).filter(|_| is_name(&own.hosts));
+    let prefix = decode(&own.path).filter(|_| is_name(&own.hosts));
     let Some(prefix) = prefix else {
         return Err(Error::config(format!("the URL names no bucket: write {form}")));
     };
-    own.refuse_others("endpoint, region, credentials, profile, account and ca")?;
+    own.reject_unknown("endpoint, region, credentials, profile, account and ca")?;
     let endpoint = own.get("endpoint").map(|endpoint| match endpoint.contains("://") {
         true => endpoint.to_owned(),
         false => format!("https://{endpoint}"),
@@ -86,7 +86,7 @@ impl Bucket {
             Error::config("the prefix in the URL is not valid in an object name").caused_by(error)
         })?;
         let is_encrypted = address.endpoint.as_ref().is_none_or(|url| !url.starts_with("http://"));
-        let trust = http::trust(own.get("ca"), own.verify, is_encrypted)?;
+        let trust = http::tls_config(own.get("ca"), own.verify, is_encrypted)?;
         let endpoint = address.endpoint.as_deref();
         let http = Arc::new(Http::new(HttpRoute::new(trust, endpoint.unwrap_or_default()), world)?);
         let opening = Opening { url: &own, endpoint, transport: Transport::new(Arc::clone(&http)) };

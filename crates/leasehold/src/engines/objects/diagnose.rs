@@ -27,7 +27,7 @@ pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, E
         "two processes cannot both take a lock",
         "the store refuses to replace an object that has changed",
     );
-    let differ = Duration::from_micros(bucket.http.micros().abs_diff(world.wall_micros()));
+    let differ = Duration::from_micros(bucket.http.server_micros().abs_diff(world.wall_micros()));
     let seen = format!("this host's clock and the store's differ by about {} s", differ.as_secs());
     let clock = if differ < WORRYING {
         Finding::ok("objects.clock", "the clock of this host is right", seen)

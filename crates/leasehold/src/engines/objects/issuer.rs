@@ -58,9 +58,9 @@ impl Issuer {
         };
         let response = match self.http.pool().call(request).await {
             Ok(response) => response,
-            Err(_) if is_metadata => return Err(without_credentials(self.http.has_answered())),
+            Err(_) if is_metadata => return Err(without_credentials(self.http.has_responded())),
             Err(error) => {
-                let error = self.http.unanswered(&place, &*error);
+                let error = self.http.request_error(&place, &*error);
                 return Err(Error::new(
                     error.kind(),
                     format!("no credentials from {place}: {error:?}"),
@@ -74,7 +74,7 @@ impl Issuer {
         let body = response.into_body().bytes().await.unwrap_or_default();
         let body = String::from_utf8_lossy(&body);
         if is_metadata && !may_pass(status, &body) {
-            return Err(without_credentials(self.http.has_answered()));
+            return Err(without_credentials(self.http.has_responded()));
         }
         Err(refusal(&place, status, &body))
     }

@@ -58,7 +58,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     let bucket = Bucket::new(url, &context.world).map_err(failed)?;
     let probe = bucket.probe(&context.world);
     let (http, read_only) = (Arc::clone(&bucket.http), context.events.is_read_only());
-    let etags = http::open(&context.world, move || http.has_answered(), async move {
+    let etags = http::open(&context.world, move || http.has_responded(), async move {
         if read_only { probe.check_access().await } else { probe.result().await }
     })
     .await;
@@ -145,8 +145,10 @@ impl Objects {
     async fn put(&self, name: &ResourceName, text: &str) -> Result<Option<u64>, Error> {
         let known = self.known(name);
         // If an object is deleted by hand, the clock keeps the tokens increasing.
-        let next =
-            known.as_ref().map_or(0, |known| known.write + TOKENS).max(self.bucket.http.micros());
+        let next = known
+            .as_ref()
+            .map_or(0, |known| known.write + TOKENS)
+            .max(self.bucket.http.server_micros());
         let mut content = format!("{next:016x} {:016x}\n", self.world.random());
         if !text.is_empty() {
             content += &format!("{name}\n{text}");
@@ -214,7 +216,7 @@ struct Object {
 
 async fn read(found: GetResult) -> Result<Object, Error> {
     let (location, tag) = (found.meta.location.clone(), version_of(&found));
-    let written = http::stamp(found.meta.last_modified.timestamp());
+    let written = http::from_unix_secs(found.meta.last_modified.timestamp());
     let bytes = found.bytes().await.map_err(explain)?;
     let Some((write, name, record)) = std::str::from_utf8(&bytes).ok().and_then(content) else {
         return Err(Error::config(format!("the object {location} is not a lock: delete it")));

@@ -62,7 +62,7 @@ impl Transport {
         let repetition = (request.method() == Method::PUT).then(|| request.clone());
         match (self.answer(request).await, repetition) {
             (Err(error), Some(request)) if http::is_rate_limit(&error) => {
-                self.http.note_write_limit();
+                self.http.record_write_limit();
                 self.http.world().sleep(WRITE_INTERVAL).await;
                 self.answer(request).await
             }
@@ -76,14 +76,14 @@ impl Transport {
         // The request is already signed, so read the state of its credentials before sending.
         let renewal_failure = self.renewal.get();
         let response = self.http.client()?.call(request).await;
-        let response = response.map_err(|error| self.http.unanswered(&place, &*error))?;
+        let response = response.map_err(|error| self.http.request_error(&place, &*error))?;
         let status = response.status();
-        self.http.note(status, response.headers());
+        self.http.on_response(status, response.headers());
         if status.is_success() || status == StatusCode::NOT_MODIFIED {
             return Ok(response);
         }
         let (parts, body) = response.into_parts();
-        let body = body.bytes().await.map_err(|error| self.http.unanswered(&place, &error))?;
+        let body = body.bytes().await.map_err(|error| self.http.request_error(&place, &error))?;
         // Some servers close the connection a moment later, since they have not read the request.
         if has_body {
             self.http.reconnect();
@@ -130,7 +130,7 @@ fn refusal(status: StatusCode, body: &str) -> Option<Error> {
     } else if status == StatusCode::NOT_IMPLEMENTED {
         without_conditions()
     } else if http::is_throttled(status) || has(&["SlowDown"]) {
-        http::throttled(status)
+        http::throttled_error(status)
     } else {
         let error = match status {
             StatusCode::NOT_FOUND | StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => {
@@ -139,7 +139,7 @@ fn refusal(status: StatusCode, body: &str) -> Option<Error> {
             StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => Error::permission(
                 "the server refuses this user, who needs permission to read, write and list objects there",
             ),
-            _ => http::unexpected(status),
+            _ => http::unexpected_status(status),
         };
         match between(body, "Message") {
             Some(reason) => error.caused_by(io::Error::other(reason)),

@@ -6,8 +6,8 @@ use super::sql::Sql;
 use super::tls::Tls;
 use crate::error::Error;
 use crate::net::{Verify, dial};
-use crate::url::opt_out::is_preference;
-use crate::url::settings::{StoreUrl, decoded, host_and_port, place};
+use crate::url::opt_out::is_prefer_tls;
+use crate::url::settings::{StoreUrl, decode, format_address, host_and_port};
 use crate::url::{CredentialSource, Credentials};
 use crate::world::system::places;
 use percent_encoding::percent_decode_str;
@@ -101,8 +101,8 @@ impl Target {
     /// Only the environment variables for login and encryption apply. The others that `psql` reads
     /// could select different locks than the URL does.
     fn read_with(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Target, Error> {
-        let mut own = StoreUrl::split(url, OPTIONS)?;
-        own.refuse_others("lock_schema, sslmode, ca, cert, key and most of those of psql")?;
+        let mut own = StoreUrl::parse(url, OPTIONS)?;
+        own.reject_unknown("lock_schema, sslmode, ca, cert, key and most of those of psql")?;
         let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
         let tls_variables = add_tls_variables(&mut own, variable)?;
         let blame = |error| naming_variables(error, &tls_variables);
@@ -178,7 +178,7 @@ fn add_tls_variables(
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<Vec<String>, Error> {
     if variable("PGGSSENCMODE").is_some_and(|mode| !["disable", "prefer"].contains(&&*mode))
-        && !own.decides_tls()
+        && !own.specifies_tls()
     {
         return Err(Error::config(
             "PGGSSENCMODE requires GSSAPI encryption, which is not supported: add sslmode=verify-full or sslmode=disable to the URL",
@@ -192,10 +192,10 @@ fn add_tls_variables(
         own.set_default("channel_binding", binding);
     }
     let legacy = variable("PGREQUIRESSL").filter(|it| it == "1").map(|_| "require".to_owned());
-    let Some(mode) = variable("PGSSLMODE").or(legacy).filter(|_| !own.decides_tls()) else {
+    let Some(mode) = variable("PGSSLMODE").or(legacy).filter(|_| !own.specifies_tls()) else {
         return Ok(demands);
     };
-    if is_preference(&format!("sslmode={mode}")) {
+    if is_prefer_tls(&format!("sslmode={mode}")) {
         own.prefers_tls = true;
         return Ok(demands);
     }
@@ -259,13 +259,13 @@ fn unreadable() -> Error {
 /// The settings that all hosts share: the user, the database and the connection options.
 fn common(own: &StoreUrl, variable: impl Fn(&str) -> Option<String>) -> Option<Config> {
     let (name, password) = own.login().unwrap_or_default();
-    let name = own.get("user").map_or_else(|| decoded(name), |name| Some(name.to_owned()))?;
+    let name = own.get("user").map_or_else(|| decode(name), |name| Some(name.to_owned()))?;
     let password = password.map(|password| percent_decode_str(password).collect::<Vec<u8>>());
     let password = password
         .or_else(|| own.get("password").map(Into::into))
         .or_else(|| variable("PGPASSWORD").map(Into::into));
     let path = own.path.strip_prefix('/').unwrap_or_default();
-    let path = decoded(path.strip_suffix('/').unwrap_or(path))?;
+    let path = decode(path.strip_suffix('/').unwrap_or(path))?;
     let database = own.get("dbname").unwrap_or(&path);
     let mut config = Config::new();
     config.application_name("leasehold");
@@ -335,7 +335,7 @@ fn hosts(own: &StoreUrl, common: &Config) -> Option<Vec<Host>> {
                 .or(of_url.get(if of_url.len() == 1 { 0 } else { at }).copied().flatten())
                 .unwrap_or(5432),
         };
-        let name = Some(decoded(name)?).filter(|name| !name.is_empty());
+        let name = Some(decode(name)?).filter(|name| !name.is_empty());
         let mut config = common.clone();
         if let Some(address) = addresses.get(at) {
             config.hostaddr(address.parse().ok()?);
@@ -353,7 +353,7 @@ impl Host {
             plain.ssl_mode(SslMode::Disable);
             format!("{name}/.s.PGSQL.{port}")
         } else {
-            place(name, port)
+            format_address(name, port)
         };
         let mut config = plain.clone();
         config
@@ -366,7 +366,7 @@ impl Host {
         let ([PgHost::Tcp(name)], []) = (self.plain.get_hosts(), self.plain.get_hostaddrs()) else {
             return Ok(Vec::new());
         };
-        dial::addresses(name, 0).await.map_err(|error| dial::failed(&self.place, error))
+        dial::resolve(name, 0).await.map_err(|error| dial::connect_error(&self.place, error))
     }
 }
 

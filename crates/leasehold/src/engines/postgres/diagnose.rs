@@ -27,7 +27,8 @@ pub(crate) async fn diagnose(
 ) -> Result<Vec<Finding>, Error> {
     let target = Target::read(url).map_err(|error| error.on(Postgres::NAME))?;
     let late = dial::no_connection(&target.places(), ErrorKind::TimedOut);
-    let settings = dial::unless_stalled(world, PATIENCE, settings(target, world, read_only)).await;
+    let settings =
+        dial::with_stall_timeout(world, PATIENCE, settings(target, world, read_only)).await;
     let settings = settings.unwrap_or(Err(late)).map_err(|error| error.on(Postgres::NAME))?;
     let value = |name: &str| settings.get(name).map_or("", String::as_str);
     let mut findings =

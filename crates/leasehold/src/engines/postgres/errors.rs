@@ -119,7 +119,7 @@ pub(super) fn of_connect(error: PgError, sql: &Sql, host: &Host) -> Error {
             let host = "accept any name with ca=FILE&sslmode=verify-ca";
             let roots =
                 "name its CA file with ?ca=, or disable verification with sslmode=no-verify";
-            return blame(tls::refused(
+            return blame(tls::rejection_error(
                 &Remedies { roots, host, ..Remedies::IN_URL },
                 place,
                 &error,

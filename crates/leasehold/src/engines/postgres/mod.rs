@@ -181,7 +181,7 @@ impl Opener for Door {
     type Session = Session;
 
     async fn open(self: &Arc<Self>) -> Result<(Session, Work), Error> {
-        let (client, mut work) = self.target.credentials.judge(self.find_primary().await)?;
+        let (client, mut work) = self.target.credentials.on_login(self.find_primary().await)?;
         let prepared = driven(self.prepare(client), &mut work).await.ok_or_else(closed)?;
         Ok((prepared?, work))
     }
@@ -268,7 +268,7 @@ impl Door {
             config.hostaddr(address.ip());
             async move { self.connect_to(&config).await }
         });
-        match dial::first(&self.world, attempts).await {
+        match dial::first_success(&self.world, attempts).await {
             Some(connected) => connected,
             None => self.connect_to(config).await,
         }

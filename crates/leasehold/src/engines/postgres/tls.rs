@@ -37,14 +37,14 @@ impl Tls {
     /// Fails if a certificate or key file cannot be used.
     pub(super) fn read(own: &StoreUrl) -> Result<Tls, Error> {
         let mode = own.get("sslmode").unwrap_or_default();
-        let roots = match own.roots() {
+        let roots = match own.ca_file() {
             // As in `psql`.
             Some("system") if own.get("ca").is_none() => Roots::System,
             file => file.into(),
         };
         let any_host = matches!(roots, Roots::File(_)) && mode.eq_ignore_ascii_case("verify-ca");
         let verify = own.verify.min(if any_host { Verify::Chain } else { Verify::All });
-        let mut config = client_config(roots, verify, own.certificate())?;
+        let mut config = client_config(roots, verify, own.client_cert())?;
         if own.get("sslnegotiation") == Some("direct") {
             Arc::make_mut(&mut config).alpn_protocols = vec![b"postgresql".to_vec()];
         }
@@ -88,7 +88,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Stream<S> {
 
 /// Hashes a certificate with the hash of its signature (RFC 5929). `None` for an uncommon hash.
 fn fingerprint(certificate: &[u8]) -> Option<Vec<u8>> {
-    let parsed = X509::read(certificate)?;
+    let parsed = X509::parse(certificate)?;
     let is =
         |known: &[alg_id::AlgorithmIdentifier]| known.iter().any(|id| parsed.is_signed_with(id));
     let suite = if is(&[alg_id::RSA_PKCS1_SHA256, alg_id::ECDSA_SHA256, alg_id::RSA_PSS_SHA256]) {

@@ -192,7 +192,8 @@ impl<O: Opener> Keeper<O> {
     async fn keep(&self) {
         let (mut pause, mut first) = (PAUSES[0], true);
         loop {
-            let opened = dial::unless_stalled(&self.world, STEP_TIMEOUT, self.opener.open()).await;
+            let opened =
+                dial::with_stall_timeout(&self.world, STEP_TIMEOUT, self.opener.open()).await;
             let has_timed_out = opened.is_none();
             let silent = || dial::no_connection(&self.opener.place(), io::ErrorKind::TimedOut);
             match opened.unwrap_or_else(|| Err(silent())) {

@@ -3,7 +3,7 @@
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
 use crate::url::CredentialSource;
-use crate::url::settings::{self, StoreUrl, decoded};
+use crate::url::settings::{self, StoreUrl, decode};
 use crate::world::World;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -36,7 +36,7 @@ impl Login {
     /// Returns the user and the password to log in with now, if there is a user.
     pub(crate) async fn current(&self) -> Option<(String, String)> {
         let (user, password) = match self.source.current().await {
-            Some(fresh) => fresh.with_default(self.user.as_deref()),
+            Some(fresh) => fresh.with_default_user(self.user.as_deref()),
             None => (self.user.clone(), self.password.clone()),
         };
         user.zip(password)
@@ -52,15 +52,15 @@ impl Servers {
     /// `port` is the default port. Returns `None` if the URL has a different form.
     pub(crate) fn read(own: &StoreUrl, port: u16, source: CredentialSource) -> Option<Servers> {
         let (user, password) = match own.login() {
-            Some((name, None)) if source.is_set() => (Some(decoded(name)?), None),
-            Some((name, password)) => (Some(decoded(name)?), Some(decoded(password?)?)),
+            Some((name, None)) if source.is_set() => (Some(decode(name)?), None),
+            Some((name, password)) => (Some(decode(name)?), Some(decode(password?)?)),
             None => (None, None),
         };
         let login = Login { user, password, source };
         let with_port = |host: &str| {
             let (name, given) = settings::host_and_port(host)?;
             let name = if name.is_empty() { "localhost" } else { name };
-            Some(settings::place(name, given.unwrap_or(port)))
+            Some(settings::format_address(name, given.unwrap_or(port)))
         };
         let hosts = own.hosts.split(',').map(with_port).collect::<Option<Vec<String>>>()?;
         let path = own.path.trim_end_matches('/').to_owned();
@@ -85,7 +85,7 @@ impl Servers {
             let opening = open(which);
             let opened = match self.hosts.len() {
                 1 => Some(opening.await),
-                _ => dial::unless_stalled(world, STEP_TIMEOUT, opening).await,
+                _ => dial::with_stall_timeout(world, STEP_TIMEOUT, opening).await,
             };
             match opened {
                 Some(Err(error)) if error.kind() == ErrorKind::Unavailable => why = error,
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn each_server_has_a_port_and_a_login_is_decoded() {
         let read = |url: &str| {
-            Servers::read(&StoreUrl::split(url, &[]).unwrap(), 7, CredentialSource::default())
+            Servers::read(&StoreUrl::parse(url, &[]).unwrap(), 7, CredentialSource::default())
         };
         let servers = read("x://app:a%40b@h1,h2:8,[::1]/some/path/").unwrap();
         assert_eq!(servers.hosts, ["h1:7", "h2:8", "[::1]:7"]);

@@ -41,7 +41,7 @@ struct Reading {
 impl StoreClock {
     /// Returns the times for a record that the store has timestamped with `written`.
     pub(crate) fn times(&self, http: &Http, written: Option<Instant>) -> StoreTimes {
-        let (now, date) = (http.world().now(), http.date());
+        let (now, date) = (http.world().now(), http.server_time());
         let last = *self.last.locked();
         let recent = |life| last.filter(|reading| now.since(reading.seen) < life);
         // No lease may expire early because this client's clock runs fast, or because the store's
@@ -78,7 +78,7 @@ impl StoreClock {
             }
             _ => return,
         };
-        let date_ahead = Some(http.date().since(stamp)).filter(|ahead| *ahead > INEXACT);
+        let date_ahead = Some(http.server_time().since(stamp)).filter(|ahead| *ahead > INEXACT);
         let (seen, date_ahead) = (http.world().now(), date_ahead.unwrap_or_default());
         *self.last.locked() = Some(Reading { stamp, seen, date_ahead });
     }
@@ -97,7 +97,7 @@ pub(crate) fn diagnose(
             .means("A dead holder's lock goes only to a client that waits for a full TTL. Earlier versions of Leasehold take a live holder's lock.")
             .remedy("Let the proxy pass the store's response through unchanged.");
     };
-    let (ahead, behind) = (http.date().since(stamp), stamp.since(http.date()));
+    let (ahead, behind) = (http.server_time().since(stamp), stamp.since(http.server_time()));
     let direction = if ahead.is_zero() { "behind" } else { "ahead of" };
     let seconds = ahead.max(behind).as_secs();
     let seen = format!("the Date header is {seconds} s {direction} the store's clock");

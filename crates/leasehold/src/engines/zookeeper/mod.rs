@@ -77,7 +77,7 @@ fn read(
     context: &Context,
     claims: Claims,
 ) -> Result<ZookeeperOpener, Error> {
-    let own = StoreUrl::split(url, &["tls", "ca", "cert", "key"])?;
+    let own = StoreUrl::parse(url, &["tls", "ca", "cert", "key"])?;
     ZookeeperOpener::new(&own, credentials, context, claims)
 }
 

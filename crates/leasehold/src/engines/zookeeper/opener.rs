@@ -117,7 +117,7 @@ impl ZookeeperOpener {
         let servers = Servers::read(own, 2181, credentials).ok_or_else(|| {
             Error::config("the URL cannot be read: write zookeeper://HOST:PORT,HOST:PORT/PATH or zookeeper://USER:PASSWORD@HOST, and @ : / ? # % of a password as %40 %3A %2F %3F %23 %25")
         })?;
-        own.refuse_others("tls, ca, cert and key")?;
+        own.reject_unknown("tls, ca, cert and key")?;
         if servers.path.split('/').skip(1).any(|node| ["", ".", ".."].contains(&node)) {
             return Err(Error::config(
                 "the path in the URL is not a valid ZooKeeper path: write it without //, /./ and /../",
@@ -126,7 +126,11 @@ impl ZookeeperOpener {
         let encrypted = own.wants_tls(false)?;
         #[cfg(feature = "tls")]
         let tls = if encrypted {
-            Some(crate::net::tls::client_config(own.roots().into(), own.verify, own.certificate())?)
+            Some(crate::net::tls::client_config(
+                own.ca_file().into(),
+                own.verify,
+                own.client_cert(),
+            )?)
         } else {
             None
         };
@@ -150,7 +154,7 @@ impl ZookeeperOpener {
     }
 
     async fn open_at(&self, host: &str) -> Result<(Connection, Work), Error> {
-        let unreachable = |error: io::Error| dial::failed(host, error);
+        let unreachable = |error: io::Error| dial::connect_error(host, error);
         let stream = self.dial(host).await.map_err(unreachable)?;
         #[cfg(feature = "tls")]
         if let Some(config) = &self.tls {
@@ -159,7 +163,7 @@ impl ZookeeperOpener {
                 Error::config("the server's name cannot be used for TLS").caused_by(error)
             })?;
             let failed = |error: io::Error| {
-                let failed = crate::net::tls::failed(host, "zookeeper://", &error);
+                let failed = crate::net::tls::handshake_error(host, "zookeeper://", &error);
                 failed.unwrap_or_else(|| unreachable(error))
             };
             let connector = tokio_rustls::TlsConnector::from(Arc::clone(config));
@@ -173,10 +177,11 @@ impl ZookeeperOpener {
     /// different one, since a hung server still accepts connections.
     async fn dial(&self, host: &str) -> io::Result<TcpStream> {
         let (name, port) = host_and_port(host);
-        let mut addresses = dial::addresses(name, port).await?;
+        let mut addresses = dial::resolve(name, port).await?;
         let first = self.attempts.fetch_add(1, Ordering::Relaxed) % addresses.len().max(1);
         addresses.rotate_left(first);
-        let connected = dial::first(&self.world, addresses.into_iter().map(dial::connect)).await;
+        let connected =
+            dial::first_success(&self.world, addresses.into_iter().map(dial::connect)).await;
         connected.unwrap_or_else(|| Err(io::ErrorKind::NotFound.into()))
     }
 
@@ -280,7 +285,7 @@ impl Opener for ZookeeperOpener {
 
     async fn open(self: &Arc<Self>) -> Result<(Connection, Work), Error> {
         let open = |which: usize| self.open_at(&self.servers.hosts[which]);
-        self.servers.login.source.judge(self.servers.first(&self.world, open).await)
+        self.servers.login.source.on_login(self.servers.first(&self.world, open).await)
     }
 
     fn place(&self) -> String {

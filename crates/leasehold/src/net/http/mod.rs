@@ -18,18 +18,18 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-pub(crate) type Trust = Arc<rustls::ClientConfig>;
+pub(crate) type TlsConfig = Arc<rustls::ClientConfig>;
 
 /// How long a client may take to start. It may need credentials from another service first.
-const OPENING: Duration = Duration::from_secs(10);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Caps `Retry-After`, because leases expire during a longer pause.
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// How a service is reached.
 #[derive(Clone)]
 pub(crate) struct HttpRoute {
-    pub(crate) trust: Trust,
+    pub(crate) tls: TlsConfig,
     /// True for a service on this host.
     pub(crate) is_local: bool,
     /// Replaces the proxy that the environment names.
@@ -41,9 +41,9 @@ pub(crate) struct HttpRoute {
 
 impl HttpRoute {
     /// `server` is the URL of the service, or empty if that is in a cloud.
-    pub(crate) fn new(trust: Trust, server: &str) -> HttpRoute {
+    pub(crate) fn new(tls: TlsConfig, server: &str) -> HttpRoute {
         let (is_local, remedies) = (is_local(server), &Remedies::IN_URL);
-        HttpRoute { trust, is_local, proxy: None, host: None, remedies }
+        HttpRoute { tls, is_local, proxy: None, host: None, remedies }
     }
 }
 
@@ -57,11 +57,11 @@ struct ServiceState {
     route: HttpRoute,
     client: HttpPool,
     /// The last `Date` header, in seconds since 1970, and when it was received.
-    told: Option<(i64, Instant)>,
+    last_date: Option<(i64, Instant)>,
     /// When the pause that `Retry-After` requested is over.
-    pause_end: Instant,
+    paused_until: Instant,
     /// Until then, the service is assumed to limit the rate of writes to an object.
-    write_limit_end: Instant,
+    write_limit_until: Instant,
 }
 
 impl Http {
@@ -73,9 +73,9 @@ impl Http {
         let state = ServiceState {
             client: HttpPool::new(&route)?,
             route,
-            told: None,
-            pause_end: Instant::from_nanos(0),
-            write_limit_end: Instant::from_nanos(0),
+            last_date: None,
+            paused_until: Instant::from_nanos(0),
+            write_limit_until: Instant::from_nanos(0),
         };
         Ok(Http { world: world.clone(), state: Mutex::new(state) })
     }
@@ -90,7 +90,7 @@ impl Http {
     /// Unavailable during a `Retry-After` pause. Nothing was sent in that case.
     pub(crate) fn client(&self) -> Result<HttpPool, Error> {
         let state = self.state.locked();
-        if self.world.now() < state.pause_end {
+        if self.world.now() < state.paused_until {
             return Err(Error::unavailable(format!("the server {TOO_MANY_REQUESTS}")));
         }
         Ok(state.client.clone())
@@ -103,34 +103,35 @@ impl Http {
 
     /// Records that a write was rejected with 429. If that came with `Retry-After`, the limit
     /// applies to all requests, and the pause already respects it.
-    pub(crate) fn note_write_limit(&self) {
+    pub(crate) fn record_write_limit(&self) {
         let (now, mut state) = (self.world.now(), self.state.locked());
-        if state.pause_end <= now {
-            state.write_limit_end = now + Duration::from_secs(300);
+        if state.paused_until <= now {
+            state.write_limit_until = now + Duration::from_secs(300);
         }
     }
 
     /// Returns true for five minutes after [`Http::record_write_limit`].
     pub(crate) fn limits_writes(&self) -> bool {
-        self.world.now() < self.state.locked().write_limit_end
+        self.world.now() < self.state.locked().write_limit_until
     }
 
-    pub(crate) fn has_answered(&self) -> bool {
-        self.state.locked().told.is_some()
+    pub(crate) fn has_responded(&self) -> bool {
+        self.state.locked().last_date.is_some()
     }
 
     /// Records the `Date` and `Retry-After` headers of a response.
-    pub(crate) fn note(&self, status: StatusCode, headers: &HeaderMap) {
+    pub(crate) fn on_response(&self, status: StatusCode, headers: &HeaderMap) {
         let (now, mut state) = (self.world.now(), self.state.locked());
         if let Some(date) =
-            text(headers, &DATE).and_then(|date| DateTime::parse_from_rfc2822(date).ok())
+            header_text(headers, &DATE).and_then(|date| DateTime::parse_from_rfc2822(date).ok())
         {
-            state.told = Some((date.timestamp(), now));
+            state.last_date = Some((date.timestamp(), now));
         }
         if is_throttled(status)
-            && let Some(seconds) = text(headers, &RETRY_AFTER).and_then(|span| span.parse().ok())
+            && let Some(seconds) =
+                header_text(headers, &RETRY_AFTER).and_then(|value| value.parse().ok())
         {
-            state.pause_end = now + Duration::from_secs(seconds).min(LONGEST_PAUSE);
+            state.paused_until = now + Duration::from_secs(seconds).min(MAX_RETRY_DELAY);
         }
     }
 
@@ -144,59 +145,67 @@ impl Http {
     }
 
     /// Opens all further connections with other TLS settings.
-    pub(crate) fn set_trust(&self, trust: Trust) {
-        self.state.locked().route.trust = trust;
+    pub(crate) fn set_tls_config(&self, tls: TlsConfig) {
+        self.state.locked().route.tls = tls;
         self.reconnect();
     }
 
     /// Converts the error of a request to `address` that got no response.
-    pub(crate) fn unanswered(&self, place: &str, error: &(dyn StdError + 'static)) -> Error {
-        let in_http = dial::causes(error).find_map(|cause| cause.downcast_ref::<reqwest::Error>());
-        let is_connect = in_http.is_some_and(reqwest::Error::is_connect);
-        if tls::is_refusal(error, is_connect) {
+    pub(crate) fn request_error(&self, address: &str, error: &(dyn StdError + 'static)) -> Error {
+        let http_error =
+            dial::causes(error).find_map(|cause| cause.downcast_ref::<reqwest::Error>());
+        let is_connect = http_error.is_some_and(reqwest::Error::is_connect);
+        if tls::is_rejection(error, is_connect) {
             let remedies = self.state.locked().route.remedies;
-            let refused = tls::refused(remedies, place, error);
+            let tls_error = tls::rejection_error(remedies, address, error);
             // The settings worked before, so the server's certificate may become valid again.
-            return if self.has_answered() {
-                Error::unavailable(format!("{refused:?}"))
+            return if self.has_responded() {
+                Error::unavailable(format!("{tls_error:?}"))
             } else {
-                refused
+                tls_error
             };
         }
         if !is_connect {
             let cause = dial::root_cause(error);
-            let lost = Error::unavailable(format!("the connection to {place} was lost"));
+            let lost = Error::unavailable(format!("the connection to {address} was lost"));
             return lost.caused_by(cause).maybe_done();
         }
         let cause = match dial::root_cause(error) {
-            _ if in_http.is_some_and(reqwest::Error::is_timeout) => io::ErrorKind::TimedOut.into(),
+            _ if http_error.is_some_and(reqwest::Error::is_timeout) => {
+                io::ErrorKind::TimedOut.into()
+            }
             cause => cause,
         };
-        dial::failed(place, cause)
+        dial::connect_error(address, cause)
     }
 
     /// Returns a lower bound of the server's time from the last `Date` header, or this host's time
     /// if there was none. The header may come from a proxy: see
     /// [`StoreClock`](crate::engines::record::store_clock::StoreClock).
-    pub(crate) fn date(&self) -> Instant {
-        let told = self.state.locked().told.and_then(|(told, seen)| Some((stamp(told)?, seen)));
-        match told {
-            Some((told, seen)) => told + self.world.now().since(seen),
+    pub(crate) fn server_time(&self) -> Instant {
+        let date = self
+            .state
+            .locked()
+            .last_date
+            .and_then(|(date, received)| Some((from_unix_secs(date)?, received)));
+        match date {
+            Some((date, received)) => date + self.world.now().since(received),
             None => Instant::from_nanos(self.world.wall_micros().saturating_mul(1000)),
         }
     }
 
     /// Returns the server's time in µs since 1970. `Date` only has whole seconds, so this host's
     /// clock supplies the fraction if it agrees.
-    pub(crate) fn micros(&self) -> u64 {
-        let (wall, told) = (self.world.wall_micros(), self.state.locked().told);
-        let Some((told, seen)) =
-            told.and_then(|(told, seen)| Some((u64::try_from(told).ok()?, seen)))
+    pub(crate) fn server_micros(&self) -> u64 {
+        let (wall, date) = (self.world.wall_micros(), self.state.locked().last_date);
+        let Some((date, received)) =
+            date.and_then(|(date, received)| Some((u64::try_from(date).ok()?, received)))
         else {
             return wall;
         };
-        let passed = u64::try_from(self.world.now().since(seen).as_micros()).unwrap_or(u64::MAX);
-        let earliest = told.saturating_mul(1_000_000).saturating_add(passed);
+        let elapsed =
+            u64::try_from(self.world.now().since(received).as_micros()).unwrap_or(u64::MAX);
+        let earliest = date.saturating_mul(1_000_000).saturating_add(elapsed);
         wall.clamp(earliest, earliest.saturating_add(1_000_000))
     }
 }
@@ -207,7 +216,7 @@ impl fmt::Debug for Http {
     }
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
+fn header_text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
@@ -224,7 +233,11 @@ fn is_local(server: &str) -> bool {
 /// # Errors
 /// Config for a file that cannot be used, and for a system without certificates if the service
 /// needs them.
-pub(crate) fn trust(ca: Option<&str>, verify: Verify, encrypted: bool) -> Result<Trust, Error> {
+pub(crate) fn tls_config(
+    ca: Option<&str>,
+    verify: Verify,
+    encrypted: bool,
+) -> Result<TlsConfig, Error> {
     let roots = if encrypted { ca.into() } else { ca.map_or(Roots::SystemIfAny, Roots::File) };
     client_config(roots, verify, None)
 }
@@ -238,18 +251,18 @@ const TOO_MANY_REQUESTS: &str = "has too many requests, and asks for a pause";
 
 /// Returns the error for a throttled request. Only 429 proves that the request was not executed: a
 /// gateway also returns 503 if it loses the server's response.
-pub(crate) fn throttled(status: StatusCode) -> Error {
+pub(crate) fn throttled_error(status: StatusCode) -> Error {
     let error = Error::unavailable(format!("the server {TOO_MANY_REQUESTS}"));
     if status == StatusCode::TOO_MANY_REQUESTS { error } else { error.maybe_done() }
 }
 
 /// Returns the error for a status that has no specific meaning for the store.
-pub(crate) fn unexpected(status: StatusCode) -> Error {
-    let why = format!("the server answered with status {status}");
+pub(crate) fn unexpected_status(status: StatusCode) -> Error {
+    let message = format!("the server answered with status {status}");
     if status.is_server_error() {
-        Error::unavailable(why).maybe_done()
+        Error::unavailable(message).maybe_done()
     } else {
-        Error::unknown_answer(why)
+        Error::unknown_answer(message)
     }
 }
 
@@ -265,7 +278,7 @@ pub(crate) fn is_rate_limit(error: &Error) -> bool {
 /// Those of `work`, and unavailable if it takes too long.
 pub(crate) async fn open<T, F>(
     world: &World,
-    is_answered: impl Fn() -> bool + Send + 'static,
+    has_responded: impl Fn() -> bool + Send + 'static,
     work: F,
 ) -> Result<T, Error>
 where
@@ -273,20 +286,20 @@ where
     F: Future<Output = Result<T, Error>> + Send + 'static,
 {
     let clock = world.clone();
-    let answer = world.run(async move {
-        let silent = || Err(Error::unavailable("the server does not answer"));
+    let task = world.run(async move {
+        let timed_out = || Err(Error::unavailable("the server does not answer"));
         let mut work = std::pin::pin!(work);
-        let mut done = clock.until(clock.now() + OPENING, &mut work).await;
-        if done.is_none() && is_answered() {
-            done = clock.until(clock.now() + OPENING * 2, work).await;
+        let mut result = clock.until(clock.now() + OPEN_TIMEOUT, &mut work).await;
+        if result.is_none() && has_responded() {
+            result = clock.until(clock.now() + OPEN_TIMEOUT * 2, work).await;
         }
-        done.unwrap_or_else(silent)
+        result.unwrap_or_else(timed_out)
     });
-    answer.await.unwrap_or_else(|| Err(Error::unavailable("the client was closed")))
+    task.await.unwrap_or_else(|| Err(Error::unavailable("the client was closed")))
 }
 
 /// Converts a time of the store's clock. Returns `None` for 0, which stands for a missing header.
-pub(crate) fn stamp(seconds: i64) -> Option<Instant> {
+pub(crate) fn from_unix_secs(seconds: i64) -> Option<Instant> {
     let seconds = u64::try_from(seconds).ok().filter(|seconds| *seconds > 0)?;
     Some(Instant::from_nanos(seconds.checked_mul(1_000_000_000)?))
 }
@@ -303,14 +316,14 @@ mod tests {
 
     fn http() -> Http {
         Http::new(
-            HttpRoute::new(trust(None, Verify::All, false).unwrap(), ""),
+            HttpRoute::new(tls_config(None, Verify::All, false).unwrap(), ""),
             &World::with_thread("http").unwrap(),
         )
         .unwrap()
     }
 
     #[test]
-    fn a_server_of_this_host_is_known_by_its_name_or_address() {
+    fn local_server_is_detected_by_name_or_address() {
         for server in ["https://127.0.0.1:6443", "http://localhost:9000", "https://[::1]:1/x"] {
             assert!(is_local(server), "{server}");
         }
@@ -320,20 +333,20 @@ mod tests {
     }
 
     #[test]
-    fn the_date_header_tells_the_time() {
+    fn date_header_sets_server_time() {
         let http = http();
-        http.note(StatusCode::OK, &headers("Thu, 01 Jan 1970 00:01:40 GMT", None));
-        assert!((stamp(100)..stamp(160)).contains(&Some(http.date())));
-        assert!((100_000_000..160_000_000).contains(&http.micros()));
+        http.on_response(StatusCode::OK, &headers("Thu, 01 Jan 1970 00:01:40 GMT", None));
+        assert!((from_unix_secs(100)..from_unix_secs(160)).contains(&Some(http.server_time())));
+        assert!((100_000_000..160_000_000).contains(&http.server_micros()));
     }
 
     #[test]
-    fn a_pause_that_the_service_asks_for_is_kept() {
+    fn retry_after_is_honoured() {
         let http = http();
         let date = "Thu, 01 Jan 1970 00:00:00 GMT";
-        http.note(StatusCode::OK, &headers(date, Some("9")));
+        http.on_response(StatusCode::OK, &headers(date, Some("9")));
         assert!(http.client().is_ok());
-        http.note(StatusCode::TOO_MANY_REQUESTS, &headers(date, Some("9")));
+        http.on_response(StatusCode::TOO_MANY_REQUESTS, &headers(date, Some("9")));
         assert!(!http.client().err().unwrap().outcome_unknown());
     }
 }

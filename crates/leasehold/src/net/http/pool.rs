@@ -13,12 +13,12 @@ use reqwest::{Client, Proxy};
 use std::error::Error as StdError;
 use std::time::Duration;
 
-const CONNECTING: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Short, because the service closes idle connections too, and a request must not race with that.
-const IDLE: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) type NoResponse = Box<dyn StdError + Send + Sync>;
+pub(crate) type TransportError = Box<dyn StdError + Send + Sync>;
 
 /// A connection pool. Clones share it.
 #[derive(Clone)]
@@ -54,27 +54,28 @@ impl HttpPool {
             // With HTTP/1, an abandoned request closes its connection, which may be dead.
             .http1_only()
             .redirect(Policy::none())
-            .connect_timeout(CONNECTING)
-            .tcp_keepalive(CONNECTING)
-            .pool_idle_timeout(IDLE)
+            .connect_timeout(CONNECT_TIMEOUT)
+            .tcp_keepalive(CONNECT_TIMEOUT)
+            .pool_idle_timeout(IDLE_TIMEOUT)
             .user_agent(concat!("leasehold/", env!("CARGO_PKG_VERSION")))
-            .tls_backend_preconfigured((*route.trust).clone())
+            .tls_backend_preconfigured((*route.tls).clone())
             .build();
         client.map(HttpPool::Real).map_err(unusable)
     }
 
     /// Sends a request of the crate `object_store`.
     #[cfg(feature = "objects")]
-    pub(crate) async fn call(&self, request: HttpRequest) -> Result<HttpResponse, NoResponse> {
+    pub(crate) async fn call(&self, request: HttpRequest) -> Result<HttpResponse, TransportError> {
         match self {
             HttpPool::Real(client) => Ok(client.call(request).await?),
             #[cfg(feature = "_simulation")]
             HttpPool::Simulated(pool) => {
                 let (head, body) = request.into_parts();
                 let body = http_body_util::BodyExt::collect(body).await?.to_bytes();
-                let request = simulated(&head.method, head.uri.to_string(), &head.headers, &body);
+                let request =
+                    to_simulated(&head.method, head.uri.to_string(), &head.headers, &body);
                 let response = pool.send(request).await?;
-                Ok(head_of(response.status, response.headers).body(response.body.into())?)
+                Ok(response_head(response.status, response.headers).body(response.body.into())?)
             }
         }
     }
@@ -84,17 +85,18 @@ impl HttpPool {
     pub(crate) async fn execute(
         &self,
         request: reqwest::Request,
-    ) -> Result<reqwest::Response, NoResponse> {
+    ) -> Result<reqwest::Response, TransportError> {
         match self {
             HttpPool::Real(client) => Ok(client.execute(request).await?),
             #[cfg(feature = "_simulation")]
             HttpPool::Simulated(pool) => {
                 let body = request.body().and_then(reqwest::Body::as_bytes).unwrap_or_default();
                 let url = request.url().to_string();
-                let response = pool.send(simulated(request.method(), url, request.headers(), body));
+                let response =
+                    pool.send(to_simulated(request.method(), url, request.headers(), body));
                 let response = response.await?;
-                let body = response.stream.map_or_else(|| response.body.into(), streamed);
-                Ok(head_of(response.status, response.headers).body(body)?.into())
+                let body = response.stream.map_or_else(|| response.body.into(), stream_body);
+                Ok(response_head(response.status, response.headers).body(body)?.into())
             }
         }
     }
@@ -106,12 +108,12 @@ struct FixedHost(String);
 impl Resolve for FixedHost {
     fn resolve(&self, _: Name) -> Resolving {
         let host = self.0.clone();
-        Box::pin(async move { Ok(Box::new(dial::addresses(&host, 0).await?.into_iter()) as Addrs) })
+        Box::pin(async move { Ok(Box::new(dial::resolve(&host, 0).await?.into_iter()) as Addrs) })
     }
 }
 
 #[cfg(feature = "_simulation")]
-fn simulated(
+fn to_simulated(
     method: &http::Method,
     target: String,
     headers: &http::HeaderMap,
@@ -123,15 +125,15 @@ fn simulated(
 }
 
 #[cfg(feature = "_simulation")]
-fn head_of(status: u16, headers: Vec<(&'static str, String)>) -> http::response::Builder {
+fn response_head(status: u16, headers: Vec<(&'static str, String)>) -> http::response::Builder {
     let head = http::Response::builder().status(status);
     headers.into_iter().fold(head, |head, (name, value)| head.header(name, value))
 }
 
 #[cfg(feature = "_simulation")]
-fn streamed(mut chunks: tokio::sync::mpsc::UnboundedReceiver<Vec<u8>>) -> reqwest::Body {
+fn stream_body(mut chunks: tokio::sync::mpsc::UnboundedReceiver<Vec<u8>>) -> reqwest::Body {
     let frame = |chunk: Vec<u8>| {
-        Ok::<_, NoResponse>(http_body::Frame::data(tonic::codegen::Bytes::from(chunk)))
+        Ok::<_, TransportError>(http_body::Frame::data(tonic::codegen::Bytes::from(chunk)))
     };
     let frames = futures_util::stream::poll_fn(move |context| {
         chunks.poll_recv(context).map(|chunk| chunk.map(frame))

@@ -15,26 +15,26 @@ pub(crate) struct X509<'a> {
     /// `Raw` accepts serial numbers of any length, as OpenSSL does.
     parsed: CertificateInner<Raw>,
     /// The bytes that the issuer has signed.
-    signed: &'a [u8],
+    tbs_bytes: &'a [u8],
 }
 
 impl<'a> X509<'a> {
     /// Parses a certificate. `None` if it is malformed.
-    pub(crate) fn read(der: &'a [u8]) -> Option<X509<'a>> {
+    pub(crate) fn parse(der: &'a [u8]) -> Option<X509<'a>> {
         // Bytes after the certificate are ignored.
         let der = SliceReader::new(der).ok()?.tlv_bytes().ok()?;
-        let signed =
+        let tbs_bytes =
             SliceReader::new(AnyRef::from_der(der).ok()?.value()).ok()?.tlv_bytes().ok()?;
-        Some(X509 { parsed: CertificateInner::from_der(der).ok()?, signed })
+        Some(X509 { parsed: CertificateInner::from_der(der).ok()?, tbs_bytes })
     }
 
     /// True for version 1, which has no extensions.
-    pub(super) fn is_old(&self) -> bool {
+    pub(super) fn is_v1(&self) -> bool {
         self.parsed.tbs_certificate().version() == Version::V1
     }
 
     /// True if its issuer name is the subject of `issuer`. The signature is not checked.
-    pub(super) fn names_issuer(&self, issuer: &X509<'_>) -> bool {
+    pub(super) fn has_issuer_name(&self, issuer: &X509<'_>) -> bool {
         self.parsed.tbs_certificate().issuer() == issuer.parsed.tbs_certificate().subject()
     }
 
@@ -51,32 +51,32 @@ impl<'a> X509<'a> {
     ) -> bool {
         let signature = self.parsed.signature().as_bytes();
         self.is_signed_with(&algorithm.signature_alg_id())
-            && signature.is_some_and(|it| issuer.has_signed(self.signed, it, algorithm))
+            && signature.is_some_and(|sig| issuer.verify_signature(self.tbs_bytes, sig, algorithm))
     }
 
     /// True if it may sign certificates. Version 1 has no CA flag, so a self-issued one counts.
-    pub(super) fn is_authority(&self) -> bool {
-        if self.is_old() {
-            return self.names_issuer(self);
+    pub(super) fn is_ca(&self) -> bool {
+        if self.is_v1() {
+            return self.has_issuer_name(self);
         }
         self.constraints().is_some_and(|constraints| constraints.ca)
     }
 
     /// True if it is an unrestricted CA that may have `count` intermediate CAs below it.
-    pub(super) fn may_sign_above(&self, count: usize) -> bool {
+    pub(super) fn allows_path_len(&self, count: usize) -> bool {
         // These extensions limit it by rules that are not checked here.
-        let is_limit = |it: &Extension| {
-            it.extn_id == NameConstraints::OID
-                || (it.critical && ![BasicConstraints::OID, KeyUsage::OID].contains(&it.extn_id))
+        let is_limit = |ext: &Extension| {
+            ext.extn_id == NameConstraints::OID
+                || (ext.critical && ![BasicConstraints::OID, KeyUsage::OID].contains(&ext.extn_id))
         };
-        let most = self.constraints().and_then(|constraints| constraints.path_len_constraint);
-        self.is_authority()
+        let max = self.constraints().and_then(|constraints| constraints.path_len_constraint);
+        self.is_ca()
             && !self.parsed.tbs_certificate().extensions().into_iter().flatten().any(is_limit)
-            && most.is_none_or(|most| count <= usize::from(most))
+            && max.is_none_or(|max| count <= usize::from(max))
     }
 
     /// True if `signature` was made with this certificate's key.
-    pub(super) fn has_signed(
+    pub(super) fn verify_signature(
         &self,
         message: &[u8],
         signature: &[u8],
@@ -88,16 +88,16 @@ impl<'a> X509<'a> {
             && key.is_some_and(|key| algorithm.verify_signature(key, message, signature).is_ok())
     }
 
-    pub(super) fn is_valid_at(&self, second: u64) -> bool {
+    pub(super) fn is_valid_at(&self, unix_secs: u64) -> bool {
         let valid = self.parsed.tbs_certificate().validity();
         let [first, last] = [valid.not_before, valid.not_after].map(|it| it.to_unix_duration());
-        (first.as_secs()..=last.as_secs()).contains(&second)
+        (first.as_secs()..=last.as_secs()).contains(&unix_secs)
     }
 
-    pub(super) fn is_called(&self, name: &str) -> bool {
+    pub(super) fn has_common_name(&self, name: &str) -> bool {
         let mut parts = self.parsed.tbs_certificate().subject().iter();
-        parts.any(|it| {
-            it.oid == COMMON_NAME && it.value.value().eq_ignore_ascii_case(name.as_bytes())
+        parts.any(|part| {
+            part.oid == COMMON_NAME && part.value.value().eq_ignore_ascii_case(name.as_bytes())
         })
     }
 
@@ -127,31 +127,31 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_is_read_with_its_limits() {
+    fn ca_constraints_are_parsed() {
         let limits = |der: &CertificateDer<'_>| {
-            let read = X509::read(der).unwrap();
-            (read.is_authority(), (0..5).filter(|count| read.may_sign_above(*count)).count())
+            let cert = X509::parse(der).unwrap();
+            (cert.is_ca(), (0..5).filter(|count| cert.allows_path_len(*count)).count())
         };
 
-        let read: Vec<_> = certificates().iter().map(limits).collect();
-        assert_eq!(read, [(false, 0), (true, 5), (true, 3), (true, 0), (true, 0)]);
+        let actual: Vec<_> = certificates().iter().map(limits).collect();
+        assert_eq!(actual, [(false, 0), (true, 5), (true, 3), (true, 0), (true, 0)]);
     }
 
     #[test]
-    fn validity_and_common_name_are_read() {
+    fn validity_and_common_name_are_parsed() {
         let der = &certificates()[0];
-        let read = X509::read(der).unwrap();
+        let cert = X509::parse(der).unwrap();
         let (first, last) = (1798247786, 1798247786 + 10_000 * 86_400);
 
-        let valid = [first - 1, first, last, last + 1].map(|second| read.is_valid_at(second));
+        let valid = [first - 1, first, last, last + 1].map(|second| cert.is_valid_at(second));
         assert_eq!(valid, [false, true, true, false]);
-        assert!(read.is_called("db") && !read.is_called("d"));
+        assert!(cert.has_common_name("db") && !cert.has_common_name("d"));
     }
 
     #[test]
-    fn a_truncated_certificate_is_none() {
+    fn truncated_certificate_is_rejected() {
         let der = &certificates()[0];
 
-        assert!((0..der.len()).all(|length| X509::read(&der[..length]).is_none()));
+        assert!((0..der.len()).all(|length| X509::parse(&der[..length]).is_none()));
     }
 }

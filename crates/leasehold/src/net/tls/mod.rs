@@ -55,22 +55,23 @@ pub(crate) type Verifier = Arc<dyn ServerCertVerifier>;
 pub(crate) fn client_config(
     roots: Roots<'_>,
     verify: Verify,
-    own: Option<(&str, &str)>,
+    identity: Option<(&str, &str)>,
 ) -> Result<Arc<ClientConfig>, Error> {
-    let verifier = verifier(roots, verify, None)?;
-    let Some((certificate, key)) = own else { return client_config_of(verifier, None) };
-    let texts = (read("certificates", certificate)?, read("private key", key)?);
-    let own = (Pem { text: &texts.0, origin: certificate }, Pem { text: &texts.1, origin: key });
-    client_config_of(verifier, Some(own))
+    let verifier = build_verifier(roots, verify, None)?;
+    let Some((certificate, key)) = identity else { return client_config_from_pem(verifier, None) };
+    let texts = (read_file("certificates", certificate)?, read_file("private key", key)?);
+    let identity =
+        (Pem { text: &texts.0, origin: certificate }, Pem { text: &texts.1, origin: key });
+    client_config_from_pem(verifier, Some(identity))
 }
 
 /// Like [`client_config`], but with the client certificate and its key as PEM.
 ///
 /// # Errors
 /// Config, if they cannot be used.
-pub(crate) fn client_config_of(
+pub(crate) fn client_config_from_pem(
     verifier: Verifier,
-    own: Option<(Pem<'_>, Pem<'_>)>,
+    identity: Option<(Pem<'_>, Pem<'_>)>,
 ) -> Result<Arc<ClientConfig>, Error> {
     let provider = Arc::new(default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
@@ -78,48 +79,50 @@ pub(crate) fn client_config_of(
         Error::unsupported("this build has no TLS version to offer").caused_by(error)
     })?;
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
-    let Some((certificate, key)) = own else { return Ok(Arc::new(builder.with_no_client_auth())) };
-    let chain = certificates(certificate)?;
+    let Some((certificate, key)) = identity else {
+        return Ok(Arc::new(builder.with_no_client_auth()));
+    };
+    let chain = parse_certs(certificate)?;
     let key = PrivateKeyDer::from_pem_slice(key.text).map_err(|error| {
         Error::config(format!("the private key in {} cannot be read", key.origin)).caused_by(error)
     })?;
-    let unfit = |error: rustls::Error| {
+    let mismatch = |error: rustls::Error| {
         Error::config(format!("the certificate in {} does not fit its key", certificate.origin))
             .caused_by(error)
     };
-    let key = provider.key_provider.load_private_key(key).map_err(unfit)?;
+    let key = provider.key_provider.load_private_key(key).map_err(mismatch)?;
     // WebPKI cannot parse a version 1 certificate, so only the server can check it.
-    let is_old = X509::read(&chain[0]).is_some_and(|certificate| certificate.is_old());
-    let own = CertifiedKey::new(chain, key);
-    if !is_old {
-        own.keys_match().map_err(unfit)?;
+    let is_v1 = X509::parse(&chain[0]).is_some_and(|certificate| certificate.is_v1());
+    let certified = CertifiedKey::new(chain, key);
+    if !is_v1 {
+        certified.keys_match().map_err(mismatch)?;
     }
-    Ok(Arc::new(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own)))))
+    Ok(Arc::new(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))))
 }
 
 /// Verifies servers against `roots`, and against `name` instead of their host if there is one.
 ///
 /// # Errors
 /// Config, if there are no roots or they cannot be used.
-pub(crate) fn verifier(
+pub(crate) fn build_verifier(
     roots: Roots<'_>,
     verify: Verify,
     name: Option<ServerName<'static>>,
 ) -> Result<Verifier, Error> {
-    let of_text =
-        |pem: Pem<'_>| CertificateVerifier::of_file(certificates(pem)?, pem.origin, verify);
-    let none = || CertificateVerifier::new(RootCertStore::empty(), verify);
+    let from_pem =
+        |pem: Pem<'_>| CertificateVerifier::from_file(parse_certs(pem)?, pem.origin, verify);
+    let empty = || CertificateVerifier::new(RootCertStore::empty(), verify);
     let mut verifier = match roots {
-        _ if verify == Verify::Nothing => none(),
-        Roots::System => CertificateVerifier::new(roots_of_system()?, verify),
+        _ if verify == Verify::Nothing => empty(),
+        Roots::System => CertificateVerifier::new(system_root_store()?, verify),
         // Reading them would take longer than the rest of a simulated scene.
         #[cfg(feature = "_simulation")]
-        Roots::SystemIfAny if crate::world::simulation::current().is_some() => none(),
+        Roots::SystemIfAny if crate::world::simulation::current().is_some() => empty(),
         Roots::SystemIfAny => {
-            roots_of_system().map_or_else(|_| none(), |it| CertificateVerifier::new(it, verify))
+            system_root_store().map_or_else(|_| empty(), |it| CertificateVerifier::new(it, verify))
         }
-        Roots::File(origin) => of_text(Pem { text: &read("certificates", origin)?, origin })?,
-        Roots::Text(pem) => of_text(pem)?,
+        Roots::File(origin) => from_pem(Pem { text: &read_file("certificates", origin)?, origin })?,
+        Roots::Text(pem) => from_pem(pem)?,
     };
     verifier.name = name;
     Ok(Arc::new(verifier))
@@ -127,7 +130,11 @@ pub(crate) fn verifier(
 
 /// Returns the error for a failed handshake, or `None` if the network failed. `plain_scheme` is how
 /// the store's URL begins without TLS.
-pub(crate) fn failed(place: &str, plain: &str, error: &(dyn StdError + 'static)) -> Option<Error> {
+pub(crate) fn handshake_error(
+    address: &str,
+    plain_scheme: &str,
+    error: &(dyn StdError + 'static),
+) -> Option<Error> {
     use io::ErrorKind::{ConnectionReset, InvalidData, UnexpectedEof};
 
     let mut kinds =
@@ -135,22 +142,22 @@ pub(crate) fn failed(place: &str, plain: &str, error: &(dyn StdError + 'static))
     let kind = kinds.find(|kind| matches!(kind, InvalidData | UnexpectedEof | ConnectionReset))?;
     if kind == InvalidData {
         // This is how the handshake reports an untrusted certificate.
-        return Some(refused(&Remedies::IN_URL, place, error));
+        return Some(rejection_error(&Remedies::IN_URL, address, error));
     }
     // A proxy whose server restarts does the same, so waiting may help.
     Some(Error::unavailable(format!(
-        "{place} closed the connection when TLS began: if it takes no TLS there, write {plain}"
+        "{address} closed the connection when TLS began: if it takes no TLS there, write {plain_scheme}"
     )))
 }
 
 /// True if TLS itself closed the connection, and would do so again. With TLS 1.3, a server rejects
 /// a client certificate only after the handshake.
-pub(crate) fn is_refusal(error: &(dyn StdError + 'static), in_handshake: bool) -> bool {
+pub(crate) fn is_rejection(error: &(dyn StdError + 'static), in_handshake: bool) -> bool {
     use AlertDescription::{
         BadCertificate, CertificateExpired, CertificateRequired, CertificateUnknown, InternalError,
         UnknownCA,
     };
-    match cause_in_tls(error) {
+    match rustls_cause(error) {
         Some(rustls::Error::AlertReceived(
             BadCertificate | CertificateExpired | CertificateRequired | CertificateUnknown
             | UnknownCA,
@@ -180,14 +187,18 @@ impl Remedies {
 }
 
 /// Returns the error for a TLS failure that a retry cannot fix, with its remedy.
-pub(crate) fn refused(remedies: &Remedies, place: &str, cause: &(dyn StdError + 'static)) -> Error {
+pub(crate) fn rejection_error(
+    remedies: &Remedies,
+    address: &str,
+    cause: &(dyn StdError + 'static),
+) -> Error {
     use CertificateError::{
         Expired, ExpiredContext, NotValidForName, NotValidForNameContext, NotValidYet,
         NotValidYetContext,
     };
     let Remedies { roots, host, client } = remedies;
-    let why = match cause_in_tls(cause) {
-        Some(rustls::Error::InvalidCertificate(why)) => match why {
+    let reason = match rustls_cause(cause) {
+        Some(rustls::Error::InvalidCertificate(invalid)) => match invalid {
             NotValidForName | NotValidForNameContext { .. } => format!(
                 "its certificate is for another host: write a name that the certificate has, or {host}"
             ),
@@ -201,14 +212,14 @@ pub(crate) fn refused(remedies: &Remedies, place: &str, cause: &(dyn StdError + 
         }
         _ => "it does not speak TLS there".to_owned(),
     };
-    let error = Error::config(format!("no TLS with {place}: {why}"));
+    let error = Error::config(format!("no TLS with {address}: {reason}"));
     // For these errors, rustls prints only Rust type names.
-    if has_other_form(cause) { error } else { error.caused_by(dial::root_cause(cause)) }
+    if is_unsupported_cert(cause) { error } else { error.caused_by(dial::root_cause(cause)) }
 }
 
 /// True if WebPKI rejects a certificate for its format, regardless of its issuer.
-pub(crate) fn has_other_form(error: &(dyn StdError + 'static)) -> bool {
-    let cause = cause_in_tls(error);
+pub(crate) fn is_unsupported_cert(error: &(dyn StdError + 'static)) -> bool {
+    let cause = rustls_cause(error);
     matches!(cause, Some(rustls::Error::InvalidCertificate(CertificateError::Other(_))))
 }
 
@@ -216,30 +227,30 @@ pub(crate) fn has_other_form(error: &(dyn StdError + 'static)) -> bool {
 #[cfg(fuzzing)]
 pub(crate) fn read_any(bytes: &[u8]) {
     if let Some(certificate) = X509::read(bytes) {
-        let _ = (certificate.is_called("h"), certificate.may_sign_above(1));
+        let _ = (certificate.has_common_name("h"), certificate.allows_path_len(1));
     }
 }
 
-fn cause_in_tls<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Error> {
+fn rustls_cause<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Error> {
     dial::causes(error).find_map(|cause| cause.downcast_ref())
 }
 
 /// Reads a file. `kind` describes its content in the error message.
-pub(crate) fn read(what: &str, path: &str) -> Result<Vec<u8>, Error> {
+pub(crate) fn read_file(kind: &str, path: &str) -> Result<Vec<u8>, Error> {
     file::read(path).map_err(|error: io::Error| {
-        Error::config(format!("the {what} in {path} cannot be read")).caused_by(error)
+        Error::config(format!("the {kind} in {path} cannot be read")).caused_by(error)
     })
 }
 
-fn certificates(Pem { text, origin }: Pem<'_>) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
-    let found = found.map_err(|error| {
+fn parse_certs(Pem { text, origin }: Pem<'_>) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let certs: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
+    let certs = certs.map_err(|error| {
         Error::config(format!("the certificates in {origin} cannot be read")).caused_by(error)
     })?;
-    if found.is_empty() {
+    if certs.is_empty() {
         return Err(Error::config(format!("there is no certificate in {origin}")));
     }
-    Ok(found)
+    Ok(certs)
 }
 
 /// Returns the CA certificates in `file`, since the MySQL driver accepts no other kind. Includes
@@ -247,12 +258,12 @@ fn certificates(Pem { text, origin }: Pem<'_>) -> Result<Vec<CertificateDer<'sta
 ///
 /// # Errors
 /// Config, if the file cannot be used.
-pub(crate) fn signers(file: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let mut found = certificates(Pem { text: &read("certificates", file)?, origin: file })?;
-    found.retain(|certificate| {
-        X509::read(certificate).is_some_and(|it| it.is_authority() || it.names_issuer(&it))
+pub(crate) fn signing_certs(file: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let mut certs = parse_certs(Pem { text: &read_file("certificates", file)?, origin: file })?;
+    certs.retain(|certificate| {
+        X509::parse(certificate).is_some_and(|it| it.is_ca() || it.has_issuer_name(&it))
     });
-    Ok(found)
+    Ok(certs)
 }
 
 /// Returns the system's roots, without unparsable ones: the MySQL driver would reject the whole
@@ -262,7 +273,7 @@ pub(crate) fn system_roots() -> Vec<CertificateDer<'static>> {
     rustls_native_certs::load_native_certs().certs.into_iter().filter(usable).collect()
 }
 
-fn roots_of_system() -> Result<RootCertStore, Error> {
+fn system_root_store() -> Result<RootCertStore, Error> {
     let mut roots = RootCertStore::empty();
     // A root that cannot be parsed is not trusted.
     let (added, _) =

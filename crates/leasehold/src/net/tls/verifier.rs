@@ -34,7 +34,7 @@ impl CertificateVerifier {
     ///
     /// # Errors
     /// Config, if one of them cannot be used.
-    pub(super) fn of_file(
+    pub(super) fn from_file(
         trusted: Vec<CertificateDer<'static>>,
         file: &str,
         verify: Verify,
@@ -42,8 +42,8 @@ impl CertificateVerifier {
         let mut authorities = RootCertStore::empty();
         for certificate in &trusted {
             let unusable = || Error::config(format!("a certificate in {file} cannot be used"));
-            let read = X509::read(certificate).ok_or_else(unusable)?;
-            if read.is_authority() {
+            let parsed = X509::parse(certificate).ok_or_else(unusable)?;
+            if parsed.is_ca() {
                 let added = authorities.add(certificate.clone());
                 added.map_err(|error| unusable().caused_by(error))?;
             }
@@ -52,36 +52,36 @@ impl CertificateVerifier {
     }
 
     /// True if a certificate that WebPKI rejects is in the CA file, or is a trusted version 1 one.
-    fn vouches_for(
+    fn is_trusted_anyway(
         &self,
-        shown: &CertificateDer<'_>,
+        cert: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> bool {
         let now = now.as_secs();
-        let Some(certificate) = X509::read(shown).filter(|shown| shown.is_valid_at(now)) else {
+        let Some(certificate) = X509::parse(cert).filter(|cert| cert.is_valid_at(now)) else {
             return false;
         };
-        if self.trusted.iter().any(|trusted| trusted[..] == shown[..]) {
+        if self.trusted.iter().any(|trusted| trusted[..] == cert[..]) {
             return true;
         }
-        certificate.is_old() && self.leads_to_authority(certificate, intermediates, now)
+        certificate.is_v1() && self.chains_to_ca(certificate, intermediates, now)
     }
 
     /// True if a certificate chains to one of the file's CAs, directly or through `intermediates`.
-    fn leads_to_authority(
+    fn chains_to_ca(
         &self,
         certificate: X509<'_>,
         intermediates: &[CertificateDer<'_>],
         now: u64,
     ) -> bool {
         let is_signed = |last: &X509<'_>, count| {
-            let mut trusted = self.trusted.iter().filter_map(|trusted| X509::read(trusted));
+            let mut trusted = self.trusted.iter().filter_map(|trusted| X509::parse(trusted));
             trusted.any(|root| self.has_issued(&root, last, count))
         };
         let (mut last, mut count) = (certificate, 0);
         // A server sends each certificate before that of its issuer.
-        for next in intermediates.iter().filter_map(|next| X509::read(next)) {
+        for next in intermediates.iter().filter_map(|next| X509::parse(next)) {
             if is_signed(&last, count) {
                 return true;
             }
@@ -95,24 +95,24 @@ impl CertificateVerifier {
     /// True if `authority` signed `certificate`, and may have `count` intermediate CAs below it.
     fn has_issued(&self, authority: &X509<'_>, certificate: &X509<'_>, count: usize) -> bool {
         let mut algorithms = self.algorithms.all.iter();
-        certificate.names_issuer(authority)
-            && authority.may_sign_above(count)
+        certificate.has_issuer_name(authority)
+            && authority.allows_path_len(count)
             && algorithms.any(|algorithm| certificate.is_signed_by(authority, *algorithm))
     }
 
     /// Verifies a handshake signature for a version 1 certificate, which WebPKI cannot parse.
-    fn verify_old(
+    fn verify_v1(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
     ) -> Option<HandshakeSignatureValid> {
-        let certificate = X509::read(shown).filter(X509::is_old)?;
+        let certificate = X509::parse(cert).filter(X509::is_v1)?;
         let mut schemes = self.algorithms.mapping.iter();
-        let (_, algorithms) = schemes.find(|(scheme, _)| *scheme == signed.scheme)?;
+        let (_, algorithms) = schemes.find(|(scheme, _)| *scheme == dss.scheme)?;
         let mut algorithms = algorithms.iter();
         let is_valid = algorithms
-            .any(|algorithm| certificate.has_signed(message, signed.signature(), *algorithm));
+            .any(|algorithm| certificate.verify_signature(message, dss.signature(), *algorithm));
         is_valid.then(HandshakeSignatureValid::assertion)
     }
 }
@@ -120,7 +120,7 @@ impl CertificateVerifier {
 impl ServerCertVerifier for CertificateVerifier {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        cert: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         host: &ServerName<'_>,
         _: &[u8],
@@ -129,7 +129,7 @@ impl ServerCertVerifier for CertificateVerifier {
         if self.verify == Verify::Nothing {
             return Ok(ServerCertVerified::assertion());
         }
-        let verified = ParsedCertificate::try_from(shown).and_then(|parsed| {
+        let verified = ParsedCertificate::try_from(cert).and_then(|parsed| {
             let (roots, algorithms) = (&self.authorities, self.algorithms.all);
             verify_server_cert_signed_by_trust_anchor(
                 &parsed,
@@ -140,16 +140,16 @@ impl ServerCertVerifier for CertificateVerifier {
             )
         });
         if let Err(error) = verified
-            && !self.vouches_for(shown, intermediates, now)
+            && !self.is_trusted_anyway(cert, intermediates, now)
         {
             return Err(error);
         }
         let host = self.name.as_ref().unwrap_or(host);
         if self.verify == Verify::All && self.trusted.is_empty() {
             // With the system's roots, only subject alternative names count.
-            verify_server_name(&ParsedCertificate::try_from(shown)?, host)?;
+            verify_server_name(&ParsedCertificate::try_from(cert)?, host)?;
         }
-        if self.verify == Verify::Chain || is_for(shown, host) {
+        if self.verify == Verify::Chain || matches_host(cert, host) {
             return Ok(ServerCertVerified::assertion());
         }
         Err(CertificateError::NotValidForName.into())
@@ -158,21 +158,21 @@ impl ServerCertVerifier for CertificateVerifier {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let verified = verify_tls12_signature(message, shown, signed, &self.algorithms);
-        verified.or_else(|error| self.verify_old(message, shown, signed).ok_or(error))
+        let verified = verify_tls12_signature(message, cert, dss, &self.algorithms);
+        verified.or_else(|error| self.verify_v1(message, cert, dss).ok_or(error))
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let verified = verify_tls13_signature(message, shown, signed, &self.algorithms);
-        verified.or_else(|error| self.verify_old(message, shown, signed).ok_or(error))
+        let verified = verify_tls13_signature(message, cert, dss, &self.algorithms);
+        verified.or_else(|error| self.verify_v1(message, cert, dss).ok_or(error))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -181,15 +181,15 @@ impl ServerCertVerifier for CertificateVerifier {
 }
 
 /// Matches the host against the alternative names, or against the subject if there are none.
-fn is_for(shown: &CertificateDer<'_>, host: &ServerName<'_>) -> bool {
-    let named =
-        ParsedCertificate::try_from(shown).and_then(|parsed| verify_server_name(&parsed, host));
-    match named {
+fn matches_host(cert: &CertificateDer<'_>, host: &ServerName<'_>) -> bool {
+    let verified =
+        ParsedCertificate::try_from(cert).and_then(|parsed| verify_server_name(&parsed, host));
+    match verified {
         Ok(()) => true,
         Err(rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext {
             presented,
             ..
         })) if !presented.is_empty() => false,
-        Err(_) => X509::read(shown).is_some_and(|shown| shown.is_called(&host.to_str())),
+        Err(_) => X509::parse(cert).is_some_and(|cert| cert.has_common_name(&host.to_str())),
     }
 }

@@ -1,6 +1,6 @@
 //! Finds keys under our prefix that belong to another client, have another type, or never expire.
 
-use super::server::{Denial, Server, escaped, items, number, text, words};
+use super::server::{Denial, Server, as_list, as_number, as_text, cmd, escape_glob};
 use crate::error::Error;
 use crate::finding::text::humane;
 use crate::finding::{Finding, Severity, text};
@@ -8,98 +8,100 @@ use leasehold_wire::record::RecordValue;
 use leasehold_wire::{Record, Reply, Space};
 use std::time::Duration;
 
-const BATCH: &str = "500";
+const SCAN_COUNT: &str = "500";
 /// The maximum number of keys to check, and the maximum duration of the scan.
-const BOUNDS: (usize, Duration) = (50_000, Duration::from_secs(2));
-const NAMED: usize = 5;
+const SCAN_LIMIT: (usize, Duration) = (50_000, Duration::from_secs(2));
+const MAX_EXAMPLES: usize = 5;
 
 #[derive(Debug, Default)]
-struct Found {
-    seen: usize,
-    ours: usize,
-    odd: KeyGroup,
-    endless: KeyGroup,
+struct KeyScan {
+    total: usize,
+    own_locks: usize,
+    wrong_type: KeyGroup,
+    no_expiry: KeyGroup,
     /// Strings of other clients, with an expiry.
     foreign: KeyGroup,
     /// The reason why some keys were not checked.
-    cut_short: Option<String>,
+    stop_reason: Option<String>,
 }
 
 #[derive(Debug, Default)]
 struct KeyGroup {
     count: usize,
-    names: Vec<(String, String)>,
+    examples: Vec<(String, String)>,
 }
 
 impl KeyGroup {
-    fn add(&mut self, key: &str, what: String) {
+    fn add(&mut self, key: &str, label: String) {
         self.count += 1;
-        if self.names.len() < NAMED {
-            self.names.push((key.to_owned(), what));
+        if self.examples.len() < MAX_EXAMPLES {
+            self.examples.push((key.to_owned(), label));
         }
     }
 
-    fn shown(&self) -> String {
-        let named = self.names.iter().map(|(key, what)| format!("{} ({what})", key.escape_debug()));
-        let more = if self.count > NAMED {
-            format!(" and {} more", self.count - NAMED)
+    fn describe(&self) -> String {
+        let listed =
+            self.examples.iter().map(|(key, label)| format!("{} ({label})", key.escape_debug()));
+        let more = if self.count > MAX_EXAMPLES {
+            format!(" and {} more", self.count - MAX_EXAMPLES)
         } else {
             String::new()
         };
-        named.collect::<Vec<_>>().join(", ") + &more
+        listed.collect::<Vec<_>>().join(", ") + &more
     }
 }
 
 /// Checks the keys with our prefix.
-pub(super) async fn checks(server: &Server) -> Result<Vec<Finding>, Error> {
-    let Some(found) = search(server).await? else {
+pub(super) async fn run_checks(server: &Server) -> Result<Vec<Finding>, Error> {
+    let Some(scan) = scan_keys(server).await? else {
         let title = "the scan for foreign keys was skipped";
-        let rights = ["ACL", "SETUSER", &server.user, "+scan", "+type", "+pttl", "+getrange"];
-        let check = Finding::note("redis.names", title, "SCAN, TYPE, PTTL or GETRANGE is refused")
-            .means("nothing by itself");
-        return Ok(vec![check.remedy(server.command(rights))]);
+        let setuser = ["ACL", "SETUSER", &server.user, "+scan", "+type", "+pttl", "+getrange"];
+        let finding =
+            Finding::note("redis.names", title, "SCAN, TYPE, PTTL or GETRANGE is refused")
+                .means("nothing by itself");
+        return Ok(vec![finding.remedy(server.cli_command(setuser))]);
     };
-    let scope = match &found.cut_short {
-        Some(why) => format!("; {why}, so there may be more"),
+    let caveat = match &scan.stop_reason {
+        Some(reason) => format!("; {reason}, so there may be more"),
         None => String::new(),
     };
-    let looked = format!("{} keys under {:?}{scope}", found.seen, server.space().prefix());
+    let scope = format!("{} keys under {:?}{caveat}", scan.total, server.space().prefix());
     Ok(vec![
-        endless(server, &found, &looked),
-        odd(server, &found, &looked),
-        foreign(server, &found, &looked),
+        check_expiry(server, &scan, &scope),
+        check_types(server, &scan, &scope),
+        check_foreign(server, &scan, &scope),
     ])
 }
 
-async fn search(server: &Server) -> Result<Option<Found>, Error> {
-    let begun = server.world.now();
-    let (mut found, mut cursor) = (Found::default(), "0".to_owned());
-    let pattern = format!("{}*", escaped(server.space().prefix()));
+async fn scan_keys(server: &Server) -> Result<Option<KeyScan>, Error> {
+    let start = server.world.now();
+    let (mut scan, mut cursor) = (KeyScan::default(), "0".to_owned());
+    let pattern = format!("{}*", escape_glob(server.space().prefix()));
     loop {
-        let scan = words(["SCAN", &cursor, "MATCH", &pattern, "COUNT", BATCH]);
-        let reply = server.request(scan).await?;
-        let [next, keys] = items(&reply) else { return Ok(None) };
-        if !look(server, &mut found, items(keys)).await? {
+        let command = cmd(["SCAN", &cursor, "MATCH", &pattern, "COUNT", SCAN_COUNT]);
+        let reply = server.request(command).await?;
+        let [next, keys] = as_list(&reply) else { return Ok(None) };
+        if !check_batch(server, &mut scan, as_list(keys)).await? {
             return Ok(None);
         }
-        cursor = text(next).unwrap_or_default();
+        cursor = as_text(next).unwrap_or_default();
         if cursor == "0" {
-            return Ok(Some(found));
+            return Ok(Some(scan));
         }
-        if found.seen >= BOUNDS.0 || server.world.now().since(begun) >= BOUNDS.1 {
-            let why = if found.seen >= BOUNDS.0 {
+        if scan.total >= SCAN_LIMIT.0 || server.world.now().since(start) >= SCAN_LIMIT.1 {
+            let reason = if scan.total >= SCAN_LIMIT.0 {
                 "the scan reached its limit"
             } else {
                 "the search ended after 2 s"
             };
-            found.cut_short = Some(why.into());
-            return Ok(Some(found));
+            scan.stop_reason = Some(reason.into());
+            return Ok(Some(scan));
         }
     }
 }
 
 /// Classifies each key that may be a lock. Returns false if the server denies a command.
-async fn look(server: &Server, found: &mut Found, keys: &[Reply]) -> Result<bool, Error> {
+async fn check_batch(server: &Server, scan: &mut KeyScan, keys: &[Reply]) -> Result<bool, Error> {
     let prefix = server.space().prefix().as_bytes();
     // Our other keys contain U+0001, after this prefix or after the prefix of clients with a
     // fallback. `leasehold doctor` may run several times at once.
@@ -115,54 +117,55 @@ async fn look(server: &Server, found: &mut Found, keys: &[Reply]) -> Result<bool
     if locks.is_empty() {
         return Ok(true);
     }
-    let ask = locks.iter().flat_map(|key| {
+    let requests = locks.iter().flat_map(|key| {
         [
-            words([&b"TYPE"[..], key]),
-            words([&b"PTTL"[..], key]),
+            cmd([&b"TYPE"[..], key]),
+            cmd([&b"PTTL"[..], key]),
             // These bytes are enough to recognise our own record. A foreign value may be large.
-            words([&b"GETRANGE"[..], key, b"0", b"63"]),
+            cmd([&b"GETRANGE"[..], key, b"0", b"63"]),
         ]
     });
-    let replies = server.request_all(ask.collect()).await?;
+    let replies = server.request_all(requests.collect()).await?;
     for (key, replies) in locks.iter().zip(replies.chunks_exact(3)) {
-        if replies.iter().any(|reply| Denial::of(reply).is_some()) {
+        if replies.iter().any(|reply| Denial::from_reply(reply).is_some()) {
             return Ok(false);
         }
-        judge(found, &String::from_utf8_lossy(key), replies);
+        classify_key(scan, &String::from_utf8_lossy(key), replies);
     }
     Ok(true)
 }
 
-fn judge(found: &mut Found, key: &str, replies: &[Reply]) {
-    let kind = text(&replies[0]).unwrap_or_default();
-    let left = number(&replies[1]);
-    if kind == "none" || left == Some(-2) {
+fn classify_key(scan: &mut KeyScan, key: &str, replies: &[Reply]) {
+    let kind = as_text(&replies[0]).unwrap_or_default();
+    let pttl = as_number(&replies[1]);
+    if kind == "none" || pttl == Some(-2) {
         return;
     }
-    found.seen += 1;
+    scan.total += 1;
     if kind != "string" {
-        found.odd.add(key, kind);
+        scan.wrong_type.add(key, kind);
         return;
     }
     let value = if let Reply::Bytes(bytes) = &replies[2] { bytes.as_slice() } else { &[] };
-    let ours = RecordValue::read(value).is_some()
+    let is_ours = RecordValue::read(value).is_some()
         || !matches!(Record::read(value), Record::Foreign(_) | Record::Free);
-    found.ours += usize::from(ours);
-    match left {
-        Some(-1) => found
-            .endless
-            .add(key, if ours { "a Leasehold claim".into() } else { "of another client".into() }),
-        Some(left) if !ours => found
+    scan.own_locks += usize::from(is_ours);
+    match pttl {
+        Some(-1) => scan.no_expiry.add(
+            key,
+            if is_ours { "a Leasehold claim".into() } else { "of another client".into() },
+        ),
+        Some(pttl) if !is_ours => scan
             .foreign
-            .add(key, format!("expires in {}", humane(Duration::from_millis(left.unsigned_abs())))),
+            .add(key, format!("expires in {}", humane(Duration::from_millis(pttl.unsigned_abs())))),
         _ => {}
     }
 }
 
-fn removal(server: &Server, group: &KeyGroup) -> String {
+fn delete_command(server: &Server, group: &KeyGroup) -> String {
     // Skip names that are not valid UTF-8: with replacement characters, they name another key.
     let keys: Vec<String> = group
-        .names
+        .examples
         .iter()
         .map(|(key, _)| key.clone())
         .filter(|key| !key.contains('\u{fffd}'))
@@ -170,30 +173,35 @@ fn removal(server: &Server, group: &KeyGroup) -> String {
     if keys.is_empty() {
         return "# their names are not UTF-8: find them with redis-cli --scan, and delete them from a program".to_owned();
     }
-    server.command(["DEL".to_owned()].into_iter().chain(keys))
+    server.cli_command(["DEL".to_owned()].into_iter().chain(keys))
         + "    # if nobody uses them any more"
 }
 
-fn endless(server: &Server, found: &Found, looked: &str) -> Finding {
+fn check_expiry(server: &Server, scan: &KeyScan, scope: &str) -> Finding {
     let id = "redis.names.endless";
-    if found.endless.count == 0 {
-        return Finding::ok(id, "every lock has an expiry", looked);
+    if scan.no_expiry.count == 0 {
+        return Finding::ok(id, "every lock has an expiry", scope);
     }
-    let title = format!("{} keys with lock names have no expiry", found.endless.count);
-    Finding::found(id, severity(server), title, format!("{}; of {looked}", found.endless.shown()))
+    let title = format!("{} keys with lock names have no expiry", scan.no_expiry.count);
+    Finding::found(id, severity(server), title, format!("{}; of {scope}", scan.no_expiry.describe()))
         .means("locks stay safe; but such a lock stays held until its key is deleted, even if its holder crashes")
-        .remedy(removal(server, &found.endless))
+        .remedy(delete_command(server, &scan.no_expiry))
 }
 
-fn odd(server: &Server, found: &Found, looked: &str) -> Finding {
+fn check_types(server: &Server, scan: &KeyScan, scope: &str) -> Finding {
     let id = "redis.names.type";
-    if found.odd.count == 0 {
-        return Finding::ok(id, "all lock keys have the right type", looked);
+    if scan.wrong_type.count == 0 {
+        return Finding::ok(id, "all lock keys have the right type", scope);
     }
-    let title = format!("{} keys with lock names have the wrong type", found.odd.count);
-    Finding::found(id, severity(server), title, format!("{}; of {looked}", found.odd.shown()))
-        .means("locks stay safe; but acquiring a lock with such a name is an error")
-        .remedy(removal(server, &found.odd))
+    let title = format!("{} keys with lock names have the wrong type", scan.wrong_type.count);
+    Finding::found(
+        id,
+        severity(server),
+        title,
+        format!("{}; of {scope}", scan.wrong_type.describe()),
+    )
+    .means("locks stay safe; but acquiring a lock with such a name is an error")
+    .remedy(delete_command(server, &scan.wrong_type))
 }
 
 /// Without a prefix, keys of other programs are expected among ours.
@@ -201,26 +209,26 @@ fn severity(server: &Server) -> Severity {
     if server.space().prefix().is_empty() { Severity::Note } else { Severity::Warning }
 }
 
-fn foreign(server: &Server, found: &Found, looked: &str) -> Finding {
+fn check_foreign(server: &Server, scan: &KeyScan, scope: &str) -> Finding {
     let id = "redis.names.foreign";
-    if found.foreign.count == 0 {
+    if scan.foreign.count == 0 {
         return Finding::ok(
             id,
             "no other client's lock is among ours",
-            format!("{looked}, {} of them held by us", found.ours),
+            format!("{scope}, {} of them held by us", scan.own_locks),
         );
     }
-    let texts = found.foreign.names.iter().filter(|(key, _)| !key.contains('\u{fffd}'));
-    let inspect = texts.map(|(key, _)| {
+    let printable = scan.foreign.examples.iter().filter(|(key, _)| !key.contains('\u{fffd}'));
+    let inspect = printable.map(|(key, _)| {
         let name = key.strip_prefix(server.space().prefix()).unwrap_or(key);
         text::leasehold(&server.url, "inspect", ["--", name])
     });
-    let title = format!("{} locks of other clients are among ours", found.foreign.count);
-    let seen = format!("{}; of {looked}", found.foreign.shown());
+    let title = format!("{} locks of other clients are among ours", scan.foreign.count);
+    let detail = format!("{}; of {scope}", scan.foreign.describe());
     // A user may have chosen another prefix, or none, in order to share these locks.
-    let is_ours_alone = server.space().prefix() == Space::DEFAULT_PREFIX;
-    let severity = if is_ours_alone { Severity::Warning } else { Severity::Note };
-    Finding::found(id, severity, title, seen)
+    let is_default_prefix = server.space().prefix() == Space::DEFAULT_PREFIX;
+    let severity = if is_default_prefix { Severity::Warning } else { Severity::Note };
+    Finding::found(id, severity, title, detail)
         .means("Leasehold waits for them as for any holder. Locks stay safe if the other client deletes only keys that it set itself")
         .remedy(inspect.collect::<Vec<_>>().join("\n"))
 }

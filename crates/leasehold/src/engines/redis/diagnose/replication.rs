@@ -7,37 +7,42 @@ use crate::finding::text;
 use crate::url::{Url, with_options};
 
 /// How many seconds a replica may be silent. Each replica reports once a second.
-const LAG_MAX: u64 = 10;
+const MAX_LAG_SECS: u64 = 10;
 
-pub(super) fn checks(server: &Server) -> Vec<Finding> {
-    let all =
-        [version(server), role(server), cluster(server), replicas(server), min_replicas(server)];
-    all.into_iter().flatten().chain([view(server)]).collect()
+pub(super) fn run_checks(server: &Server) -> Vec<Finding> {
+    let findings = [
+        check_version_info(server),
+        check_role(server),
+        check_cluster(server),
+        check_replicas(server),
+        check_min_replicas(server),
+    ];
+    findings.into_iter().flatten().chain([check_visibility(server)]).collect()
 }
 
-fn version(server: &Server) -> Option<Finding> {
+fn check_version_info(server: &Server) -> Option<Finding> {
     let id = "redis.version";
     let compatible = server.info("redis_version")?;
-    let seen = match server.info("valkey_version") {
+    let detail = match server.info("valkey_version") {
         Some(version) => format!("Valkey {version}, compatible with Redis {compatible}"),
         None => format!("Redis {compatible}"),
     };
     Some(if check_version(Some(compatible)).is_err() {
-        Finding::danger(id, "the server is too old", seen)
+        Finding::danger(id, "the server is too old", detail)
             .means("locks do not work: Leasehold rejects it when connecting, since its scripts need Redis 6.0")
             .remedy("# install Redis 6.0 or newer, or Valkey")
     } else {
-        Finding::ok(id, "the server is new enough", seen)
+        Finding::ok(id, "the server is new enough", detail)
     })
 }
 
-fn role(server: &Server) -> Option<Finding> {
+fn check_role(server: &Server) -> Option<Finding> {
     let id = "redis.role";
     if server.info("redis_mode") == Some("sentinel") {
         return Some(
             Finding::danger(id, "the server is a Sentinel", "redis_mode sentinel")
                 .means("locks do not work: a Sentinel stores no keys. To find the primary through it, use redis+sentinel://HOST/NAME")
-                .remedy(server.command(["SENTINEL", "MASTERS"])),
+                .remedy(server.cli_command(["SENTINEL", "MASTERS"])),
         );
     }
     let role = server.info("role")?;
@@ -56,13 +61,13 @@ fn role(server: &Server) -> Option<Finding> {
             format!("role {role}, primary {host}:{port}, link {link}"),
         )
         .means("locks do not work: a replica takes no writes, so nothing is granted here")
-        .remedy(at_primary(&server.url, host, port)),
+        .remedy(doctor_for_primary(&server.url, host, port)),
     )
 }
 
 /// Returns the command that checks the same store on another host, without secrets. Database,
 /// prefix and TLS are those of the replica.
-fn at_primary(url: &str, host: &str, port: &str) -> String {
+fn doctor_for_primary(url: &str, host: &str, port: &str) -> String {
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     let bare = text::without_user(url);
     let bare = Url::parse(&bare);
@@ -75,27 +80,27 @@ fn at_primary(url: &str, host: &str, port: &str) -> String {
             ("redis", database.map(|option| option.replace("db=", "/")).collect())
         }
     };
-    let there = with_options(&format!("{scheme}://{host}:{port}{path}"), &options);
+    let primary_url = with_options(&format!("{scheme}://{host}:{port}{path}"), &options);
     let hint = if text::has_secret(url) {
         "    # put the user and the password of the current URL before the host"
     } else {
         ""
     };
-    text::leasehold(&there, "doctor", [""; 0]) + hint
+    text::leasehold(&primary_url, "doctor", [""; 0]) + hint
 }
 
-fn cluster(server: &Server) -> Option<Finding> {
+fn check_cluster(server: &Server) -> Option<Finding> {
     let id = "redis.cluster";
     if server.is_in_cluster() {
         let coverage = server.config("cluster-require-full-coverage")?;
-        let seen = format!("cluster-require-full-coverage {coverage}");
+        let detail = format!("cluster-require-full-coverage {coverage}");
         if coverage == "no" {
-            return Some(Finding::ok(id, "a dead shard stops its own locks only", seen));
+            return Some(Finding::ok(id, "a dead shard stops its own locks only", detail));
         }
         return Some(
-            Finding::note(id, "one dead shard stops the locks of all shards", seen)
+            Finding::note(id, "one dead shard stops the locks of all shards", detail)
                 .means("locks stay safe, but are unavailable while any slot has no node")
-                .remedy(server.set("cluster-require-full-coverage", "no")),
+                .remedy(server.config_set("cluster-require-full-coverage", "no")),
         );
     }
     Some(match server.info("cluster_enabled")? {
@@ -110,32 +115,28 @@ fn cluster(server: &Server) -> Option<Finding> {
     })
 }
 
-fn replicas(server: &Server) -> Option<Finding> {
+fn check_replicas(server: &Server) -> Option<Finding> {
     let id = "redis.replicas";
     let count = server.info_number("connected_slaves")?;
     if count == 0 {
         return Some(Finding::ok(id, "no failover can lose a grant", "no replica"));
     }
-    let known: Vec<&str> = (0..count).filter_map(|at| server.info(&format!("slave{at}"))).collect();
-    let shown: Vec<String> = known
-        .iter()
-        .take(3)
-        .enumerate()
-        .map(|(at, said)| format!("replica {at}: {said}"))
-        .collect();
-    let seen = format!("{count} connected; {}", shown.join("; "));
-    if let Some(said) = known.iter().find(|said| is_behind(said)) {
-        let of = |name| replicas_field(said, name).unwrap_or("unknown");
+    let lines: Vec<&str> = (0..count).filter_map(|i| server.info(&format!("slave{i}"))).collect();
+    let examples: Vec<String> =
+        lines.iter().take(3).enumerate().map(|(i, line)| format!("replica {i}: {line}")).collect();
+    let detail = format!("{count} connected; {}", examples.join("; "));
+    if let Some(line) = lines.iter().find(|line| is_behind(line)) {
+        let field = |name| replica_field(line, name).unwrap_or("unknown");
         return Some(
-            Finding::warning(id, "a replica is out of sync", seen)
+            Finding::warning(id, "a replica is out of sync", detail)
                 .means(
                     "if it takes over, all grants since its last sync are lost: two may hold the lock until the old holders' next \
                     renewals, and tokens may fall if its clock is behind. Without a failover nothing is lost",
                 )
-                .remedy(text::command_line(["redis-cli", "-h", of("ip"), "-p", of("port"), "INFO", "replication"])),
+                .remedy(text::command_line(["redis-cli", "-h", field("ip"), "-p", field("port"), "INFO", "replication"])),
         );
     }
-    Some(Finding::note(id, "a failover can lose a grant", seen).means(
+    Some(Finding::note(id, "a failover can lose a grant", detail).means(
         "replication is asynchronous. If a replica that lacks a grant takes over, two may hold the lock until the old holder's next renewal, and \
         tokens may fall if its clock is behind; a resource that compares claim ids too stays safe. Without a failover nothing is lost",
     ))
@@ -143,43 +144,47 @@ fn replicas(server: &Server) -> Option<Finding> {
 
 /// Host and port of each connected replica, as the primary names them.
 pub(super) fn replica_addresses(server: &Server) -> Vec<(String, u16)> {
-    let address = |said: &str| {
-        let host = replicas_field(said, "ip")?.to_owned();
-        Some((host, replicas_field(said, "port")?.parse().ok()?))
+    let address = |line: &str| {
+        let host = replica_field(line, "ip")?.to_owned();
+        Some((host, replica_field(line, "port")?.parse().ok()?))
     };
-    let known = (0..).map_while(|at| server.info(&format!("slave{at}")));
-    known.filter_map(address).collect()
+    let lines = (0..).map_while(|i| server.info(&format!("slave{i}")));
+    lines.filter_map(address).collect()
 }
 
 /// `ip=10.0.0.2,port=6379,state=online,offset=1234,lag=0`
-fn replicas_field<'s>(said: &'s str, name: &str) -> Option<&'s str> {
-    said.split(',').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
+fn replica_field<'s>(line: &'s str, name: &str) -> Option<&'s str> {
+    line.split(',').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
 }
 
 /// Returns true if a replica is not fully synced, or was silent for longer than a failover takes.
-fn is_behind(said: &str) -> bool {
-    let lag = replicas_field(said, "lag").and_then(|lag| lag.parse::<u64>().ok()).unwrap_or(0);
-    replicas_field(said, "state").is_some_and(|state| state != "online") || lag > LAG_MAX
+fn is_behind(line: &str) -> bool {
+    let lag = replica_field(line, "lag").and_then(|lag| lag.parse::<u64>().ok()).unwrap_or(0);
+    replica_field(line, "state").is_some_and(|state| state != "online") || lag > MAX_LAG_SECS
 }
 
-fn min_replicas(server: &Server) -> Option<Finding> {
+fn check_min_replicas(server: &Server) -> Option<Finding> {
     let id = "redis.min_replicas";
-    let (count, least) =
+    let (count, min) =
         (server.info_number("connected_slaves")?, server.config_number("min-replicas-to-write")?);
-    let seen = format!("min-replicas-to-write {least}, {count} connected");
-    if count > 0 && least > 0 && server.info("redis_version").is_some_and(ignores_min_replicas) {
+    let detail = format!("min-replicas-to-write {min}, {count} connected");
+    if count > 0 && min > 0 && server.info("redis_version").is_some_and(ignores_min_replicas) {
         return Some(
-            Finding::warning(id, "this version ignores min-replicas-to-write in scripts", seen)
+            Finding::warning(id, "this version ignores min-replicas-to-write in scripts", detail)
                 .means("a primary that was cut off goes on granting. If a replica takes over meanwhile, two may hold the lock while both servers are reachable")
                 .remedy("# install Redis 6.2.7 or newer, or Valkey"),
         );
     }
-    if count == 0 || least > 0 {
-        return Some(Finding::ok(id, "a primary that was cut off takes no writes for long", seen));
+    if count == 0 || min > 0 {
+        return Some(Finding::ok(
+            id,
+            "a primary that was cut off takes no writes for long",
+            detail,
+        ));
     }
-    let remedy = server.set("min-replicas-to-write", "1");
+    let remedy = server.config_set("min-replicas-to-write", "1");
     Some(
-        Finding::warning(id, "a primary that was cut off from its replicas goes on granting", seen)
+        Finding::warning(id, "a primary that was cut off from its replicas goes on granting", detail)
             .means("if a replica takes over meanwhile, two servers grant the same locks: two may hold the lock while both servers are reachable")
             .remedy(match count {
                 // Each restart of the only replica would stop all locks.
@@ -195,38 +200,39 @@ fn ignores_min_replicas(version: &str) -> bool {
     version.starts_with("6.0.") || patch.is_some_and(|patch| patch < 7)
 }
 
-fn view(server: &Server) -> Finding {
+fn check_visibility(server: &Server) -> Finding {
     let id = "redis.view";
-    if server.unseen.is_empty() {
+    if server.unreadable.is_empty() {
         return Finding::ok(id, "all settings can be seen", "INFO and CONFIG GET are allowed");
     }
-    let what: Vec<String> = server
-        .unseen
+    let reasons: Vec<String> = server
+        .unreadable
         .iter()
-        .map(|(what, denial)| match denial {
-            Denial::Unknown => format!("{what} is switched off"),
-            _ => format!("{what} is refused to the user {}", server.user),
+        .map(|(command, denial)| match denial {
+            Denial::Unknown => format!("{command} is switched off"),
+            _ => format!("{command} is refused to the user {}", server.user),
         })
         .collect();
-    let missing = |name| server.unseen.iter().any(|(what, _)| *what == name);
-    let hidden = match (missing("INFO"), missing("CONFIG GET")) {
+    let is_denied = |name| server.unreadable.iter().any(|(command, _)| *command == name);
+    let hidden = match (is_denied("INFO"), is_denied("CONFIG GET")) {
         (true, true) => "eviction policy, persistence, replicas, connections, buffers",
         (true, false) => "replicas, connections",
         _ => "save points, appendfsync, min-replicas-to-write, timeout, buffers of subscribers",
     };
-    let check = Finding::note(
+    let finding = Finding::note(
         id,
         "some settings cannot be seen",
-        format!("{}; not seen: {hidden}", what.join(", ")),
+        format!("{}; not seen: {hidden}", reasons.join(", ")),
     )
     .means("nothing by itself; what is not seen is not checked");
-    let mendable = server.unseen.iter().filter(|(_, denial)| *denial == Denial::Command);
-    let rights: Vec<&str> =
-        mendable.map(|(what, _)| if *what == "INFO" { "+info" } else { "+config|get" }).collect();
-    if rights.is_empty() {
-        return check;
+    let fixable = server.unreadable.iter().filter(|(_, denial)| *denial == Denial::Command);
+    let rules: Vec<&str> = fixable
+        .map(|(command, _)| if *command == "INFO" { "+info" } else { "+config|get" })
+        .collect();
+    if rules.is_empty() {
+        return finding;
     }
-    check.remedy(server.command(["ACL", "SETUSER", &server.user].into_iter().chain(rights)))
+    finding.remedy(server.cli_command(["ACL", "SETUSER", &server.user].into_iter().chain(rules)))
 }
 
 #[cfg(test)]
@@ -234,47 +240,48 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_primary_is_named_as_the_replica_was_and_no_password_is_shown() {
-        let of = |url| at_primary(url, "10.0.0.1", "6380");
-        assert_eq!(of("redis://h"), "leasehold doctor --url redis://10.0.0.1:6380");
+    fn primary_url_keeps_options_and_hides_password() {
+        let command = |url| doctor_for_primary(url, "10.0.0.1", "6380");
+        assert_eq!(command("redis://h"), "leasehold doctor --url redis://10.0.0.1:6380");
         assert_eq!(
-            of("rediss://h:7/3?prefix=x"),
+            command("rediss://h:7/3?prefix=x"),
             "leasehold doctor --url 'rediss://10.0.0.1:6380/3?prefix=x'"
         );
-        let hidden = of("redis://app:pw@h:7/3");
+        let redacted = command("redis://app:pw@h:7/3");
         assert!(
-            hidden.starts_with("leasehold doctor --url redis://10.0.0.1:6380/3    # put the user"),
-            "{hidden}"
+            redacted
+                .starts_with("leasehold doctor --url redis://10.0.0.1:6380/3    # put the user"),
+            "{redacted}"
         );
-        assert!(!hidden.contains("pw@"), "{hidden}");
-        let socket = of("redis+unix:///s?db=2&user=u&password=pw77&prefix=x");
+        assert!(!redacted.contains("pw@"), "{redacted}");
+        let socket = command("redis+unix:///s?db=2&user=u&password=pw77&prefix=x");
         assert!(
             socket
                 .starts_with("leasehold doctor --url 'redis://10.0.0.1:6380/2?prefix=x'    # put"),
             "{socket}"
         );
         assert!(
-            at_primary("redis://h", "::1", "1").ends_with("redis://[::1]:1'"),
+            doctor_for_primary("redis://h", "::1", "1").ends_with("redis://[::1]:1'"),
             "{}",
-            at_primary("redis://h", "::1", "1")
+            doctor_for_primary("redis://h", "::1", "1")
         );
     }
 
     #[test]
-    fn the_versions_that_ignore_min_replicas_in_scripts_are_known() {
+    fn versions_that_ignore_min_replicas_are_detected() {
         let ignore = ["6.2.0", "6.2.6", "6.2.7", "6.2.14", "7.0.2"].map(ignores_min_replicas);
         assert_eq!(ignore, [true, true, false, false, false]);
     }
 
     #[test]
-    fn a_replica_that_is_silent_or_not_online_is_behind() {
-        let said = |state: &str, lag: u64| {
+    fn lagging_or_offline_replica_is_behind() {
+        let line = |state: &str, lag: u64| {
             format!("ip=10.0.0.2,port=6379,state={state},offset=1234,lag={lag}")
         };
         assert!(
-            !is_behind(&said("online", 10))
-                && is_behind(&said("online", 11))
-                && is_behind(&said("send_bulk", 0))
+            !is_behind(&line("online", 10))
+                && is_behind(&line("online", 11))
+                && is_behind(&line("send_bulk", 0))
         );
     }
 }

@@ -16,10 +16,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The TTL of the test keys, in case this process is killed before it removes them.
-pub(super) const LIFE_MS: u64 = 30_000;
+pub(super) const KEY_TTL_MS: u64 = 30_000;
 
 /// The settings that `CONFIG GET` reads.
 const SETTINGS: [&str; 13] = [
@@ -49,7 +49,7 @@ pub(super) struct Server {
     /// The reply to `CONFIG GET`; empty if the server rejects it.
     config: HashMap<String, String>,
     /// Which of `INFO` and `CONFIG GET` were rejected, and why.
-    pub(super) unseen: Vec<(&'static str, Denial)>,
+    pub(super) unreadable: Vec<(&'static str, Denial)>,
     pub(super) user: String,
     /// The name of a lock that no other client uses.
     name: ResourceName,
@@ -72,7 +72,7 @@ pub(super) enum Denial {
 
 impl Denial {
     /// Finds the denial in a reply. Any other error means that the command was allowed.
-    pub(super) fn of(reply: &Reply) -> Option<Denial> {
+    pub(super) fn from_reply(reply: &Reply) -> Option<Denial> {
         let Reply::Error(code, detail) = reply else { return None };
         let detail = detail.to_ascii_lowercase();
         match code.as_str() {
@@ -97,7 +97,7 @@ impl Server {
     ///
     /// # Errors
     /// The server cannot be reached or rejects this user.
-    pub(super) async fn of(
+    pub(super) async fn connect(
         target: Target,
         name: ResourceName,
         url: &str,
@@ -112,24 +112,24 @@ impl Server {
             connection,
             info: HashMap::new(),
             config: HashMap::new(),
-            unseen: Vec::new(),
+            unreadable: Vec::new(),
             name,
             client: World::unique(),
         };
         server.select_database().await?;
         // Redis 6.2 takes one setting at a time.
-        let settings = SETTINGS.iter().map(|setting| words(["CONFIG", "GET", setting]));
-        let requests = [words(["ACL", "WHOAMI"]), words(["INFO"])].into_iter().chain(settings);
+        let settings = SETTINGS.iter().map(|setting| cmd(["CONFIG", "GET", setting]));
+        let requests = [cmd(["ACL", "WHOAMI"]), cmd(["INFO"])].into_iter().chain(settings);
         let replies = server.request_all(requests.collect()).await?;
-        server.user = text(&replies[0]).unwrap_or(server.user);
-        let seen = ["INFO", "CONFIG GET"].into_iter().zip(&replies[1..]);
-        let refused = seen.filter(|(_, reply)| matches!(reply, Reply::Error(..)));
-        server.unseen = refused
-            .map(|(what, reply)| (what, Denial::of(reply).unwrap_or(Denial::Unknown)))
+        server.user = as_text(&replies[0]).unwrap_or(server.user);
+        let results = ["INFO", "CONFIG GET"].into_iter().zip(&replies[1..]);
+        let errors = results.filter(|(_, reply)| matches!(reply, Reply::Error(..)));
+        server.unreadable = errors
+            .map(|(command, reply)| (command, Denial::from_reply(reply).unwrap_or(Denial::Unknown)))
             .collect();
-        server.info = fields(&replies[1]);
-        add_greeting(&mut server.info, &hello.as_ref().map(pairs).unwrap_or_default());
-        server.config = replies[2..].iter().flat_map(pairs).collect();
+        server.info = parse_info(&replies[1]);
+        merge_hello(&mut server.info, &hello.as_ref().map(to_map).unwrap_or_default());
+        server.config = replies[2..].iter().flat_map(to_map).collect();
         Ok(server)
     }
 
@@ -138,7 +138,7 @@ impl Server {
         if database == 0 {
             return Ok(());
         }
-        match self.request(words(["SELECT", &database.to_string()])).await? {
+        match self.request(cmd(["SELECT", &database.to_string()])).await? {
             Reply::Error(code, _) if code == "NOPERM" => Err(Error::permission(format!(
                 "the user has no permission for the command SELECT: ACL SETUSER {} +select",
                 self.user
@@ -152,7 +152,7 @@ impl Server {
 
     /// Opens another connection, whose pushed messages go to `on_push`. Also returns whether the
     /// server supports pushes.
-    pub(super) async fn subscriber(
+    pub(super) async fn open_subscriber(
         &self,
         on_push: OnPush,
     ) -> Result<(Arc<Connection>, bool), Error> {
@@ -164,7 +164,11 @@ impl Server {
     ///
     /// # Errors
     /// It cannot be reached from here, or rejects this user.
-    pub(super) async fn replica(&self, host: &str, port: u16) -> Result<Arc<Connection>, Error> {
+    pub(super) async fn open_replica(
+        &self,
+        host: &str,
+        port: u16,
+    ) -> Result<Arc<Connection>, Error> {
         let address = self.target.address.beside(host.to_owned(), port);
         let target = Target { address, ..self.target.clone() };
         Ok(open(&target, &self.world, Arc::new(|_| {})).await?.0)
@@ -194,15 +198,15 @@ impl Server {
         connection: &Connection,
         commands: Vec<Cmd>,
     ) -> Result<Vec<Reply>, Error> {
-        let fault = |error: CommandError| error.into_error(self.space());
-        let deadline = self.world.now() + PATIENCE;
-        let values = in_time(&self.target, connection.request(&commands, deadline)).await?;
+        let to_error = |error: CommandError| error.into_error(self.space());
+        let deadline = self.world.now() + REPLY_TIMEOUT;
+        let values = with_timeout(&self.target, connection.request(&commands, deadline)).await?;
         let replies: Vec<Reply> =
-            values.map_err(|error| fault(error.into()))?.into_iter().map(reply).collect();
+            values.map_err(|error| to_error(error.into()))?.into_iter().map(reply).collect();
         // A server in this state rejects every command.
-        let is_stopped = |reply: &&Reply| matches!(reply, Reply::Error(code, _) if code == "LOADING" || code == "BUSY");
-        match replies.iter().find(is_stopped) {
-            Some(refusal) => Err(fault(CommandError::refused(refusal.clone(), "INFO"))),
+        let is_unavailable = |reply: &&Reply| matches!(reply, Reply::Error(code, _) if code == "LOADING" || code == "BUSY");
+        match replies.iter().find(is_unavailable) {
+            Some(rejection) => Err(to_error(CommandError::refused(rejection.clone(), "INFO"))),
             None => Ok(replies),
         }
     }
@@ -246,8 +250,8 @@ impl Server {
     }
 
     /// Returns a `redis-cli` command line for this server, to be run by a more privileged user.
-    pub(super) fn command<S: AsRef<str>>(&self, words: impl IntoIterator<Item = S>) -> String {
-        let place = match &self.target.address {
+    pub(super) fn cli_command<S: AsRef<str>>(&self, args: impl IntoIterator<Item = S>) -> String {
+        let endpoint = match &self.target.address {
             Address::Unix(path) => vec!["-s".into(), path.display().to_string()],
             #[cfg(feature = "tls")]
             Address::Tls(host, port, _) => {
@@ -259,31 +263,31 @@ impl Server {
             Address::Given(_) | Address::Primary(_) => Vec::new(),
         };
         let mut line = vec!["redis-cli".to_owned()];
-        line.extend(place);
+        line.extend(endpoint);
         if self.target.db != 0 {
             line.extend(["-n".into(), self.target.db.to_string()]);
         }
-        line.extend(words.into_iter().map(|word| word.as_ref().to_owned()));
+        line.extend(args.into_iter().map(|arg| arg.as_ref().to_owned()));
         text::command_line(line)
     }
 
     /// Returns the command line that changes a setting.
-    pub(super) fn set(&self, name: &str, value: &str) -> String {
-        if self.unseen.contains(&("CONFIG GET", Denial::Unknown)) {
+    pub(super) fn config_set(&self, name: &str, value: &str) -> String {
+        if self.unreadable.contains(&("CONFIG GET", Denial::Unknown)) {
             return format!(
                 "# CONFIG is switched off: where this server is configured, set {name} {value}"
             );
         }
-        self.command(["CONFIG", "SET", name, value])
+        self.cli_command(["CONFIG", "SET", name, value])
     }
 
     /// Removes the keys that were written.
     pub(super) async fn clean_up(&self) {
         let lock = self.keys().lock;
-        let Ok(reply) = self.request(words(["DEL", lock.as_str()])).await else { return };
-        if Denial::of(&reply).is_some() {
+        let Ok(reply) = self.request(cmd(["DEL", lock.as_str()])).await else { return };
+        if Denial::from_reply(&reply).is_some() {
             // Without the permission to delete, the key can be made to expire at once.
-            let _ = self.request(words(["SET", lock.as_str(), "", "XX", "PX", "1"])).await;
+            let _ = self.request(cmd(["SET", lock.as_str(), "", "XX", "PX", "1"])).await;
         }
     }
 }
@@ -296,30 +300,32 @@ async fn open(
     let watch = DeadlineWatch::new(world.clone());
     let deadline = world.now() + dial::MAX_CONNECT_DURATION;
     let opening = handshake::introduce(target, &watch, on_push, deadline);
-    dial::unless_stalled(world, PATIENCE, opening).await.ok_or_else(|| late_error(target))?
+    dial::with_stall_timeout(world, REPLY_TIMEOUT, opening)
+        .await
+        .ok_or_else(|| late_error(target))?
 }
 
-async fn in_time<T>(target: &Target, work: impl Future<Output = T>) -> Result<T, Error> {
-    World::within(PATIENCE, work).await.ok_or_else(|| late_error(target))
+async fn with_timeout<T>(target: &Target, work: impl Future<Output = T>) -> Result<T, Error> {
+    World::within(REPLY_TIMEOUT, work).await.ok_or_else(|| late_error(target))
 }
 
 /// Every user may send `HELLO`, even one that may not send `INFO`.
-fn add_greeting(info: &mut HashMap<String, String>, hello: &HashMap<String, String>) {
-    let mut know = |field: &str, value: Option<&str>| {
+fn merge_hello(info: &mut HashMap<String, String>, hello: &HashMap<String, String>) {
+    let mut fill = |field: &str, value: Option<&str>| {
         if let Some(value) = value {
             info.entry(field.to_owned()).or_insert_with(|| value.to_owned());
         }
     };
-    know("redis_version", hello.get("version").map(String::as_str));
-    know("role", hello.get("role").map(|role| if role == "replica" { "slave" } else { role }));
-    know("redis_mode", hello.get("mode").map(String::as_str));
-    know(
+    fill("redis_version", hello.get("version").map(String::as_str));
+    fill("role", hello.get("role").map(|role| if role == "replica" { "slave" } else { role }));
+    fill("redis_mode", hello.get("mode").map(String::as_str));
+    fill(
         "cluster_enabled",
         hello.get("mode").map(|mode| if mode == "cluster" { "1" } else { "0" }),
     );
 }
 
-pub(super) fn text(reply: &Reply) -> Option<String> {
+pub(super) fn as_text(reply: &Reply) -> Option<String> {
     match reply {
         Reply::Bytes(bytes) => Some(String::from_utf8_lossy(bytes).into_owned()),
         Reply::Ok => Some("OK".into()),
@@ -328,38 +334,38 @@ pub(super) fn text(reply: &Reply) -> Option<String> {
     }
 }
 
-pub(super) fn number(reply: &Reply) -> Option<i64> {
-    text(reply)?.parse().ok()
+pub(super) fn as_number(reply: &Reply) -> Option<i64> {
+    as_text(reply)?.parse().ok()
 }
 
 /// Returns the items of a list, or the alternating keys and values of a map.
-pub(super) fn items(reply: &Reply) -> &[Reply] {
+pub(super) fn as_list(reply: &Reply) -> &[Reply] {
     match reply {
         Reply::List(items) => items,
         _ => &[],
     }
 }
 
-fn fields(reply: &Reply) -> HashMap<String, String> {
-    let text = text(reply).unwrap_or_default();
+fn parse_info(reply: &Reply) -> HashMap<String, String> {
+    let text = as_text(reply).unwrap_or_default();
     let lines = text.lines().filter_map(|line| line.split_once(':'));
     lines.map(|(name, value)| (name.to_owned(), value.trim().to_owned())).collect()
 }
 
-fn pairs(reply: &Reply) -> HashMap<String, String> {
-    let pair = |pair: &[Reply]| Some((text(&pair[0])?, text(&pair[1])?));
-    items(reply).chunks_exact(2).filter_map(pair).collect()
+fn to_map(reply: &Reply) -> HashMap<String, String> {
+    let pair = |pair: &[Reply]| Some((as_text(&pair[0])?, as_text(&pair[1])?));
+    as_list(reply).chunks_exact(2).filter_map(pair).collect()
 }
 
-pub(super) fn words<S: AsRef<[u8]>>(args: impl IntoIterator<Item = S>) -> Cmd {
+pub(super) fn cmd<S: AsRef<[u8]>>(args: impl IntoIterator<Item = S>) -> Cmd {
     let mut command = Cmd::new();
-    for word in args {
-        command.arg(word.as_ref());
+    for arg in args {
+        command.arg(arg.as_ref());
     }
     command
 }
 
-pub(super) fn escaped(prefix: &str) -> String {
+pub(super) fn escape_glob(prefix: &str) -> String {
     let escape = |character| match character {
         '*' | '?' | '[' | ']' | '\\' | '^' => vec!['\\', character],
         other => vec![other],
@@ -367,7 +373,7 @@ pub(super) fn escaped(prefix: &str) -> String {
     prefix.chars().flat_map(escape).collect()
 }
 
-pub(super) fn bytes(count: u64) -> String {
+pub(super) fn format_bytes(count: u64) -> String {
     match count {
         0..10_000 => format!("{count} B"),
         10_000..10_000_000 => format!("{} kB", count / 1000),

@@ -1,6 +1,6 @@
 //! Checks of Sentinel and Cluster: the primary, slot coverage, and each server individually.
 
-use super::{check, own_name};
+use super::{check_server, unique_name};
 use crate::engine::{ClientInfo, Context, EventSender};
 use crate::engines::redis::transport::cluster::Cluster;
 use crate::engines::redis::transport::config::{Address, RedisOptions, Target};
@@ -12,7 +12,7 @@ use crate::world::World;
 use std::sync::Arc;
 
 /// Checks that the Sentinels agree on the primary, and then checks the primary.
-pub(super) async fn sentinel(
+pub(super) async fn check_sentinel(
     url: &str,
     world: &World,
     read_only: bool,
@@ -21,35 +21,37 @@ pub(super) async fn sentinel(
     let Address::Primary(sentinels) = &target.address else { return Ok(Vec::new()) };
     let watch = DeadlineWatch::new(world.clone());
     let primary = sentinels.locate(&watch).await?;
-    let (id, most) = ("sentinel.answer", format!("{primary:?}"));
+    let (id, majority) = ("sentinel.answer", format!("{primary:?}"));
     let mut findings = Vec::new();
-    for (place, answer) in sentinels.ask_each(&watch).await {
-        let answer = answer
-            .map(|named| named.map(|(host, port)| format!("{:?}", primary.beside(host, port))));
-        findings.push(match answer {
-            Ok(Some(named)) if named == most => {
-                Finding::ok(id, "the sentinel knows the primary", format!("{place} names {most}"))
+    for (address, reply) in sentinels.ask_each(&watch).await {
+        let reply = reply.map(|reported| {
+            reported.map(|(host, port)| format!("{:?}", primary.beside(host, port)))
+        });
+        findings.push(match reply {
+            Ok(Some(reported)) if reported == majority => {
+                Finding::ok(id, "the sentinel knows the primary", format!("{address} names {majority}"))
             }
-            Ok(Some(named)) => Finding::warning(
+            Ok(Some(reported)) => Finding::warning(
                 id,
                 "the sentinel names another server",
-                format!("{place} names {named}, and most name {most}"),
+                format!("{address} names {reported}, and most name {majority}"),
             )
             .means("a failover is under way, or this sentinel was cut off; locks follow the others"),
-            Ok(None) => Finding::warning(id, "the sentinel does not know the primary", place)
+            Ok(None) => Finding::warning(id, "the sentinel does not know the primary", address)
                 .means("it takes no part in a failover; if half of the sentinels do not know it, no client can connect"),
             Err(error) => Finding::warning(id, "a sentinel does not respond", error.to_string())
             .means("if half of them do not respond, no client can connect, and no failover happens"),
         });
     }
     findings.extend(
-        check(Target { address: primary, read_only, ..target }, own_name(), url, world).await?,
+        check_server(Target { address: primary, read_only, ..target }, unique_name(), url, world)
+            .await?,
     );
     Ok(findings)
 }
 
 /// Checks each primary of a Cluster.
-pub(super) async fn cluster(
+pub(super) async fn check_cluster(
     url: &str,
     world: &World,
     read_only: bool,
@@ -70,21 +72,21 @@ pub(super) async fn cluster(
             .remedy("redis-cli --cluster fix HOST:PORT")
     }];
     for node in nodes {
-        let place = format!("{:?}", node.target.address);
+        let address = format!("{:?}", node.target.address);
         // The test lock must be in a slot of this node.
-        let name = std::iter::repeat_with(own_name).take(200_000).find(|name| {
+        let name = std::iter::repeat_with(unique_name).take(200_000).find(|name| {
             cluster.owner(space.slot_of(name)).is_ok_and(|owner| Arc::ptr_eq(&owner, &node))
         });
         let Some(name) = name else { continue };
-        match check(Target { read_only, ..node.target.clone() }, name, url, world).await {
-            Ok(found) => findings.extend(found.into_iter().map(|finding| Finding {
-                title: format!("{place}: {}", finding.title),
+        match check_server(Target { read_only, ..node.target.clone() }, name, url, world).await {
+            Ok(results) => findings.extend(results.into_iter().map(|finding| Finding {
+                title: format!("{address}: {}", finding.title),
                 ..finding
             })),
             Err(error) => findings.push(
                 Finding::danger(
                     "cluster.node",
-                    format!("{place} cannot be used"),
+                    format!("{address} cannot be used"),
                     error.on(NAME).to_string(),
                 )
                 .means(

@@ -311,7 +311,7 @@ impl Cluster {
             read_slots_of(world, &by, seed).await
         };
         let late = || Err(Error::unavailable(format!("{:?} did not answer in time", seed.address)));
-        dial::unless_stalled(world, CONNECT, asked).await.unwrap_or_else(late)
+        dial::with_stall_timeout(world, CONNECT, asked).await.unwrap_or_else(late)
     }
 
     pub(crate) fn may_have_changed(&self) {

@@ -4,7 +4,7 @@ use super::sentinel::Sentinels;
 use super::socket::{Connector, Stream};
 use crate::error::Error;
 use crate::net::Verify;
-use crate::url::opt_out::{demand, has_insecure_mark, opt_out};
+use crate::url::opt_out::{has_insecure_mark, parse_demand, parse_opt_out};
 use crate::url::{CredentialSource, Scheme, is_same_option};
 use leasehold_wire::Space;
 use percent_encoding::percent_decode_str;
@@ -228,9 +228,9 @@ impl Target {
     /// Returns the target with the credentials for a new connection.
     pub(crate) async fn with_current_login(&self, is_sentinel: bool) -> Target {
         let fresh = self.credentials.current().await;
-        let fresh = if is_sentinel { fresh.and_then(|it| Some(*it.of_sentinels?)) } else { fresh };
+        let fresh = if is_sentinel { fresh.and_then(|it| Some(*it.sentinel?)) } else { fresh };
         let Some(fresh) = fresh else { return self.clone() };
-        let (user, password) = fresh.with_default(self.user.as_deref());
+        let (user, password) = fresh.with_default_user(self.user.as_deref());
         Target { user, password: password.map(Secret), ..self.clone() }
     }
 }
@@ -252,7 +252,7 @@ impl<'a> Hosts<'a> {
         let url = Some(crate::url::Url::parse(url)).filter(|url| url.has_slashes());
         let url = url.unwrap_or_default();
         let (hosts, path) =
-            url.place.split_at(url.place.find(['/', '#']).unwrap_or(url.place.len()));
+            url.address.split_at(url.address.find(['/', '#']).unwrap_or(url.address.len()));
         if url.login.is_some_and(|login| login.contains(['/', '?', '#']))
             || path.contains('@')
             || url.query.is_some_and(|query| query.contains('@'))
@@ -396,7 +396,9 @@ impl Query {
         let mut pairs: Vec<(String, String)> = Vec::new();
         for (written, value) in url.query_pairs() {
             let option = format!("{written}={value}");
-            if url.scheme() == "rediss" && opt_out(&option).or(demand(&option)).is_some() {
+            if url.scheme() == "rediss"
+                && parse_opt_out(&option).or(parse_demand(&option)).is_some()
+            {
                 continue;
             }
             let name = usual_name(&written);

@@ -115,7 +115,7 @@ impl CommandError {
             // Only the TLS handshake reports invalid data here. Retrying cannot fix a certificate.
             #[cfg(feature = "tls")]
             CommandError::Unopened(cause) if cause.kind() == io::ErrorKind::InvalidData => {
-                crate::net::tls::refused(
+                crate::net::tls::rejection_error(
                     &crate::net::tls::Remedies::IN_URL,
                     place.trim_end_matches(" (tls)"),
                     &*cause,

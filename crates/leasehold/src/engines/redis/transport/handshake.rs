@@ -57,7 +57,7 @@ pub(crate) async fn open(
         Ok((connection, handshake))
     };
     let opened = first(world, addresses(target).await?.into_iter().map(attempt).collect()).await;
-    target.credentials.judge(opened)
+    target.credentials.on_login(opened)
 }
 
 /// Connects and authenticates, but selects no database and prepares nothing for locks. Also returns
@@ -132,7 +132,7 @@ where
     };
     let attempts: Vec<_> = attempts.into_iter().map(attempt).collect();
     let none = || Err(Error::unavailable("the host has no address"));
-    dial::first(world, attempts).await.unwrap_or_else(none)?
+    dial::first_success(world, attempts).await.unwrap_or_else(none)?
 }
 
 fn unopened(error: io::Error) -> CommandError {

@@ -336,7 +336,7 @@ impl Node {
         let opening =
             async move { handshake::open(&target, &watch, subscriber.as_ref(), deadline).await };
         let Some(home) = self.home.as_ref().filter(|_| side == Side::Caller) else {
-            let opened = dial::unless_stalled(&self.world, CONNECT, opening).await;
+            let opened = dial::with_stall_timeout(&self.world, CONNECT, opening).await;
             let opened = opened.unwrap_or(Err(late)).map_err(ConnectFailure::Error)?;
             self.links.locked().handshake_duration = self.world.now().since(started);
             return Ok(opened);

@@ -128,7 +128,7 @@ impl Sentinels {
             };
             let deadline = watch.world.now() + dial::MAX_CONNECT_DURATION;
             let asked = sentinel.ask(&sentinels, &watch, deadline);
-            let answer = dial::unless_stalled(&watch.world, CONNECT, asked).await;
+            let answer = dial::with_stall_timeout(&watch.world, CONNECT, asked).await;
             if answer.is_none() {
                 sentinel.connection.locked().take().into_iter().for_each(|silent| silent.abandon());
             }
@@ -201,7 +201,7 @@ impl Sentinel {
                 let on_push = Arc::new(move |_| announced.notify_one());
                 let opened = open_sentinel(&self.target, watch, on_push, deadline).await;
                 let opened = opened.map_err(|error| self.with_its_option(error));
-                let opened = self.target.credentials.judge(opened)?;
+                let opened = self.target.credentials.on_login(opened)?;
                 *self.connection.locked() = Some(Arc::clone(&opened));
                 opened
             }

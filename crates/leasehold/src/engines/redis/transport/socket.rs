@@ -46,7 +46,7 @@ pub(crate) async fn addresses(target: &Target) -> io::Result<Vec<Option<SocketAd
         Address::Tls(host, port, _) => (host, *port),
         _ => return Ok(vec![None]),
     };
-    Ok(dial::addresses(host, port).await?.into_iter().map(Some).collect())
+    Ok(dial::resolve(host, port).await?.into_iter().map(Some).collect())
 }
 
 /// Opens a stream to the target, at an address from [`resolve`].

@@ -1,7 +1,7 @@
 //! Checks the user's permissions by probing each command, key and channel without side effects.
 
-use super::network::POLLING;
-use super::server::{Denial, LIFE_MS, Server, escaped, words};
+use super::network::POLLING_IMPACT;
+use super::server::{Denial, KEY_TTL_MS, Server, cmd, escape_glob};
 use crate::error::Error;
 use crate::finding::{Finding, Severity, text};
 use leasehold_wire::Reply;
@@ -12,63 +12,63 @@ use std::collections::{BTreeMap, BTreeSet};
 enum Purpose {
     Locks,
     Waiting,
-    Looking,
-    Comfort,
+    Listing,
+    Optional,
 }
-use Purpose::{Comfort, Locks, Looking, Waiting};
+use Purpose::{Listing, Locks, Optional, Waiting};
 
 /// Placeholder for a key that does not exist.
-const NONE: &str = "{none}";
+const NO_KEY: &str = "{none}";
 /// Placeholder for a key that holds a string, so that commands for other types change nothing.
-const TEXT: &str = "{text}";
+const TEXT_KEY: &str = "{text}";
 
 /// A command, its purpose, and arguments that change nothing.
-type Trial = (&'static str, Purpose, &'static [&'static str]);
+type CommandProbe = (&'static str, Purpose, &'static [&'static str]);
 
 /// The commands that the library may send, directly or from a script. The first [`SEPARATE_PROBES`]
 /// of them are probed separately.
-const COMMANDS: [Trial; 35] = [
+const COMMANDS: [CommandProbe; 35] = [
     ("SET", Locks, &[]),
     ("SUBSCRIBE", Waiting, &[]),
     // The scripts ignore a denied `PUBLISH`.
     ("PUBLISH", Waiting, &[]),
-    ("EVALSHA", Locks, &["0000000000000000000000000000000000000000", "1", NONE]),
-    ("APPEND", Locks, &[TEXT, ""]),
-    ("DEL", Locks, &[NONE]),
-    ("EXISTS", Locks, &[NONE]),
-    ("GET", Locks, &[NONE]),
-    ("HDEL", Locks, &[NONE, "x"]),
-    ("HGET", Locks, &[NONE, "x"]),
+    ("EVALSHA", Locks, &["0000000000000000000000000000000000000000", "1", NO_KEY]),
+    ("APPEND", Locks, &[TEXT_KEY, ""]),
+    ("DEL", Locks, &[NO_KEY]),
+    ("EXISTS", Locks, &[NO_KEY]),
+    ("GET", Locks, &[NO_KEY]),
+    ("HDEL", Locks, &[NO_KEY, "x"]),
+    ("HGET", Locks, &[NO_KEY, "x"]),
     // An odd number of fields and values.
-    ("HSET", Locks, &[NONE, "x", "y", "z"]),
-    ("INCR", Locks, &[TEXT]),
-    ("INCRBY", Locks, &[TEXT, "1"]),
-    ("LINDEX", Locks, &[NONE, "0"]),
-    ("LREM", Locks, &[NONE, "0", "x"]),
-    ("PERSIST", Locks, &[NONE]),
-    ("PEXPIRE", Locks, &[NONE, "1000"]),
-    ("PEXPIREAT", Locks, &[NONE, "1000"]),
-    ("PTTL", Locks, &[NONE]),
-    ("RPUSH", Locks, &[TEXT, "x"]),
+    ("HSET", Locks, &[NO_KEY, "x", "y", "z"]),
+    ("INCR", Locks, &[TEXT_KEY]),
+    ("INCRBY", Locks, &[TEXT_KEY, "1"]),
+    ("LINDEX", Locks, &[NO_KEY, "0"]),
+    ("LREM", Locks, &[NO_KEY, "0", "x"]),
+    ("PERSIST", Locks, &[NO_KEY]),
+    ("PEXPIRE", Locks, &[NO_KEY, "1000"]),
+    ("PEXPIREAT", Locks, &[NO_KEY, "1000"]),
+    ("PTTL", Locks, &[NO_KEY]),
+    ("RPUSH", Locks, &[TEXT_KEY, "x"]),
     ("TIME", Locks, &[]),
-    ("UNSUBSCRIBE", Waiting, &[NONE]),
-    ("HEXISTS", Looking, &[NONE, "x"]),
-    ("HGETALL", Looking, &[NONE]),
-    ("HLEN", Looking, &[NONE]),
-    ("HMGET", Looking, &[NONE, "x"]),
-    ("LRANGE", Looking, &[NONE, "0", "0"]),
+    ("UNSUBSCRIBE", Waiting, &[NO_KEY]),
+    ("HEXISTS", Listing, &[NO_KEY, "x"]),
+    ("HGETALL", Listing, &[NO_KEY]),
+    ("HLEN", Listing, &[NO_KEY]),
+    ("HMGET", Listing, &[NO_KEY, "x"]),
+    ("LRANGE", Listing, &[NO_KEY, "0", "0"]),
     // A score that is not a number.
-    ("ZADD", Looking, &[NONE, "x", "y"]),
-    ("ZRANGE", Looking, &[NONE, "0", "0"]),
-    ("ZREM", Looking, &[NONE, "x"]),
-    ("ZREMRANGEBYSCORE", Looking, &[NONE, "0", "0"]),
-    ("CLIENT SETNAME", Comfort, &["leasehold-doctor"]),
-    ("EVAL", Comfort, &["return 1", "1", NONE]),
-    ("INFO", Comfort, &["server"]),
-    ("SCRIPT LOAD", Comfort, &["return 1"]),
+    ("ZADD", Listing, &[NO_KEY, "x", "y"]),
+    ("ZRANGE", Listing, &[NO_KEY, "0", "0"]),
+    ("ZREM", Listing, &[NO_KEY, "x"]),
+    ("ZREMRANGEBYSCORE", Listing, &[NO_KEY, "0", "0"]),
+    ("CLIENT SETNAME", Optional, &["leasehold-doctor"]),
+    ("EVAL", Optional, &["return 1", "1", NO_KEY]),
+    ("INFO", Optional, &["server"]),
+    ("SCRIPT LOAD", Optional, &["return 1"]),
 ];
 
-const ELSEWHERE: usize = 3;
+const SEPARATE_PROBES: usize = 3;
 
 /// Returns the commands that the Redis user must be allowed to run.
 pub fn commands() -> impl Iterator<Item = &'static str> {
@@ -77,50 +77,50 @@ pub fn commands() -> impl Iterator<Item = &'static str> {
 
 /// The commands, keys and channels that the server denies.
 #[derive(Debug, Default)]
-pub(super) struct Refusals {
+pub(super) struct Denials {
     commands: BTreeMap<&'static str, Denial>,
     keys: BTreeSet<String>,
     channels: bool,
     /// The commands that could not be probed, because the test write failed.
     untried: BTreeSet<&'static str>,
     /// The result of the test write, if it was permitted. An error holds the server's error code.
-    pub(super) wrote: Option<Result<(), String>>,
+    pub(super) write_result: Option<Result<(), String>>,
 }
 
 /// Probes all commands. `pubsub` has the replies to `SUBSCRIBE` and `PUBLISH`.
-pub(super) async fn try_all(server: &Server, pushes: &[Reply; 2]) -> Result<Refusals, Error> {
-    let mut refused = Refusals::default();
-    for (command, reply) in ["SUBSCRIBE", "PUBLISH"].into_iter().zip(pushes) {
-        refused.take(command, reply, "");
+pub(super) async fn probe_all(server: &Server, pubsub: &[Reply; 2]) -> Result<Denials, Error> {
+    let mut denials = Denials::default();
+    for (command, reply) in ["SUBSCRIBE", "PUBLISH"].into_iter().zip(pubsub) {
+        denials.record(command, reply, "");
     }
-    let has_text = try_to_write(server, &mut refused).await?;
+    let has_text = probe_write(server, &mut denials).await?;
     let lock = server.keys().lock;
-    let none = format!("{lock}:none");
-    let (tried, untried): (Vec<&Trial>, Vec<&Trial>) = COMMANDS[ELSEWHERE..]
+    let no_key = format!("{lock}:none");
+    let (tried, untried): (Vec<&CommandProbe>, Vec<&CommandProbe>) = COMMANDS[SEPARATE_PROBES..]
         .iter()
-        .partition(|(_, _, arguments)| has_text || !arguments.contains(&TEXT));
-    refused.untried = untried.iter().map(|(command, ..)| *command).collect();
+        .partition(|(_, _, arguments)| has_text || !arguments.contains(&TEXT_KEY));
+    denials.untried = untried.iter().map(|(command, ..)| *command).collect();
     let key_of = |argument: &str| match argument {
-        NONE => Some(none.as_str()),
-        TEXT => Some(lock.as_str()),
+        NO_KEY => Some(no_key.as_str()),
+        TEXT_KEY => Some(lock.as_str()),
         _ => None,
     };
     let requests = tried.iter().map(|(command, _, arguments)| {
         let arguments = arguments.iter().map(|argument| key_of(argument).unwrap_or(argument));
-        words(command.split(' ').chain(arguments))
+        cmd(command.split(' ').chain(arguments))
     });
     let replies = server.request_all(requests.collect()).await?;
     for ((command, _, arguments), reply) in tried.into_iter().zip(&replies) {
         let key = arguments.iter().find_map(|argument| key_of(argument));
-        refused.take(command, reply, key.unwrap_or_default());
+        denials.record(command, reply, key.unwrap_or_default());
     }
-    try_keys(server, &mut refused).await?;
-    Ok(refused)
+    probe_keys(server, &mut denials).await?;
+    Ok(denials)
 }
 
-impl Refusals {
-    fn take(&mut self, command: &'static str, reply: &Reply, key: &str) {
-        match Denial::of(reply) {
+impl Denials {
+    fn record(&mut self, command: &'static str, reply: &Reply, key: &str) {
+        match Denial::from_reply(reply) {
             None => {}
             Some(Denial::Channel) => self.channels = true,
             Some(Denial::Key) => drop(self.keys.insert(key.to_owned())),
@@ -135,55 +135,56 @@ impl Refusals {
 }
 
 /// Writes a string with an expiry. Returns false if the write failed.
-async fn try_to_write(server: &Server, refused: &mut Refusals) -> Result<bool, Error> {
+async fn probe_write(server: &Server, denials: &mut Denials) -> Result<bool, Error> {
     let lock = server.keys().lock;
-    let life = LIFE_MS.to_string();
+    let ttl = KEY_TTL_MS.to_string();
     let reply =
-        server.request(words(["SET", &lock, "a text of leasehold doctor", "PX", &life])).await?;
-    refused.take("SET", &reply, &lock);
-    if Denial::of(&reply).is_some() {
+        server.request(cmd(["SET", &lock, "a text of leasehold doctor", "PX", &ttl])).await?;
+    denials.record("SET", &reply, &lock);
+    if Denial::from_reply(&reply).is_some() {
         return Ok(false);
     }
-    let wrote = if let Reply::Error(code, _) = reply { Err(code) } else { Ok(()) };
-    let has_text = wrote.is_ok();
-    refused.wrote = Some(wrote);
+    let write_result = if let Reply::Error(code, _) = reply { Err(code) } else { Ok(()) };
+    let has_text = write_result.is_ok();
+    denials.write_result = Some(write_result);
     Ok(has_text)
 }
 
 /// Calls a script that the server does not have, with each kind of key that the library uses.
-async fn try_keys(server: &Server, refused: &mut Refusals) -> Result<(), Error> {
+async fn probe_keys(server: &Server, denials: &mut Denials) -> Result<(), Error> {
     let (keys, space) = (server.keys(), server.space());
     let client = space.client(server.client);
-    let all = [keys.lock, keys.queue, keys.places, keys.counter, space.clients(), client];
+    let all_keys = [keys.lock, keys.queue, keys.places, keys.counter, space.clients(), client];
     let hash = "0".repeat(40);
-    let requests = all.iter().map(|key| words(["EVALSHA", &hash, "1", key])).collect();
-    for (key, reply) in all.iter().zip(server.request_all(requests).await?) {
-        if Denial::of(&reply) == Some(Denial::Key) {
-            refused.keys.insert(key.clone());
+    let requests = all_keys.iter().map(|key| cmd(["EVALSHA", &hash, "1", key])).collect();
+    for (key, reply) in all_keys.iter().zip(server.request_all(requests).await?) {
+        if Denial::from_reply(&reply) == Some(Denial::Key) {
+            denials.keys.insert(key.clone());
         }
     }
     Ok(())
 }
 
 /// Reports the missing permissions, and the commands that grant them.
-pub(super) fn checks(server: &Server, refused: &Refusals) -> Vec<Finding> {
+pub(super) fn run_checks(server: &Server, denials: &Denials) -> Vec<Finding> {
     let missing = |wanted: Purpose| {
-        let needs_scripts = !refused.has_scripts();
-        let is_wanted = |(name, purpose, _): &Trial| match *name {
+        let needs_scripts = !denials.has_scripts();
+        let is_wanted = |(name, purpose, _): &CommandProbe| match *name {
             "EVAL" | "SCRIPT LOAD" if needs_scripts => wanted == Locks,
             _ => *purpose == wanted,
         };
         let mut missing: Vec<_> = COMMANDS
             .into_iter()
             .filter(is_wanted)
-            .filter_map(|(name, ..)| Some((name, *refused.commands.get(name)?)))
+            .filter_map(|(name, ..)| Some((name, *denials.commands.get(name)?)))
             .collect();
         missing.sort_by_key(|(name, _)| *name);
         missing
     };
-    let rights = [Locks, Waiting, Looking, Comfort].map(|it| right(server, it, missing(it)));
-    let others = [keys(server, refused), channels(server, refused)];
-    rights.into_iter().chain(others).chain(untried(server, refused)).collect()
+    let findings =
+        [Locks, Waiting, Listing, Optional].map(|it| check_commands(server, it, missing(it)));
+    let others = [check_keys(server, denials), check_channels(server, denials)];
+    findings.into_iter().chain(others).chain(report_untried(server, denials)).collect()
 }
 
 /// What does not work without the permissions for a purpose.
@@ -194,13 +195,13 @@ fn consequence(purpose: Purpose) -> (&'static str, Severity, &'static str) {
             Severity::Danger,
             "locks do not work for this user, or fail under contention: a claim, a renewal or a release is denied",
         ),
-        Waiting => ("redis.rights.waiting", Severity::Warning, POLLING),
-        Looking => (
+        Waiting => ("redis.rights.waiting", Severity::Warning, POLLING_IMPACT),
+        Listing => (
             "redis.rights.looking",
             Severity::Warning,
             "locks stay safe; but `list` and `inspect` cannot show holders, and `acquire`, which detaches its hold, fails",
         ),
-        Comfort => (
+        Optional => (
             "redis.rights.comfort",
             Severity::Warning,
             "locks stay safe; but without INFO there is no warning about the eviction policy, without EVAL and SCRIPT LOAD locks stop when the \
@@ -209,7 +210,11 @@ fn consequence(purpose: Purpose) -> (&'static str, Severity, &'static str) {
     }
 }
 
-fn right(server: &Server, purpose: Purpose, missing: Vec<(&'static str, Denial)>) -> Finding {
+fn check_commands(
+    server: &Server,
+    purpose: Purpose,
+    missing: Vec<(&'static str, Denial)>,
+) -> Finding {
     let (id, severity, means) = consequence(purpose);
     if missing.is_empty() {
         return Finding::ok(
@@ -218,26 +223,26 @@ fn right(server: &Server, purpose: Purpose, missing: Vec<(&'static str, Denial)>
             format!("tried as the user {}, all commands are allowed", server.user),
         );
     }
-    let of = |wanted: Denial| {
+    let names = |wanted: Denial| {
         missing
             .iter()
             .filter(|(_, denial)| *denial == wanted)
             .map(|(name, _)| *name)
             .collect::<Vec<_>>()
     };
-    let (forbidden, unknown) = (of(Denial::Command), of(Denial::Unknown));
-    let mut seen = Vec::new();
+    let (forbidden, unknown) = (names(Denial::Command), names(Denial::Unknown));
+    let mut details = Vec::new();
     let mut remedy = Vec::new();
     if !forbidden.is_empty() {
-        seen.push(format!("refused to the user {}: {}", server.user, forbidden.join(", ")));
-        let rights = forbidden
+        details.push(format!("refused to the user {}: {}", server.user, forbidden.join(", ")));
+        let rules = forbidden
             .iter()
             .map(|name| format!("+{}", name.to_ascii_lowercase().replace(' ', "|")));
-        remedy.push(grant(server, rights));
+        remedy.push(acl_command(server, rules));
     }
     if !unknown.is_empty() {
         let unknown = unknown.join(", ");
-        seen.push(format!("not known to the server, or to a proxy before it: {unknown}"));
+        details.push(format!("not known to the server, or to a proxy before it: {unknown}"));
         remedy.push(format!(
             "# remove the rename-command of {unknown} from the server's configuration, or the proxy"
         ));
@@ -249,46 +254,46 @@ fn right(server: &Server, purpose: Purpose, missing: Vec<(&'static str, Denial)>
         }
         (true, _) => format!("the server does not know {}", unknown.join(", ")),
     };
-    Finding::found(id, severity, title, seen.join("; ")).means(means).remedy(remedy.join("\n"))
+    Finding::found(id, severity, title, details.join("; ")).means(means).remedy(remedy.join("\n"))
 }
 
-fn keys(server: &Server, refused: &Refusals) -> Finding {
+fn check_keys(server: &Server, denials: &Denials) -> Finding {
     let id = "redis.rights.keys";
-    let pattern = format!("~{}*", escaped(server.space().prefix()));
-    if refused.keys.is_empty() {
+    let pattern = format!("~{}*", escape_glob(server.space().prefix()));
+    if denials.keys.is_empty() {
         return Finding::ok(
             id,
             "all keys may be used",
             format!("keys of each kind under {pattern}"),
         );
     }
-    let keys: Vec<String> = refused.keys.iter().map(|key| key.replace('\u{1}', "\\x01")).collect();
+    let keys: Vec<String> = denials.keys.iter().map(|key| key.replace('\u{1}', "\\x01")).collect();
     Finding::danger(
         id,
         format!("the user {} has no permission for the keys {pattern}", server.user),
         format!("refused: {}", keys.join(", ")),
     )
     .means("some or all locks do not work: each lock needs its own key, its queue, and the token counter")
-    .remedy(grant(server, [pattern]))
+    .remedy(acl_command(server, [pattern]))
 }
 
-fn channels(server: &Server, refused: &Refusals) -> Finding {
+fn check_channels(server: &Server, denials: &Denials) -> Finding {
     let id = "redis.rights.channels";
-    let pattern = format!("&{}*", escaped(server.space().prefix()));
-    if !refused.channels {
+    let pattern = format!("&{}*", escape_glob(server.space().prefix()));
+    if !denials.channels {
         return Finding::ok(id, "all channels may be used", format!("a channel under {pattern}"));
     }
     let title = format!("the user {} has no permission for the channels {pattern}", server.user);
     Finding::warning(id, title, "SUBSCRIBE or PUBLISH is refused on a test channel")
-        .means(POLLING)
-        .remedy(grant(server, [pattern]))
+        .means(POLLING_IMPACT)
+        .remedy(acl_command(server, [pattern]))
 }
 
-fn untried(server: &Server, refused: &Refusals) -> Option<Finding> {
-    if refused.untried.is_empty() {
+fn report_untried(server: &Server, denials: &Denials) -> Option<Finding> {
+    if denials.untried.is_empty() {
         return None;
     }
-    let untried: Vec<&str> = refused.untried.iter().copied().collect();
+    let untried: Vec<&str> = denials.untried.iter().copied().collect();
     Some(
         Finding::note(
             "redis.rights.untried",
@@ -304,9 +309,9 @@ fn untried(server: &Server, refused: &Refusals) -> Option<Finding> {
     )
 }
 
-fn grant(server: &Server, rights: impl IntoIterator<Item = String>) -> String {
+fn acl_command(server: &Server, rules: impl IntoIterator<Item = String>) -> String {
     let head = ["ACL".to_owned(), "SETUSER".into(), server.user.clone()];
-    server.command(head.into_iter().chain(rights))
+    server.cli_command(head.into_iter().chain(rules))
 }
 
 #[cfg(test)]
@@ -314,7 +319,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_of_a_script_is_tried() {
+    fn every_script_command_is_probed() {
         let calls =
             leasehold_wire::ALL.into_iter().flat_map(|it| it.source.split("call('").skip(1));
         for command in calls.filter_map(|rest| rest.split('\'').next()) {

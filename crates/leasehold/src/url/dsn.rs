@@ -3,65 +3,66 @@
 //! Errors never repeat the text, since it may hold a password.
 
 use super::known::is_known_option;
-use super::opt_out::{PREFER_TLS, boolean};
+use super::opt_out::{PREFER_TLS, parse_bool};
 use super::parse::{Url, is_same_option};
 use super::redact::with_options;
 use super::scheme::Scheme;
 use crate::error::Error;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
-const IN_LOGIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-const IN_OPTION: &AsciiSet = &IN_LOGIN.remove(b'/').remove(b',').remove(b':');
+const LOGIN_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const OPTION_SET: &AsciiSet = &LOGIN_SET.remove(b'/').remove(b',').remove(b':');
 
 /// Converts a connection string to a URL. Returns `None` if the text is not a connection string.
 ///
 /// # Errors
 /// Config, for a connection string that cannot be converted.
-pub(super) fn converted(text: &str) -> Result<Option<String>, Error> {
+pub(super) fn dsn_to_url(text: &str) -> Result<Option<String>, Error> {
     match text.split_once(':') {
         Some((api, url)) if ["jdbc", "r2dbc"].contains(&&*api.to_ascii_lowercase()) => {
-            jdbc(url).map(Some)
+            from_jdbc(url).map(Some)
         }
-        _ if is_libpq(text) => libpq(text, |name| std::env::var(name).ok()).map(Some),
-        _ => go_dsn(text).transpose(),
+        _ if is_libpq(text) => from_libpq(text, |name| std::env::var(name).ok()).map(Some),
+        _ => from_go_dsn(text).transpose(),
     }
 }
 
 /// Moves `?user=` and `?password=` before the host, for the stores that read them only there. A
 /// login that is already there takes precedence.
-pub(super) fn with_login_first(text: &str) -> String {
+pub(super) fn normalize_login(text: &str) -> String {
     let url = Url::parse(text);
     let is_redis = url.scheme().is_some_and(Scheme::is_redis);
     let reads_options = url.scheme_name() == "redis+unix"
         || !is_redis
             && !matches!(url.scheme(), Some(Scheme::MySql | Scheme::Etcd | Scheme::ZooKeeper));
     // Redis clients treat options as form-encoded.
-    if reads_options { text.to_owned() } else { moved_login(text, is_redis) }
+    if reads_options { text.to_owned() } else { move_login(text, is_redis) }
 }
 
-fn moved_login(text: &str, plus_is_space: bool) -> String {
-    let (bare, mark) = text.strip_suffix("#insecure").map_or((text, ""), |it| (it, "#insecure"));
+fn move_login(text: &str, plus_is_space: bool) -> String {
+    let (bare, fragment) =
+        text.strip_suffix("#insecure").map_or((text, ""), |it| (it, "#insecure"));
     let url = Url::parse(bare);
     let mut options: Vec<&str> = url.options().collect();
     let mut take = |names: &[&str]| {
-        let is_it = |option: &&str| names.iter().any(|name| has_name(option, name));
-        let (_, value) = options.remove(options.iter().position(is_it)?).split_once('=')?;
+        let is_match = |option: &&str| names.iter().any(|name| has_name(option, name));
+        let (_, value) = options.remove(options.iter().position(is_match)?).split_once('=')?;
         let value = if plus_is_space { value.replace('+', " ") } else { value.to_owned() };
-        Some(encoded(&percent_decode_str(&value).collect::<Vec<u8>>(), IN_LOGIN))
+        Some(encode(&percent_decode_str(&value).collect::<Vec<u8>>(), LOGIN_SET))
     };
     let (user, password) = (take(&["user", "username"]), take(&["password"]));
     if !url.has_slashes() || user.is_none() && password.is_none() {
         return text.to_owned();
     }
-    let (own_user, own_password) = url.user_and_password().unwrap_or_default();
-    let user = Some(own_user).filter(|user| !user.is_empty()).or(user.as_deref());
-    let login = login(user.unwrap_or_default(), own_password.or(password.as_deref()));
-    format!("{}{login}{}{mark}", url.head, with_options(url.place, &options))
+    let (url_user, url_password) = url.user_and_password().unwrap_or_default();
+    let user = Some(url_user).filter(|user| !user.is_empty()).or(user.as_deref());
+    let login = format_login(user.unwrap_or_default(), url_password.or(password.as_deref()));
+    format!("{}{login}{}{fragment}", url.head, with_options(url.address, &options))
 }
 
 /// Options of JDBC and Go drivers that concern only the application's own statements and pools.
 #[rustfmt::skip]
-const OF_DRIVERS: &[&str] = &[
+const DRIVER_OPTIONS: &[&str] = &[
     "allowOldPasswords", "assumeMinServerVersion", "autosave", "cacheResultSetMetadata",
     "cacheServerConfiguration", "characterSetResults", "checkConnLiveness", "columnsWithAlias",
     "connectionCollation", "connectionTimeZone", "createDatabaseIfNotExist", "currentSchema",
@@ -79,30 +80,31 @@ const TLS_SWITCHES: [&str; 3] = ["useSSL", "requireSSL", "ssl"];
 
 /// Translates a driver's options. Keeps unknown ones, so that the engine can report them. With
 /// `prefers_tls`, the driver tries TLS unless an option says otherwise.
-fn of_driver(options: &str, prefers_tls: bool) -> Result<Vec<&str>, Error> {
+fn translate_options(options: &str, prefers_tls: bool) -> Result<Vec<&str>, Error> {
     let all = || options.split('&').filter(|option| !option.is_empty());
-    let is =
-        |name, value| all().any(|option| has_name(option, name) && switch(option) == Some(value));
+    let is_set = |name, value| {
+        all().any(|option| has_name(option, name) && parse_switch(option) == Some(value))
+    };
     for name in ["useSSL", "requireSSL", "verifyServerCertificate"] {
-        if all().any(|option| has_name(option, name) && switch(option).is_none()) {
+        if all().any(|option| has_name(option, name) && parse_switch(option).is_none()) {
             return Err(Error::config(format!("invalid option {name}: expected true or false")));
         }
     }
     let has_mode =
         all().any(|option| ["ssl", "sslmode", "tls"].iter().any(|it| has_name(option, it)));
-    let is_decided = has_mode || is("useSSL", false);
+    let is_decided = has_mode || is_set("useSSL", false);
     // Connector/J treats this option on its own as `sslMode=VERIFY_CA`.
-    let demands_tls = TLS_SWITCHES.iter().any(|name| is(name, true))
-        || !is_decided && is("verifyServerCertificate", true);
+    let demands_tls = TLS_SWITCHES.iter().any(|name| is_set(name, true))
+        || !is_decided && is_set("verifyServerCertificate", true);
     let is_dropped = |option: &&str| {
-        let mut names = OF_DRIVERS.iter().chain(&["useSSL", "requireSSL"]);
+        let mut names = DRIVER_OPTIONS.iter().chain(&["useSSL", "requireSSL"]);
         names.any(|name| has_name(option, name))
             || ["ssl", "verifyServerCertificate"].iter().any(|name| has_name(option, name))
-                && switch(option) == Some(true)
+                && parse_switch(option) == Some(true)
     };
     let kept = all().filter(|option| !is_dropped(option)).map(|option| {
         let is_cleartext =
-            has_name(option, "allowCleartextPasswords") && switch(option) == Some(true);
+            has_name(option, "allowCleartextPasswords") && parse_switch(option) == Some(true);
         if is_cleartext { "enable_cleartext_plugin=true" } else { option }
     });
     let tls = match demands_tls {
@@ -113,20 +115,20 @@ fn of_driver(options: &str, prefers_tls: bool) -> Result<Vec<&str>, Error> {
 }
 
 /// Reads a boolean option. Without a value, it is on.
-fn switch(option: &str) -> Option<bool> {
+fn parse_switch(option: &str) -> Option<bool> {
     match option.split_once('=') {
         None | Some((_, "")) => Some(true),
-        Some((_, value)) => boolean(value),
+        Some((_, value)) => parse_bool(value),
     }
 }
 
 /// True if libpq's environment configures TLS, which applies to a string without `sslmode`.
-fn has_tls_variable(variable: impl Fn(&str) -> Option<String>) -> bool {
-    ["PGSSLMODE", "PGREQUIRESSL"].into_iter().filter_map(variable).any(|value| !value.is_empty())
+fn has_tls_variable(env: impl Fn(&str) -> Option<String>) -> bool {
+    ["PGSSLMODE", "PGREQUIRESSL"].into_iter().filter_map(env).any(|value| !value.is_empty())
 }
 
-/// Reads what follows `jdbc:`.
-fn jdbc(text: &str) -> Result<String, Error> {
+/// Reads what follows `from_jdbc:`.
+fn from_jdbc(text: &str) -> Result<String, Error> {
     let (scheme, rest) = text.split_once(':').unwrap_or_default();
     let scheme = scheme.to_ascii_lowercase();
     let rest = match (&*scheme, rest.starts_with("//")) {
@@ -143,26 +145,26 @@ fn jdbc(text: &str) -> Result<String, Error> {
     let prefers_tls = scheme == "mysql"
         || scheme == "postgresql" && !has_tls_variable(|name| std::env::var(name).ok());
     let query = Url::parse(&url).query;
-    let place = &url[..url.len() - query.map_or(0, |options| options.len() + 1)];
-    let url = with_options(place, &of_driver(query.unwrap_or_default(), prefers_tls)?);
-    refuse_split_password(&url)?;
-    Ok(moved_login(&url, true))
+    let base = &url[..url.len() - query.map_or(0, |options| options.len() + 1)];
+    let url = with_options(base, &translate_options(query.unwrap_or_default(), prefers_tls)?);
+    reject_split_password(&url)?;
+    Ok(move_login(&url, true))
 }
 
 /// Rejects `?password=a&b` and `?password=a&b=c`, which would show the rest of the password as an
 /// unknown option.
-pub(super) fn refuse_split_password(url: &str) -> Result<(), Error> {
+pub(super) fn reject_split_password(url: &str) -> Result<(), Error> {
     let options: Vec<&str> = Url::parse(url).options().collect();
     for pair in options.windows(2) {
         let name = pair[0].split('=').next().unwrap_or_default().to_ascii_lowercase();
-        let what = match pair[1].split_once('=') {
+        let problem = match pair[1].split_once('=') {
             _ if !name.ends_with("password") => continue,
             None if pair[1] != "prefix" => "an option without a name",
             Some((next, _)) if !is_known_option(next) => "an unknown option after its password",
             _ => continue,
         };
         return Err(Error::config(format!(
-            "the URL has {what}: write ? and & of a password as %3F and %26"
+            "the URL has {problem}: write ? and & of a password as %3F and %26"
         )));
     }
     Ok(())
@@ -170,7 +172,7 @@ pub(super) fn refuse_split_password(url: &str) -> Result<(), Error> {
 
 /// Converts `USER:PASSWORD@tcp(HOST:PORT)/DATABASE?OPTIONS`. The password is percent-encoded only
 /// if the string begins with `mysql://`, as migration tools write it.
-fn go_dsn(text: &str) -> Option<Result<String, Error>> {
+fn from_go_dsn(text: &str) -> Option<Result<String, Error>> {
     let (is_encoded, dsn) = text.strip_prefix("mysql://").map_or((false, text), |dsn| (true, dsn));
     let lower = dsn.to_ascii_lowercase();
     let url = Url::parse(&lower);
@@ -179,30 +181,30 @@ fn go_dsn(text: &str) -> Option<Result<String, Error>> {
     let (start, (network, address, rest)) = starts.find_map(|start| {
         let is_default = start > 0 && !is_encoded && url.scheme().is_none() && !url.has_slashes();
         let default = dsn[start..].strip_prefix('/').filter(|_| is_default);
-        Some((start, go_address(&dsn[start..]).or(default.map(|rest| ("tcp", "", rest)))?))
+        Some((start, split_go_address(&dsn[start..]).or(default.map(|rest| ("tcp", "", rest)))?))
     })?;
-    let written = &dsn[..start.saturating_sub(1)];
-    let (user, password) = written.split_once(':').map_or((written, None), |(a, b)| (a, Some(b)));
+    let userinfo = &dsn[..start.saturating_sub(1)];
+    let (user, password) = userinfo.split_once(':').map_or((userinfo, None), |(a, b)| (a, Some(b)));
     // A command or a variable assignment is not a user name.
     if is_url || user.contains([' ', '=', '"', '\'']) {
         return None;
     }
-    let part = |text: &str| match is_encoded {
-        true => encoded(&percent_decode_str(text).collect::<Vec<u8>>(), IN_LOGIN),
-        false => encoded(text.as_bytes(), IN_LOGIN),
+    let encode_part = |text: &str| match is_encoded {
+        true => encode(&percent_decode_str(text).collect::<Vec<u8>>(), LOGIN_SET),
+        false => encode(text.as_bytes(), LOGIN_SET),
     };
-    let login = login(&part(user), password.map(part).as_deref());
+    let login = format_login(&encode_part(user), password.map(encode_part).as_deref());
     let (database, options) = rest.split_once('?').unwrap_or((rest, ""));
-    let socket = format!("socket={}", encoded(address.as_bytes(), IN_OPTION));
+    let socket = format!("socket={}", encode(address.as_bytes(), OPTION_SET));
     let host = if network == "unix" || address.is_empty() { "localhost" } else { address };
-    Some(of_driver(options, false).map(|mut options| {
+    Some(translate_options(options, false).map(|mut options| {
         options.extend((network == "unix").then_some(&*socket));
         with_options(&format!("mysql://{login}{host}/{database}"), &options)
     }))
 }
 
 /// Splits `NETWORK(ADDRESS)/REST`.
-fn go_address(text: &str) -> Option<(&str, &str, &str)> {
+fn split_go_address(text: &str) -> Option<(&str, &str, &str)> {
     let (network, rest) = text.split_once('(')?;
     let (address, rest) = rest.split_once(')')?;
     let rest = if rest.is_empty() { rest } else { rest.strip_prefix('/')? };
@@ -219,18 +221,18 @@ fn is_libpq(text: &str) -> bool {
         && (keyword.trim_end() == "password" || !value.contains(';'))
 }
 
-fn libpq(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<String, Error> {
+fn from_libpq(text: &str, env: impl Fn(&str) -> Option<String>) -> Result<String, Error> {
     let mut pairs = libpq_pairs(text).ok_or_else(|| {
         Error::config(
             "the connection string cannot be read: write KEYWORD=VALUE with spaces in between, and a value with a space in single quotes",
         )
     })?;
-    refuse_misplaced_secret(&pairs)?;
-    refuse_place_in_environment(&pairs, &variable)?;
+    reject_misplaced_secret(&pairs)?;
+    reject_address_from_env(&pairs, &env)?;
     let has_mode = |(name, value): &(&str, String)| {
         ["ssl", "sslmode", "tls"].iter().any(|it| is_same_option(it, name)) && !value.is_empty()
     };
-    if !pairs.iter().any(has_mode) && !has_tls_variable(variable) {
+    if !pairs.iter().any(has_mode) && !has_tls_variable(env) {
         pairs.push(("sslmode", "prefer".to_owned()));
     }
     let mut take = |keyword: &str| {
@@ -238,10 +240,10 @@ fn libpq(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<String
         last.map(|(_, value)| value).filter(|value| !value.is_empty())
     };
     let [user, password, database] = ["user", "password", "dbname"]
-        .map(|keyword| take(keyword).map(|value| encoded(value.as_bytes(), IN_LOGIN)));
+        .map(|keyword| take(keyword).map(|value| encode(value.as_bytes(), LOGIN_SET)));
     let (host, port) = (take("host"), take("port"));
     let is_plain = |text: &&str| text.chars().all(|c| c.is_alphanumeric() || "-._".contains(c));
-    let place = match (host.as_deref().filter(is_plain), port.as_deref()) {
+    let address = match (host.as_deref().filter(is_plain), port.as_deref()) {
         (Some(host), None) => host.to_owned(),
         (Some(host), Some(port)) if port.parse::<u16>().is_ok() => format!("{host}:{port}"),
         // Sockets, IPv6 addresses and lists stay options.
@@ -252,16 +254,16 @@ fn libpq(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<String
         }
     };
     let option =
-        |(name, value): &(&str, String)| format!("{name}={}", encoded(value.as_bytes(), IN_OPTION));
+        |(name, value): &(&str, String)| format!("{name}={}", encode(value.as_bytes(), OPTION_SET));
     let options: Vec<String> = pairs.iter().filter(|it| !it.1.is_empty()).map(option).collect();
     let options: Vec<&str> = options.iter().map(String::as_str).collect();
-    let login = login(&user.unwrap_or_default(), password.as_deref());
+    let login = format_login(&user.unwrap_or_default(), password.as_deref());
     let database = database.unwrap_or_default();
-    Ok(with_options(&format!("postgres://{login}{place}/{database}"), &options))
+    Ok(with_options(&format!("postgres://{login}{address}/{database}"), &options))
 }
 
 /// Rejects a password that would be shown as a database or as an unknown option.
-fn refuse_misplaced_secret(pairs: &[(&str, String)]) -> Result<(), Error> {
+fn reject_misplaced_secret(pairs: &[(&str, String)]) -> Result<(), Error> {
     let is_nested = |(keyword, value): &(&str, String)| {
         *keyword == "dbname" && (value.contains("://") || value.contains('='))
     };
@@ -280,17 +282,17 @@ fn refuse_misplaced_secret(pairs: &[(&str, String)]) -> Result<(), Error> {
 
 /// Rejects a string that libpq would complete from the environment. Leasehold ignores these
 /// variables, so the locks would be in a different database than the application's.
-fn refuse_place_in_environment(
+fn reject_address_from_env(
     pairs: &[(&str, String)],
-    variable: impl Fn(&str) -> Option<String>,
+    env: impl Fn(&str) -> Option<String>,
 ) -> Result<(), Error> {
     let has = |keyword| pairs.iter().any(|(name, value)| *name == keyword && !value.is_empty());
-    for (name, keyword, is_written, default) in [
+    for (name, keyword, is_given, default) in [
         ("PGDATABASE", "dbname", has("dbname"), ""),
         ("PGHOST", "host", has("host") || has("hostaddr"), "localhost"),
         ("PGPORT", "port", has("port"), "5432"),
     ] {
-        if !is_written && variable(name).is_some_and(|it| !it.is_empty() && it != default) {
+        if !is_given && env(name).is_some_and(|it| !it.is_empty() && it != default) {
             return Err(Error::config(format!(
                 "{name} is set, but never selects the place of locks: add {keyword}= to the connection string"
             )));
@@ -329,12 +331,12 @@ fn has_name(option: &str, name: &str) -> bool {
     is_same_option(option.split('=').next().unwrap_or_default(), name)
 }
 
-fn encoded(bytes: &[u8], set: &'static AsciiSet) -> String {
+fn encode(bytes: &[u8], set: &'static AsciiSet) -> String {
     percent_encode(bytes, set).to_string()
 }
 
 /// Returns `USER:PASSWORD@` from encoded parts, or nothing.
-fn login(user: &str, password: Option<&str>) -> String {
+fn format_login(user: &str, password: Option<&str>) -> String {
     match (user, password) {
         (_, Some(password)) => format!("{user}:{password}@"),
         ("", None) => String::new(),
@@ -347,7 +349,7 @@ mod tests {
     use crate::url::{Url, clean_url};
 
     #[test]
-    fn a_connection_string_becomes_the_url_of_the_same_store() {
+    fn connection_string_converts_to_equivalent_url() {
         for (text, url) in [
             (
                 "jdbc:postgresql://h:1/d?user=u&password=p%40&ssl",
@@ -401,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn no_connection_string_shows_its_password() {
+    fn connection_string_password_is_never_shown() {
         let forms = [
             "jdbc:postgresql://h:1/d?user=u&password=PW&ssl=true",
             "jdbc:mysql://h:1/d?password=PW",
@@ -435,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_option_after_a_password_is_not_named() {
+    fn unknown_option_after_password_is_not_shown() {
         for text in [
             "postgres://h/d?password=SEK&RET=1",
             "mysql://h/d?user=u&password=SEK&RET=1",
@@ -450,15 +452,15 @@ mod tests {
     }
 
     #[test]
-    fn a_libpq_string_must_name_what_the_environment_would_choose() {
+    fn libpq_string_must_not_rely_on_environment() {
         let whole = "host=h port=1 dbname=d user=u";
         for (name, pair) in [("PGDATABASE", "dbname=d"), ("PGHOST", "host=h"), ("PGPORT", "port=1")]
         {
-            let variable = |asked: &str| (asked == name).then(|| "2".to_owned());
+            let env = |key: &str| (key == name).then(|| "2".to_owned());
             let partial = whole.replace(&format!("{pair} "), "");
-            assert!(super::libpq(&partial, variable).unwrap_err().to_string().contains(name));
-            assert!(super::libpq(&partial, |_| Some(String::new())).is_ok());
-            assert_eq!(super::libpq(whole, variable).unwrap(), "postgres://u@h:1/d?sslmode=prefer");
+            assert!(super::from_libpq(&partial, env).unwrap_err().to_string().contains(name));
+            assert!(super::from_libpq(&partial, |_| Some(String::new())).is_ok());
+            assert_eq!(super::from_libpq(whole, env).unwrap(), "postgres://u@h:1/d?sslmode=prefer");
         }
     }
 }
