@@ -1,10 +1,10 @@
 //! The client, which connects to a store and creates lock handles.
 
-use crate::driver::{self, Driver, DriverParts, Inbox, Observers};
+use crate::driver::{self, Driver, DriverParts, EventRouter, Observers};
 use crate::engine::{ClaimState, ClientInfo, Context, Engine, Inspection};
 use crate::engines::{self, FallbackOptions, fallback::Fallback};
 use crate::error::Error;
-use crate::lock::claimed::Claimed;
+use crate::lock::detached_hold::Claimed;
 use crate::lock::guard::Guard;
 use crate::lock::kinds::{Election, Lock, LockSet, RwLock};
 use crate::lock::notice::{Notice, Survey};
@@ -20,16 +20,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The timeout of calls that belong to no claim.
-const CALL_LIMIT: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The total timeout of a list, while the store keeps replying.
-const LIST_LIMIT: Duration = Duration::from_secs(60);
+const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Longer than the interval between two snapshots of a monitor.
-const NOTICE_LIFE: Duration = Duration::from_secs(30);
+const MIN_NOTICE_DURATION: Duration = Duration::from_secs(30);
 
 /// Applies to [`ClientBuilder::label`] and [`ClientBuilder::program`].
-const LONGEST_LABEL: usize = 4096;
+const MAX_LABEL_BYTES: usize = 4096;
 
 /// A connection to a store. Clones share it, and it closes with the last clone, lock or guard.
 ///
@@ -110,8 +110,8 @@ impl Client {
     /// # }
     /// ```
     pub fn semaphore(&self, name: impl AsRef<str>, permits: u32) -> Result<Lock, Error> {
-        let none = || Error::config("a semaphore needs at least one permit");
-        Lock::new(&self.session, name.as_ref(), Want::new(1, permits).ok_or_else(none)?)
+        let no_permits = || Error::config("a semaphore needs at least one permit");
+        Lock::new(&self.session, name.as_ref(), Want::new(1, permits).ok_or_else(no_permits)?)
     }
 
     /// Returns a lock on `name` with one writer or many readers.
@@ -187,9 +187,9 @@ impl Client {
     pub async fn changed(
         &self,
         name: impl AsRef<str>,
-        seen: &Inspection,
+        previous: &Inspection,
     ) -> Result<Inspection, Error> {
-        self.session.driver().watch(&ResourceName::new(name.as_ref())?, Some(seen)).await
+        self.session.driver().watch(&ResourceName::new(name.as_ref())?, Some(previous)).await
     }
 
     /// Returns every lock that a Leasehold client holds or waits for in this store, sorted by name.
@@ -214,21 +214,21 @@ impl Client {
     /// This method is cancel safe: it only reads.
     pub async fn survey(&self) -> Result<Survey, Error> {
         let driver = self.session.driver();
-        let generation = || driver.call(CALL_LIMIT, |limit| driver.engine().generation(limit));
-        let before = generation().await?;
-        let mut survey = self.read_all().await?;
+        let generation = || driver.call(CALL_TIMEOUT, |limit| driver.engine().generation(limit));
+        let first_generation = generation().await?;
+        let mut snapshot = self.read_all().await?;
         let generation = generation().await?;
-        if generation != before {
+        if generation != first_generation {
             // The locks may be those of the earlier generation.
-            survey = self.read_all().await?;
+            snapshot = self.read_all().await?;
         }
-        Ok(Survey { generation, ..survey })
+        Ok(Survey { generation, ..snapshot })
     }
 
     /// Returns how many locks the latest list or snapshot has read so far, and the total. Both are
     /// zero on stores that list in one step, and with Redlock.
     pub fn list_progress(&self) -> (usize, usize) {
-        *self.session.driver().monitoring.listed.locked()
+        *self.session.driver().monitoring.list_progress.locked()
     }
 
     #[cfg(feature = "diagnose")]
@@ -241,16 +241,16 @@ impl Client {
     pub(crate) async fn discard(&self, name: &str) -> Result<(), Error> {
         let (resource, driver) = (ResourceName::new(name)?, self.session.driver());
         let engine = Arc::clone(driver.engine());
-        driver.call(CALL_LIMIT, |deadline| engine.discard(resource, deadline)).await
+        driver.call(CALL_TIMEOUT, |deadline| engine.discard(resource, deadline)).await
     }
 
     async fn read_all(&self) -> Result<Survey, Error> {
         let driver = self.session.driver();
         let engine = Arc::clone(driver.engine());
-        let io_deadline = driver.world().now() + CALL_LIMIT;
+        let io_deadline = driver.runtime().now() + CALL_TIMEOUT;
         let (locks, usage) =
-            driver.call(LIST_LIMIT, |_| engine.list_with_usage(io_deadline)).await?;
-        Ok(Survey { usage, ..Survey::of(locks) })
+            driver.call(LIST_TIMEOUT, |_| engine.list_with_usage(io_deadline)).await?;
+        Ok(Survey { usage, ..Survey::from_locks(locks) })
     }
 
     /// Publishes a notice, which each [`Client::survey`] includes until the guard is released, and
@@ -266,8 +266,11 @@ impl Client {
         if driver.engine().capabilities().keeps_free_locks {
             return Ok(None);
         }
-        let name = ResourceName::stored(&notice.name(driver.world().random()))?;
-        Lock::of(&self.session, name, Want::ALL_OF_ONE)?.min_hold(NOTICE_LIFE).try_acquire().await
+        let name = ResourceName::stored(&notice.lock_name(driver.runtime().random()))?;
+        Lock::from_resource(&self.session, name, Want::ALL_OF_ONE)?
+            .min_hold(MIN_NOTICE_DURATION)
+            .try_acquire()
+            .await
     }
 
     /// Returns the risks to locks that the client found when it connected, such as an unsafe server
@@ -296,12 +299,11 @@ impl Client {
     /// The holds that were revoked so far stay revoked.
     pub async fn revoke(&self, name: impl AsRef<str>, now: bool) -> Result<usize, Error> {
         let inspection = self.inspect(name).await?;
-        let manner = if now { ReleaseMode::RevokeNow } else { ReleaseMode::Revoke };
+        let mode = if now { ReleaseMode::RevokeNow } else { ReleaseMode::Revoke };
         let mut revoked = 0;
         for claim in inspection.holders.iter().filter_map(|holder| holder.claim) {
-            let claimed =
-                Claimed::new(Arc::clone(&self.session), inspection.resource.clone(), claim);
-            revoked += usize::from(claimed.end(manner).await? == Released::Released);
+            let hold = Claimed::new(Arc::clone(&self.session), inspection.resource.clone(), claim);
+            revoked += usize::from(hold.send_release(mode).await? == Released::Released);
         }
         Ok(revoked)
     }
@@ -316,18 +318,18 @@ impl Client {
     /// The cooldown may still be cancelled.
     pub async fn reopen(&self, name: impl AsRef<str>) -> Result<bool, Error> {
         let resource = ResourceName::new(name.as_ref())?;
-        let mut is_open = false;
+        let mut reopened = false;
         // Both kinds of cooldown look alike. Only that of `min_hold` is unchanged by a revocation.
-        for manner in [ReleaseMode::Revoke, ReleaseMode::RevokeNow] {
+        for mode in [ReleaseMode::Revoke, ReleaseMode::RevokeNow] {
             for holder in self.inspect(&resource).await?.holders {
                 if let (ClaimState::Cooldown, Some(claim)) = (holder.state, holder.claim) {
-                    let closed = Claimed::new(Arc::clone(&self.session), resource.clone(), claim);
-                    closed.end(manner).await?;
-                    is_open = manner == ReleaseMode::RevokeNow;
+                    let cooldown = Claimed::new(Arc::clone(&self.session), resource.clone(), claim);
+                    cooldown.send_release(mode).await?;
+                    reopened = mode == ReleaseMode::RevokeNow;
                 }
             }
         }
-        Ok(is_open)
+        Ok(reopened)
     }
 
     /// Changes the number of permits of a semaphore that is in use, and returns the previous
@@ -346,17 +348,17 @@ impl Client {
     pub async fn resize(&self, name: impl AsRef<str>, permits: u32) -> Result<Option<u32>, Error> {
         let resource = ResourceName::new(name.as_ref())?;
         self.session.check_writable()?;
-        let refused = match permits {
+        let invalid = match permits {
             0 | 1 => Some("a semaphore cannot be resized to fewer than two permits"),
             Want::READERS => Some("65536 permits are reserved for a read-write lock"),
             _ => None,
         };
-        if let Some(why) = refused {
-            return Err(Error::config(why).about(&resource));
+        if let Some(message) = invalid {
+            return Err(Error::config(message).about(&resource));
         }
         let driver = self.session.driver();
         let engine = Arc::clone(driver.engine());
-        driver.call(CALL_LIMIT, |deadline| engine.resize(resource, permits, deadline)).await
+        driver.call(CALL_TIMEOUT, |deadline| engine.resize(resource, permits, deadline)).await
     }
 
     /// Releases all holds of this client, cancels its waits, waits up to 2 s for the store's
@@ -552,38 +554,42 @@ impl ClientBuilder {
             ));
         }
         if self.credentials.is_some() {
-            let why =
+            let message =
                 "a credential provider needs the URL of the store: use ClientBuilder::connect";
-            return Err(Error::config(why));
+            return Err(Error::config(message));
         }
-        for (what, text) in [("label", &self.label), ("program name", &self.program)] {
-            if let Some(length) = text.as_ref().map(String::len).filter(|it| *it > LONGEST_LABEL) {
-                let why = format!("the {what} must be at most {LONGEST_LABEL} bytes, got {length}");
-                return Err(Error::config(why));
+        for (option, text) in [("label", &self.label), ("program name", &self.program)] {
+            if let Some(length) = text.as_ref().map(String::len).filter(|it| *it > MAX_LABEL_BYTES)
+            {
+                let message =
+                    format!("the {option} must be at most {MAX_LABEL_BYTES} bytes, got {length}");
+                return Err(Error::config(message));
             }
         }
-        let refused = |error| {
+        let os_error = |error| {
             Error::unavailable("cannot create more threads or open more files").caused_by(error)
         };
-        driver::start_threads().map_err(refused)?;
-        let world = World::with_thread("leasehold-driver").map_err(refused)?;
-        let inbox = Inbox::default();
-        let mut about = ClientInfo::this_process(self.label);
-        about.program = self.program.unwrap_or(about.program);
-        about.pid = self.pid.unwrap_or(about.pid);
+        driver::start_threads().map_err(os_error)?;
+        let runtime = World::with_thread("leasehold-driver").map_err(os_error)?;
+        let inbox = EventRouter::default();
+        let mut client_info = ClientInfo::this_process(self.label);
+        client_info.program = self.program.unwrap_or(client_info.program);
+        client_info.pid = self.pid.unwrap_or(client_info.pid);
         let context = Context {
-            world: world.clone(),
+            world: runtime.clone(),
             client: World::unique(),
-            about,
-            events: inbox.events().and_read_only(self.read_only),
+            about: client_info,
+            events: inbox.event_sender().with_read_only(self.read_only),
         };
         let client = context.client;
-        let mut unfinished = Unfinished(Some(world.clone()));
+        let mut stop_on_drop = StopOnDrop(Some(runtime.clone()));
         let engine = engine(context).await?;
-        unfinished.0 = None;
+        stop_on_drop.0 = None;
         let (timing, observers) = (self.timing, Observers::new(self.observers));
-        let driver =
-            Driver::start(DriverParts { engine, world, client, timing, observers }, &inbox);
+        let driver = Driver::start(
+            DriverParts { engine, runtime, client_id: client, timing, observers },
+            &inbox,
+        );
         Ok(Client {
             session: ClientSession::new(driver, self.read_only),
             url_warnings: Arc::default(),
@@ -592,12 +598,12 @@ impl ClientBuilder {
 }
 
 /// Stops the driver thread if opening the engine fails or is cancelled.
-struct Unfinished(Option<World>);
+struct StopOnDrop(Option<World>);
 
-impl Drop for Unfinished {
+impl Drop for StopOnDrop {
     fn drop(&mut self) {
-        if let Some(world) = &self.0 {
-            world.stop();
+        if let Some(runtime) = &self.0 {
+            runtime.stop();
         }
     }
 }
@@ -621,21 +627,25 @@ mod tests {
 
     /// Unit tests use the portable alarm, which is meant for systems without a timerfd.
     #[test]
-    fn the_portable_deadline_thread_tells_a_loss_in_time_while_the_driver_is_blocked() {
+    fn portable_alarm_reports_loss_while_driver_is_blocked() {
         let client = block_on(Client::connect("memory:")).unwrap();
         let lock = client.mutex("a").unwrap().ttl(Duration::from_millis(600)).renew(Renewal::Off);
         let guard = block_on(lock.acquire()).unwrap();
-        let (told, lost) = channel();
-        guard.on_lost(move |_| told.send(Instant::now()).unwrap());
-        let left = guard.remaining();
-        let begun = Instant::now();
+        let (sender, receiver) = channel();
+        guard.on_lost(move |_| sender.send(Instant::now()).unwrap());
+        let remaining = guard.remaining();
+        let started = Instant::now();
 
-        client.session.driver().world().spawn(async { std::thread::sleep(Duration::from_secs(3)) });
+        client
+            .session
+            .driver()
+            .runtime()
+            .spawn(async { std::thread::sleep(Duration::from_secs(3)) });
 
-        let after = lost.recv().unwrap() - begun;
+        let elapsed = receiver.recv().unwrap() - started;
         assert!(
-            after >= left && after < Duration::from_secs(2),
-            "notified after {after:?}, expected {left:?}"
+            elapsed >= remaining && elapsed < Duration::from_secs(2),
+            "notified after {elapsed:?}, expected {remaining:?}"
         );
     }
 }

@@ -22,7 +22,7 @@ struct Inner {
     outcome_unknown: bool,
     source: Option<Arc<dyn StdError + Send + Sync>>,
     /// Statements with which a database administrator can fix the error.
-    sql: Option<String>,
+    fix_sql: Option<String>,
 }
 
 /// The category of an error, which indicates how the caller should react.
@@ -44,12 +44,13 @@ pub enum ErrorKind {
 /// Compares everything except the sources.
 impl PartialEq for Error {
     fn eq(&self, other: &Error) -> bool {
-        let said = |error: &Error| {
+        let comparison_key = |error: &Error| {
             let inner = &error.inner;
-            let about = (inner.engine, inner.resource.clone());
-            (inner.kind, inner.message.clone(), about, inner.sql.clone())
+            let context = (inner.engine, inner.resource.clone());
+            (inner.kind, inner.message.clone(), context, inner.fix_sql.clone())
         };
-        said(self) == said(other) && self.outcome_unknown() == other.outcome_unknown()
+        comparison_key(self) == comparison_key(other)
+            && self.outcome_unknown() == other.outcome_unknown()
     }
 }
 
@@ -65,7 +66,7 @@ impl Error {
                 resource: None,
                 outcome_unknown: false,
                 source: None,
-                sql: None,
+                fix_sql: None,
             }),
         }
     }
@@ -92,13 +93,13 @@ impl Error {
 
     /// A reply that the engine does not understand: permanent while the client connects, and
     /// transient afterwards. See [`Error::after_connect`].
-    pub(crate) fn unknown_answer(message: impl Into<String>) -> Error {
+    pub(crate) fn unexpected_reply(message: impl Into<String>) -> Error {
         Error::unsupported(message).maybe_done()
     }
 
     /// Makes an unexpected reply retryable. The store has already served this client, so the likely
     /// cause is a failover, a limit or a proxy.
-    pub(crate) fn once_started(mut self) -> Error {
+    pub(crate) fn after_connect(mut self) -> Error {
         if self.inner.kind == ErrorKind::Unsupported && self.inner.outcome_unknown {
             Arc::make_mut(&mut self.inner).kind = ErrorKind::Unavailable;
         }
@@ -123,10 +124,10 @@ impl Error {
     }
 
     /// Replaces a leading "the server" in the message with `server`.
-    pub(crate) fn at(mut self, place: &str) -> Error {
+    pub(crate) fn with_server(mut self, server: &str) -> Error {
         let inner = Arc::make_mut(&mut self.inner);
         if let Some(rest) = inner.message.strip_prefix("the server") {
-            inner.message = format!("{place}{rest}");
+            inner.message = format!("{server}{rest}");
         }
         self
     }
@@ -151,8 +152,8 @@ impl Error {
 
     /// Adds the statements that fix the error. They are printed after the causes, on their own
     /// line, so that an administrator can paste them.
-    pub(crate) fn mended_by(mut self, sql: impl Into<String>) -> Error {
-        Arc::make_mut(&mut self.inner).sql = Some(sql.into());
+    pub(crate) fn with_fix_sql(mut self, fix_sql: impl Into<String>) -> Error {
+        Arc::make_mut(&mut self.inner).fix_sql = Some(fix_sql.into());
         self
     }
 
@@ -177,7 +178,7 @@ impl Error {
     }
 
     /// Writes the error without its causes and its SQL.
-    fn write_event(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn write_summary(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(engine) = self.inner.engine {
             write!(f, "{engine}: ")?;
         }
@@ -189,38 +190,38 @@ impl Error {
     }
 }
 
-fn write_sql(sql: Option<&str>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    match sql {
-        Some(sql) => write!(f, "; an administrator of the database runs:\n{sql}"),
+fn write_sql(fix_sql: Option<&str>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    match fix_sql {
+        Some(fix_sql) => write!(f, "; an administrator of the database runs:\n{fix_sql}"),
         None => Ok(()),
     }
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.write_event(f)?;
-        write_sql(self.inner.sql.as_deref(), f)
+        self.write_summary(f)?;
+        write_sql(self.inner.fix_sql.as_deref(), f)
     }
 }
 
 /// Formats one sentence with all causes, since a `main` that returns an error prints this.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.write_event(f)?;
-        let mut sql = self.inner.sql.as_deref();
+        self.write_summary(f)?;
+        let mut fix_sql = self.inner.fix_sql.as_deref();
         let mut cause = self.source();
         while let Some(error) = cause {
             f.write_str(": ")?;
             match error.downcast_ref::<Error>() {
                 Some(error) => {
-                    error.write_event(f)?;
-                    sql = sql.or(error.inner.sql.as_deref());
+                    error.write_summary(f)?;
+                    fix_sql = fix_sql.or(error.inner.fix_sql.as_deref());
                 }
                 None => write!(f, "{error}")?,
             }
             cause = error.source();
         }
-        write_sql(sql, f)
+        write_sql(fix_sql, f)
     }
 }
 
@@ -261,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_says_what_where_and_to_which_resource() {
+    fn display_includes_engine_and_resource() {
         let name = ResourceName::new("order:1:pay").unwrap();
         let error = Error::unavailable("the store did not answer in time")
             .on("redis")
@@ -276,27 +277,27 @@ mod tests {
     }
 
     #[test]
-    fn an_error_that_main_returns_reads_as_one_sentence_with_its_cause() {
+    fn debug_is_one_sentence_with_cause() {
         let cause = std::io::Error::other("the disk is on fire");
         let error = Error::unavailable("locks.db cannot be used").on("sqlite").caused_by(cause);
         assert_eq!(format!("{error:?}"), "sqlite: locks.db cannot be used: the disk is on fire");
     }
 
     #[test]
-    fn statements_for_an_administrator_come_last_on_a_line_of_their_own() {
+    fn fix_sql_is_printed_last_on_its_own_line() {
         let name = ResourceName::new("a").unwrap();
-        let refused = std::io::Error::other("ERROR: permission denied");
-        let error = Error::permission("the user lacks a privilege").mended_by("GRANT x TO y;");
-        let error = error.caused_by(refused).about(&name);
+        let denied = std::io::Error::other("ERROR: permission denied");
+        let error = Error::permission("the user lacks a privilege").with_fix_sql("GRANT x TO y;");
+        let error = error.caused_by(denied).about(&name);
 
-        let told = "the user lacks a privilege (resource \"a\")";
-        let last = "; an administrator of the database runs:\nGRANT x TO y;";
-        assert_eq!(error.to_string(), format!("{told}{last}"));
-        assert_eq!(format!("{error:?}"), format!("{told}: ERROR: permission denied{last}"));
+        let summary = "the user lacks a privilege (resource \"a\")";
+        let suffix = "; an administrator of the database runs:\nGRANT x TO y;";
+        assert_eq!(error.to_string(), format!("{summary}{suffix}"));
+        assert_eq!(format!("{error:?}"), format!("{summary}: ERROR: permission denied{suffix}"));
         let outer = Error::unavailable("no store serves").caused_by(error);
         assert_eq!(
             format!("{outer:?}"),
-            format!("no store serves: {told}: ERROR: permission denied{last}")
+            format!("no store serves: {summary}: ERROR: permission denied{suffix}")
         );
     }
 }

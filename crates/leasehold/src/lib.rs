@@ -116,7 +116,7 @@ pub use leasehold_core::{
     ClaimId, Durability, HoldPolicy, Instant, NameError, PolicyError, Renewal, ResourceName,
     Timing, Token, Want,
 };
-pub use lock::claimed::Claimed;
+pub use lock::detached_hold::Claimed;
 pub use lock::guard::{Detached, Guard, TransactionCheck};
 pub use lock::kinds::{Election, GuardSet, LeaderChanges, Lock, LockSet, Mutex, RwLock};
 pub use lock::notice::{Notice, Survey};

@@ -18,8 +18,8 @@ pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error>
         }
         Some(Scheme::Redlock) => {
             let servers = redis::quorum::servers(url)?;
-            let places = servers.iter().map(|server| redis::destination(server));
-            Ok(places.collect::<Result<Vec<_>, _>>()?.join(", "))
+            let destinations = servers.iter().map(|server| redis::destination(server));
+            Ok(destinations.collect::<Result<Vec<_>, _>>()?.join(", "))
         }
         Some(Scheme::Postgres) => postgres::destination(url),
         Some(Scheme::MySql) => mysql::destination(url),
@@ -38,9 +38,9 @@ mod tests {
     use crate::world::World;
 
     /// A URL from a provider's console or another client, and its destination or part of its error.
-    type Row = (&'static str, Result<&'static str, &'static str>);
+    type UrlCase = (&'static str, Result<&'static str, &'static str>);
 
-    const DATABASES: &[Row] = &[
+    const DATABASE_URLS: &[UrlCase] = &[
         // Neon, Supabase, Vercel, Heroku, Aiven, DigitalOcean, Cloud SQL and RDS.
         (
             "postgresql://app:pw@ep-cool-1.aws.neon.tech/neondb?sslmode=require&channel_binding=require",
@@ -149,7 +149,7 @@ mod tests {
         ("sqlite::memory:", Err("memory:")),
     ];
 
-    const OTHERS: &[Row] = &[
+    const OTHER_URLS: &[UrlCase] = &[
         // Upstash, ElastiCache, Azure, Heroku and Railway.
         ("rediss://default:pw@eu1-x.upstash.io:6379", Ok("eu1-x.upstash.io:6379 (tls)/0")),
         (
@@ -228,15 +228,17 @@ mod tests {
     ];
 
     #[test]
-    fn a_url_of_a_console_or_another_client_leads_there_or_its_option_is_named() {
+    fn third_party_urls_resolve_or_explain_the_error() {
         let world = World::with_thread("urls").unwrap();
-        let (about, events) = (ClientInfo::this_process(None), EventSender::new(|_| {}));
-        let context = Context { world, client: 1, about, events };
-        for (url, expected) in DATABASES.iter().chain(OTHERS) {
+        let (client_info, events) = (ClientInfo::this_process(None), EventSender::new(|_| {}));
+        let context = Context { world, client: 1, about: client_info, events };
+        for (url, expected) in DATABASE_URLS.iter().chain(OTHER_URLS) {
             let found = destination(url, &context).map_err(|error| error.to_string());
             match (&found, expected) {
-                (Ok(place), Ok(expected)) => assert_eq!(place, expected, "{url}"),
-                (Err(message), Err(words)) => assert!(message.contains(words), "{url}: {message}"),
+                (Ok(actual), Ok(expected)) => assert_eq!(actual, expected, "{url}"),
+                (Err(message), Err(fragment)) => {
+                    assert!(message.contains(fragment), "{url}: {message}")
+                }
                 _ => panic!("{url}: {found:?}"),
             }
         }

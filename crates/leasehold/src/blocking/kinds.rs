@@ -40,8 +40,8 @@ pub struct GuardSet {
 
 impl LockSet {
     /// See [`crate::LockSet::with`].
-    pub fn with(self, mut change: impl FnMut(Lock) -> Lock) -> LockSet {
-        LockSet { inner: self.inner.with(|inner| change(Lock { inner }).inner) }
+    pub fn with(self, mut configure: impl FnMut(Lock) -> Lock) -> LockSet {
+        LockSet { inner: self.inner.with(|inner| configure(Lock { inner }).inner) }
     }
 
     /// See [`crate::LockSet::try_acquire`].
@@ -72,15 +72,15 @@ impl LockSet {
 impl GuardSet {
     /// Returns clones of the guards, sorted by lock name; see [`crate::GuardSet::guards`].
     pub fn guards(&self) -> Vec<Guard> {
-        self.inner.guards().iter().cloned().map(Guard::of).collect()
+        self.inner.guards().iter().cloned().map(Guard::from_async).collect()
     }
 
     /// See [`crate::GuardSet::check`].
     ///
     /// # Errors
     /// Same as [`crate::GuardSet::check`].
-    pub fn check(&self, min_left: Duration) -> Result<(), Error> {
-        self.inner.check(min_left)
+    pub fn check(&self, min_remaining: Duration) -> Result<(), Error> {
+        self.inner.check(min_remaining)
     }
 
     /// See [`crate::GuardSet::release`].
@@ -101,8 +101,8 @@ pub struct Election {
 
 impl Election {
     /// See [`crate::Election::with`].
-    pub fn with(self, change: impl FnOnce(Lock) -> Lock) -> Election {
-        Election { inner: self.inner.with(|inner| change(Lock { inner }).inner) }
+    pub fn with(self, configure: impl FnOnce(Lock) -> Lock) -> Election {
+        Election { inner: self.inner.with(|inner| configure(Lock { inner }).inner) }
     }
 
     /// Blocks until this client is the leader, which it remains until the guard is released; see
@@ -111,7 +111,7 @@ impl Election {
     /// # Errors
     /// Same as [`crate::Election::campaign`].
     pub fn campaign(&self) -> Result<Guard, Error> {
-        Ok(Guard::of(block_on(self.inner.campaign())?))
+        Ok(Guard::from_async(block_on(self.inner.campaign())?))
     }
 
     /// See [`crate::Election::leader`].

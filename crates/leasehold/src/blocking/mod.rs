@@ -165,8 +165,12 @@ impl Client {
     ///
     /// # Errors
     /// Same as [`crate::Client::changed`].
-    pub fn changed(&self, name: impl AsRef<str>, seen: &Inspection) -> Result<Inspection, Error> {
-        block_on(self.inner.changed(name, seen))
+    pub fn changed(
+        &self,
+        name: impl AsRef<str>,
+        previous: &Inspection,
+    ) -> Result<Inspection, Error> {
+        block_on(self.inner.changed(name, previous))
     }
 
     /// Returns every lock that has a holder or a waiter; see [`crate::Client::list`].
@@ -280,7 +284,7 @@ impl Lock {
     /// # Errors
     /// Same as [`crate::Lock::try_acquire`].
     pub fn try_acquire(&self) -> Result<Option<Guard>, Error> {
-        Ok(block_on(self.inner.try_acquire())?.map(Guard::of))
+        Ok(block_on(self.inner.try_acquire())?.map(Guard::from_async))
     }
 
     /// Acquires the lock, waiting indefinitely; see [`crate::Lock::acquire`].
@@ -288,7 +292,7 @@ impl Lock {
     /// # Errors
     /// Same as [`crate::Lock::acquire`].
     pub fn acquire(&self) -> Result<Guard, Error> {
-        Ok(Guard::of(block_on(self.inner.acquire())?))
+        Ok(Guard::from_async(block_on(self.inner.acquire())?))
     }
 
     /// Acquires the lock, waiting at most `timeout`; see [`crate::Lock::acquire_timeout`].
@@ -296,7 +300,7 @@ impl Lock {
     /// # Errors
     /// Same as [`crate::Lock::acquire_timeout`].
     pub fn acquire_timeout(&self, timeout: Duration) -> Result<Option<Guard>, Error> {
-        Ok(block_on(self.inner.acquire_timeout(timeout))?.map(Guard::of))
+        Ok(block_on(self.inner.acquire_timeout(timeout))?.map(Guard::from_async))
     }
 
     /// Acquires the given number of permits; see [`crate::Lock::acquire_many`].
@@ -304,12 +308,12 @@ impl Lock {
     /// # Errors
     /// Same as [`crate::Lock::acquire_many`].
     pub fn acquire_many(&self, permits: u32) -> Result<Guard, Error> {
-        Ok(Guard::of(block_on(self.inner.acquire_many(permits))?))
+        Ok(Guard::from_async(block_on(self.inner.acquire_many(permits))?))
     }
 }
 
 impl Guard {
-    fn of(inner: crate::Guard) -> Guard {
+    fn from_async(inner: crate::Guard) -> Guard {
         Guard { inner }
     }
 
@@ -358,8 +362,8 @@ impl Guard {
     ///
     /// # Errors
     /// Same as [`crate::Guard::check`].
-    pub fn check(&self, min_left: Duration) -> Result<(), Error> {
-        self.inner.check(min_left)
+    pub fn check(&self, min_remaining: Duration) -> Result<(), Error> {
+        self.inner.check(min_remaining)
     }
 
     /// See [`crate::Guard::transaction_check`].
@@ -376,8 +380,8 @@ impl Guard {
     }
 
     /// See [`crate::Guard::on_lost`].
-    pub fn on_lost(&self, then: impl FnOnce(LostWhy) + Send + 'static) {
-        self.inner.on_lost(then);
+    pub fn on_lost(&self, callback: impl FnOnce(LostWhy) + Send + 'static) {
+        self.inner.on_lost(callback);
     }
 
     /// Keeps one permit, so that a writer becomes a reader; see [`crate::Guard::downgrade`].

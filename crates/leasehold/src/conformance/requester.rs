@@ -40,14 +40,14 @@ impl Requester {
         });
         let capacities = Arc::<Mutex<HashMap<_, _>>>::default();
         let reported = Arc::clone(&capacities);
-        let events = events.and_capacity(move |claim, in_use| {
+        let events = events.with_capacity_handler(move |claim, in_use| {
             reported.locked().insert(claim, in_use);
         });
         let engine = open(Context { world: world.clone(), client, about, events }).await?;
         Ok((Requester { engine, replies, capacities }, heard))
     }
 
-    /// Returns the capacity that the engine reported for a claim with [`EventSender::capacity`].
+    /// Returns the capacity that the engine reported for a claim with [`EventSender::on_capacity`].
     pub(super) fn capacity_in_use(&self, claim: ClaimId) -> Option<u32> {
         self.capacities.locked().get(&claim).copied()
     }

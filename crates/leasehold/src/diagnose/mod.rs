@@ -55,8 +55,9 @@ async fn run_on_thread(
         .map_err(|error| Error::unavailable("cannot start a thread").caused_by(error))?;
     let thread = StopOnDrop(world.clone());
     let (url, fallback) = (clean_url(url)?, fallback.map(clean_url).transpose()?);
-    let findings =
-        world.run(async move { check_all(&url, fallback.as_deref(), &thread.0, read_only).await });
+    let findings = world.spawn_with_output(async move {
+        check_all(&url, fallback.as_deref(), &thread.0, read_only).await
+    });
     findings.await.unwrap_or_else(|| Err(Error::unavailable("the checks ended early")))
 }
 

@@ -1,8 +1,8 @@
 //! Acquiring and releasing: a task joins a local queue, and leaves it when its future is dropped.
 
-use super::hold::{ActiveHold, HoldState, public_answer};
+use super::hold::{ActiveHold, HoldState, to_release_result};
 use super::queue::{AcquireResult, LockQueue};
-use super::{Driver, Resumed, shut_down};
+use super::{Driver, ResumedHold, shutdown_error};
 use crate::error::Error;
 use crate::outcome::Released;
 use crate::world::Unpoisoned;
@@ -17,16 +17,16 @@ use tokio::sync::oneshot;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct LockSpec {
     pub(crate) resource: ResourceName,
-    pub(crate) want: Want,
+    pub(crate) permits: Want,
     pub(crate) policy: HoldPolicy,
     /// True if an acquire returns only once the full TTL is in force.
     pub(crate) full_ttl: bool,
     /// False if each acquire makes its own claim. Locks other than mutexes always do.
-    pub(crate) shared: bool,
+    pub(crate) use_local_queue: bool,
     /// Shown instead of the client's label.
     pub(crate) label: Option<Arc<str>>,
     /// The hold to continue instead of a new claim.
-    pub(crate) resumed: Option<Resumed>,
+    pub(crate) resumed: Option<ResumedHold>,
 }
 
 /// A reusable [`LockSpec`] that caches its queue and the result of its policy check.
@@ -34,26 +34,26 @@ pub(crate) struct LockSpec {
 pub(crate) struct PreparedLock {
     spec: LockSpec,
     queue: OnceLock<Arc<LockQueue>>,
-    checked: OnceLock<()>,
+    policy_checked: OnceLock<()>,
 }
 
 impl PreparedLock {
     pub(crate) fn new(spec: LockSpec) -> PreparedLock {
-        PreparedLock { spec, queue: OnceLock::new(), checked: OnceLock::new() }
+        PreparedLock { spec, queue: OnceLock::new(), policy_checked: OnceLock::new() }
     }
 
-    pub(crate) fn with(mut self, change: impl FnOnce(&mut LockSpec)) -> PreparedLock {
+    pub(crate) fn modify(mut self, change: impl FnOnce(&mut LockSpec)) -> PreparedLock {
         change(&mut self.spec);
         PreparedLock::new(self.spec)
     }
 
-    pub(crate) fn check(
+    pub(crate) fn check_policy(
         &self,
         check: impl FnOnce(&HoldPolicy) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        if self.checked.get().is_none() {
+        if self.policy_checked.get().is_none() {
             check(&self.spec.policy).map_err(|error| error.about(&self.spec.resource))?;
-            self.checked.get_or_init(|| ());
+            self.policy_checked.get_or_init(|| ());
         }
         Ok(())
     }
@@ -90,18 +90,18 @@ impl Driver {
         lock: &PreparedLock,
         limit: WaitLimit,
     ) -> Result<Option<Arc<ActiveHold>>, Error> {
-        let (waits, give_up) = match limit {
+        let (waits, deadline) = match limit {
             WaitLimit::Once | WaitLimit::For(Duration::ZERO) => (false, Instant::FAR),
-            WaitLimit::For(span) => (true, self.world.now() + span),
+            WaitLimit::For(timeout) => (true, self.runtime.now() + timeout),
             WaitLimit::Forever => (true, Instant::FAR),
         };
         // Tasks that share a claim hold the lock in turn, which is only correct for a mutex.
-        let queue = if waits && lock.shared && lock.want == Want::ALL_OF_ONE {
+        let queue = if waits && lock.use_local_queue && lock.permits == Want::ALL_OF_ONE {
             lock.queue.get_or_init(|| self.shared_queue(lock)).clone()
         } else {
             LockQueue::new(lock.spec.clone(), waits, self.timing)
         };
-        match PendingAcquire::join(self, queue, give_up).verdict().await {
+        match PendingAcquire::join(self, queue, deadline).wait().await {
             Ok(hold) => Ok(Some(hold)),
             Err(Failed::Held(_)) => Ok(None),
             Err(Failed::Error(error)) => Err(error.about(&lock.resource)),
@@ -123,8 +123,8 @@ impl Driver {
     }
 
     /// Releases a hold without waiting for the reply. `used` is false if its task never saw it.
-    pub(crate) fn give_back(self: &Arc<Driver>, hold: &Arc<ActiveHold>, used: bool) {
-        self.step(&hold.queue, |step| step.give_back(hold, used));
+    pub(crate) fn start_release(self: &Arc<Driver>, hold: &Arc<ActiveHold>, used: bool) {
+        self.step(&hold.queue, |step| step.release(hold, used));
     }
 
     /// Releases a hold and waits for the reply: for one heartbeat interval, or with a cooldown
@@ -133,18 +133,18 @@ impl Driver {
         self: &Arc<Driver>,
         hold: &Arc<ActiveHold>,
     ) -> Result<Released, Error> {
-        let passed_on = self.step(&hold.queue, |step| {
+        let handed_off = self.step(&hold.queue, |step| {
             step.awaited = true;
-            step.give_back(hold, true)
+            step.release(hold, true)
         });
-        if passed_on {
+        if handed_off {
             return Ok(Released::Released);
         }
-        let answer = |state: &mut HoldState| {
+        let poll_result = |state: &mut HoldState| {
             (state.released.is_some() || state.done).then(|| state.released.clone())
         };
-        match hold.until(answer).await {
-            Some(answer) => public_answer(answer),
+        match hold.wait_for(poll_result).await {
+            Some(result) => to_release_result(result),
             None => Ok(Released::Expired),
         }
     }
@@ -156,29 +156,29 @@ struct PendingAcquire<'a> {
     queue: Arc<LockQueue>,
     /// `None` once the task was notified.
     ticket: Option<Ticket>,
-    verdict: oneshot::Receiver<AcquireResult>,
+    receiver: oneshot::Receiver<AcquireResult>,
 }
 
 impl PendingAcquire<'_> {
-    fn join(driver: &Arc<Driver>, queue: Arc<LockQueue>, give_up: Instant) -> PendingAcquire<'_> {
-        let (sender, verdict) = oneshot::channel();
-        let ticket = driver.step(&queue, |step| step.join(sender, give_up));
-        PendingAcquire { driver, queue, ticket, verdict }
+    fn join(driver: &Arc<Driver>, queue: Arc<LockQueue>, deadline: Instant) -> PendingAcquire<'_> {
+        let (sender, receiver) = oneshot::channel();
+        let ticket = driver.step(&queue, |step| step.join(sender, deadline));
+        PendingAcquire { driver, queue, ticket, receiver }
     }
 
-    async fn verdict(mut self) -> AcquireResult {
-        let verdict = (&mut self.verdict).await;
+    async fn wait(mut self) -> AcquireResult {
+        let result = (&mut self.receiver).await;
         self.ticket = None;
-        verdict.unwrap_or_else(|_| Err(Failed::Error(shut_down())))
+        result.unwrap_or_else(|_| Err(Failed::Error(shutdown_error())))
     }
 }
 
 impl Drop for PendingAcquire<'_> {
     fn drop(&mut self) {
         let Some(ticket) = self.ticket else { return };
-        self.verdict.close();
-        match self.verdict.try_recv() {
-            Ok(Ok(hold)) => self.driver.give_back(&hold, false),
+        self.receiver.close();
+        match self.receiver.try_recv() {
+            Ok(Ok(hold)) => self.driver.start_release(&hold, false),
             _ => self.driver.step(&self.queue, |step| step.leave(ticket)),
         }
     }

@@ -2,20 +2,20 @@
 
 use super::Driver;
 use super::queue::LockQueue;
-use super::timers::{Planned, Timers};
+use super::timers::{TimerKey, Timers};
 use crate::world::{self, Alarm, Unpoisoned, World};
 use leasehold_core::Instant;
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-struct Watched {
+struct WatchedQueue {
     driver: Weak<Driver>,
     queue: Weak<LockQueue>,
 }
 
-impl Watched {
+impl WatchedQueue {
     /// Detects an expired lease. Runs no user code.
-    fn look(&self) {
+    fn tick(&self) {
         if let (Some(driver), Some(queue)) = (self.driver.upgrade(), self.queue.upgrade()) {
             driver.tick(&queue);
         }
@@ -23,39 +23,39 @@ impl Watched {
 }
 
 struct DeadlineThread {
-    timers: Timers<Watched>,
+    timers: Timers<WatchedQueue>,
     alarm: Alarm,
 }
 
 /// Schedules a tick of `queue` on the deadline thread.
-pub(super) fn plan(at: Instant, driver: &Arc<Driver>, queue: &Arc<LockQueue>) -> Planned {
-    let watched = Watched { driver: Arc::downgrade(driver), queue: Arc::downgrade(queue) };
+pub(super) fn schedule(at: Instant, driver: &Arc<Driver>, queue: &Arc<LockQueue>) -> TimerKey {
+    let watched = WatchedQueue { driver: Arc::downgrade(driver), queue: Arc::downgrade(queue) };
     #[cfg(feature = "_simulation")]
     if let Some(task) = &driver.deadline_task {
-        return task.timers.plan(at, watched, |_| task.changed.notify_one());
+        return task.timers.insert(at, watched, |_| task.changed.notify_one());
     }
     let thread = thread();
-    thread.timers.plan(at, watched, |at| thread.alarm.set(at))
+    thread.timers.insert(at, watched, |at| thread.alarm.set(at))
 }
 
 #[cfg_attr(not(feature = "_simulation"), allow(unused_variables))]
-pub(super) fn forget(planned: Planned, driver: &Driver) {
+pub(super) fn cancel(timer: TimerKey, driver: &Driver) {
     #[cfg(feature = "_simulation")]
     if let Some(task) = &driver.deadline_task {
-        return task.timers.forget(planned);
+        return task.timers.cancel(timer);
     }
-    thread().timers.forget(planned);
+    thread().timers.cancel(timer);
 }
 
 /// Starts the thread unless it is running. A client calls this before it creates any lock.
 pub(super) fn start() -> io::Result<()> {
-    static RUNS: Mutex<bool> = Mutex::new(false);
-    let mut runs = RUNS.locked();
-    if !*runs {
+    static STARTED: Mutex<bool> = Mutex::new(false);
+    let mut started = STARTED.locked();
+    if !*started {
         let alarm = Alarm::new()?;
         let thread = THREAD.get_or_init(|| DeadlineThread { timers: Timers::new(), alarm });
         World::thread("leasehold-watch", || run(thread))?;
-        *runs = true;
+        *started = true;
     }
     Ok(())
 }
@@ -69,7 +69,7 @@ fn thread() -> &'static DeadlineThread {
 fn run(thread: &DeadlineThread) {
     loop {
         while let Some(watched) = thread.timers.pop_due(world::boottime()) {
-            watched.look();
+            watched.tick();
         }
         thread.timers.arm(|next| thread.alarm.set(next));
         thread.alarm.wait();
@@ -79,19 +79,19 @@ fn run(thread: &DeadlineThread) {
 /// Replaces the thread in a simulation, where each client has its own clock.
 #[cfg(feature = "_simulation")]
 pub(super) struct DeadlineTask {
-    timers: Timers<Watched>,
+    timers: Timers<WatchedQueue>,
     changed: tokio::sync::Notify,
 }
 
 #[cfg(feature = "_simulation")]
 impl DeadlineTask {
     /// `None` outside of a simulation.
-    pub(super) fn start(world: &World) -> Option<Arc<DeadlineTask>> {
+    pub(super) fn start(runtime: &World) -> Option<Arc<DeadlineTask>> {
         world::simulation::current()?;
         let task = Arc::new(DeadlineTask { timers: Timers::new(), changed: Default::default() });
-        let (running, clock) = (Arc::clone(&task), world.clone());
-        world.spawn(async move {
-            running.timers.run(&clock, &running.changed, |watched| watched.look()).await;
+        let (spawned, clock) = (Arc::clone(&task), runtime.clone());
+        runtime.spawn(async move {
+            spawned.timers.run(&clock, &spawned.changed, |watched| watched.tick()).await;
         });
         Some(task)
     }

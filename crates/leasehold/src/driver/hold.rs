@@ -1,6 +1,6 @@
 //! The state of a hold, for the task that has the lock.
 
-use super::observers::Shown;
+use super::observers::ReportState;
 use super::queue::LockQueue;
 use super::{Driver, callbacks};
 use crate::error::Error;
@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) type OnLost = Box<dyn FnOnce(LostWhy) + Send>;
+pub(crate) type LossCallback = Box<dyn FnOnce(LostWhy) + Send>;
 
 /// The hold of one task, from the grant to the release.
 pub(crate) struct ActiveHold {
@@ -33,7 +33,7 @@ pub(crate) struct ActiveHold {
 /// Lock order: the queue's mutex first, then this one.
 pub(crate) struct HoldState {
     /// The permits that are held; fewer after a downgrade.
-    pub(crate) want: Want,
+    pub(crate) permits: Want,
     pub(crate) in_doubt: bool,
     pub(crate) lost: Option<LostWhy>,
     pub(crate) released: Option<Released<Error>>,
@@ -44,15 +44,15 @@ pub(crate) struct HoldState {
     pub(crate) done: bool,
     pub(crate) last_deadline: Instant,
     /// Incremented by every change.
-    pub(crate) changes: u64,
+    pub(crate) version: u64,
     pub(crate) cancellation: Option<CancellationToken>,
-    pub(super) on_lost: Vec<OnLost>,
+    pub(super) on_lost: Vec<LossCallback>,
     pub(super) granted_at: Instant,
     /// How long its task waited for the grant.
     pub(super) waited: Duration,
     /// When the task released, detached or lost the hold.
     pub(crate) ended_at: Option<Instant>,
-    shown: Shown,
+    report_state: ReportState,
 }
 
 impl ActiveHold {
@@ -62,7 +62,7 @@ impl ActiveHold {
         now: Instant,
     ) -> Arc<ActiveHold> {
         let state = HoldState {
-            want: queue.spec.want,
+            permits: queue.spec.permits,
             in_doubt: false,
             lost: None,
             released: None,
@@ -70,13 +70,13 @@ impl ActiveHold {
             may_hand_off: true,
             done: false,
             last_deadline: now,
-            changes: 0,
+            version: 0,
             cancellation: None,
             on_lost: Vec::new(),
             granted_at: now,
             waited: Duration::ZERO,
             ended_at: None,
-            shown: Shown::Holding,
+            report_state: ReportState::Holding,
         };
         Arc::new(ActiveHold {
             queue: Arc::clone(queue),
@@ -116,7 +116,7 @@ impl ActiveHold {
             state.last_deadline = deadline;
         }
         self.deadline.store(deadline.map_or(0, Instant::as_nanos), Ordering::Release);
-        state.changes += 1;
+        state.version += 1;
     }
 
     pub(super) fn wake_all(&self) {
@@ -129,26 +129,29 @@ impl ActiveHold {
     }
 
     /// Registers a callback for the loss of the hold, or queues it now if the hold is already lost.
-    pub(crate) fn on_lost(&self, then: OnLost) {
+    pub(crate) fn on_lost(&self, callback: LossCallback) {
         let mut state = self.lock();
         match state.lost {
-            Some(why) => callbacks::run_later(Box::new(move || then(why))),
+            Some(reason) => callbacks::run_later(Box::new(move || callback(reason))),
             None if state.done => {}
-            None => state.on_lost.push(then),
+            None => state.on_lost.push(callback),
         }
     }
 
     /// Waits until `condition` returns `Some`.
-    pub(crate) async fn until<T>(&self, mut look: impl FnMut(&mut HoldState) -> Option<T>) -> T {
+    pub(crate) async fn wait_for<T>(
+        &self,
+        mut condition: impl FnMut(&mut HoldState) -> Option<T>,
+    ) -> T {
         // Fast path, which nearly always succeeds: registering for changes costs more.
-        if let Some(found) = look(&mut self.lock()) {
+        if let Some(found) = condition(&mut self.lock()) {
             return found;
         }
         loop {
             let mut changed = pin!(self.changed.notified());
             // Register before checking, so that no change is missed.
             changed.as_mut().enable();
-            if let Some(found) = look(&mut self.lock()) {
+            if let Some(found) = condition(&mut self.lock()) {
                 return found;
             }
             changed.await;
@@ -158,52 +161,52 @@ impl ActiveHold {
 
 impl HoldState {
     /// Records that the task has stopped using the lock.
-    pub(super) fn end(&mut self, now: Instant) {
+    pub(super) fn mark_ended(&mut self, now: Instant) {
         self.ended_at.get_or_insert(now);
-        self.changes += 1;
+        self.version += 1;
     }
 
-    pub(super) fn note(&mut self, event: &Event<Error>, now: Instant) {
-        self.changes += 1;
+    pub(super) fn apply_event(&mut self, event: &Event<Error>, now: Instant) {
+        self.version += 1;
         match event {
             Event::Detached => {
                 self.detached = true;
-                self.end(now);
+                self.mark_ended(now);
             }
             Event::InDoubt => self.in_doubt = true,
-            Event::Lost(why) => {
-                self.lost = Some(*why);
-                self.end(now);
+            Event::Lost(reason) => {
+                self.lost = Some(*reason);
+                self.mark_ended(now);
             }
             Event::Recovered => self.in_doubt = false,
-            Event::Released(answer) => self.released = Some(answer.clone()),
+            Event::Released(result) => self.released = Some(result.clone()),
             _ => {}
         }
     }
 
     /// Returns the hold time, the release latency and the event to report to observers. `None` if
     /// the end of the hold was already reported.
-    pub(super) fn show(
+    pub(super) fn prepare_report(
         &mut self,
-        what: What,
+        kind: What,
         now: Instant,
     ) -> Option<(Duration, Option<Duration>, What)> {
         let held_until = self.ended_at.unwrap_or(now);
-        let what = self.shown.note(what)?;
+        let kind = self.report_state.advance(kind)?;
         // A hand-off inside the process involves no reply from the store.
-        let is_reply = matches!(what, What::Released(_)) && self.released.is_some();
-        let took = is_reply.then(|| now.since(held_until));
-        Some((held_until.since(self.granted_at), took, what))
+        let is_reply = matches!(kind, What::Released(_)) && self.released.is_some();
+        let release_latency = is_reply.then(|| now.since(held_until));
+        Some((held_until.since(self.granted_at), release_latency, kind))
     }
 }
 
-pub(super) fn seen(event: &Event<Error>) -> Option<What> {
+pub(super) fn to_event_kind(event: &Event<Error>) -> Option<What> {
     Some(match event {
         Event::Detached => What::Detached,
         Event::InDoubt => What::InDoubt,
-        Event::Lost(why) => What::Lost(*why),
+        Event::Lost(reason) => What::Lost(*reason),
         Event::Recovered => What::Recovered,
-        Event::Released(answer) => What::Released(public_answer(answer.clone())),
+        Event::Released(result) => What::Released(to_release_result(result.clone())),
         Event::Renewed => What::Renewed,
         Event::RenewalFailed(error) => What::RenewalFailed(error.clone()),
         Event::RequestFailed(error) => What::RequestFailed(error.clone()),
@@ -213,8 +216,8 @@ pub(super) fn seen(event: &Event<Error>) -> Option<What> {
 }
 
 /// Converts a failed attempt for observers. `waited` is false for a non-blocking acquire.
-pub(super) fn failure(why: &Failed<Error>, waited: bool) -> Failure {
-    match why {
+pub(super) fn to_failure(reason: &Failed<Error>, waited: bool) -> Failure {
+    match reason {
         Failed::Held(_) if waited => Failure::TimedOut,
         Failed::Held(_) => Failure::Held,
         Failed::GrantTooLate => Failure::GrantTooLate,
@@ -222,9 +225,11 @@ pub(super) fn failure(why: &Failed<Error>, waited: bool) -> Failure {
     }
 }
 
-pub(crate) fn public_answer(answer: Released<Error>) -> Result<crate::outcome::Released, Error> {
+pub(crate) fn to_release_result(
+    result: Released<Error>,
+) -> Result<crate::outcome::Released, Error> {
     use crate::outcome::Released as Public;
-    Ok(match answer {
+    Ok(match result {
         Released::Expired => Public::Expired,
         Released::Gone => Public::Gone,
         Released::Released => Public::Released,
@@ -234,7 +239,7 @@ pub(crate) fn public_answer(answer: Released<Error>) -> Result<crate::outcome::R
 }
 
 /// Converts the reply to a release that was sent without a claim's state machine.
-pub(crate) fn plain_answer(reply: ReleaseReply) -> crate::outcome::Released {
+pub(crate) fn reply_to_released(reply: ReleaseReply) -> crate::outcome::Released {
     use crate::outcome::Released as Public;
     match reply {
         ReleaseReply::Absent => Public::Gone,

@@ -17,10 +17,10 @@ mod timers;
 mod watch;
 
 pub(crate) use acquire::{LockSpec, PreparedLock, WaitLimit};
-pub(crate) use hold::{ActiveHold, HoldState, plain_answer};
+pub(crate) use hold::{ActiveHold, HoldState, reply_to_released};
 pub(crate) use observers::Observers;
 pub(crate) use renew::lease_terms;
-pub(crate) use resume::Resumed;
+pub(crate) use resume::ResumedHold;
 
 use crate::engine::labels::Labels;
 use crate::engine::{Engine, Event, EventSender, Monitoring, PendingReplies, map_error};
@@ -51,17 +51,17 @@ pub(crate) fn start_threads() -> io::Result<()> {
 /// Drives every local queue of one client.
 pub(crate) struct Driver {
     engine: Arc<dyn Engine>,
-    world: World,
-    client: u64,
+    runtime: World,
+    client_id: u64,
     timing: Timing,
     observers: Observers,
     labels: Labels,
     pub(crate) monitoring: Arc<Monitoring>,
     /// The queue of each unfinished claim.
-    live: Mutex<FxHashMap<ClaimId, Arc<LockQueue>>>,
+    live_claims: Mutex<FxHashMap<ClaimId, Arc<LockQueue>>>,
     /// Set and checked under the mutex of `live_claims`, so that no claim starts after a shutdown.
-    shut: AtomicBool,
-    was_shut: Notify,
+    is_shut_down: AtomicBool,
+    on_shutdown: Notify,
     /// Replies to requests that no claim's state machine sent.
     replies: PendingReplies,
     /// The queues that tasks share.
@@ -71,14 +71,14 @@ pub(crate) struct Driver {
     #[cfg(feature = "_simulation")]
     deadline_task: Option<Arc<deadlines::DeadlineTask>>,
     /// The number of claims whose release is still in flight.
-    ending: AtomicUsize,
+    ending_claims: AtomicUsize,
     idle: Notify,
 }
 
 pub(crate) struct DriverParts {
     pub(crate) engine: Arc<dyn Engine>,
-    pub(crate) world: World,
-    pub(crate) client: u64,
+    pub(crate) runtime: World,
+    pub(crate) client_id: u64,
     pub(crate) timing: Timing,
     pub(crate) observers: Observers,
 }
@@ -86,24 +86,24 @@ pub(crate) struct DriverParts {
 /// Forwards an engine's events to its driver, which starts later. Events before that are dropped,
 /// since no claim exists yet.
 #[derive(Clone, Default)]
-pub(crate) struct Inbox {
+pub(crate) struct EventRouter {
     driver: Arc<OnceLock<Weak<Driver>>>,
     labels: Labels,
     monitoring: Arc<Monitoring>,
 }
 
-impl Inbox {
-    pub(crate) fn events(&self) -> EventSender {
-        let (inbox, notices) = (self.clone(), self.clone());
+impl EventRouter {
+    pub(crate) fn event_sender(&self) -> EventSender {
+        let (router, capacity_router) = (self.clone(), self.clone());
         let events = EventSender::new(move |event| {
-            if let Some(driver) = inbox.driver() {
+            if let Some(driver) = router.driver() {
                 driver.deliver(event);
             }
         });
-        let events = events.and_monitoring(Arc::clone(&self.monitoring));
-        events.and_labels(self.labels.clone()).and_capacity(move |claim, in_use| {
-            if let Some(driver) = notices.driver() {
-                driver.show_capacity(claim, in_use);
+        let events = events.with_monitoring(Arc::clone(&self.monitoring));
+        events.with_labels(self.labels.clone()).with_capacity_handler(move |claim, in_use| {
+            if let Some(driver) = capacity_router.driver() {
+                driver.report_capacity(claim, in_use);
             }
         })
     }
@@ -115,29 +115,29 @@ impl Inbox {
 
 impl Driver {
     /// Starts the driver, which runs until the runtime's thread stops.
-    pub(crate) fn start(parts: DriverParts, inbox: &Inbox) -> Arc<Driver> {
+    pub(crate) fn start(parts: DriverParts, router: &EventRouter) -> Arc<Driver> {
         let driver = Arc::new(Driver {
             #[cfg(feature = "_simulation")]
-            deadline_task: deadlines::DeadlineTask::start(&parts.world),
+            deadline_task: deadlines::DeadlineTask::start(&parts.runtime),
             engine: parts.engine,
-            world: parts.world,
-            client: parts.client,
+            runtime: parts.runtime,
+            client_id: parts.client_id,
             timing: parts.timing,
             observers: parts.observers,
-            labels: inbox.labels.clone(),
-            monitoring: Arc::clone(&inbox.monitoring),
-            live: Mutex::default(),
-            shut: AtomicBool::new(false),
-            was_shut: Notify::new(),
+            labels: router.labels.clone(),
+            monitoring: Arc::clone(&router.monitoring),
+            live_claims: Mutex::default(),
+            is_shut_down: AtomicBool::new(false),
+            on_shutdown: Notify::new(),
             replies: PendingReplies::default(),
             queues: Mutex::default(),
             timers: Timers::new(),
             timers_changed: Notify::new(),
-            ending: AtomicUsize::new(0),
+            ending_claims: AtomicUsize::new(0),
             idle: Notify::new(),
         });
-        driver.world.spawn(Arc::clone(&driver).run_timers());
-        inbox.driver.get_or_init(|| Arc::downgrade(&driver));
+        driver.runtime.spawn(Arc::clone(&driver).run_timers());
+        router.driver.get_or_init(|| Arc::downgrade(&driver));
         driver
     }
 
@@ -145,8 +145,8 @@ impl Driver {
         &self.engine
     }
 
-    pub(crate) fn world(&self) -> &World {
-        &self.world
+    pub(crate) fn runtime(&self) -> &World {
+        &self.runtime
     }
 
     pub(crate) fn timing(&self) -> Timing {
@@ -154,7 +154,7 @@ impl Driver {
     }
 
     #[cfg(feature = "tracing")]
-    pub(crate) fn makes_spans(&self) -> bool {
+    pub(crate) fn spans_enabled(&self) -> bool {
         self.observers.want_spans
     }
 
@@ -162,9 +162,9 @@ impl Driver {
         &self.replies
     }
 
-    fn input(self: &Arc<Driver>, claim: ClaimId, input: Input<Error>) {
+    fn handle_input(self: &Arc<Driver>, claim: ClaimId, handle_input: Input<Error>) {
         if let Some(queue) = self.queue_of(claim) {
-            self.step(&queue, |step| step.state.machine.handle(step.now, claim, input));
+            self.step(&queue, |step| step.state.machine.handle(step.now, claim, handle_input));
         }
     }
 
@@ -175,31 +175,33 @@ impl Driver {
 
     /// Leaves a hold in the store for other processes.
     pub(crate) fn detach(self: &Arc<Driver>, hold: &ActiveHold) {
-        self.input(hold.claim, Input::Detach);
+        self.handle_input(hold.claim, Input::Detach);
     }
 
     /// Replaces the minimum hold time of a hold, counted from now.
-    pub(crate) fn set_min_hold(self: &Arc<Driver>, hold: &ActiveHold, span: Duration) {
-        self.step(&hold.queue, |step| step.state.machine.keep_until(hold.claim, step.now + span));
+    pub(crate) fn set_min_hold(self: &Arc<Driver>, hold: &ActiveHold, min_hold: Duration) {
+        self.step(&hold.queue, |step| {
+            step.state.machine.keep_until(hold.claim, step.now + min_hold)
+        });
     }
 
     /// True if this client has a guard or a waiter for this claim.
-    pub(crate) fn drives(&self, claim: ClaimId) -> bool {
-        self.live.locked().contains_key(&claim)
+    pub(crate) fn has_claim(&self, claim: ClaimId) -> bool {
+        self.live_claims.locked().contains_key(&claim)
     }
 
     fn queue_of(&self, claim: ClaimId) -> Option<Arc<LockQueue>> {
-        self.live.locked().get(&claim).cloned()
+        self.live_claims.locked().get(&claim).cloned()
     }
 
     async fn run_timers(self: Arc<Driver>) {
         let tick = |due: Weak<LockQueue>| due.upgrade().iter().for_each(|queue| self.tick(queue));
-        self.timers.run(&self.world, &self.timers_changed, tick).await;
+        self.timers.run(&self.runtime, &self.timers_changed, tick).await;
     }
 
     fn deliver(self: &Arc<Driver>, event: Event) {
         match event {
-            Event::Reply { claim, number, reply } if PendingReplies::is_own(number) => {
+            Event::Reply { claim, number, reply } if PendingReplies::owns_number(number) => {
                 self.replies.deliver(claim, number, reply)
             }
             Event::Reply { claim, number, reply } => {
@@ -208,48 +210,50 @@ impl Driver {
                 let input = Input::Reply(number, reply);
                 self.step(&queue, |step| step.state.machine.handle(step.now, claim, input));
             }
-            Event::Granted(grant) => self.input(grant.claim, Input::Granted(grant)),
-            Event::AskAgain(claim) => self.input(claim, Input::AskAgain),
-            Event::Revoked(claim) => self.input(claim, Input::Revoked),
-            Event::ServerFailed(claim, server) => self.show(claim, What::ServerFailed(server)),
-            Event::Unprotected(claim) => self.show(claim, What::Unprotected),
+            Event::Granted(grant) => self.handle_input(grant.claim, Input::Granted(grant)),
+            Event::AskAgain(claim) => self.handle_input(claim, Input::AskAgain),
+            Event::Revoked(claim) => self.handle_input(claim, Input::Revoked),
+            Event::ServerFailed(claim, server) => self.report(claim, What::ServerFailed(server)),
+            Event::Unprotected(claim) => self.report(claim, What::Unprotected),
         }
     }
 
     /// Reports an engine's event about a claim to the observers.
-    fn show(self: &Arc<Driver>, claim: ClaimId, what: What) {
+    fn report(self: &Arc<Driver>, claim: ClaimId, kind: What) {
         if let Some(queue) = self.queue_of(claim) {
-            self.step(&queue, |step| step.show_claim(claim, what));
+            self.step(&queue, |step| step.report_claim(claim, kind));
         }
     }
 
     /// Reports to the observers that a claim expects a different number of permits than the
     /// resource has. The caller may hold the mutex of a queue or of the engine.
-    fn show_capacity(&self, claim: ClaimId, in_use: u32) {
+    fn report_capacity(&self, claim: ClaimId, in_use: u32) {
         if let Some(queue) = self.queue_of(claim) {
-            let wanted = queue.spec.want.capacity();
+            let wanted = queue.spec.permits.capacity();
             let resource = queue.spec.resource.clone();
-            let (after, took, what) = (Duration::ZERO, None, What::Capacity { in_use, wanted });
-            let seen = Observed { resource, claim, after, took, what };
-            self.observers.show_capacity(seen, self.world.now());
+            let (elapsed, release_latency, kind) =
+                (Duration::ZERO, None, What::Capacity { in_use, wanted });
+            let event =
+                Observed { resource, claim, after: elapsed, took: release_latency, what: kind };
+            self.observers.report_capacity(event, self.runtime.now());
         }
     }
 
     /// Returns false if the client is shut down.
-    fn enlist(&self, claim: ClaimId, queue: &Arc<LockQueue>) -> bool {
-        let mut live = self.live.locked();
-        let is_open = !self.shut.load(Ordering::Relaxed);
+    fn register_claim(&self, claim: ClaimId, queue: &Arc<LockQueue>) -> bool {
+        let mut live_claims = self.live_claims.locked();
+        let is_open = !self.is_shut_down.load(Ordering::Relaxed);
         if is_open {
-            live.insert(claim, Arc::clone(queue));
+            live_claims.insert(claim, Arc::clone(queue));
         }
         is_open
     }
 
-    fn forget(&self, claim: ClaimId, was_ending: bool) {
-        self.live.locked().remove(&claim);
+    fn remove_claim(&self, claim: ClaimId, was_ending: bool) {
+        self.live_claims.locked().remove(&claim);
         self.engine.forget(claim);
         if was_ending {
-            self.ending.fetch_sub(1, Ordering::Relaxed);
+            self.ending_claims.fetch_sub(1, Ordering::Relaxed);
         }
         self.idle.notify_waiters();
     }
@@ -257,39 +261,39 @@ impl Driver {
     /// Runs a call that belongs to none of this client's claims on the driver thread.
     pub(crate) async fn call<T, F>(
         &self,
-        limit: Duration,
+        timeout: Duration,
         call: impl FnOnce(Instant) -> F,
     ) -> Result<T, Error>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
-        let deadline = self.world.now() + limit;
-        let answer = call(deadline);
-        let world = self.world.clone();
-        let answer = self.world.run(async move {
-            world.until(deadline, answer).await.unwrap_or_else(|| Err(Error::unanswered()))
+        let deadline = self.runtime.now() + timeout;
+        let reply = call(deadline);
+        let runtime = self.runtime.clone();
+        let reply = self.runtime.spawn_with_output(async move {
+            runtime.until(deadline, reply).await.unwrap_or_else(|| Err(Error::unanswered()))
         });
-        answer.await.unwrap_or_else(|| Err(shut_down()))
+        reply.await.unwrap_or_else(|| Err(shutdown_error()))
     }
 
     /// Rejects all new claims, and returns the queues of the existing ones.
-    fn shut(&self) -> Vec<Arc<LockQueue>> {
-        let live = self.live.locked();
-        self.shut.store(true, Ordering::Relaxed);
-        self.was_shut.notify_waiters();
+    fn begin_shutdown(&self) -> Vec<Arc<LockQueue>> {
+        let live_claims = self.live_claims.locked();
+        self.is_shut_down.store(true, Ordering::Relaxed);
+        self.on_shutdown.notify_waiters();
         // Not sorted by address: the order must be reproducible in a simulation.
         let mut seen = FxHashSet::default();
-        live.values().filter(|queue| seen.insert(Arc::as_ptr(queue))).cloned().collect()
+        live_claims.values().filter(|queue| seen.insert(Arc::as_ptr(queue))).cloned().collect()
     }
 
     /// Rejects new claims, releases existing ones even if tasks use them, and awaits the replies.
-    pub(crate) async fn end_all(self: &Arc<Driver>) {
-        let queues = self.shut();
+    pub(crate) async fn release_all(self: &Arc<Driver>) {
+        let queues = self.begin_shutdown();
         // Cancel the waits first. Otherwise releasing one claim would grant the lock to another.
         for queue in &queues {
             self.step(queue, |step| {
-                step.state.machine.end_waits(step.now, &Failed::Error(shut_down()))
+                step.state.machine.end_waits(step.now, &Failed::Error(shutdown_error()))
             });
         }
         for queue in &queues {
@@ -299,10 +303,10 @@ impl Driver {
     }
 
     /// How much longer the unfinished releases of a shutdown can still start their cooldowns.
-    pub(crate) fn time_for_cooldowns(self: &Arc<Driver>) -> Duration {
+    pub(crate) fn cooldown_time_left(self: &Arc<Driver>) -> Duration {
         let due = |queue: &Arc<LockQueue>| self.step(queue, |step| step.cooldown_due());
-        let latest = self.shut().iter().filter_map(due).max();
-        latest.map_or(Duration::ZERO, |due| due.since(self.world.now()))
+        let latest = self.begin_shutdown().iter().filter_map(due).max();
+        latest.map_or(Duration::ZERO, |due| due.since(self.runtime.now()))
     }
 
     /// Waits until no release is in flight.
@@ -310,7 +314,7 @@ impl Driver {
         loop {
             let mut idle = std::pin::pin!(self.idle.notified());
             idle.as_mut().enable();
-            if self.ending.load(Ordering::Relaxed) == 0 {
+            if self.ending_claims.load(Ordering::Relaxed) == 0 {
                 return;
             }
             idle.await;
@@ -324,6 +328,6 @@ impl fmt::Debug for Driver {
     }
 }
 
-fn shut_down() -> Error {
+fn shutdown_error() -> Error {
     Error::unavailable("the client was shut down")
 }

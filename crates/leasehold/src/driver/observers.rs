@@ -10,85 +10,89 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Limits reports of a permit count mismatch per resource. Otherwise every claim would cause one.
-const CAPACITY_PAUSE: Duration = Duration::from_secs(60);
+const CAPACITY_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct Observers {
-    at_once: Vec<Arc<dyn Observer>>,
-    later: Arc<[Arc<dyn Observer>]>,
+    inline: Vec<Arc<dyn Observer>>,
+    queued: Arc<[Arc<dyn Observer>]>,
     #[cfg(feature = "tracing")]
     pub(super) want_spans: bool,
-    capacities: Mutex<FxHashMap<ResourceName, Instant>>,
+    last_capacity_reports: Mutex<FxHashMap<ResourceName, Instant>>,
 }
 
 impl Observers {
     pub(crate) fn new(observers: Vec<Arc<dyn Observer>>) -> Observers {
-        let (at_once, later): (Vec<_>, Vec<_>) =
+        let (inline, queued): (Vec<_>, Vec<_>) =
             observers.into_iter().partition(|observer| observer.is_prompt());
         Observers {
             #[cfg(feature = "tracing")]
-            want_spans: at_once.iter().chain(&later).any(|observer| observer.wants_spans()),
-            at_once,
-            later: later.into(),
-            capacities: Mutex::default(),
+            want_spans: inline.iter().chain(&queued).any(|observer| observer.wants_spans()),
+            inline,
+            queued: queued.into(),
+            last_capacity_reports: Mutex::default(),
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.at_once.is_empty() && self.later.is_empty()
+        self.inline.is_empty() && self.queued.is_empty()
     }
 
     /// Reports a [`What::Capacity`], unless one was reported for this resource recently.
-    pub(super) fn show_capacity(&self, seen: Observed, now: Instant) {
-        let mut last = self.capacities.locked();
-        last.retain(|_, at| now.since(*at) < CAPACITY_PAUSE);
-        let is_news = !last.contains_key(&seen.resource);
-        if is_news {
-            last.insert(seen.resource.clone(), now);
+    pub(super) fn report_capacity(&self, event: Observed, now: Instant) {
+        let mut last = self.last_capacity_reports.locked();
+        last.retain(|_, at| now.since(*at) < CAPACITY_REPORT_INTERVAL);
+        let is_due = !last.contains_key(&event.resource);
+        if is_due {
+            last.insert(event.resource.clone(), now);
         }
         drop(last);
-        if is_news {
-            self.show(seen);
+        if is_due {
+            self.report(event);
         }
     }
 
-    pub(super) fn show(&self, seen: Observed) {
-        self.at_once.iter().for_each(|observer| show_to(&**observer, &seen));
-        if !self.later.is_empty() {
-            let later = Arc::clone(&self.later);
+    pub(super) fn report(&self, event: Observed) {
+        self.inline.iter().for_each(|observer| call_observer(&**observer, &event));
+        if !self.queued.is_empty() {
+            let queued = Arc::clone(&self.queued);
             run_later(Box::new(move || {
-                later.iter().for_each(|observer| show_to(&**observer, &seen))
+                queued.iter().for_each(|observer| call_observer(&**observer, &event))
             }));
         }
     }
 }
 
 /// Catches a panic, which the panic hook reports, so that locks and other observers are unaffected.
-fn show_to(observer: &dyn Observer, seen: &Observed) {
-    let _ = catch_unwind(AssertUnwindSafe(|| observer.saw(seen)));
+fn call_observer(observer: &dyn Observer, event: &Observed) {
+    let _ = catch_unwind(AssertUnwindSafe(|| observer.saw(event)));
 }
 
 /// What observers know about a hold. Prevents reporting its end twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shown {
+pub(super) enum ReportState {
     Holding,
     /// Lost, but not yet released by its task.
     Lost,
-    Over,
+    Finished,
 }
 
-impl Shown {
+impl ReportState {
     /// Returns the event to report, or `None` if it would report the end of the hold again.
-    pub(super) fn note(&mut self, what: What) -> Option<What> {
-        let (next, what) = match (*self, what) {
-            (Shown::Holding, What::Lost(why)) => (Shown::Lost, What::Lost(why)),
-            (Shown::Holding, what @ (What::Detached | What::Released(_))) => (Shown::Over, what),
-            (Shown::Lost, What::Released(answer)) => (Shown::Over, What::LetGo(answer)),
+    pub(super) fn advance(&mut self, kind: What) -> Option<What> {
+        let (next, kind) = match (*self, kind) {
+            (ReportState::Holding, What::Lost(reason)) => (ReportState::Lost, What::Lost(reason)),
+            (ReportState::Holding, kind @ (What::Detached | What::Released(_))) => {
+                (ReportState::Finished, kind)
+            }
+            (ReportState::Lost, What::Released(result)) => {
+                (ReportState::Finished, What::LetGo(result))
+            }
             (_, What::Lost(_) | What::Detached | What::Released(_)) => return None,
-            (shown, what) => (shown, what),
+            (state, kind) => (state, kind),
         };
         *self = next;
-        Some(what)
+        Some(kind)
     }
 }
 
@@ -97,24 +101,24 @@ mod tests {
     use super::*;
     use crate::outcome::{LostWhy, Released};
 
-    fn shown(whats: impl IntoIterator<Item = What>) -> Vec<String> {
-        let mut state = Shown::Holding;
-        whats
+    fn reported(kinds: impl IntoIterator<Item = What>) -> Vec<String> {
+        let mut state = ReportState::Holding;
+        kinds
             .into_iter()
-            .filter_map(|what| state.note(what))
-            .map(|what| format!("{what:?}"))
+            .filter_map(|kind| state.advance(kind))
+            .map(|kind| format!("{kind:?}"))
             .collect()
     }
 
     #[test]
-    fn a_hold_ends_once_and_a_lost_one_is_let_go() {
+    fn end_of_hold_is_reported_once() {
         let released = || What::Released(Ok(Released::Released));
         let lost = || What::Lost(LostWhy::Expired);
         assert_eq!(
-            shown([lost(), released(), released()]),
+            reported([lost(), released(), released()]),
             ["Lost(Expired)", "LetGo(Ok(Released))"]
         );
-        assert_eq!(shown([released(), lost()]), ["Released(Ok(Released))"]);
-        assert_eq!(shown([What::Detached, released()]), ["Detached"]);
+        assert_eq!(reported([released(), lost()]), ["Released(Ok(Released))"]);
+        assert_eq!(reported([What::Detached, released()]), ["Detached"]);
     }
 }

@@ -1,10 +1,10 @@
 //! One step of a local queue: an input, the requests that follow, and the results for its tasks.
 
 use super::acquire::LockSpec;
-use super::hold::{self, ActiveHold, OnLost};
-use super::timers::Planned;
-use super::{Driver, callbacks, deadlines, shut_down};
-use crate::engine::{DeliverAfter, Operation, Request, map_error};
+use super::hold::{self, ActiveHold, LossCallback};
+use super::timers::TimerKey;
+use super::{Driver, callbacks, deadlines, shutdown_error};
+use crate::engine::{DeferEvents, Operation, Request, map_error};
 use crate::error::Error;
 use crate::observers::observer::{Observed, What};
 use crate::outcome::{Failure, Released};
@@ -32,28 +32,28 @@ pub(crate) struct LockQueue {
 pub(super) struct QueueState {
     pub(super) machine: LocalQueue<WaitingTask, Error>,
     /// The unfinished claims, oldest first.
-    claims: Vec<Claim>,
+    claims: Vec<ClaimEntry>,
     last_claim: Option<ClaimId>,
     /// The next tick on the driver thread, for all timers of the state machine.
-    tick: Option<Planned>,
+    driver_timer: Option<TimerKey>,
     /// The next tick on the deadline thread, for the expiry of the lease.
-    alarm: Option<Planned>,
+    deadline_timer: Option<TimerKey>,
 }
 
-struct Claim {
+struct ClaimEntry {
     id: ClaimId,
-    began: Instant,
+    started_at: Instant,
     /// The hold of the task that currently uses this claim.
     hold: Option<Arc<ActiveHold>>,
     /// When four fifths of that task's `max_hold` have elapsed; `None` once this was reported.
     near_max_hold: Option<Instant>,
     /// True once it is counted in [`Driver::ending_claims`].
-    ending: bool,
+    is_ending: bool,
 }
 
 pub(super) struct WaitingTask {
-    pub(super) verdict: oneshot::Sender<AcquireResult>,
-    pub(super) since: Instant,
+    pub(super) sender: oneshot::Sender<AcquireResult>,
+    pub(super) joined_at: Instant,
 }
 
 pub(super) type AcquireResult = Result<Arc<ActiveHold>, Failed<Error>>;
@@ -65,32 +65,37 @@ pub(super) struct QueueStep<'a> {
     pub(super) now: Instant,
     /// True if a task of the calling thread's runtime awaits the store's reply.
     pub(super) awaited: bool,
-    effects: Effects,
+    effects: DeferredEffects,
 }
 
 /// Work to do after the queue's mutex is unlocked. Wakers and callbacks are user code, and a
 /// callback may own a guard of this queue.
 #[derive(Default)]
-struct Effects {
-    verdicts: SmallVec<[(WaitingTask, AcquireResult); 1]>,
-    changed: SmallVec<[Arc<ActiveHold>; 1]>,
-    cancelled: Vec<CancellationToken>,
+struct DeferredEffects {
+    results: SmallVec<[(WaitingTask, AcquireResult); 1]>,
+    changed_holds: SmallVec<[Arc<ActiveHold>; 1]>,
+    tokens_to_cancel: Vec<CancellationToken>,
     /// Callbacks of holds that were not lost.
-    unused: Vec<OnLost>,
+    callbacks_to_drop: Vec<LossCallback>,
 }
 
 impl LockQueue {
     pub(super) fn new(spec: LockSpec, waits: bool, timing: Timing) -> Arc<LockQueue> {
         let options = QueueOptions {
-            want: spec.want,
+            want: spec.permits,
             policy: spec.policy,
             timing,
             waits,
             full_ttl: spec.full_ttl,
         };
         let machine = LocalQueue::new(options);
-        let state =
-            QueueState { machine, claims: Vec::new(), last_claim: None, tick: None, alarm: None };
+        let state = QueueState {
+            machine,
+            claims: Vec::new(),
+            last_claim: None,
+            driver_timer: None,
+            deadline_timer: None,
+        };
         Arc::new(LockQueue { spec, waits, state: Mutex::new(state) })
     }
 }
@@ -100,21 +105,21 @@ impl Driver {
     pub(super) fn step<T>(
         self: &Arc<Driver>,
         queue: &Arc<LockQueue>,
-        act: impl FnOnce(&mut QueueStep<'_>) -> T,
+        action: impl FnOnce(&mut QueueStep<'_>) -> T,
     ) -> T {
-        let deferred = DeliverAfter::new();
+        let deferred = DeferEvents::new();
         let state = queue.state.locked();
         // Read under the lock, so that the machine's time never goes back.
-        let now = self.world.now();
+        let now = self.runtime.now();
         let mut step = QueueStep {
             driver: self,
             queue,
             state,
             now,
             awaited: false,
-            effects: Effects::default(),
+            effects: DeferredEffects::default(),
         };
-        let result = act(&mut step);
+        let result = action(&mut step);
         step.run();
         let QueueStep { state, effects, .. } = step;
         drop(state);
@@ -124,15 +129,15 @@ impl Driver {
     }
 }
 
-impl Effects {
+impl DeferredEffects {
     fn apply(self, driver: &Arc<Driver>) {
-        drop(self.unused);
-        self.cancelled.iter().for_each(CancellationToken::cancel);
-        self.changed.iter().for_each(|hold| hold.wake_all());
-        for (task, verdict) in self.verdicts {
-            if let Err(Ok(hold)) = task.verdict.send(verdict) {
+        drop(self.callbacks_to_drop);
+        self.tokens_to_cancel.iter().for_each(CancellationToken::cancel);
+        self.changed_holds.iter().for_each(|hold| hold.wake_all());
+        for (task, result) in self.results {
+            if let Err(Ok(hold)) = task.sender.send(result) {
                 // The task stopped waiting in the meantime.
-                driver.give_back(&hold, false);
+                driver.start_release(&hold, false);
             }
         }
     }
@@ -142,37 +147,37 @@ impl QueueStep<'_> {
     /// Adds a task. `None` if the client was shut down.
     pub(super) fn join(
         &mut self,
-        verdict: oneshot::Sender<AcquireResult>,
-        give_up: Instant,
+        sender: oneshot::Sender<AcquireResult>,
+        deadline: Instant,
     ) -> Option<Ticket> {
         let now = self.now;
-        let ticket = self.state.machine.join(now, WaitingTask { verdict, since: now }, give_up);
+        let ticket = self.state.machine.join(now, WaitingTask { sender, joined_at: now }, deadline);
         self.awaited = self.state.machine.needs_claim();
         if self.awaited && !self.start_claim() {
             self.state.machine.leave(now, ticket);
             return None;
         }
-        self.show_attempt(now, What::Attempt);
+        self.report_attempt(now, What::Attempt);
         Some(ticket)
     }
 
     /// Removes a task that stopped waiting.
     pub(super) fn leave(&mut self, ticket: Ticket) {
         if let Some(task) = self.state.machine.leave(self.now, ticket) {
-            self.show_attempt(task.since, What::Failed(Failure::Cancelled));
+            self.report_attempt(task.joined_at, What::Failed(Failure::Cancelled));
         }
     }
 
     /// Returns true if the lock was handed off locally. `used` is false if the task never saw it.
-    pub(super) fn give_back(&mut self, hold: &Arc<ActiveHold>, used: bool) -> bool {
+    pub(super) fn release(&mut self, hold: &Arc<ActiveHold>, used: bool) -> bool {
         let mut state = hold.lock();
-        state.end(self.now);
+        state.mark_ended(self.now);
         let (may_hand_off, waited) = (state.may_hand_off, state.waited);
         let held = state.ended_at.unwrap_or(self.now).since(state.granted_at);
         drop(state);
         let LockSpec { resource, resumed, .. } = &self.queue.spec;
         if used && resumed.is_none() {
-            self.driver.monitoring.usage.count(resource, held, waited, self.now);
+            self.driver.monitoring.usage.record_hold(resource, held, waited, self.now);
         }
         if !may_hand_off {
             self.state.machine.handle(self.now, hold.claim, Input::Release);
@@ -185,8 +190,8 @@ impl QueueStep<'_> {
     pub(super) fn release_all(&mut self) {
         let claims: Vec<ClaimId> = self.state.claims.iter().map(|claim| claim.id).collect();
         for hold in self.state.claims.iter().filter_map(|claim| claim.hold.as_ref()) {
-            hold.lock().end(self.now);
-            self.effects.changed.push(Arc::clone(hold));
+            hold.lock().mark_ended(self.now);
+            self.effects.changed_holds.push(Arc::clone(hold));
         }
         for claim in claims {
             self.state.machine.handle(self.now, claim, Input::Release);
@@ -204,46 +209,46 @@ impl QueueStep<'_> {
         loop {
             if self.state.machine.needs_claim() {
                 if !self.start_claim() {
-                    self.state.machine.end_waits(self.now, &Failed::Error(shut_down()));
+                    self.state.machine.end_waits(self.now, &Failed::Error(shutdown_error()));
                 }
             } else if let Some((claim, request)) = self.state.machine.poll_request(self.now) {
                 self.send(claim, request);
             } else if let Some(event) = self.state.machine.poll_event() {
-                self.tell(event);
+                self.handle_event(event);
             } else {
                 break;
             }
         }
-        self.publish();
-        self.plan();
+        self.publish_deadlines();
+        self.schedule_timers();
     }
 
     /// False if the client was shut down.
     fn start_claim(&mut self) -> bool {
-        let new = || ClaimId::new(self.driver.client, self.driver.world.random());
+        let new = || ClaimId::new(self.driver.client_id, self.driver.runtime.random());
         let (id, now) = (self.queue.spec.resumed.map_or_else(new, |it| it.claim), self.now);
-        if !self.driver.enlist(id, self.queue) {
+        if !self.driver.register_claim(id, self.queue) {
             return false;
         }
         if let Some(label) = &self.queue.spec.label {
             self.driver.labels.insert(&self.queue.spec.resource, id, Arc::clone(label));
         }
-        self.state.claims.push(Claim {
+        self.state.claims.push(ClaimEntry {
             id,
-            began: now,
+            started_at: now,
             hold: None,
             near_max_hold: None,
-            ending: false,
+            is_ending: false,
         });
         self.state.last_claim = Some(id);
-        self.state.machine.start_claim(now, id, self.driver.world.random());
+        self.state.machine.start_claim(now, id, self.driver.runtime.random());
         true
     }
 
     fn send(&mut self, claim: ClaimId, request: leasehold_core::Request) {
         let Some(terms) = self.state.machine.claim(claim).map(Holder::terms) else { return };
-        let LockSpec { resource, want, policy, resumed, .. } = &self.queue.spec;
-        if let Some(reply) = resumed.and_then(|it| it.answer(request.verb, self.now)) {
+        let LockSpec { resource, permits, policy, resumed, .. } = &self.queue.spec;
+        if let Some(reply) = resumed.and_then(|it| it.local_reply(request.verb, self.now)) {
             return self.state.machine.handle(self.now, claim, Input::Reply(request.no, reply));
         }
         let operation = match request.verb {
@@ -261,7 +266,11 @@ impl QueueStep<'_> {
             // Renew a partial hold by its count, since a store treats it as exclusive once the
             // capacity has temporarily shrunk. An exclusive hold may have been downgraded or
             // resized.
-            want: if is_renewal && want.is_exclusive() { self.driver.as_held() } else { *want },
+            want: if is_renewal && permits.is_exclusive() {
+                self.driver.all_held_permits()
+            } else {
+                *permits
+            },
             terms,
             durability: policy.durability,
             operation,
@@ -269,7 +278,7 @@ impl QueueStep<'_> {
             deadline: request.io_deadline,
         });
         if let Some(reply) = reply {
-            self.now = self.driver.world.now();
+            self.now = self.driver.runtime.now();
             self.state.machine.handle(
                 self.now,
                 claim,
@@ -278,33 +287,36 @@ impl QueueStep<'_> {
         }
     }
 
-    fn tell(&mut self, event: QueueEvent<WaitingTask, Error>) {
+    fn handle_event(&mut self, event: QueueEvent<WaitingTask, Error>) {
         match event {
             QueueEvent::Granted { task, claim, token } => {
                 let hold = ActiveHold::new(self.queue, (claim, token), self.now);
-                let waited = self.now.since(task.since);
+                let waited = self.now.since(task.joined_at);
                 hold.lock().waited = waited;
                 self.set_hold(claim, Some(Arc::clone(&hold)));
-                self.show(claim, (waited, None), What::Granted(token));
-                self.effects.verdicts.push((task, Ok(hold)));
+                self.report(claim, (waited, None), What::Granted(token));
+                self.effects.results.push((task, Ok(hold)));
             }
-            QueueEvent::Failed { task, why } => {
+            QueueEvent::Failed { task, why: reason } => {
                 // Observers see a shutdown as a cancellation, not as a store failure.
-                let shut = self.driver.shut.load(Ordering::Relaxed);
-                let seen =
-                    if shut { Failure::Cancelled } else { hold::failure(&why, self.queue.waits) };
-                self.show_attempt(task.since, What::Failed(seen));
-                self.effects.verdicts.push((task, Err(why)));
+                let is_shut_down = self.driver.is_shut_down.load(Ordering::Relaxed);
+                let failure = if is_shut_down {
+                    Failure::Cancelled
+                } else {
+                    hold::to_failure(&reason, self.queue.waits)
+                };
+                self.report_attempt(task.joined_at, What::Failed(failure));
+                self.effects.results.push((task, Err(reason)));
             }
             QueueEvent::PassedOn(claim) => {
-                self.show_claim(claim, What::Released(Ok(Released::Released)));
+                self.report_claim(claim, What::Released(Ok(Released::Released)));
                 if let Some(hold) = self.set_hold(claim, None) {
                     hold.set_deadline(None);
-                    self.effects.unused.append(&mut hold.lock().on_lost);
+                    self.effects.callbacks_to_drop.append(&mut hold.lock().on_lost);
                 }
             }
-            QueueEvent::Claim(claim, Event::Done) => self.claim_is_over(claim),
-            QueueEvent::Claim(claim, event) => self.tell_of_claim(claim, &event),
+            QueueEvent::Claim(claim, Event::Done) => self.finish_claim(claim),
+            QueueEvent::Claim(claim, event) => self.handle_claim_event(claim, &event),
         }
     }
 
@@ -314,97 +326,108 @@ impl QueueStep<'_> {
         claim: ClaimId,
         hold: Option<Arc<ActiveHold>>,
     ) -> Option<Arc<ActiveHold>> {
-        let known = self.state.claims.iter_mut().find(|known| known.id == claim)?;
+        let entry = self.state.claims.iter_mut().find(|entry| entry.id == claim)?;
         let max_hold = self.queue.spec.policy.max_hold.filter(|_| hold.is_some());
-        known.near_max_hold = max_hold.map(|max_hold| self.now + (max_hold - max_hold / 5));
-        std::mem::replace(&mut known.hold, hold)
+        entry.near_max_hold = max_hold.map(|max_hold| self.now + (max_hold - max_hold / 5));
+        std::mem::replace(&mut entry.hold, hold)
     }
 
-    fn tell_of_claim(&mut self, claim: ClaimId, event: &Event<Error>) {
+    fn handle_claim_event(&mut self, claim: ClaimId, event: &Event<Error>) {
         let hold = self
             .state
             .claims
             .iter()
-            .find(|known| known.id == claim)
-            .and_then(|known| known.hold.clone());
+            .find(|entry| entry.id == claim)
+            .and_then(|entry| entry.hold.clone());
         if let Some(hold) = hold {
             if matches!(event, Event::Lost(_)) {
                 hold.set_deadline(None);
             }
             let mut state = hold.lock();
-            state.note(event, self.now);
-            if let Event::Lost(why) = *event {
-                self.effects.cancelled.extend(state.cancellation.clone());
+            state.apply_event(event, self.now);
+            if let Event::Lost(reason) = *event {
+                self.effects.tokens_to_cancel.extend(state.cancellation.clone());
                 for on_lost in state.on_lost.drain(..) {
-                    callbacks::run_later(Box::new(move || on_lost(why)));
+                    callbacks::run_later(Box::new(move || on_lost(reason)));
                 }
             }
             drop(state);
-            self.effects.changed.push(hold);
+            self.effects.changed_holds.push(hold);
         }
-        if let Some(what) = hold::seen(event) {
-            self.show_claim(claim, what);
+        if let Some(kind) = hold::to_event_kind(event) {
+            self.report_claim(claim, kind);
         }
     }
 
-    fn claim_is_over(&mut self, id: ClaimId) {
-        let Some(at) = self.state.claims.iter().position(|claim| claim.id == id) else { return };
-        let claim = self.state.claims.remove(at);
+    fn finish_claim(&mut self, id: ClaimId) {
+        let Some(index) = self.state.claims.iter().position(|claim| claim.id == id) else { return };
+        let claim = self.state.claims.remove(index);
         if let Some(hold) = claim.hold {
             hold.set_deadline(None);
             let mut state = hold.lock();
             state.done = true;
-            self.effects.unused.append(&mut state.on_lost);
+            self.effects.callbacks_to_drop.append(&mut state.on_lost);
             drop(state);
-            self.effects.changed.push(hold);
+            self.effects.changed_holds.push(hold);
         }
         if self.queue.spec.label.is_some() {
             self.driver.labels.remove(&self.queue.spec.resource, id);
         }
-        self.driver.forget(id, claim.ending);
+        self.driver.remove_claim(id, claim.is_ending);
     }
 
-    pub(super) fn show_claim(&self, id: ClaimId, what: What) {
+    pub(super) fn report_claim(&self, id: ClaimId, kind: What) {
         let Some(claim) = self.state.claims.iter().find(|claim| claim.id == id) else { return };
         match &claim.hold {
-            Some(hold) => self.show_hold(hold, what),
-            None => self.show(id, (self.now.since(claim.began), None), what),
+            Some(hold) => self.report_hold(hold, kind),
+            None => self.report(id, (self.now.since(claim.started_at), None), kind),
         }
     }
 
-    fn show_hold(&self, hold: &ActiveHold, what: What) {
+    fn report_hold(&self, hold: &ActiveHold, kind: What) {
         if self.driver.observers.is_empty() {
             return;
         }
-        let seen = hold.lock().show(what, self.now);
-        if let Some((held_for, took, what)) = seen {
-            self.show(hold.claim, (held_for, took), what);
+        let prepared = hold.lock().prepare_report(kind, self.now);
+        if let Some((held_for, release_latency, kind)) = prepared {
+            self.report(hold.claim, (held_for, release_latency), kind);
         }
     }
 
-    fn show_attempt(&self, since: Instant, what: What) {
+    fn report_attempt(&self, joined_at: Instant, kind: What) {
         if let Some(claim) = self.state.last_claim {
-            self.show(claim, (self.now.since(since), None), what);
+            self.report(claim, (self.now.since(joined_at), None), kind);
         }
     }
 
-    fn show(&self, claim: ClaimId, (after, took): (Duration, Option<Duration>), what: What) {
+    fn report(
+        &self,
+        claim: ClaimId,
+        (elapsed, release_latency): (Duration, Option<Duration>),
+        kind: What,
+    ) {
         if !self.driver.observers.is_empty() {
             let resource = self.queue.spec.resource.clone();
-            self.driver.observers.show(Observed { resource, claim, after, took, what });
+            self.driver.observers.report(Observed {
+                resource,
+                claim,
+                after: elapsed,
+                took: release_latency,
+                what: kind,
+            });
         }
     }
 
     /// Updates the deadline of each hold, and counts the claims that are ending.
-    fn publish(&mut self) {
+    fn publish_deadlines(&mut self) {
         let QueueState { machine, claims, .. } = &mut *self.state;
         let mut near_max_hold = None;
         // Skip released claims: they do not change, and an outage can leave thousands of them.
-        for claim in claims.iter_mut().filter(|claim| !claim.ending) {
+        for claim in claims.iter_mut().filter(|claim| !claim.is_ending) {
             let Some(holder) = machine.claim(claim.id) else { continue };
             if holder.is_ending() {
-                claim.ending = true;
-                self.driver.ending.fetch_add(1, Ordering::Relaxed);
+                claim.is_ending = true;
+                self.driver.ending_claims.fetch_add(1, Ordering::Relaxed);
             }
             if let Some(hold) = &claim.hold {
                 hold.set_deadline(holder.deadline());
@@ -415,34 +438,39 @@ impl QueueStep<'_> {
             }
         }
         if let Some(claim) = near_max_hold {
-            self.show_claim(claim, What::NearMaxHold);
+            self.report_claim(claim, What::NearMaxHold);
         }
     }
 
     /// Schedules the next tick on the driver thread and on the deadline thread.
-    fn plan(&mut self) {
+    fn schedule_timers(&mut self) {
         let (driver, now, state) = (self.driver, self.now, &mut *self.state);
         let near_max_hold = state.claims.iter().filter_map(|claim| claim.near_max_hold);
-        let wake = state.machine.poll_wake().into_iter().chain(near_max_hold).min();
+        let wake_at = state.machine.poll_wake().into_iter().chain(near_max_hold).min();
         // Keep a timer that is too early: one extra tick is cheaper than moving it at every step.
-        if state
-            .tick
-            .is_some_and(|planned| planned.at <= now || wake.is_none_or(|wake| wake < planned.at))
-        {
-            state.tick.take().into_iter().for_each(|planned| driver.timers.forget(planned));
+        if state.driver_timer.is_some_and(|timer| {
+            timer.at <= now || wake_at.is_none_or(|wake_at| wake_at < timer.at)
+        }) {
+            state.driver_timer.take().into_iter().for_each(|timer| driver.timers.cancel(timer));
         }
-        if let (Some(wake), None) = (wake, state.tick) {
-            let due = Arc::downgrade(self.queue);
-            state.tick =
-                Some(driver.timers.plan(wake, due, |_| driver.timers_changed.notify_one()));
+        if let (Some(wake_at), None) = (wake_at, state.driver_timer) {
+            let weak_queue = Arc::downgrade(self.queue);
+            state.driver_timer = Some(
+                driver.timers.insert(wake_at, weak_queue, |_| driver.timers_changed.notify_one()),
+            );
         }
         let deadline =
             state.claims.iter().filter_map(|claim| claim.hold.as_ref()?.deadline()).min();
         // Move this timer at each renewal: waking the deadline thread costs ten times as much.
         let is_settled = deadline.is_some() || state.claims.is_empty();
-        if is_settled && state.alarm.map(|planned| planned.at) != deadline {
-            state.alarm.take().into_iter().for_each(|planned| deadlines::forget(planned, driver));
-            state.alarm = deadline.map(|deadline| deadlines::plan(deadline, driver, self.queue));
+        if is_settled && state.deadline_timer.map(|timer| timer.at) != deadline {
+            state
+                .deadline_timer
+                .take()
+                .into_iter()
+                .for_each(|timer| deadlines::cancel(timer, driver));
+            state.deadline_timer =
+                deadline.map(|deadline| deadlines::schedule(deadline, driver, self.queue));
         }
     }
 }

@@ -7,18 +7,18 @@ use crate::error::Error;
 use leasehold_core::{HoldPolicy, LeaseTerms, RenewReply, Want};
 use std::time::Duration;
 
-const LIMIT: Duration = Duration::from_secs(2);
+const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Driver {
     /// Returns the permit request of a renewal that keeps all permits.
-    pub(crate) fn as_held(&self) -> Want {
+    pub(crate) fn all_held_permits(&self) -> Want {
         if self.engine.capabilities().permits { Want::AS_HELD } else { Want::ALL_OF_ONE }
     }
 
     /// Sends a renewal and waits for its reply.
     pub(crate) async fn renew(&self, request: Request) -> Result<RenewReply, Error> {
         let resource = request.resource.clone();
-        let reply = self.call(LIMIT, |deadline| {
+        let reply = self.call(RENEW_TIMEOUT, |deadline| {
             self.replies.renew(&*self.engine, Request { deadline, ..request })
         });
         reply.await.map_err(|error| error.about(&resource))
@@ -27,17 +27,18 @@ impl Driver {
     /// Keeps one permit of a hold, and releases the others.
     pub(crate) async fn downgrade(&self, hold: &ActiveHold) -> Result<(), Error> {
         let spec = &hold.queue.spec;
-        let one = Want::new(1, spec.want.capacity()).filter(|one| !one.is_exclusive());
-        let Some(one) = one else {
-            let why = "a mutex cannot be downgraded: use a read-write lock or a semaphore";
-            return Err(Error::config(why).about(&spec.resource));
+        let one_permit =
+            Want::new(1, spec.permits.capacity()).filter(|one_permit| !one_permit.is_exclusive());
+        let Some(one_permit) = one_permit else {
+            let message = "a mutex cannot be downgraded: use a read-write lock or a semaphore";
+            return Err(Error::config(message).about(&spec.resource));
         };
         let renewal = Operation::Renew { detached: false, tokens: 0 };
         let request =
             Request::new(spec.resource.clone(), hold.claim, lease_terms(&spec.policy), renewal);
-        match self.renew(Request { want: one, ..request }).await? {
+        match self.renew(Request { want: one_permit, ..request }).await? {
             RenewReply::Renewed(_) => {
-                hold.lock().want = one;
+                hold.lock().permits = one_permit;
                 Ok(())
             }
             RenewReply::Lost => Err(Error::lost("the lease was lost").about(&spec.resource)),

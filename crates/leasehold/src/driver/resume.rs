@@ -7,7 +7,7 @@ use leasehold_core::{
 
 /// A hold that this client has just renewed, and keeps renewing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Resumed {
+pub(crate) struct ResumedHold {
     pub(crate) claim: ClaimId,
     pub(crate) token: Token,
     /// The deadline after that renewal.
@@ -18,11 +18,11 @@ pub(crate) struct Resumed {
     pub(crate) is_owned: bool,
 }
 
-impl Resumed {
+impl ResumedHold {
     /// Replies without the store: grants a claim with the current lease, and confirms the release
     /// of a hold that is not owned without executing it.
-    pub(super) fn answer(self, verb: Verb, now: Instant) -> Option<Reply<Error>> {
-        let Resumed { claim, token, deadline, .. } = self;
+    pub(super) fn local_reply(self, verb: Verb, now: Instant) -> Option<Reply<Error>> {
+        let ResumedHold { claim, token, deadline, .. } = self;
         let grant =
             Grant { claim, token, spare: 0, bound: LeaseSpan::FromSend(deadline.since(now)) };
         match verb {

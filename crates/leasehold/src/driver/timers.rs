@@ -14,75 +14,75 @@ pub(crate) struct Timers<T> {
 
 #[derive(Debug)]
 struct Schedule<T> {
-    due: BTreeMap<Planned, T>,
+    entries: BTreeMap<TimerKey, T>,
     /// When the waiting thread will wake. Inserting an earlier timer must wake it.
-    armed: Instant,
-    last_number: u64,
+    armed_at: Instant,
+    last_id: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Planned {
+pub(crate) struct TimerKey {
     pub(crate) at: Instant,
     /// Orders timers with the same due time by insertion.
-    number: u64,
+    id: u64,
 }
 
 impl<T> Timers<T> {
     pub(crate) const fn new() -> Timers<T> {
         Timers {
             schedule: Mutex::new(Schedule {
-                due: BTreeMap::new(),
-                armed: Instant::FAR,
-                last_number: 0,
+                entries: BTreeMap::new(),
+                armed_at: Instant::FAR,
+                last_id: 0,
             }),
         }
     }
 
     /// Adds a timer. Calls `wake` if the waiting thread would otherwise wake too late.
     // `wake` runs under the mutex, so that the last of two concurrent calls sets the right time.
-    pub(crate) fn plan(&self, at: Instant, what: T, wake: impl FnOnce(Instant)) -> Planned {
+    pub(crate) fn insert(&self, at: Instant, item: T, wake: impl FnOnce(Instant)) -> TimerKey {
         let mut schedule = self.schedule.locked();
-        schedule.last_number += 1;
-        let planned = Planned { at, number: schedule.last_number };
-        schedule.due.insert(planned, what);
-        if at < schedule.armed {
-            schedule.armed = at;
+        schedule.last_id += 1;
+        let timer = TimerKey { at, id: schedule.last_id };
+        schedule.entries.insert(timer, item);
+        if at < schedule.armed_at {
+            schedule.armed_at = at;
             wake(at);
         }
-        planned
+        timer
     }
 
     /// Removes a timer, if it still exists.
     // Does not rearm the waiting thread: one spurious wake-up is cheaper than two resets per lock.
-    pub(crate) fn forget(&self, planned: Planned) {
-        let gone = self.schedule.locked().due.remove(&planned);
-        drop(gone);
+    pub(crate) fn cancel(&self, timer: TimerKey) {
+        let removed = self.schedule.locked().entries.remove(&timer);
+        drop(removed);
     }
 
     pub(crate) fn pop_due(&self, now: Instant) -> Option<T> {
         let mut schedule = self.schedule.locked();
-        let first = schedule.due.first_entry().filter(|first| first.key().at <= now)?;
+        let first = schedule.entries.first_entry().filter(|first| first.key().at <= now)?;
         Some(first.remove())
     }
 
     /// Calls `set` with the earliest due time, at which the waiting thread must wake.
     pub(crate) fn arm(&self, set: impl FnOnce(Instant)) {
         let mut schedule = self.schedule.locked();
-        schedule.armed =
-            schedule.due.first_key_value().map_or(Instant::FAR, |(planned, _)| planned.at);
-        set(schedule.armed);
+        schedule.armed_at =
+            schedule.entries.first_key_value().map_or(Instant::FAR, |(timer, _)| timer.at);
+        set(schedule.armed_at);
     }
 
     /// Calls `on_due` for each due item, forever. Inserting an earlier timer must notify `changed`.
-    pub(crate) async fn run(&self, world: &World, changed: &Notify, act: impl Fn(T)) {
+    pub(crate) async fn run(&self, runtime: &World, changed: &Notify, on_due: impl Fn(T)) {
         loop {
-            while let Some(due) = self.pop_due(world.now()) {
-                act(due);
+            while let Some(item) = self.pop_due(runtime.now()) {
+                on_due(item);
             }
             let mut next = Instant::FAR;
             self.arm(|at| next = at);
-            let slept = std::pin::pin!(world.sleep_until(next));
-            futures_util::future::select(slept, std::pin::pin!(changed.notified())).await;
+            let sleep = std::pin::pin!(runtime.sleep_until(next));
+            futures_util::future::select(sleep, std::pin::pin!(changed.notified())).await;
         }
     }
 }
@@ -96,12 +96,12 @@ mod tests {
     }
 
     #[test]
-    fn plans_come_due_in_order_and_not_before_their_time() {
+    fn timers_fire_in_order_and_never_early() {
         let timers = Timers::new();
-        timers.plan(at(20), "b", |_| {});
-        timers.plan(at(10), "a", |_| {});
-        let gone = timers.plan(at(15), "gone", |_| {});
-        timers.forget(gone);
+        timers.insert(at(20), "b", |_| {});
+        timers.insert(at(10), "a", |_| {});
+        let removed = timers.insert(at(15), "gone", |_| {});
+        timers.cancel(removed);
         assert_eq!(timers.pop_due(at(9)), None);
         assert_eq!(timers.pop_due(at(20)), Some("a"));
         assert_eq!(timers.pop_due(at(20)), Some("b"));
@@ -109,11 +109,11 @@ mod tests {
     }
 
     #[test]
-    fn only_an_earlier_plan_wakes_the_waiting_side() {
+    fn only_earlier_timer_wakes_waiting_thread() {
         let timers = Timers::new();
         let mut woken = Vec::new();
         for nanos in [10, 11, 9] {
-            timers.plan(at(nanos), (), |at| woken.push(at.as_nanos()));
+            timers.insert(at(nanos), (), |at| woken.push(at.as_nanos()));
         }
         assert_eq!(woken, [10, 9]);
         timers.pop_due(at(9));
@@ -121,26 +121,26 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_back_takes_no_room_and_is_never_due() {
+    fn cancelled_timers_are_freed_and_never_fire() {
         let timers = Timers::new();
-        let stays = timers.plan(at(7), "stays", |_| {});
+        let kept = timers.insert(at(7), "stays", |_| {});
         for nanos in 0..10_000 {
-            let planned = timers.plan(at(nanos), "gone", |_| {});
-            timers.forget(planned);
-            timers.forget(planned);
+            let timer = timers.insert(at(nanos), "gone", |_| {});
+            timers.cancel(timer);
+            timers.cancel(timer);
         }
-        assert_eq!(timers.schedule.locked().due.len(), 1);
+        assert_eq!(timers.schedule.locked().entries.len(), 1);
         timers.arm(|next| assert_eq!(next, at(7)));
         assert_eq!(timers.pop_due(at(20_000)), Some("stays"));
         assert_eq!(timers.pop_due(at(20_000)), None);
         // A stale key must not cancel a newer timer.
-        let another = timers.plan(at(9), "another", |_| {});
-        timers.forget(stays);
+        let another = timers.insert(at(9), "another", |_| {});
+        timers.cancel(kept);
         assert_eq!(timers.pop_due(at(9)), Some("another"));
-        timers.forget(another);
+        timers.cancel(another);
     }
 
-    fn numbers() -> impl Iterator<Item = u64> {
+    fn pseudo_random_numbers() -> impl Iterator<Item = u64> {
         std::iter::successors(Some(1_u64), |last| {
             Some(
                 last.wrapping_mul(6_364_136_223_846_793_005)
@@ -151,43 +151,44 @@ mod tests {
     }
 
     #[test]
-    fn plans_near_and_far_come_due_in_order_whatever_is_taken_back_in_between() {
+    fn random_operations_match_reference_model() {
         let timers = Timers::new();
-        let mut numbers = numbers();
-        let mut next = |below: u64| numbers.next().unwrap() % below;
+        let mut numbers = pseudo_random_numbers();
+        let mut random_below = |below: u64| numbers.next().unwrap() % below;
         let mut model = std::collections::BTreeMap::new();
         let mut now = 0;
         for number in 0..20_000 {
-            match next(8) {
+            match random_below(8) {
                 0..=3 => {
                     // Usually in the near future or past, occasionally at the maximum.
-                    let far = if next(50) == 0 { u64::MAX - now } else { next(1 << 29) };
-                    let planned =
-                        timers.plan(at((now + far).saturating_sub(1 << 27)), number, |_| {});
-                    model.insert((planned.at, number), planned);
+                    let delay =
+                        if random_below(50) == 0 { u64::MAX - now } else { random_below(1 << 29) };
+                    let timer =
+                        timers.insert(at((now + delay).saturating_sub(1 << 27)), number, |_| {});
+                    model.insert((timer.at, number), timer);
                 }
                 4 | 5 => {
-                    let taken_back = model.keys().nth(next(20) as usize).copied();
-                    taken_back
+                    let cancelled = model.keys().nth(random_below(20) as usize).copied();
+                    cancelled
                         .and_then(|key| model.remove(&key))
                         .into_iter()
-                        .for_each(|planned| timers.forget(planned));
+                        .for_each(|timer| timers.cancel(timer));
                 }
                 6 => timers.arm(|first| {
                     let expected = model.first_key_value().map_or(Instant::FAR, |((at, _), _)| *at);
                     assert_eq!(first, expected);
                 }),
                 _ => {
-                    now += next(1 << 25);
+                    now += random_below(1 << 25);
                     while let Some(due) = timers.pop_due(at(now)) {
-                        let ((planned_at, number), _) = model.pop_first().unwrap();
-                        assert!(planned_at <= at(now));
+                        let ((due_at, number), _) = model.pop_first().unwrap();
+                        assert!(due_at <= at(now));
                         assert_eq!(due, number);
                     }
                     assert!(model.first_key_value().is_none_or(|((first, _), _)| *first > at(now)));
                 }
             }
-            assert_eq!(timers.schedule.locked().due.len(), model.len());
+            assert_eq!(timers.schedule.locked().entries.len(), model.len());
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Reads a lock: once, or until its holders change.
 
-use super::{Driver, shut_down};
+use super::{Driver, shutdown_error};
 use crate::engine::Inspection;
 use crate::error::Error;
 use futures_util::future::select;
@@ -13,13 +13,14 @@ use std::time::Duration;
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The minimum and maximum poll interval, if the store sends no notifications.
-const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+const POLL_INTERVAL_RANGE: (Duration, Duration) =
+    (Duration::from_millis(50), Duration::from_secs(1));
 
 /// For stores that charge per request.
 const COSTLY_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Applies while the store is down.
-const INTERVAL_AFTER_ERROR: Duration = Duration::from_millis(500);
+const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// After this time the driver polls, since a notification may be lost.
 const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,55 +36,60 @@ impl Driver {
     pub(crate) async fn watch(
         &self,
         resource: &ResourceName,
-        seen: Option<&Inspection>,
+        previous: Option<&Inspection>,
     ) -> Result<Inspection, Error> {
         let shutdown = pin!(async {
-            let notified = self.was_shut.notified();
-            if !self.shut.load(Ordering::Relaxed) {
+            let notified = self.on_shutdown.notified();
+            if !self.is_shut_down.load(Ordering::Relaxed) {
                 notified.await;
             }
-            Err(shut_down())
+            Err(shutdown_error())
         });
-        select(shutdown, pin!(self.until_changed(resource, seen))).await.factor_first().0
+        select(shutdown, pin!(self.wait_for_change(resource, previous))).await.factor_first().0
     }
 
-    async fn until_changed(
+    async fn wait_for_change(
         &self,
         resource: &ResourceName,
-        seen: Option<&Inspection>,
+        previous: Option<&Inspection>,
     ) -> Result<Inspection, Error> {
-        let begun = self.world.now();
+        let started = self.runtime.now();
         loop {
-            let round = self.world.now();
-            if let Some(seen) = seen {
+            let round_start = self.runtime.now();
+            if let Some(previous) = previous {
                 let (engine, name) = (Arc::clone(&self.engine), resource.clone());
-                let changed = self.call(NOTIFICATION_TIMEOUT, |_| engine.watch(name, seen.clone()));
+                let changed =
+                    self.call(NOTIFICATION_TIMEOUT, |_| engine.watch(name, previous.clone()));
                 // An error means that the store has no notifications, or that the wait timed out.
-                if let Ok(now) = changed.await {
-                    return Ok(now);
+                if let Ok(current) = changed.await {
+                    return Ok(current);
                 }
             }
-            let interval = self.poll_interval(round.since(begun));
-            let next = match self.inspect(resource).await {
-                Ok(now) if seen.is_none_or(|seen| !now.has_holders_of(seen)) => return Ok(now),
-                Ok(_) => round + interval,
+            let interval = self.poll_interval(round_start.since(started));
+            let next_poll = match self.inspect(resource).await {
+                Ok(current)
+                    if previous.is_none_or(|previous| !current.has_holders_of(previous)) =>
+                {
+                    return Ok(current);
+                }
+                Ok(_) => round_start + interval,
                 Err(error) if error.is_permanent() => return Err(error.about(resource)),
-                Err(_) => self.world.now() + interval.max(INTERVAL_AFTER_ERROR),
+                Err(_) => self.runtime.now() + interval.max(MIN_RETRY_INTERVAL),
             };
-            let world = self.world.clone();
+            let runtime = self.runtime.clone();
             self.call(COSTLY_POLL_INTERVAL + READ_TIMEOUT, |_| async move {
-                world.sleep_until(next).await;
+                runtime.sleep_until(next_poll).await;
                 Ok(())
             })
             .await?;
         }
     }
 
-    fn poll_interval(&self, unchanged: Duration) -> Duration {
+    fn poll_interval(&self, unchanged_for: Duration) -> Duration {
         // Stores that charge per request also have a longer heartbeat interval.
         if self.engine.capabilities().longest_beat > HoldPolicy::LONGEST_BEAT {
             return COSTLY_POLL_INTERVAL;
         }
-        (unchanged / 4).clamp(POLL_INTERVAL.0, POLL_INTERVAL.1)
+        (unchanged_for / 4).clamp(POLL_INTERVAL_RANGE.0, POLL_INTERVAL_RANGE.1)
     }
 }

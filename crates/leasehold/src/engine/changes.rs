@@ -14,14 +14,14 @@ use tokio::sync::oneshot;
 pub(crate) type NextChange = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Limits reads, since the heartbeats of many waiters change a lock constantly.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
+const MIN_READ_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reads a lock after each notification, until its holders differ from those in `previous`.
 ///
 /// `subscribe_and_read` must subscribe before it reads, so that no change is missed.
-pub(crate) async fn until_changed<F>(
-    world: &World,
-    seen: &Inspection,
+pub(crate) async fn wait_for_change<F>(
+    runtime: &World,
+    previous: &Inspection,
     subscribe_and_read: impl Fn() -> F,
 ) -> Result<Inspection, Error>
 where
@@ -29,14 +29,14 @@ where
 {
     loop {
         let (change, lock) = subscribe_and_read().await?;
-        if !lock.has_holders_of(seen) {
+        if !lock.has_holders_of(previous) {
             return Ok(lock);
         }
         // A lease expires without a notification.
-        let left = lock.holders.iter().filter_map(|holder| holder.lease_left).min();
-        let now = world.now();
-        world.until(left.map_or(Instant::FAR, |left| now + left), change).await;
-        world.sleep_until(now + SHORTEST_PAUSE).await;
+        let remaining = lock.holders.iter().filter_map(|holder| holder.lease_left).min();
+        let now = runtime.now();
+        runtime.until(remaining.map_or(Instant::FAR, |remaining| now + remaining), change).await;
+        runtime.sleep_until(now + MIN_READ_INTERVAL).await;
     }
 }
 

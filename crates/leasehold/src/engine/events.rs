@@ -42,8 +42,8 @@ pub enum Event {
 #[derive(Clone)]
 pub struct EventSender {
     deliver: Arc<dyn Fn(Event) + Send + Sync>,
-    /// Receives [`EventSender::capacity`] reports; `None` if they cannot reach an observer.
-    capacity: Option<Arc<dyn Fn(ClaimId, u32) + Send + Sync>>,
+    /// Receives [`EventSender::on_capacity`] reports; `None` if they cannot reach an observer.
+    on_capacity: Option<Arc<dyn Fn(ClaimId, u32) + Send + Sync>>,
     labels: Labels,
     monitoring: Arc<Monitoring>,
     read_only: bool,
@@ -54,7 +54,7 @@ pub struct EventSender {
 pub(crate) struct Monitoring {
     pub(crate) usage: UsageCounter,
     /// How many locks the latest list has read, and the total.
-    pub(crate) listed: Mutex<(usize, usize)>,
+    pub(crate) list_progress: Mutex<(usize, usize)>,
 }
 
 thread_local! {
@@ -67,25 +67,25 @@ impl EventSender {
     pub fn new(deliver: impl Fn(Event) + Send + Sync + 'static) -> EventSender {
         EventSender {
             deliver: Arc::new(deliver),
-            capacity: None,
+            on_capacity: None,
             labels: Labels::default(),
             monitoring: Arc::default(),
             read_only: false,
         }
     }
 
-    pub(crate) fn and_capacity(
+    pub(crate) fn with_capacity_handler(
         self,
-        capacity: impl Fn(ClaimId, u32) + Send + Sync + 'static,
+        handler: impl Fn(ClaimId, u32) + Send + Sync + 'static,
     ) -> EventSender {
-        EventSender { capacity: Some(Arc::new(capacity)), ..self }
+        EventSender { on_capacity: Some(Arc::new(handler)), ..self }
     }
 
-    pub(crate) fn and_labels(self, labels: Labels) -> EventSender {
+    pub(crate) fn with_labels(self, labels: Labels) -> EventSender {
         EventSender { labels, ..self }
     }
 
-    pub(crate) fn and_monitoring(self, monitoring: Arc<Monitoring>) -> EventSender {
+    pub(crate) fn with_monitoring(self, monitoring: Arc<Monitoring>) -> EventSender {
         EventSender { monitoring, ..self }
     }
 
@@ -94,13 +94,13 @@ impl EventSender {
         &self.monitoring
     }
 
-    /// For an engine that wraps another: forwards [`EventSender::capacity`] reports to `outer`, and
+    /// For an engine that wraps another: forwards [`EventSender::on_capacity`] reports to `outer`, and
     /// uses the labels of its claims.
     pub fn and_capacity_to(self, outer: &EventSender) -> EventSender {
         EventSender { deliver: self.deliver, ..outer.clone() }
     }
 
-    pub(crate) fn and_read_only(self, read_only: bool) -> EventSender {
+    pub(crate) fn with_read_only(self, read_only: bool) -> EventSender {
         EventSender { read_only, ..self }
     }
 
@@ -122,28 +122,28 @@ impl EventSender {
     /// Unlike [`EventSender::send`], this may be called while the engine holds its own mutexes.
     // Not an `Event`: external engines match on all variants, so a new one would break them.
     pub fn capacity(&self, claim: ClaimId, in_use: u32) {
-        if let Some(capacity) = &self.capacity {
-            capacity(claim, in_use);
+        if let Some(handler) = &self.on_capacity {
+            handler(claim, in_use);
         }
     }
 
     /// Delivers `event`. If the calling thread has a claim locked, delivery waits for the unlock.
     pub fn send(&self, event: Event) {
         let mut event = Some(event);
-        let known = DEFERRED.try_with(|deferred| {
-            if let Some(waiting) = &mut *deferred.borrow_mut() {
-                waiting.extend(event.take().map(|event| (self.clone(), event)));
+        let access = DEFERRED.try_with(|deferred| {
+            if let Some(queue) = &mut *deferred.borrow_mut() {
+                queue.extend(event.take().map(|event| (self.clone(), event)));
             }
         });
-        match (known, event) {
+        match (access, event) {
             (_, None) => {}
             (Ok(()), Some(event)) => (self.deliver)(event),
             // The thread is exiting, so it is unknown whether it has a claim locked.
-            (Err(_), Some(event)) => self.deliver_elsewhere(event),
+            (Err(_), Some(event)) => self.deliver_on_new_thread(event),
         }
     }
 
-    fn deliver_elsewhere(&self, event: Event) {
+    fn deliver_on_new_thread(&self, event: Event) {
         let sender = self.clone();
         thread::spawn(move || (sender.deliver)(event));
     }
@@ -156,23 +156,23 @@ impl fmt::Debug for EventSender {
 }
 
 /// Defers this thread's events until it is dropped. Create it before locking a claim.
-pub(crate) struct DeliverAfter {
+pub(crate) struct DeferEvents {
     outermost: bool,
 }
 
-impl DeliverAfter {
-    pub(crate) fn new() -> DeliverAfter {
+impl DeferEvents {
+    pub(crate) fn new() -> DeferEvents {
         let outermost = DEFERRED.try_with(|deferred| {
             let mut deferred = deferred.borrow_mut();
             let outermost = deferred.is_none();
             deferred.get_or_insert_default();
             outermost
         });
-        DeliverAfter { outermost: outermost.unwrap_or(false) }
+        DeferEvents { outermost: outermost.unwrap_or(false) }
     }
 }
 
-impl Drop for DeliverAfter {
+impl Drop for DeferEvents {
     fn drop(&mut self) {
         if !self.outermost {
             return;
@@ -182,7 +182,7 @@ impl Drop for DeliverAfter {
             DEFERRED.with_borrow_mut(|deferred| deferred.as_mut()?.pop_front())
         {
             if thread::panicking() {
-                sender.deliver_elsewhere(event);
+                sender.deliver_on_new_thread(event);
             } else {
                 (sender.deliver)(event);
             }
@@ -200,58 +200,58 @@ mod tests {
 
     const CLAIM: ClaimId = ClaimId::new(1, 2);
 
-    fn sender() -> (EventSender, Receiver<Event>) {
-        let (told, heard) = channel();
-        (EventSender::new(move |event| told.send(event).unwrap()), heard)
+    fn event_channel() -> (EventSender, Receiver<Event>) {
+        let (sender, receiver) = channel();
+        (EventSender::new(move |event| sender.send(event).unwrap()), receiver)
     }
 
     #[test]
-    fn an_event_waits_until_the_claim_is_unlocked() {
-        let (events, heard) = sender();
-        let outer = DeliverAfter::new();
+    fn event_is_deferred_until_claim_is_unlocked() {
+        let (events, receiver) = event_channel();
+        let outer = DeferEvents::new();
         events.send(Event::AskAgain(CLAIM));
-        drop(DeliverAfter::new());
-        assert!(heard.try_recv().is_err());
+        drop(DeferEvents::new());
+        assert!(receiver.try_recv().is_err());
         drop(outer);
-        assert!(heard.try_recv().is_ok());
+        assert!(receiver.try_recv().is_ok());
         events.send(Event::AskAgain(CLAIM));
-        assert!(heard.try_recv().is_ok(), "delivery is immediate when nothing is locked");
+        assert!(receiver.try_recv().is_ok(), "delivery is immediate when nothing is locked");
     }
 
     #[test]
-    fn an_event_survives_a_panic_under_the_lock() {
-        let (events, heard) = sender();
+    fn event_survives_panic_under_lock() {
+        let (events, receiver) = event_channel();
         let panicked = catch_unwind(AssertUnwindSafe(|| {
-            let _deferred = DeliverAfter::new();
+            let _deferred = DeferEvents::new();
             events.send(Event::AskAgain(CLAIM));
             panic!("simulated engine bug");
         }));
         assert!(panicked.is_err());
-        assert!(heard.recv_timeout(Duration::from_secs(30)).is_ok());
+        assert!(receiver.recv_timeout(Duration::from_secs(30)).is_ok());
         events.send(Event::AskAgain(CLAIM));
-        assert!(heard.recv_timeout(Duration::from_secs(30)).is_ok());
+        assert!(receiver.recv_timeout(Duration::from_secs(30)).is_ok());
     }
 
-    struct Last(EventSender);
+    struct SendOnDrop(EventSender);
 
-    impl Drop for Last {
+    impl Drop for SendOnDrop {
         fn drop(&mut self) {
             self.0.send(Event::AskAgain(CLAIM));
         }
     }
 
     thread_local! {
-        static LAST: RefCell<Option<Last>> = const { RefCell::new(None) };
+        static SEND_ON_EXIT: RefCell<Option<SendOnDrop>> = const { RefCell::new(None) };
     }
 
     #[test]
-    fn an_event_survives_the_end_of_its_thread() {
-        let (events, heard) = sender();
-        let ends = thread::spawn(move || {
-            LAST.set(Some(Last(events.clone())));
-            drop(DeliverAfter::new());
+    fn event_survives_thread_exit() {
+        let (events, receiver) = event_channel();
+        let handle = thread::spawn(move || {
+            SEND_ON_EXIT.set(Some(SendOnDrop(events.clone())));
+            drop(DeferEvents::new());
         });
-        ends.join().unwrap();
-        assert!(heard.recv_timeout(Duration::from_secs(30)).is_ok());
+        handle.join().unwrap();
+        assert!(receiver.recv_timeout(Duration::from_secs(30)).is_ok());
     }
 }

@@ -10,14 +10,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 
 /// The limit per client info. Claims beyond it show their client's label.
-const MOST_BYTES: usize = 32 * 1024;
+const MAX_TOTAL_LABEL_BYTES: usize = 32 * 1024;
 
 /// The labels of one client's open claims. The driver writes them, and engines read them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Labels(Arc<Mutex<ByResource>>);
+pub(crate) struct Labels(Arc<Mutex<LabelsByResource>>);
 
 /// The labels of each resource, by the serial number of their claim.
-type ByResource = BTreeMap<Box<str>, BTreeMap<u64, Arc<str>>>;
+type LabelsByResource = BTreeMap<Box<str>, BTreeMap<u64, Arc<str>>>;
 
 impl Labels {
     pub(crate) fn insert(&self, resource: &ResourceName, claim: ClaimId, label: Arc<str>) {
@@ -33,40 +33,44 @@ impl Labels {
         }
     }
 
-    pub(crate) fn of(&self, resource: &ResourceName, claim: ClaimId) -> Option<Arc<str>> {
+    pub(crate) fn get(&self, resource: &ResourceName, claim: ClaimId) -> Option<Arc<str>> {
         self.0.locked().get(resource.as_str())?.get(&claim.serial()).cloned()
     }
 
     /// Adds the labels of all claims to `client_json`, a string that ends with a client's JSON.
-    pub(crate) fn all_in(&self, about: &str) -> Option<String> {
-        with_labels(about, self.0.locked().values().flatten())
+    pub(crate) fn append_all(&self, client_json: &str) -> Option<String> {
+        append_labels(client_json, self.0.locked().values().flatten())
     }
 
     /// Adds the label of one claim to `client_json`. `None` if it has none.
-    pub(crate) fn of_claim_in(
+    pub(crate) fn append_for_claim(
         &self,
         resource: &str,
         claim: ClaimId,
-        about: &str,
+        client_json: &str,
     ) -> Option<String> {
         let all = self.0.locked();
-        with_labels(about, all.get(resource)?.get_key_value(&claim.serial()).into_iter())
+        append_labels(client_json, all.get(resource)?.get_key_value(&claim.serial()).into_iter())
     }
 
     /// Adds the labels of the claims on one resource to `client_json`. `None` if there are none.
-    pub(crate) fn of_resource_in(&self, resource: &ResourceName, about: &str) -> Option<String> {
-        with_labels(about, self.0.locked().get(resource.as_str())?.iter())
+    pub(crate) fn append_for_resource(
+        &self,
+        resource: &ResourceName,
+        client_json: &str,
+    ) -> Option<String> {
+        append_labels(client_json, self.0.locked().get(resource.as_str())?.iter())
     }
 }
 
-fn with_labels<'a>(
-    about: &str,
+fn append_labels<'a>(
+    client_json: &str,
     labels: impl Iterator<Item = (&'a u64, &'a Arc<str>)>,
 ) -> Option<String> {
     let (mut fields, mut bytes) = (BTreeMap::new(), 0);
     for (serial, label) in labels {
         bytes += label.len() + 24;
-        if bytes > MOST_BYTES {
+        if bytes > MAX_TOTAL_LABEL_BYTES {
             break;
         }
         fields.insert(format!("{serial:016x}"), &**label);
@@ -74,7 +78,7 @@ fn with_labels<'a>(
     if fields.is_empty() {
         return None;
     }
-    let (start, end) = about.split_at(about.rfind('}')?);
+    let (start, end) = client_json.split_at(client_json.rfind('}')?);
     Some(format!("{start},\"labels\":{}{end}", serde_json::to_string(&fields).ok()?))
 }
 
@@ -91,14 +95,17 @@ pub(crate) struct StoredClient {
 }
 
 impl StoredClient {
-    pub(crate) fn read(json: &[u8]) -> Option<StoredClient> {
+    pub(crate) fn from_json(json: &[u8]) -> Option<StoredClient> {
         serde_json::from_slice(json).ok()
     }
 
     /// Returns the client info, with the claim's own label if it has one.
-    pub(crate) fn of(&self, claim: ClaimId) -> ClientInfo {
-        let own = self.labels.get(&format!("{:016x}", claim.serial()));
-        ClientInfo { label: own.or(self.about.label.as_ref()).cloned(), ..self.about.clone() }
+    pub(crate) fn info_for_claim(&self, claim: ClaimId) -> ClientInfo {
+        let claim_label = self.labels.get(&format!("{:016x}", claim.serial()));
+        ClientInfo {
+            label: claim_label.or(self.about.label.as_ref()).cloned(),
+            ..self.about.clone()
+        }
     }
 }
 
@@ -106,30 +113,33 @@ impl StoredClient {
 mod tests {
     use super::*;
 
-    const ABOUT: &str = r#"{"host":"h","pid":1,"program":"p","label":"client"}"#;
+    const CLIENT_JSON: &str = r#"{"host":"h","pid":1,"program":"p","label":"client"}"#;
 
     #[test]
-    fn earlier_versions_read_a_description_with_labels_as_one_without() {
+    fn older_versions_ignore_labels() {
         let (labels, name) = (Labels::default(), ResourceName::new("a").unwrap());
         labels.insert(&name, ClaimId::new(1, 2), "a \"}\n label".into());
 
-        let stored = labels.of_resource_in(&name, ABOUT).unwrap();
+        let stored = labels.append_for_resource(&name, CLIENT_JSON).unwrap();
 
-        let earlier = |json| serde_json::from_str::<ClientInfo>(json).unwrap();
-        assert_eq!(earlier(&stored), earlier(ABOUT));
+        let parse_as_old = |json| serde_json::from_str::<ClientInfo>(json).unwrap();
+        assert_eq!(parse_as_old(&stored), parse_as_old(CLIENT_JSON));
         assert_eq!(stored.lines().count(), 1);
-        let client = StoredClient::read(stored.as_bytes()).unwrap();
-        assert_eq!(client.of(ClaimId::new(1, 2)).label.unwrap(), "a \"}\n label");
-        assert_eq!(client.of(ClaimId::new(1, 3)).label.unwrap(), "client");
+        let client = StoredClient::from_json(stored.as_bytes()).unwrap();
+        assert_eq!(client.info_for_claim(ClaimId::new(1, 2)).label.unwrap(), "a \"}\n label");
+        assert_eq!(client.info_for_claim(ClaimId::new(1, 3)).label.unwrap(), "client");
     }
 
     #[test]
-    fn a_description_stays_small_and_ended_claims_leave_nothing_behind() {
+    fn labels_are_bounded_and_removed_with_claims() {
         let (labels, name) = (Labels::default(), ResourceName::new("a").unwrap());
         let claims = || (0..5_000).map(|serial| ClaimId::new(1, serial));
 
         claims().for_each(|claim| labels.insert(&name, claim, "x".repeat(200).into()));
-        assert!(labels.of_resource_in(&name, ABOUT).unwrap().len() < MOST_BYTES + 100);
+        assert!(
+            labels.append_for_resource(&name, CLIENT_JSON).unwrap().len()
+                < MAX_TOTAL_LABEL_BYTES + 100
+        );
         claims().for_each(|claim| labels.remove(&name, claim));
         assert!(labels.0.locked().is_empty());
     }

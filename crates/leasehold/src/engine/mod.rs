@@ -3,12 +3,12 @@
 pub(crate) mod changes;
 mod events;
 pub(crate) mod labels;
-mod requester;
+mod pending_replies;
 pub(crate) mod usage;
 
-pub(crate) use events::{DeliverAfter, Monitoring};
+pub(crate) use events::{DeferEvents, Monitoring};
 pub use events::{Event, EventSender};
-pub(crate) use requester::PendingReplies;
+pub(crate) use pending_replies::PendingReplies;
 pub use usage::{ClientUsage, LockUsage, Usage};
 
 use crate::error::Error;
@@ -44,7 +44,7 @@ pub type Reply = leasehold_core::Reply<Error>;
 /// **Permits.** Clients may disagree about how many permits a resource has. While it has claims,
 /// the number in use applies: an exclusive claim waits for all of them, and any other claim gets as
 /// many as it requests, up to all. A semaphore never shares the permits of a read-write lock: see
-/// [`Want::permits_of`]. The engine reports a mismatch with [`EventSender::capacity`].
+/// [`Want::permits_of`]. The engine reports a mismatch with [`EventSender::on_capacity`].
 ///
 /// **Clocks.** A lease expires only by the store's clock, or by a duration measured on a single
 /// client's clock, never by a client's wall clock. An engine never computes a deadline.
@@ -107,9 +107,9 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// Waits until the holders of a resource differ from those in `previous`, and returns them.
     /// Completes immediately if they already do. Implement it if the store has change
     /// notifications, so that the library need not poll. Dropping the future cancels the wait.
-    fn watch(&self, resource: ResourceName, seen: Inspection) -> Answer<Inspection> {
-        let _ = (resource, seen);
-        cannot(self.capabilities().name, "this store does not notify its clients of changes")
+    fn watch(&self, resource: ResourceName, previous: Inspection) -> Answer<Inspection> {
+        let _ = (resource, previous);
+        unsupported(self.capabilities().name, "this store does not notify its clients of changes")
     }
 
     /// Changes the number of permits of a resource in use, and returns the previous number. Returns
@@ -121,7 +121,7 @@ pub trait Engine: Send + Sync + fmt::Debug {
         deadline: Instant,
     ) -> Answer<Option<u32>> {
         let _ = (resource, permits, deadline);
-        cannot(self.capabilities().name, "this store grants a lock to one holder at a time")
+        unsupported(self.capabilities().name, "this store grants a lock to one holder at a time")
     }
 
     /// Deletes the stored data of a free lock. Call it only for a name that is never used again,
@@ -153,7 +153,7 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// for stores that can arbitrate a fallback, by deciding which store is in use; others fail.
     fn access(&self, request: AccessRequest, deadline: Instant) -> Answer<AccessReply> {
         let _ = (request, deadline);
-        cannot_decide(self.capabilities().name)
+        cannot_arbitrate(self.capabilities().name)
     }
 
     /// Sends the queued requests, delivers their replies, removes this client's entries from the
@@ -162,22 +162,22 @@ pub trait Engine: Send + Sync + fmt::Debug {
     fn close(&self) -> Answer<()>;
 }
 
-pub(crate) fn map_error(reply: Reply, change: impl FnOnce(Error) -> Error) -> Reply {
+pub(crate) fn map_error(reply: Reply, map: impl FnOnce(Error) -> Error) -> Reply {
     match reply {
-        Reply::Claim(answer) => Reply::Claim(answer.map_err(change)),
-        Reply::Renew(answer) => Reply::Renew(answer.map_err(change)),
-        Reply::Release(answer) => Reply::Release(answer.map_err(change)),
+        Reply::Claim(result) => Reply::Claim(result.map_err(map)),
+        Reply::Renew(result) => Reply::Renew(result.map_err(map)),
+        Reply::Release(result) => Reply::Release(result.map_err(map)),
     }
 }
 
-fn cannot<T: Send + 'static>(engine: &'static str, why: &str) -> Answer<T> {
-    Box::pin(std::future::ready(Err(Error::unsupported(why).on(engine))))
+fn unsupported<T: Send + 'static>(engine: &'static str, message: &str) -> Answer<T> {
+    Box::pin(std::future::ready(Err(Error::unsupported(message).on(engine))))
 }
 
 /// The result of [`Engine::access`] on a store that cannot arbitrate a fallback.
-pub(crate) fn cannot_decide(engine: &'static str) -> Answer<AccessReply> {
-    let why = "this store cannot decide which of two stores is in use: the fallback must be PostgreSQL or MySQL";
-    Box::pin(std::future::ready(Err(Error::config(why).on(engine))))
+pub(crate) fn cannot_arbitrate(engine: &'static str) -> Answer<AccessReply> {
+    let message = "this store cannot decide which of two stores is in use: the fallback must be PostgreSQL or MySQL";
+    Box::pin(std::future::ready(Err(Error::config(message).on(engine))))
 }
 
 /// The features and limits of an engine. `docs/internals/store-internals.md` lists them by store.
@@ -313,7 +313,7 @@ impl Request {
         }
     }
 
-    pub(crate) fn answered(&self, reply: Reply) -> Event {
+    pub(crate) fn reply_event(&self, reply: Reply) -> Event {
         Event::Reply { claim: self.claim, number: self.number, reply }
     }
 }
@@ -383,11 +383,13 @@ impl Inspection {
     /// True if both have the same holders in the same states, and agree on whether each holder's
     /// client and token are known. For [`Engine::watch`].
     pub fn has_holders_of(&self, other: &Inspection) -> bool {
-        fn hold(holder: &ClaimInfo) -> (Option<ClaimId>, Option<&str>, ClaimState, [bool; 2]) {
+        fn comparison_key(
+            holder: &ClaimInfo,
+        ) -> (Option<ClaimId>, Option<&str>, ClaimState, [bool; 2]) {
             let known = [holder.about.is_some(), holder.token.is_some()];
             (holder.claim, holder.foreign.as_deref(), holder.state, known)
         }
-        self.holders.iter().map(hold).eq(other.holders.iter().map(hold))
+        self.holders.iter().map(comparison_key).eq(other.holders.iter().map(comparison_key))
     }
 }
 
@@ -415,7 +417,7 @@ pub struct ClaimInfo {
 
 impl ClaimInfo {
     /// Describes a holder or waiter of a [`Record`](leasehold_core::table::Record).
-    pub fn new(view: &ClaimView, about: Option<ClientInfo>) -> ClaimInfo {
+    pub fn new(view: &ClaimView, client_info: Option<ClientInfo>) -> ClaimInfo {
         let state = match view.standing {
             HoldState::Live => ClaimState::Live,
             HoldState::Detached => ClaimState::Detached,
@@ -430,7 +432,7 @@ impl ClaimInfo {
             token: view.token,
             since,
             lease_left,
-            about,
+            about: client_info,
             state,
         }
     }

@@ -20,7 +20,7 @@ const MAX_REPORTED_LOCKS: usize = 32;
 const MAX_COUNTED_LOCKS: usize = 1024;
 
 /// From the end of a hold to its report, so a process that exits right after its work writes none.
-const DELAY: Duration = Duration::from_millis(500);
+const REPORT_DELAY: Duration = Duration::from_millis(500);
 
 /// What the clients of a store report about their holds. The counts are lower bounds: a process
 /// that exits omits its last second, and earlier versions report nothing.
@@ -73,7 +73,7 @@ pub(crate) struct UsageCounter {
 #[derive(Debug, Default)]
 struct CounterState {
     first_hold: Option<Instant>,
-    due: Option<Instant>,
+    report_due: Option<Instant>,
     holds: u64,
     /// The counts of each lock, without its name, and how many of its holds were reported.
     locks: FxHashMap<ResourceName, (LockUsage, u64)>,
@@ -86,7 +86,7 @@ impl UsageCounter {
         self.is_enabled.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn count(
+    pub(crate) fn record_hold(
         &self,
         name: &ResourceName,
         held: Duration,
@@ -112,25 +112,27 @@ impl UsageCounter {
             add(&mut lock);
             state.locks.insert(name.clone(), (lock, 0));
         }
-        if state.due.is_none() {
+        if state.report_due.is_none() {
             state.first_hold.get_or_insert(now);
-            state.due = Some(now + DELAY);
+            state.report_due = Some(now + REPORT_DELAY);
             self.changed.notify_one();
         }
     }
 
-    pub(crate) fn due(&self) -> Instant {
-        self.state.locked().due.unwrap_or(Instant::FAR)
+    pub(crate) fn report_due(&self) -> Instant {
+        self.state.locked().report_due.unwrap_or(Instant::FAR)
     }
 
     /// Builds the next report and returns true, if one is due. Locks that do not fit are dropped.
-    pub(crate) fn advance(&self, now: Instant) -> bool {
+    pub(crate) fn update_report(&self, now: Instant) -> bool {
         let state = &mut *self.state.locked();
-        if state.due.take_if(|due| *due <= now).is_none() {
+        if state.report_due.take_if(|report_due| *report_due <= now).is_none() {
             return false;
         }
         let mut locks: Vec<_> = state.locks.drain().collect();
-        locks.sort_unstable_by_key(|(_, (lock, old))| (Reverse(lock.holds - old), Reverse(*old)));
+        locks.sort_unstable_by_key(|(_, (lock, reported_holds))| {
+            (Reverse(lock.holds - reported_holds), Reverse(*reported_holds))
+        });
         locks.truncate(MAX_REPORTED_LOCKS);
         let at_ms = now.since(state.first_hold.unwrap_or(now)).as_millis() as u64;
         let mut report = ClientUsage { at_ms, holds: state.holds, locks: Vec::new() };
@@ -143,10 +145,10 @@ impl UsageCounter {
         true
     }
 
-    pub(crate) fn add_to(&self, about: &str) -> Option<String> {
+    pub(crate) fn append_report(&self, client_json: &str) -> Option<String> {
         let report = self.state.locked().report.clone();
         let report = serde_json::to_string(&report).ok()?;
-        Some(format!("{},\"usage\":{report}}}", about.strip_suffix('}')?))
+        Some(format!("{},\"usage\":{report}}}", client_json.strip_suffix('}')?))
     }
 }
 
@@ -156,32 +158,32 @@ mod tests {
     use crate::engine::ClientInfo;
     use crate::engine::labels::StoredClient;
 
-    const ABOUT: &str = r#"{"host":"h","pid":1,"program":"p"}"#;
+    const CLIENT_JSON: &str = r#"{"host":"h","pid":1,"program":"p"}"#;
 
     #[test]
-    fn a_hot_lock_is_counted_exactly_among_any_number_of_names_in_a_bounded_report() {
+    fn hot_lock_is_counted_exactly_in_bounded_report() {
         let (counter, mut now) = (UsageCounter::default(), Instant::from_nanos(1));
         let (held, waited) = (Duration::from_micros(3), Duration::from_micros(5));
         counter.enable();
 
         for second in 0..3 {
-            for at in 0..5_000 {
-                for name in ["hot", &format!("order:{second}:{at}")] {
-                    counter.count(&ResourceName::new(name).unwrap(), held, waited, now);
+            for order in 0..5_000 {
+                for name in ["hot", &format!("order:{second}:{order}")] {
+                    counter.record_hold(&ResourceName::new(name).unwrap(), held, waited, now);
                 }
             }
-            assert!(!counter.advance(now));
+            assert!(!counter.update_report(now));
             now = now + Duration::from_secs(1);
-            assert!(counter.advance(now) && counter.due() == Instant::FAR);
+            assert!(counter.update_report(now) && counter.report_due() == Instant::FAR);
         }
 
-        let stored = counter.add_to(ABOUT).unwrap();
-        let report = StoredClient::read(stored.as_bytes()).unwrap().usage.unwrap();
+        let stored = counter.append_report(CLIENT_JSON).unwrap();
+        let report = StoredClient::from_json(stored.as_bytes()).unwrap().usage.unwrap();
         assert_eq!((report.at_ms, report.holds), (3_000, 30_000));
         let LockUsage { name, holds, held_us, waited_us, .. } = &report.locks[0];
         assert_eq!((&**name, *holds, *held_us, *waited_us), ("hot", 15_000, 45_000, 75_000));
         assert_eq!(report.locks.len(), MAX_REPORTED_LOCKS);
-        let earlier = |json| serde_json::from_str::<ClientInfo>(json).unwrap();
-        assert_eq!(earlier(&stored), earlier(ABOUT));
+        let parse_as_old = |json| serde_json::from_str::<ClientInfo>(json).unwrap();
+        assert_eq!(parse_as_old(&stored), parse_as_old(CLIENT_JSON));
     }
 }

@@ -1,6 +1,6 @@
 //! The `memory` engine: the lock table behind a mutex, for one process and for tests.
 
-use crate::engine::changes::{Subscribers, until_changed};
+use crate::engine::changes::{Subscribers, wait_for_change};
 use crate::engine::{
     Answer, Capabilities, ClaimInfo, ClientInfo, Context, Engine, Event, EventSender, Inspection,
     Operation, Reach, Reply, Request,
@@ -189,7 +189,7 @@ impl Engine for Memory {
                 let view = state.table.inspect(world.now(), &resource);
                 Ok((change, state.inspection(resource.clone(), view)))
             };
-            until_changed(&world, &seen, subscribe_and_read).await
+            wait_for_change(&world, &seen, subscribe_and_read).await
         })
     }
 
@@ -341,7 +341,7 @@ impl State {
 
     fn describe(&self, resource: &ResourceName, view: &ClaimView) -> ClaimInfo {
         let about = self.clients.get(&view.claim.client()).map(|StoreClient { about, events }| {
-            let own = events.as_ref().and_then(|events| events.labels().of(resource, view.claim));
+            let own = events.as_ref().and_then(|events| events.labels().get(resource, view.claim));
             let label = own.map(|label| label.to_string()).or_else(|| about.label.clone());
             ClientInfo { label, ..about.clone() }
         });

@@ -149,7 +149,7 @@ impl Fence {
         }
     }
 
-    fn may_follow(self, newest: Fence) -> bool {
+    fn may_write_after(self, newest: Fence) -> bool {
         self.token > newest.token || self == newest
     }
 }
@@ -164,14 +164,14 @@ impl FromStr for Fence {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Fence, Error> {
-        let read = || {
+        let try_parse = || {
             let (token, claim) = text.split_once('-')?;
             let number: u64 = token.parse().ok()?;
             let epoch = u16::try_from(number >> 53).ok()?;
             let token = Token::new(epoch, number & Token::MAX_COUNTER)?;
             Some(Fence { token, claim: claim.parse().ok()? })
         };
-        read().ok_or_else(|| Error::config(format!("{text:?} is not the fence of a lock")))
+        try_parse().ok_or_else(|| Error::config(format!("{text:?} is not the fence of a lock")))
     }
 }
 
@@ -227,7 +227,7 @@ impl Checker {
     /// Dropping the future changes nothing.
     pub async fn enter(&self, resource: &str, fence: Fence) -> Result<FencedWrite, Error> {
         let mut newest = self.writer(resource).lock_owned().await;
-        if newest.is_some_and(|newest| !fence.may_follow(newest)) {
+        if newest.is_some_and(|newest| !fence.may_write_after(newest)) {
             return Err(Error::lost(format!("a newer holder has written to {resource:?}")));
         }
         *newest = Some(fence);
@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fence_is_read_back_as_it_was_written_and_nothing_else_is() {
+    fn fence_round_trips_and_rejects_invalid_text() {
         for (epoch, counter) in [(0, 1), (0, Token::MAX_COUNTER), (1023, 7)] {
             let token = Token::new(epoch, counter).unwrap();
             let fence = Fence { token, claim: ClaimId::new(1, 2) };

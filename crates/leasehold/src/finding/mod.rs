@@ -38,12 +38,12 @@ pub struct Finding {
 
 impl Finding {
     /// Creates the result of a check that passed.
-    pub fn ok(id: &'static str, title: &str, seen: impl Into<String>) -> Finding {
+    pub fn ok(id: &'static str, title: &str, observed: impl Into<String>) -> Finding {
         Finding {
             id,
             severity: Severity::Ok,
             title: title.into(),
-            seen: seen.into(),
+            seen: observed.into(),
             means: None,
             remedy: None,
         }
@@ -54,24 +54,36 @@ impl Finding {
         id: &'static str,
         severity: Severity,
         title: impl Into<String>,
-        seen: impl Into<String>,
+        observed: impl Into<String>,
     ) -> Finding {
-        Finding { severity, title: title.into(), ..Finding::ok(id, "", seen) }
+        Finding { severity, title: title.into(), ..Finding::ok(id, "", observed) }
     }
 
     /// Creates a finding with [`Severity::Note`].
-    pub fn note(id: &'static str, title: impl Into<String>, seen: impl Into<String>) -> Finding {
-        Finding::found(id, Severity::Note, title, seen)
+    pub fn note(
+        id: &'static str,
+        title: impl Into<String>,
+        observed: impl Into<String>,
+    ) -> Finding {
+        Finding::found(id, Severity::Note, title, observed)
     }
 
     /// Creates a finding with [`Severity::Warning`].
-    pub fn warning(id: &'static str, title: impl Into<String>, seen: impl Into<String>) -> Finding {
-        Finding::found(id, Severity::Warning, title, seen)
+    pub fn warning(
+        id: &'static str,
+        title: impl Into<String>,
+        observed: impl Into<String>,
+    ) -> Finding {
+        Finding::found(id, Severity::Warning, title, observed)
     }
 
     /// Creates a finding with [`Severity::Danger`].
-    pub fn danger(id: &'static str, title: impl Into<String>, seen: impl Into<String>) -> Finding {
-        Finding::found(id, Severity::Danger, title, seen)
+    pub fn danger(
+        id: &'static str,
+        title: impl Into<String>,
+        observed: impl Into<String>,
+    ) -> Finding {
+        Finding::found(id, Severity::Danger, title, observed)
     }
 
     /// Adds the consequence for the guarantees.

@@ -4,10 +4,10 @@ use crate::url::Url;
 use std::time::Duration;
 
 /// Formats a duration: 340ms, 12s, 3m 5s, 2h 1m.
-pub fn humane(span: Duration) -> String {
-    let seconds = span.as_secs();
+pub fn humane(duration: Duration) -> String {
+    let seconds = duration.as_secs();
     match seconds {
-        0 => format!("{}ms", span.as_millis()),
+        0 => format!("{}ms", duration.as_millis()),
         1..60 => format!("{seconds}s"),
         60..3600 => format!("{}m {}s", seconds / 60, seconds % 60),
         3600..86_400 => format!("{}h {}m", seconds / 3600, seconds / 60 % 60),
@@ -17,18 +17,21 @@ pub fn humane(span: Duration) -> String {
 
 /// Quotes one word for a shell.
 pub fn quoted(word: &str) -> String {
-    let harmless = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=@%+,".contains(&byte);
-    if !word.is_empty() && word.bytes().all(harmless) {
+    let is_safe = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=@%+,".contains(&byte);
+    if !word.is_empty() && word.bytes().all(is_safe) {
         return word.into();
     }
     if word.chars().any(char::is_control) {
-        return format!("\"$(printf '{}')\"", word.chars().map(for_printf).collect::<String>());
+        return format!(
+            "\"$(printf '{}')\"",
+            word.chars().map(escape_for_printf).collect::<String>()
+        );
     }
     format!("'{}'", word.replace('\'', "'\\''"))
 }
 
 /// Escapes a character for a single-quoted `printf` format string.
-fn for_printf(character: char) -> String {
+fn escape_for_printf(character: char) -> String {
     match character {
         '\'' => "'\\''".into(),
         '\\' => "\\\\".into(),
@@ -50,12 +53,12 @@ pub fn leasehold<S: AsRef<str>>(
     words: impl IntoIterator<Item = S>,
 ) -> String {
     let is_secret = has_secret(url);
-    let mut all = vec!["leasehold".to_owned(), command.to_owned()];
+    let mut args = vec!["leasehold".to_owned(), command.to_owned()];
     if !is_secret {
-        all.extend(["--url".to_owned(), url.to_owned()]);
+        args.extend(["--url".to_owned(), url.to_owned()]);
     }
-    all.extend(words.into_iter().map(|word| word.as_ref().to_owned()));
-    command_line(all) + if is_secret { "    # with the store's URL in LEASEHOLD_URL" } else { "" }
+    args.extend(words.into_iter().map(|word| word.as_ref().to_owned()));
+    command_line(args) + if is_secret { "    # with the store's URL in LEASEHOLD_URL" } else { "" }
 }
 
 /// True if the URL contains a user or a password.
@@ -78,18 +81,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_has_at_most_two_units() {
-        let said = |ms| humane(Duration::from_millis(ms));
-        assert_eq!(said(0), "0ms");
-        assert_eq!(said(999), "999ms");
-        assert_eq!(said(59_999), "59s");
-        assert_eq!(said(185_000), "3m 5s");
-        assert_eq!(said(7_260_000), "2h 1m");
-        assert_eq!(said(90_000_000), "1d 1h");
+    fn duration_has_at_most_two_units() {
+        let format_ms = |ms| humane(Duration::from_millis(ms));
+        assert_eq!(format_ms(0), "0ms");
+        assert_eq!(format_ms(999), "999ms");
+        assert_eq!(format_ms(59_999), "59s");
+        assert_eq!(format_ms(185_000), "3m 5s");
+        assert_eq!(format_ms(7_260_000), "2h 1m");
+        assert_eq!(format_ms(90_000_000), "1d 1h");
     }
 
     #[test]
-    fn no_password_is_shown() {
+    fn redacted_url_has_no_password() {
         for url in ["redis://u:secret@h/0", "redis://:sec/ret@h", "postgres://u:secret@x@h/db?a=b"]
         {
             let shown = redacted(url);
@@ -106,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_names_its_store_unless_that_shows_a_password() {
+    fn command_includes_url_unless_it_has_secret() {
         assert_eq!(
             leasehold("redis://h/1?prefix=x", "inspect", ["--", "a b"]),
             "leasehold inspect --url 'redis://h/1?prefix=x' -- 'a b'"
@@ -117,14 +120,14 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn a_shell_reads_each_word_as_it_was_meant() {
+    fn quoted_words_round_trip_through_shell() {
         assert_eq!(
             command_line(["redis-cli", "-p", "6379", "+client|setname", "~leasehold:*", ""]),
             "redis-cli -p 6379 '+client|setname' '~leasehold:*' ''"
         );
-        let odd = ["it's", "$HOME `x` \"y\" \\", "a b", "&x;|", "\u{1}it's 5 % \\n"];
-        let script = format!("printf '%s\\n' {}", command_line(odd));
+        let special_words = ["it's", "$HOME `x` \"y\" \\", "a b", "&x;|", "\u{1}it's 5 % \\n"];
+        let script = format!("printf '%s\\n' {}", command_line(special_words));
         let printed = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
-        assert_eq!(String::from_utf8_lossy(&printed.stdout), odd.join("\n") + "\n");
+        assert_eq!(String::from_utf8_lossy(&printed.stdout), special_words.join("\n") + "\n");
     }
 }

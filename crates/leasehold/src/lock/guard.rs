@@ -3,7 +3,7 @@
 use crate::driver::HoldState;
 use crate::error::Error;
 use crate::fence::Fence;
-use crate::lock::session::Hold;
+use crate::lock::session::SharedHold;
 use crate::outcome::{GuardState, LostWhy, Released};
 use futures_util::future::{Either, select};
 use leasehold_core::{ClaimId, HoldPolicy, Instant, ResourceName, Token};
@@ -45,7 +45,7 @@ use tokio_util::sync::CancellationToken;
 #[derive(Clone)]
 #[must_use = "if unused, the lock is released immediately"]
 pub struct Guard {
-    hold: Arc<Hold>,
+    hold: Arc<SharedHold>,
 }
 
 /// The result of [`Guard::detach`]. Any process can renew or release the hold by its claim id.
@@ -75,7 +75,7 @@ pub struct TransactionCheck {
 }
 
 impl Guard {
-    pub(crate) fn of(hold: Arc<Hold>) -> Guard {
+    pub(crate) fn from_hold(hold: Arc<SharedHold>) -> Guard {
         Guard { hold }
     }
 
@@ -125,9 +125,9 @@ impl Guard {
     ///
     /// # Errors
     /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if less is left, or the hold has ended.
-    pub fn check(&self, min_left: Duration) -> Result<(), Error> {
-        let left = self.remaining();
-        if !left.is_zero() && left >= min_left {
+    pub fn check(&self, min_remaining: Duration) -> Result<(), Error> {
+        let remaining = self.remaining();
+        if !remaining.is_zero() && remaining >= min_remaining {
             return Ok(());
         }
         let message = match self.state() {
@@ -169,7 +169,7 @@ impl Guard {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn lost(&self) -> LostWhy {
-        self.hold.active.until(|state| state.lost).await
+        self.hold.active.wait_for(|state| state.lost).await
     }
 
     /// Waits until the hold is next renewed, in doubt, recovered, lost or released, and returns the
@@ -181,9 +181,9 @@ impl Guard {
     /// # Cancel safety
     /// Dropping the future loses only the changes that it waited for.
     pub fn changed(&self) -> impl Future<Output = GuardState> + Send + '_ {
-        let seen = self.hold.active.lock().changes;
+        let version = self.hold.active.lock().version;
         async move {
-            self.hold.active.until(|state| (state.changes != seen).then_some(())).await;
+            self.hold.active.wait_for(|state| (state.version != version).then_some(())).await;
             self.state()
         }
     }
@@ -191,8 +191,8 @@ impl Guard {
     /// Runs `callback` once on the callback thread when the hold is lost, or if it already is.
     ///
     /// If `callback` owns a clone of the guard, that clone keeps the lock held until it is lost.
-    pub fn on_lost(&self, then: impl FnOnce(LostWhy) + Send + 'static) {
-        self.hold.active.on_lost(Box::new(then));
+    pub fn on_lost(&self, callback: impl FnOnce(LostWhy) + Send + 'static) {
+        self.hold.active.on_lost(Box::new(callback));
     }
 
     /// Returns a token that is cancelled when the hold is lost.
@@ -219,12 +219,12 @@ impl Guard {
         #[cfg(feature = "tracing")]
         let work = tracing::Instrument::instrument(work, self.span());
         let work = pin!(work);
-        let ended = pin!(self.hold.ended());
+        let ended = pin!(self.hold.wait_for_end());
         // Check the end of the hold first: work that finishes at the same moment does not count as
         // done under the lock.
         match select(ended, work).await {
             Either::Right((output, _)) if !self.remaining().is_zero() => Ok(output),
-            _ => Err(self.hold.why_over()),
+            _ => Err(self.hold.ended_error()),
         }
     }
 
@@ -236,9 +236,9 @@ impl Guard {
     }
 
     /// Waits until the hold is lost or released, and returns the error for unfinished work.
-    pub(crate) async fn ended(&self) -> Error {
-        self.hold.ended().await;
-        self.hold.why_over()
+    pub(crate) async fn wait_for_end(&self) -> Error {
+        self.hold.wait_for_end().await;
+        self.hold.ended_error()
     }
 
     /// Keeps one permit and releases the others: a writer becomes a reader, and no other writer can
@@ -296,9 +296,9 @@ impl Guard {
     }
 
     /// Releases the hold without a `min_hold` cooldown, unless other clones exist.
-    pub(crate) fn give_back_unused(self) {
+    pub(crate) fn release_unused(self) {
         if let Some(hold) = Arc::into_inner(self.hold) {
-            hold.give_back_unused();
+            hold.release_unused();
         }
     }
 
@@ -318,12 +318,12 @@ impl Guard {
             return Err(Error::config("a guard with clones cannot be detached"));
         };
         if !hold.driver().engine().capabilities().detached_holds {
-            let why = "with a fallback, a lock cannot outlive its process: no other process would renew its access lease";
-            return Err(Error::unsupported(why).about(hold.active.resource()));
+            let message = "with a fallback, a lock cannot outlive its process: no other process would renew its access lease";
+            return Err(Error::unsupported(message).about(hold.active.resource()));
         }
         hold.driver().detach(&hold.active);
-        let deadline = hold.active.until(detached).await.map_err(|why| {
-            Error::lost(format!("the lease was lost: {why}")).about(hold.active.resource())
+        let deadline = hold.active.wait_for(detach_result).await.map_err(|reason| {
+            Error::lost(format!("the lease was lost: {reason}")).about(hold.active.resource())
         })?;
         let active = &hold.active;
         Ok(Detached {
@@ -335,12 +335,12 @@ impl Guard {
     }
 }
 
-fn detached(state: &mut HoldState) -> Option<Result<Instant, LostWhy>> {
+fn detach_result(state: &mut HoldState) -> Option<Result<Instant, LostWhy>> {
     if state.detached {
         return Some(Ok(state.last_deadline));
     }
-    let ended = state.lost.or(state.done.then_some(LostWhy::Store));
-    ended.map(Err)
+    let loss = state.lost.or(state.done.then_some(LostWhy::Store));
+    loss.map(Err)
 }
 
 impl fmt::Debug for Guard {

@@ -1,6 +1,6 @@
 //! The lock handles, their guards, and the state that they share.
 
-pub(crate) mod claimed;
+pub(crate) mod detached_hold;
 pub(crate) mod guard;
 pub(crate) mod kinds;
 pub(crate) mod notice;

@@ -41,7 +41,7 @@ pub struct Survey {
 
 impl Notice {
     /// `nonce` keeps equal notices from contending for the same lock.
-    pub(crate) fn name(self, nonce: u64) -> String {
+    pub(crate) fn lock_name(self, nonce: u64) -> String {
         let (kind, claim) = match self {
             Notice::Revoked(claim) => ("revoked", claim),
             Notice::Abandoned(claim) => ("abandoned", claim),
@@ -71,7 +71,7 @@ impl Notice {
 
 impl Survey {
     /// Separates the notices of a store from its locks.
-    pub(crate) fn of(mut locks: Vec<Inspection>) -> Survey {
+    pub(crate) fn from_locks(mut locks: Vec<Inspection>) -> Survey {
         let mut notices = Vec::new();
         locks.retain_mut(|lock| {
             let Some(name) = lock.resource.as_str().strip_prefix(PREFIX) else { return true };
@@ -87,21 +87,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notices_are_no_locks_and_unknown_ones_are_skipped() {
+    fn snapshot_separates_notices_and_skips_unknown_ones() {
         let claim = ClaimId::new(1, 2);
         let kinds: [fn(ClaimId) -> Notice; 5] =
             [Notice::Revoked, Notice::Abandoned, Notice::Lost, Notice::Inside, |_| Notice::Blocked];
-        let notices = kinds.map(|of| of(claim));
+        let notices = kinds.map(|kind| kind(claim));
         let others = [format!("{PREFIX}later:{claim}:7"), "order:1".into()];
         let held = |name: String| Inspection {
             holders: vec![ClaimInfo::default()],
             ..Inspection::free(ResourceName::stored(&name).unwrap())
         };
 
-        let names = notices.iter().map(|notice| notice.name(7)).chain(others);
-        let survey = Survey::of(names.map(held).collect());
+        let names = notices.iter().map(|notice| notice.lock_name(7)).chain(others);
+        let snapshot = Survey::from_locks(names.map(held).collect());
 
-        assert_eq!(survey.notices, notices.map(|notice| (notice, ClaimInfo::default())));
-        assert_eq!(survey.locks, [held("order:1".into())]);
+        assert_eq!(snapshot.notices, notices.map(|notice| (notice, ClaimInfo::default())));
+        assert_eq!(snapshot.locks, [held("order:1".into())]);
     }
 }

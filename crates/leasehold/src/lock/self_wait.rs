@@ -12,40 +12,40 @@ use std::time::Duration;
 /// The holds of one client, by the task that acquired them.
 #[derive(Default)]
 pub(crate) struct HeldByTask {
-    claims: Mutex<FxHashMap<(TaskKey, ResourceName), Arc<ActiveHold>>>,
+    holds_by_task: Mutex<FxHashMap<(TaskKey, ResourceName), Arc<ActiveHold>>>,
 }
 
 impl HeldByTask {
     /// Records a hold of the calling task, and returns the key for [`HeldByTask::remove`].
     pub(crate) fn add(&self, active: &Arc<ActiveHold>) -> TaskKey {
         let task = World::current_task();
-        self.claims.locked().insert((task, active.resource().clone()), Arc::clone(active));
+        self.holds_by_task.locked().insert((task, active.resource().clone()), Arc::clone(active));
         task
     }
 
     pub(crate) fn remove(&self, task: TaskKey, active: &ActiveHold) {
-        self.claims.locked().remove(&(task, active.resource().clone()));
+        self.holds_by_task.locked().remove(&(task, active.resource().clone()));
     }
 
     /// Awaits `acquire`, and warns if the calling task still holds `resource` after `delay`.
-    pub(crate) async fn warn<F: Future>(
+    pub(crate) async fn warn_on_self_wait<F: Future>(
         &self,
         resource: &ResourceName,
-        beat: Duration,
-        world: &World,
+        delay: Duration,
+        runtime: &World,
         acquire: F,
     ) -> F::Output {
         let acquire = pin!(acquire);
         let key = (World::current_task(), resource.clone());
-        if !self.holds(&key, world) {
+        if !self.is_held(&key, runtime) {
             return acquire.await;
         }
-        let clock = world.clone();
-        let beat_is_over = pin!(world.run(async move { clock.sleep(beat).await }));
-        match select(acquire, beat_is_over).await {
+        let clock = runtime.clone();
+        let timer = pin!(runtime.spawn_with_output(async move { clock.sleep(delay).await }));
+        match select(acquire, timer).await {
             Either::Left((acquired, _)) => acquired,
             Either::Right((_, acquire)) => {
-                if self.holds(&key, world) {
+                if self.is_held(&key, runtime) {
                     tracing::warn!(target: "leasehold", resource = resource.as_str(), "this task waits for a lock that it acquired before and that is still held: if no other task releases it, this wait does not end");
                 }
                 acquire.await
@@ -53,8 +53,8 @@ impl HeldByTask {
         }
     }
 
-    fn holds(&self, key: &(TaskKey, ResourceName), world: &World) -> bool {
-        let deadline = self.claims.locked().get(key).and_then(|active| active.deadline());
-        deadline.is_some_and(|deadline| deadline > world.now())
+    fn is_held(&self, key: &(TaskKey, ResourceName), runtime: &World) -> bool {
+        let deadline = self.holds_by_task.locked().get(key).and_then(|active| active.deadline());
+        deadline.is_some_and(|deadline| deadline > runtime.now())
     }
 }

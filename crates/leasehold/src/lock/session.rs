@@ -2,9 +2,9 @@
 
 use crate::driver::{ActiveHold, Driver, LockSpec, PreparedLock, WaitLimit};
 use crate::error::Error;
-use crate::lock::claimed::Claimed;
+use crate::lock::detached_hold::Claimed;
 #[cfg(feature = "tracing")]
-use crate::lock::spans::{AcquireSpan, end_hold};
+use crate::lock::spans::{AcquireSpan, record_hold_outcome};
 use crate::outcome::{GuardState, Released};
 use crate::weak_map::WeakMap;
 use crate::world::{ThreadKey, Unpoisoned, World};
@@ -14,16 +14,16 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 /// How long dropping the last handle waits for releases in flight.
-const FLUSH_LIMIT: Duration = Duration::from_millis(200);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
-const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state that the handles and guards of one client share.
 pub(crate) struct ClientSession {
     driver: Arc<Driver>,
     read_only: bool,
     /// For re-entrant acquires.
-    owned: Mutex<WeakMap<(Owner, ResourceName), Hold>>,
+    holds_by_owner: Mutex<WeakMap<(Owner, ResourceName), SharedHold>>,
     #[cfg(feature = "tracing")]
     pub(crate) held_by_task: crate::lock::self_wait::HeldByTask,
 }
@@ -64,7 +64,7 @@ impl ClientSession {
         Arc::new(ClientSession {
             driver,
             read_only,
-            owned: Mutex::default(),
+            holds_by_owner: Mutex::default(),
             #[cfg(feature = "tracing")]
             held_by_task: Default::default(),
         })
@@ -74,15 +74,15 @@ impl ClientSession {
         &self.driver
     }
 
-    pub(crate) fn spec(&self, resource: ResourceName, want: Want) -> LockSpec {
+    pub(crate) fn default_spec(&self, resource: ResourceName, permits: Want) -> LockSpec {
         let mut policy = HoldPolicy::default();
         policy.longest_beat = self.driver.engine().capabilities().longest_beat;
         LockSpec {
             resource,
-            want,
+            permits,
             policy,
             full_ttl: false,
-            shared: true,
+            use_local_queue: true,
             label: None,
             resumed: None,
         }
@@ -95,60 +95,60 @@ impl ClientSession {
     /// Acquires `lock`, or returns the hold that `owner` already has.
     pub(crate) async fn acquire(
         self: &Arc<ClientSession>,
-        order: &PreparedLock,
+        lock: &PreparedLock,
         owner: Option<Owner>,
-        patience: WaitLimit,
-    ) -> Result<Option<Arc<Hold>>, Error> {
-        order.check(|policy| self.check(policy))?;
+        limit: WaitLimit,
+    ) -> Result<Option<Arc<SharedHold>>, Error> {
+        lock.check_policy(|policy| self.check_policy(policy))?;
         if let Some(owner) = owner
-            && let Some(hold) = self.held_by(owner, order)?
+            && let Some(hold) = self.held_by(owner, lock)?
         {
             return Ok(Some(hold));
         }
         #[cfg(feature = "tracing")]
-        let span = self.driver.makes_spans().then(|| AcquireSpan::start(order));
-        let acquire = self.driver.acquire(order, patience);
+        let span = self.driver.spans_enabled().then(|| AcquireSpan::start(lock));
+        let acquire = self.driver.acquire(lock, limit);
         #[cfg(feature = "tracing")]
-        let acquire = self.held_by_task.warn(
-            &order.resource,
-            order.policy.beat(),
-            self.driver.world(),
+        let acquire = self.held_by_task.warn_on_self_wait(
+            &lock.resource,
+            lock.policy.beat(),
+            self.driver.runtime(),
             acquire,
         );
         let granted = acquire.await;
         #[cfg(feature = "tracing")]
-        let span = span.and_then(|span| span.end(order, patience, &granted));
+        let span = span.and_then(|span| span.finish(lock, limit, &granted));
         let hold = granted?.map(|active| {
-            Arc::new(Hold {
+            Arc::new(SharedHold {
                 #[cfg(feature = "tracing")]
                 task: self.held_by_task.add(&active),
                 #[cfg(feature = "tracing")]
                 span,
                 session: Arc::clone(self),
                 active,
-                ended: false,
+                release_started: false,
             })
         });
         if let (Some(owner), Some(hold)) = (owner, &hold) {
-            self.remember(owner, hold);
+            self.register_owner(owner, hold);
         }
         Ok(hold)
     }
 
     /// Rejects an out-of-range policy, and one whose grants could expire on the local clock before
     /// they arrive: the client would release and request them again forever.
-    fn check(&self, policy: &HoldPolicy) -> Result<(), Error> {
+    fn check_policy(&self, policy: &HoldPolicy) -> Result<(), Error> {
         self.check_writable()?;
         policy.check()?;
         let capabilities = self.driver.engine().capabilities();
         if policy.durability != Durability::Server && !capabilities.durability {
-            let why = "only a single Redis server, Sentinel and Cluster can wait for replicas or the disk; in other stores, durability depends on the server's configuration";
-            return Err(Error::unsupported(why).on(capabilities.name));
+            let message = "only a single Redis server, Sentinel and Cluster can wait for replicas or the disk; in other stores, durability depends on the server's configuration";
+            return Err(Error::unsupported(message).on(capabilities.name));
         }
         // A pushed grant may arrive up to two heartbeats after the request that starts its lease.
         let start = Instant::from_nanos(0);
-        let place = self.driver.timing().deadline(start, policy.place_life());
-        if place.since(start) > policy.beat() * 2 {
+        let entry_deadline = self.driver.timing().deadline(start, policy.place_life());
+        if entry_deadline.since(start) > policy.beat() * 2 {
             return Ok(());
         }
         Err(Error::config(format!(
@@ -159,40 +159,42 @@ impl ClientSession {
 
     /// Returns the hold that `owner` already has. Rejects a request for more permits, which would
     /// wait for itself.
-    fn held_by(&self, owner: Owner, spec: &LockSpec) -> Result<Option<Arc<Hold>>, Error> {
-        let owned = self.owned.locked();
-        let hold = owned.get(&(owner, spec.resource.clone()));
-        drop(owned);
+    fn held_by(&self, owner: Owner, spec: &LockSpec) -> Result<Option<Arc<SharedHold>>, Error> {
+        let holds_by_owner = self.holds_by_owner.locked();
+        let hold = holds_by_owner.get(&(owner, spec.resource.clone()));
+        drop(holds_by_owner);
         let Some(hold) = hold.filter(|hold| !hold.remaining().is_zero()) else { return Ok(None) };
-        let has = hold.active.lock().want;
-        if covers(has, spec.want) {
+        let held = hold.active.lock().permits;
+        if covers(held, spec.permits) {
             return Ok(Some(hold));
         }
-        let why = "this owner holds fewer permits of the lock already, and would wait for itself: \
+        let message = "this owner holds fewer permits of the lock already, and would wait for itself: \
                    release them first";
-        Err(Error::config(why).about(&spec.resource))
+        Err(Error::config(message).about(&spec.resource))
     }
 
-    fn remember(&self, owner: Owner, hold: &Arc<Hold>) {
-        let mut owned = self.owned.locked();
-        owned.insert((owner, hold.active.resource().clone()), hold);
+    fn register_owner(&self, owner: Owner, hold: &Arc<SharedHold>) {
+        let mut holds_by_owner = self.holds_by_owner.locked();
+        holds_by_owner.insert((owner, hold.active.resource().clone()), hold);
     }
 
     /// Releases all holds, cancels all waits, awaits the replies with a timeout, and closes the
     /// engine.
     pub(crate) async fn shut_down(&self) {
-        let end_all = async |timeout| {
+        let release_all = async |timeout| {
             let driver = Arc::clone(&self.driver);
-            let all = |_| async move {
-                driver.end_all().await;
+            let call = |_| async move {
+                driver.release_all().await;
                 Ok(())
             };
-            self.driver.call(timeout, all).await.is_ok()
+            self.driver.call(timeout, call).await.is_ok()
         };
         // Without a release, the leases simply expire. But their cooldowns would not start, so keep
         // waiting for those.
-        if end_all(SHUTDOWN_LIMIT).await || end_all(self.driver.time_for_cooldowns()).await {
-            let _ = self.driver.call(FLUSH_LIMIT, |_| self.driver.engine().close()).await;
+        if release_all(SHUTDOWN_TIMEOUT).await
+            || release_all(self.driver.cooldown_time_left()).await
+        {
+            let _ = self.driver.call(FLUSH_TIMEOUT, |_| self.driver.engine().close()).await;
         }
     }
 }
@@ -200,18 +202,18 @@ impl ClientSession {
 impl Drop for ClientSession {
     fn drop(&mut self) {
         let driver = Arc::clone(&self.driver);
-        let world = driver.world().clone();
+        let runtime = driver.runtime().clone();
         let (done, flushed) = mpsc::channel();
-        let stop = world.clone();
-        world.spawn(async move {
+        let to_stop = runtime.clone();
+        runtime.spawn(async move {
             driver.wait_idle().await;
             // Ignore an error, as `shut_down` does.
             let _ = driver.engine().close().await;
             let _ = done.send(());
-            stop.stop();
+            to_stop.stop();
         });
-        if !world.on_driver() {
-            let _ = flushed.recv_timeout(FLUSH_LIMIT);
+        if !runtime.on_driver() {
+            let _ = flushed.recv_timeout(FLUSH_TIMEOUT);
         }
     }
 }
@@ -223,16 +225,16 @@ impl fmt::Debug for ClientSession {
 }
 
 /// True if a hold of `held` already satisfies a request for `wanted`.
-fn covers(has: Want, wanted: Want) -> bool {
-    has.is_exclusive() || (!wanted.is_exclusive() && wanted.permits() <= has.permits())
+fn covers(held: Want, wanted: Want) -> bool {
+    held.is_exclusive() || (!wanted.is_exclusive() && wanted.permits() <= held.permits())
 }
 
 /// The hold that the clones of a guard share. Dropping it releases the lock.
-pub(crate) struct Hold {
+pub(crate) struct SharedHold {
     session: Arc<ClientSession>,
     pub(crate) active: Arc<ActiveHold>,
     /// Prevents a second release on drop.
-    ended: bool,
+    release_started: bool,
     /// The task that acquired it.
     #[cfg(feature = "tracing")]
     task: crate::world::TaskKey,
@@ -240,7 +242,7 @@ pub(crate) struct Hold {
     span: Option<tracing::Span>,
 }
 
-impl Hold {
+impl SharedHold {
     /// Returns the span `leasehold.hold`, which is disabled unless an observer wants it.
     #[cfg(feature = "tracing")]
     pub(crate) fn span(&self) -> tracing::Span {
@@ -253,14 +255,14 @@ impl Hold {
 
     pub(crate) fn remaining(&self) -> Duration {
         let Some(deadline) = self.active.deadline() else { return Duration::ZERO };
-        let left = deadline.since(self.driver().world().now());
-        if left.is_zero() {
+        let remaining = deadline.since(self.driver().runtime().now());
+        if remaining.is_zero() {
             // Make the expiry final now: no renewal may revive a hold that was reported as expired.
             self.active.tick(self.driver());
             let renewed = self.active.deadline().unwrap_or(Instant::from_nanos(0));
-            return renewed.since(self.driver().world().now());
+            return renewed.since(self.driver().runtime().now());
         }
-        left
+        remaining
     }
 
     pub(crate) fn state(&self) -> GuardState {
@@ -277,27 +279,27 @@ impl Hold {
     }
 
     /// Waits until the hold is lost or released.
-    pub(crate) async fn ended(&self) {
-        self.active.until(|state| state.ended_at).await;
+    pub(crate) async fn wait_for_end(&self) {
+        self.active.wait_for(|state| state.ended_at).await;
     }
 
     /// Returns the error for work that outlasted the hold.
-    pub(crate) fn why_over(&self) -> Error {
+    pub(crate) fn ended_error(&self) -> Error {
         let message = match self.active.lock().lost {
-            Some(why) => format!("the lease was lost: {why}"),
+            Some(reason) => format!("the lease was lost: {reason}"),
             None => "the lease was released".into(),
         };
         Error::lost(message).about(self.active.resource())
     }
 
     /// Releases a hold that was never used, without a `min_hold` cooldown.
-    pub(crate) fn give_back_unused(mut self) {
-        self.ended = true;
-        self.driver().give_back(&self.active, false);
+    pub(crate) fn release_unused(mut self) {
+        self.release_started = true;
+        self.driver().start_release(&self.active, false);
     }
 
     pub(crate) async fn release(mut self) -> Result<Released, Error> {
-        self.ended = true;
+        self.release_started = true;
         let released = self.driver().release(&self.active).await;
         if !self.active.is_borrowed() {
             return released;
@@ -307,14 +309,14 @@ impl Hold {
     }
 }
 
-impl Drop for Hold {
+impl Drop for SharedHold {
     fn drop(&mut self) {
         #[cfg(feature = "tracing")]
         self.session.held_by_task.remove(self.task, &self.active);
-        if !self.ended {
-            self.driver().give_back(&self.active, true);
+        if !self.release_started {
+            self.driver().start_release(&self.active, true);
         }
         #[cfg(feature = "tracing")]
-        self.span.iter().for_each(|span| end_hold(span, &self.active));
+        self.span.iter().for_each(|span| record_hold_outcome(span, &self.active));
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::driver::{ActiveHold, LockSpec, WaitLimit};
 use crate::error::Error;
-use crate::observers::words;
+use crate::observers::outcome_labels;
 use crate::outcome::LostWhy;
 use leasehold_core::{Released, Want};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ macro_rules! lock_span {
             target: "leasehold",
             $name,
             "leasehold.lock.name" = $spec.resource.as_str(),
-            "leasehold.lock.kind" = kind($spec.want),
+            "leasehold.lock.kind" = lock_kind($spec.permits),
             "leasehold.token" = Empty,
             "leasehold.outcome" = Empty,
             "leasehold.loss.reason" = Empty,
@@ -39,7 +39,7 @@ impl AcquireSpan {
     }
 
     /// Ends the span. After a grant, returns the span of the hold.
-    pub(crate) fn end(
+    pub(crate) fn finish(
         mut self,
         spec: &LockSpec,
         limit: WaitLimit,
@@ -50,8 +50,8 @@ impl AcquireSpan {
             (Ok(None), WaitLimit::Once | WaitLimit::For(Duration::ZERO)) => "held",
             (Ok(None), _) => "timeout",
             (Err(error), _) => {
-                fail(&self.span, words::kind(error.kind()));
-                words::kind(error.kind())
+                mark_failed(&self.span, outcome_labels::error_label(error.kind()));
+                outcome_labels::error_label(error.kind())
             }
         };
         // A string, since a token may exceed an exporter's integer range.
@@ -70,11 +70,11 @@ impl Drop for AcquireSpan {
     }
 }
 
-pub(crate) fn end_hold(span: &Span, hold: &ActiveHold) {
+pub(crate) fn record_hold_outcome(span: &Span, hold: &ActiveHold) {
     let state = hold.lock();
     let loss = match (state.lost, &state.released) {
         (Some(LostWhy::Ended), _) => Some("max_hold"),
-        (Some(why), _) => Some(words::loss(why)),
+        (Some(reason), _) => Some(outcome_labels::loss_label(reason)),
         (None, Some(Released::Expired)) => Some("expired"),
         (None, Some(Released::Gone | Released::Taken(_))) => Some("store"),
         (None, _) => None,
@@ -85,19 +85,19 @@ pub(crate) fn end_hold(span: &Span, hold: &ActiveHold) {
     span.record("leasehold.outcome", loss.map_or(outcome, |_| "lost"));
     if let Some(reason) = loss {
         span.record("leasehold.loss.reason", reason);
-        fail(span, reason);
+        mark_failed(span, reason);
     }
 }
 
 /// Records no error message, since that may contain a host name.
-fn fail(span: &Span, cause: &'static str) {
+fn mark_failed(span: &Span, cause: &'static str) {
     span.record("otel.status_code", "ERROR").record("error.type", cause);
 }
 
-fn kind(want: Want) -> &'static str {
-    match want.capacity() {
+fn lock_kind(request: Want) -> &'static str {
+    match request.capacity() {
         1 => "mutex",
-        Want::READERS if want.is_exclusive() => "write",
+        Want::READERS if request.is_exclusive() => "write",
         Want::READERS => "read",
         _ => "semaphore",
     }

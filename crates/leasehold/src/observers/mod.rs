@@ -18,10 +18,10 @@
 #[cfg(feature = "metrics")]
 mod metrics;
 pub(crate) mod observer;
+#[cfg(any(feature = "metrics", feature = "tracing"))]
+pub(crate) mod outcome_labels;
 #[cfg(feature = "tracing")]
 mod tracing;
-#[cfg(any(feature = "metrics", feature = "tracing"))]
-pub(crate) mod words;
 
 #[cfg(feature = "metrics")]
 pub use self::metrics::Metrics;

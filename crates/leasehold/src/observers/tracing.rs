@@ -1,6 +1,6 @@
 //! Reports lock events to the `tracing` crate.
 
-use super::words::{answer, failure, kind, loss};
+use super::outcome_labels::{error_label, failure_label, loss_label, release_label};
 use crate::error::Error;
 use crate::observers::observer::{Observed, Observer, What};
 use crate::outcome::{Failure, Released};
@@ -19,7 +19,7 @@ use tracing::{debug, error, warn};
 pub struct Tracing;
 
 /// Emits an event with the common fields and any extra ones.
-macro_rules! tell {
+macro_rules! log_event {
     ($level:ident, $event:expr, $text:literal $(, $($field:tt)*)?) => {
         $level!(
             target: "leasehold",
@@ -39,72 +39,72 @@ impl Observer for Tracing {
 
     fn saw(&self, event: &Observed) {
         match &event.what {
-            What::Attempt => tell!(debug, event, "requested"),
-            What::Capacity { in_use, wanted } => tell!(
+            What::Attempt => log_event!(debug, event, "requested"),
+            What::Capacity { in_use, wanted } => log_event!(
                 warn,
                 event,
                 "clients disagree about the number of permits; the number in use applies",
                 in_use = *in_use,
                 wanted = *wanted
             ),
-            What::Detached => tell!(debug, event, "detached"),
-            What::Failed(why) => failed(event, why),
-            What::Granted(token) => tell!(debug, event, "granted", token = token.as_u64()),
-            What::InDoubt => tell!(warn, event, "in doubt: no renewal has succeeded"),
-            What::LetGo(said) => {
-                tell!(debug, event, "released after a loss", cause = answer(said))
+            What::Detached => log_event!(debug, event, "detached"),
+            What::Failed(cause) => log_failure(event, cause),
+            What::Granted(token) => log_event!(debug, event, "granted", token = token.as_u64()),
+            What::InDoubt => log_event!(warn, event, "in doubt: no renewal has succeeded"),
+            What::LetGo(result) => {
+                log_event!(debug, event, "released after a loss", cause = release_label(result))
             }
-            What::Lost(why) => tell!(error, event, "lost", cause = loss(*why)),
-            What::NearMaxHold => tell!(warn, event, "four fifths of max_hold have elapsed"),
-            What::Recovered => tell!(debug, event, "recovered: a renewal succeeded"),
-            What::Released(said) => released(event, said),
-            What::Renewed => tell!(debug, event, "renewed"),
-            What::RenewalFailed(why) => {
-                tell!(warn, event, "not renewed, retrying", cause = kind(why.kind()), error = %why);
+            What::Lost(reason) => log_event!(error, event, "lost", cause = loss_label(*reason)),
+            What::NearMaxHold => log_event!(warn, event, "four fifths of max_hold have elapsed"),
+            What::Recovered => log_event!(debug, event, "recovered: a renewal succeeded"),
+            What::Released(result) => log_release(event, result),
+            What::Renewed => log_event!(debug, event, "renewed"),
+            What::RenewalFailed(error) => {
+                log_event!(warn, event, "not renewed, retrying", cause = error_label(error.kind()), error = %error);
             }
-            What::RequestFailed(why) => {
-                tell!(warn, event, "request failed, retrying", cause = kind(why.kind()), error = %why);
+            What::RequestFailed(error) => {
+                log_event!(warn, event, "request failed, retrying", cause = error_label(error.kind()), error = %error);
             }
             What::ServerFailed(server) => {
-                tell!(debug, event, "a server failed", server = &**server)
+                log_event!(debug, event, "a server failed", server = &**server)
             }
-            What::Unprotected => tell!(
+            What::Unprotected => log_event!(
                 warn,
                 event,
                 "unprotected: the store is down, and other processes are not excluded"
             ),
-            What::Waiting { by: Some(by) } => tell!(debug, event, "waiting", by = %by),
-            What::Waiting { by: None } => tell!(debug, event, "waiting"),
+            What::Waiting { by: Some(by) } => log_event!(debug, event, "waiting", by = %by),
+            What::Waiting { by: None } => log_event!(debug, event, "waiting"),
         }
     }
 }
 
-fn failed(event: &Observed, why: &Failure) {
-    match why {
+fn log_failure(event: &Observed, cause: &Failure) {
+    match cause {
         Failure::Error(error) => {
-            tell!(warn, event, "not granted", cause = failure(why), error = %error)
+            log_event!(warn, event, "not granted", cause = failure_label(cause), error = %error)
         }
         Failure::Cancelled | Failure::Held | Failure::GrantTooLate | Failure::TimedOut => {
-            tell!(debug, event, "not granted", cause = failure(why))
+            log_event!(debug, event, "not granted", cause = failure_label(cause))
         }
     }
 }
 
-fn released(event: &Observed, said: &Result<Released, Error>) {
-    match (said, event.took) {
-        (Ok(Released::Released), None) => tell!(debug, event, "handed off to the next task"),
-        (Ok(Released::Released), Some(took)) => {
-            tell!(debug, event, "released", took_ms = millis(took))
+fn log_release(event: &Observed, result: &Result<Released, Error>) {
+    match (result, event.took) {
+        (Ok(Released::Released), None) => log_event!(debug, event, "handed off to the next task"),
+        (Ok(Released::Released), Some(latency)) => {
+            log_event!(debug, event, "released", took_ms = millis(latency))
         }
         (Ok(_), _) => {
-            tell!(warn, event, "already lost when released", cause = answer(said))
+            log_event!(warn, event, "already lost when released", cause = release_label(result))
         }
         (Err(error), _) => {
-            tell!(warn, event, "not released, retrying", cause = answer(said), error = %error)
+            log_event!(warn, event, "not released, retrying", cause = release_label(result), error = %error)
         }
     }
 }
 
-fn millis(span: std::time::Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+fn millis(duration: std::time::Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -208,7 +208,9 @@ impl ProviderCalls {
     async fn refresh(self: &Arc<Self>, timeout: Duration) -> Option<Credentials> {
         if let Some(mut call) = self.start_call() {
             // The caller's runtime may have no timers.
-            self.world.run(async move { World::within(timeout, call.changed()).await }).await;
+            self.world
+                .spawn_with_output(async move { World::within(timeout, call.changed()).await })
+                .await;
         }
         self.state.locked().last.clone()
     }

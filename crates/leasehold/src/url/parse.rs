@@ -1,7 +1,7 @@
 //! Splits a URL into scheme, login, hosts, path and options.
 
 use super::scheme::Scheme;
-use crate::world::system::places;
+use crate::world::system::user_paths;
 
 /// The options that hold a user or a password. Their values may contain an `@`.
 pub(super) const LOGIN_OPTIONS: [&str; 9] = [
@@ -98,7 +98,7 @@ impl<'a> Url<'a> {
     /// Returns the path with its leading slash, or the file of a `sqlite:` URL. It may be empty.
     pub fn path(&self) -> &'a str {
         let path = &self.address[self.hosts().len()..];
-        from_drive(path).filter(|_| places::HAS_DRIVES && self.is_local()).unwrap_or(path)
+        from_drive(path).filter(|_| user_paths::HAS_DRIVES && self.is_local()).unwrap_or(path)
     }
 
     /// Returns everything after the `?`.

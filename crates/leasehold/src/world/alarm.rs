@@ -7,37 +7,37 @@ use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 /// The underlying timer stops during suspend, so the alarm fires at most this late after a resume.
-const SLICE: Duration = Duration::from_millis(250);
+const MAX_SLEEP: Duration = Duration::from_millis(250);
 
 /// An alarm that one thread waits on and any thread sets.
 #[derive(Debug)]
 pub(crate) struct Alarm {
-    at: Mutex<Instant>,
+    deadline: Mutex<Instant>,
     changed: Condvar,
 }
 
 impl Alarm {
     /// Creates an unset alarm. Never fails, but has the signature of the Linux alarm.
     pub(crate) fn new() -> io::Result<Alarm> {
-        Ok(Alarm { at: Mutex::new(Instant::FAR), changed: Condvar::new() })
+        Ok(Alarm { deadline: Mutex::new(Instant::FAR), changed: Condvar::new() })
     }
 
     /// Sets the alarm, replacing any previous time.
     pub(crate) fn set(&self, at: Instant) {
-        *self.at.lock().unwrap_or_else(PoisonError::into_inner) = at;
+        *self.deadline.lock().unwrap_or_else(PoisonError::into_inner) = at;
         self.changed.notify_one();
     }
 
     /// Blocks until the alarm fires.
     pub(crate) fn wait(&self) {
-        let mut at = self.at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut at = self.deadline.lock().unwrap_or_else(PoisonError::into_inner);
         while *at > boottime() {
             at = if *at == Instant::FAR {
                 self.changed.wait(at).unwrap_or_else(PoisonError::into_inner)
             } else {
-                let left = at.since(boottime());
+                let remaining = at.since(boottime());
                 self.changed
-                    .wait_timeout(at, left.min(SLICE))
+                    .wait_timeout(at, remaining.min(MAX_SLEEP))
                     .unwrap_or_else(PoisonError::into_inner)
                     .0
             };
@@ -53,22 +53,22 @@ mod tests {
     use std::thread;
 
     #[test]
-    fn an_alarm_goes_off_when_it_is_set_and_not_before() {
+    fn alarm_does_not_fire_early() {
         let alarm = Alarm::new().unwrap();
         // Needs more than one sleep.
-        let at = boottime() + SLICE + Duration::from_millis(20);
+        let at = boottime() + MAX_SLEEP + Duration::from_millis(20);
         alarm.set(at);
         alarm.wait();
         assert!(boottime() >= at);
     }
 
     #[test]
-    fn an_alarm_that_is_set_earlier_wakes_the_thread_that_waits_on_it() {
+    fn setting_earlier_time_wakes_waiting_thread() {
         let alarm = Arc::new(Alarm::new().unwrap());
-        let waits = Arc::clone(&alarm);
-        let waiting = thread::spawn(move || waits.wait());
+        let shared = Arc::clone(&alarm);
+        let waiter = thread::spawn(move || shared.wait());
         alarm.set(boottime() + Duration::from_secs(3600));
         alarm.set(boottime() + Duration::from_millis(1));
-        waiting.join().unwrap();
+        waiter.join().unwrap();
     }
 }

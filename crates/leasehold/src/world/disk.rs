@@ -16,11 +16,11 @@ pub(crate) enum FileSystem {
 
 /// The identity and size of a file, independent of its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FileFacts {
+pub(crate) struct FileInfo {
     /// The device and inode number.
     pub(crate) id: (u64, u64),
     pub(crate) bytes: u64,
-    pub(crate) names: u64,
+    pub(crate) hard_links: u64,
 }
 
 /// The space that is available to this user on a file system.

@@ -23,7 +23,7 @@ pub(crate) use runtime::CallerRuntime;
 #[cfg(all(target_os = "linux", not(test)))]
 pub(crate) use system::Alarm;
 #[cfg(feature = "sqlite")]
-pub(crate) use system::boot;
+pub(crate) use system::boot_id;
 pub(crate) use unpoisoned::Unpoisoned;
 
 use futures_util::FutureExt;
@@ -53,7 +53,7 @@ pub(crate) enum TaskKey {
 #[derive(Clone, Debug)]
 pub struct World {
     driver: DriverThread,
-    thread: ThreadId,
+    driver_thread_id: ThreadId,
 }
 
 /// Where spawned work runs.
@@ -76,7 +76,7 @@ impl World {
         #[cfg(feature = "_simulation")]
         if let Some(simulator) = simulation::current() {
             let driver = DriverThread::Simulated(simulator.new_id());
-            return Ok(World { driver, thread: thread::current().id() });
+            return Ok(World { driver, driver_thread_id: thread::current().id() });
         }
         World::check_files()?;
         let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -84,9 +84,9 @@ impl World {
         let driver =
             DriverThread::Real { runtime: runtime.handle().clone(), stop: Arc::clone(&stopped) };
         let builder = thread::Builder::new().name(name.into());
-        let running =
+        let join_handle =
             builder.spawn(move || runtime.block_on(async move { stopped.notified().await }))?;
-        Ok(World { driver, thread: running.thread().id() })
+        Ok(World { driver, driver_thread_id: join_handle.thread().id() })
     }
 
     /// Checks that there are enough file descriptors for another tokio runtime, which would panic.
@@ -112,7 +112,7 @@ impl World {
 
     /// Returns true on the driver thread.
     pub fn on_driver(&self) -> bool {
-        thread::current().id() == self.thread
+        thread::current().id() == self.driver_thread_id
     }
 
     /// Identifies the calling thread.
@@ -134,7 +134,7 @@ impl World {
     /// Returns a handle to the calling thread's tokio runtime. `None` inside a call of the blocking
     /// API, which must not wait for a task of the runtime that it blocks.
     pub fn current_handle() -> Option<Handle> {
-        Handle::try_current().ok().filter(|_| !PARKS.get())
+        Handle::try_current().ok().filter(|_| !IN_BLOCK_ON.get())
     }
 
     /// Returns the current time on a monotonic clock that counts suspend.
@@ -149,8 +149,8 @@ impl World {
         if let Some(simulator) = simulation::current() {
             return simulator.wall_micros();
         }
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-        u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
+        u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX)
     }
 
     /// Returns 64 bits from the operating system's random source, buffered per thread.
@@ -185,19 +185,22 @@ impl World {
 
     /// Spawns `future` immediately, and returns its output, or `None` if the driver thread stops
     /// first. Any executor can await the output. Dropping it does not cancel the task.
-    pub(crate) fn run<F>(&self, future: F) -> impl Future<Output = Option<F::Output>> + use<F>
+    pub(crate) fn spawn_with_output<F>(
+        &self,
+        future: F,
+    ) -> impl Future<Output = Option<F::Output>> + use<F>
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
-        let (told, output) = tokio::sync::oneshot::channel();
-        self.spawn(future.map(|output| drop(told.send(output))));
+        let (sender, output) = tokio::sync::oneshot::channel();
+        self.spawn(future.map(|output| drop(sender.send(output))));
         output.map(Result::ok)
     }
 
     /// Sleeps on the driver thread, so that the caller's runtime needs no timers.
-    pub(crate) async fn sleep_anywhere(&self, span: Duration) {
-        let world = self.clone();
-        self.run(async move { world.sleep(span).await }).await;
+    pub(crate) async fn sleep_anywhere(&self, duration: Duration) {
+        let runtime = self.clone();
+        self.spawn_with_output(async move { runtime.sleep(duration).await }).await;
     }
 
     /// Spawns `future` on the calling task's runtime.
@@ -227,12 +230,12 @@ impl World {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub async fn sleep(&self, span: Duration) {
+    pub async fn sleep(&self, duration: Duration) {
         #[cfg(feature = "_simulation")]
         if let Some(simulator) = simulation::current() {
-            return simulator.sleep(span).await;
+            return simulator.sleep(duration).await;
         }
-        tokio::time::sleep(span).await;
+        tokio::time::sleep(duration).await;
     }
 
     /// Sleeps until `instant`. Only for tasks started by [`World::spawn`].
@@ -242,11 +245,11 @@ impl World {
     pub async fn sleep_until(&self, instant: Instant) {
         // Tokio's clock stops during suspend, so check our own clock regularly.
         loop {
-            let left = instant.since(self.now());
-            if left.is_zero() {
+            let remaining = instant.since(self.now());
+            if remaining.is_zero() {
                 return;
             }
-            self.sleep(left.min(Duration::from_secs(60))).await;
+            self.sleep(remaining.min(Duration::from_secs(60))).await;
         }
     }
 
@@ -263,17 +266,17 @@ impl World {
     ///
     /// # Cancel safety
     /// Dropping it drops `future`.
-    pub async fn within<F: Future>(span: Duration, future: F) -> Option<F::Output> {
+    pub async fn within<F: Future>(duration: Duration, future: F) -> Option<F::Output> {
         #[cfg(feature = "_simulation")]
         let future = pin!(future);
         #[cfg(feature = "_simulation")]
         if let Some(simulator) = simulation::current() {
-            return match futures_util::future::select(future, simulator.sleep(span)).await {
+            return match futures_util::future::select(future, simulator.sleep(duration)).await {
                 futures_util::future::Either::Left((output, _)) => Some(output),
                 futures_util::future::Either::Right(_) => None,
             };
         }
-        tokio::time::timeout(span, future).await.ok()
+        tokio::time::timeout(duration, future).await.ok()
     }
 
     /// Runs `work` on a new thread.
@@ -284,9 +287,9 @@ impl World {
         thread::Builder::new().name(name.into()).spawn(work).map(|_| ())
     }
 
-    /// Blocks the calling thread. Only for threads from [`World::thread`], never in async code.
-    pub fn pause(span: Duration) {
-        thread::sleep(span);
+    /// Blocks the calling thread. Only for threads from [`World::driver_thread_id`], never in async code.
+    pub fn pause(duration: Duration) {
+        thread::sleep(duration);
     }
 }
 
@@ -309,32 +312,32 @@ pub(crate) fn random() -> u64 {
 }
 
 /// Random bytes, fetched in bulk: one system call per number would slow locks by a few percent.
-struct Random {
-    numbers: [u8; 512],
+struct RandomBuffer {
+    bytes: [u8; 512],
     used: usize,
 }
 
-impl Random {
+impl RandomBuffer {
     fn next(&mut self) -> u64 {
-        if self.used == self.numbers.len() {
-            getrandom::fill(&mut self.numbers).expect("the operating system has a random source");
+        if self.used == self.bytes.len() {
+            getrandom::fill(&mut self.bytes).expect("the operating system has a random source");
             self.used = 0;
         }
-        let number = &mut self.numbers[self.used..self.used + 8];
+        let number = &mut self.bytes[self.used..self.used + 8];
         self.used += 8;
         u64::from_ne_bytes(number.try_into().expect("eight bytes"))
     }
 }
 
 thread_local! {
-    static RANDOM: RefCell<Random> = const { RefCell::new(Random { numbers: [0; 512], used: 512 }) };
-    static PARKS: Cell<bool> = const { Cell::new(false) };
+    static RANDOM: RefCell<RandomBuffer> = const { RefCell::new(RandomBuffer { bytes: [0; 512], used: 512 }) };
+    static IN_BLOCK_ON: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Runs `future` to completion on the calling thread. Works inside or outside of a tokio runtime.
 pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
-    let _parked = Parked { outer: PARKS.replace(true) };
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    let _guard = BlockOnGuard { previous: IN_BLOCK_ON.replace(true) };
+    let waker = Waker::from(Arc::new(ThreadWaker(thread::current())));
     let mut context = Context::from_waker(&waker);
     // Only the scheduler refills a task's coop budget, and it cannot run while this thread parks.
     let mut future = pin!(tokio::task::unconstrained(future));
@@ -347,19 +350,19 @@ pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 /// Restores [`IN_BLOCK_ON`], even if the future panics.
-struct Parked {
-    outer: bool,
+struct BlockOnGuard {
+    previous: bool,
 }
 
-impl Drop for Parked {
+impl Drop for BlockOnGuard {
     fn drop(&mut self) {
-        PARKS.set(self.outer);
+        IN_BLOCK_ON.set(self.previous);
     }
 }
 
-struct Unpark(Thread);
+struct ThreadWaker(Thread);
 
-impl Wake for Unpark {
+impl Wake for ThreadWaker {
     fn wake(self: Arc<Self>) {
         self.0.unpark();
     }
@@ -370,15 +373,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_future_runs_to_its_end_without_a_runtime() {
-        let world = World::with_thread("test").unwrap();
+    fn block_on_works_without_tokio_runtime() {
+        let runtime = World::with_thread("test").unwrap();
         let (tx, rx) = tokio::sync::oneshot::channel();
-        let inner = world.clone();
-        world.spawn(async move {
+        let inner = runtime.clone();
+        runtime.spawn(async move {
             inner.sleep(Duration::from_millis(1)).await;
             tx.send(7).expect("the receiver is alive");
         });
         assert_eq!(block_on(rx).unwrap(), 7);
-        world.stop();
+        runtime.stop();
     }
 }

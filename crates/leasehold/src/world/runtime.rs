@@ -36,7 +36,7 @@ impl CallerRuntime {
     }
 
     /// Spawns `future`, and returns its output: an error if the runtime shuts down first.
-    pub(crate) fn run<F>(&self, future: F) -> oneshot::Receiver<F::Output>
+    pub(crate) fn spawn_with_output<F>(&self, future: F) -> oneshot::Receiver<F::Output>
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {

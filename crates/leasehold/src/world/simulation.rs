@@ -23,7 +23,7 @@ pub trait Simulator: Sync {
     /// 64 seeded random bits.
     fn random(&self) -> u64;
     /// Completes after `duration` on the monotonic clock.
-    fn sleep(&self, span: Duration) -> Boxed<()>;
+    fn sleep(&self, duration: Duration) -> Boxed<()>;
     /// Returns a new id for a thread or a connection pool.
     fn new_id(&self) -> u64;
     /// The thread of the running task.

@@ -180,7 +180,7 @@ impl Opener for EtcdOpener {
 /// the port usually belongs to another service: any server accepts before it reads the request.
 fn unopened(host: &str, status: Status) -> Error {
     if std::error::Error::source(&status).is_none() {
-        return explain(status).at(host);
+        return explain(status).with_server(host);
     }
     let why = "closed the connection before etcd responded: check the port (usually 2379), and whether it expects TLS";
     Error::unavailable(format!("{host} {why}")).caused_by(cause(&status))

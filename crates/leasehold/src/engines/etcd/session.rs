@@ -193,7 +193,7 @@ pub(super) fn explain(status: Status) -> Error {
         Code::ResourceExhausted | Code::FailedPrecondition | Code::NotFound => {
             Error::unavailable("the server rejected the request for now: try again")
         }
-        Code::InvalidArgument => Error::unknown_answer("the server rejected the request"),
+        Code::InvalidArgument => Error::unexpected_reply("the server rejected the request"),
         _ => Error::unavailable("the server did not answer").maybe_done(),
     };
     told.caused_by(cause(&status))

@@ -1,7 +1,7 @@
 //! Acquires and renews this process's access lease while the process uses locks.
 
 use super::{Route, Shared, State};
-use crate::engine::{DeliverAfter, Engine, Reply};
+use crate::engine::{DeferEvents, Engine, Reply};
 use crate::error::Error;
 use leasehold_core::access::{AccessReply, AccessRequest, AccessWish, WhichStore};
 use leasehold_core::{ClaimReply, Instant, RequestError};
@@ -24,7 +24,7 @@ pub(super) async fn keep(shared: Arc<Shared>) {
     let mut due = shared.world().now();
     loop {
         let next = {
-            let _deferred = DeliverAfter::new();
+            let _deferred = DeferEvents::new();
             let mut state = shared.state();
             if state.closed {
                 return;
@@ -172,7 +172,7 @@ impl Shared {
     /// Sends a request and applies its reply. Returns when the next one is due.
     async fn send_access(&self, request: &AccessRequest) -> Instant {
         let reply = self.ask_database(request, self.world().now() + PATIENCE).await;
-        let _deferred = DeliverAfter::new();
+        let _deferred = DeferEvents::new();
         let mut state = self.state();
         let (now, spans) = (self.world().now(), self.parts.spans);
         let mut due = now + spans.look();

@@ -15,7 +15,7 @@ pub use config::Fallback;
 pub(crate) use parts::{Parts, Spans};
 
 use crate::engine::{
-    Answer, Capabilities, Context, DeliverAfter, Engine, EventSender, Inspection, Operation, Reply,
+    Answer, Capabilities, Context, DeferEvents, Engine, EventSender, Inspection, Operation, Reply,
     Request, Usage,
 };
 use crate::error::Error;
@@ -173,7 +173,7 @@ impl Engine for FallbackEngine {
 
     fn send(&self, request: Request) -> Option<Reply> {
         // The stores' events must not be delivered while the state is locked.
-        let _deferred = DeliverAfter::new();
+        let _deferred = DeferEvents::new();
         let mut state = self.shared.state();
         if state.closed {
             return Some(request.refuse(Error::unavailable("the connection was closed")));
@@ -427,7 +427,7 @@ impl Shared {
     }
 
     fn reply(&self, request: &Request, reply: Reply) {
-        self.context.events.send(request.answered(reply));
+        self.context.events.send(request.reply_event(reply));
     }
 
     fn end(&self) {

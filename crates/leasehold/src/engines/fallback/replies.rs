@@ -1,7 +1,7 @@
 //! Adds the epoch to the stores' tokens, and limits each hold to the access lease.
 
 use super::{Sent, Shared, State};
-use crate::engine::{DeliverAfter, Event, Inspection, Reply};
+use crate::engine::{DeferEvents, Event, Inspection, Reply};
 use crate::error::Error;
 use leasehold_core::access::WhichStore;
 use leasehold_core::{
@@ -15,7 +15,7 @@ const TOO_SHORT: Duration = Duration::from_millis(50);
 impl Shared {
     pub(super) fn hear(&self, which: WhichStore, event: Event) {
         // Deliver events only after the state is unlocked.
-        let _deferred = DeliverAfter::new();
+        let _deferred = DeferEvents::new();
         let event = match event {
             Event::Reply { claim, number, reply } => {
                 let reply = self.translate(&mut self.state(), (which, claim), reply);

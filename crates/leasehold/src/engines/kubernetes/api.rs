@@ -55,7 +55,8 @@ impl Api {
         match status {
             // An empty result would read as a free lock.
             _ if status.is_success() && !answer.is_object() => {
-                Err(Error::unknown_answer("the server's response is not JSON").at(self.place()))
+                Err(Error::unexpected_reply("the server's response is not JSON")
+                    .with_server(self.place()))
             }
             _ if status.is_success() => Ok(ApiReply::Done(answer)),
             StatusCode::NOT_FOUND => Ok(ApiReply::Missing),
@@ -151,7 +152,7 @@ impl Api {
             _ => http::unexpected_status(status),
         };
         let why = answer["message"].as_str().unwrap_or("no reason given");
-        error.at(self.place()).caused_by(io::Error::other(why.to_owned()))
+        error.with_server(self.place()).caused_by(io::Error::other(why.to_owned()))
     }
 
     pub(super) fn no_namespace(&self) -> Error {

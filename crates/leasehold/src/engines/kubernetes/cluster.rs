@@ -7,7 +7,7 @@ use crate::net::http::HttpRoute;
 use crate::net::tls::{self, Pem, Remedies, Roots, Verifier};
 use crate::net::{Verify, file};
 use crate::url::settings::{StoreUrl, format_address};
-use crate::world::system::places;
+use crate::world::system::user_paths;
 use reqwest::Url;
 use reqwest::header::{HOST, HeaderMap, HeaderValue};
 use rustls::pki_types::ServerName;
@@ -125,7 +125,7 @@ impl Cluster {
         account: &Path,
     ) -> Result<Cluster, Error> {
         let named = address.kubeconfig.clone().or_else(|| variable("KUBECONFIG"));
-        let at_home = || places::home(&variable).unwrap_or_default() + "/.kube/config";
+        let at_home = || user_paths::home_dir(&variable).unwrap_or_default() + "/.kube/config";
         let paths = named.clone().unwrap_or_else(at_home);
         // Several files are merged, and missing ones are skipped.
         let files: Vec<PathBuf> = env::split_paths(&paths).filter(|file| file.exists()).collect();

@@ -65,7 +65,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     let (tried, read_only) = (Arc::clone(&shared), context.events.is_read_only());
     http::open(&context.world, || false, async move { check_access(&tried.api, read_only).await })
         .await
-        .map_err(|error| failed(error.at(shared.api.place())))?;
+        .map_err(|error| failed(error.with_server(shared.api.place())))?;
     let claims = Claims::new(context.events.clone());
     Ok(RecordEngine::start(Kubernetes { shared }, &context, claims))
 }

@@ -111,7 +111,7 @@ async fn write(
         Err(ScriptError { index, error }) if index >= committed => Err(error.maybe_done())?,
         Err(error) => Err(failed(error))?,
     };
-    let unreadable = || Error::unknown_answer("the server did not report the writes of a batch");
+    let unreadable = || Error::unexpected_reply("the server did not report the writes of a batch");
     let log = results[committed + 1].rows.first().and_then(|row| column::<String>(row, 0).ok());
     let log = log.as_deref().and_then(read_log).ok_or_else(unreadable)?;
     let records = records_in(&results[committed]).map_err(Error::maybe_done)?;

@@ -57,18 +57,18 @@ pub(super) fn of_statement(error: MyError, set_up: &str) -> Error {
         }
         1044 | 1045 | 1142 | 1143 => {
             // Without a privilege on the table, the server does not reveal whether it exists.
-            Error::permission("the user lacks a privilege").mended_by(set_up)
+            Error::permission("the user lacks a privilege").with_fix_sql(set_up)
         }
         NO_TABLE => {
             let why = "the table is missing; if its database was reset, keep locks in a database of their own";
-            Error::config(why).mended_by(set_up)
+            Error::config(why).with_fix_sql(set_up)
         }
         1665 => Error::config("locks do not work with binlog_format = STATEMENT")
-            .mended_by("SET GLOBAL binlog_format = 'MIXED';"),
+            .with_fix_sql("SET GLOBAL binlog_format = 'MIXED';"),
         code if LOST.contains(&code) => {
             Error::unavailable("the server closed the connection").maybe_done()
         }
-        code => Error::unknown_answer(format!("the server returned error {code}")),
+        code => Error::unexpected_reply(format!("the server returned error {code}")),
     };
     told.caused_by(server.clone())
 }

@@ -292,7 +292,7 @@ impl Door {
                 return Err(errors::of_read_only(place));
             }
             let set_up = self.target.set_up(&user, self.read_only);
-            self.prepare(&mut conn, &set_up).await.map_err(|error| error.at(place))?;
+            self.prepare(&mut conn, &set_up).await.map_err(|error| error.with_server(place))?;
             Ok((conn, set_up))
         });
         let connected = dial::first_success(&self.world, attempts).await;

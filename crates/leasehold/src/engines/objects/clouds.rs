@@ -7,7 +7,7 @@ use super::transport::{Transport, explain};
 use crate::error::Error;
 use crate::net::file;
 use crate::url::settings::StoreUrl;
-use crate::world::system::places;
+use crate::world::system::user_paths;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, S3ConditionalPut};
 use object_store::azure::{AzureConfigKey, AzureCredential, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
@@ -215,7 +215,8 @@ fn aws_role(
         token.set_sensitive(true);
         // `object_store` uses the container's URI only together with a token file.
         issuer.authorization = Some(token);
-        builder = builder.with_config(Key::ContainerAuthorizationTokenFile, places::EMPTY_FILE);
+        builder =
+            builder.with_config(Key::ContainerAuthorizationTokenFile, user_paths::NULL_DEVICE);
     }
     if let Some(endpoint) = variable("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
         builder = builder.with_metadata_endpoint(endpoint.trim_end_matches('/'));
@@ -228,7 +229,8 @@ fn aws_role(
 fn google_credentials(named: Option<&str>) -> Option<String> {
     let of_gcloud = || {
         let folder = variable("CLOUDSDK_CONFIG").into_iter();
-        let folders = folder.chain(places::settings(variable).map(|settings| settings + "/gcloud"));
+        let folders =
+            folder.chain(user_paths::config_dir(variable).map(|settings| settings + "/gcloud"));
         let mut files = folders.map(|folder| folder + "/application_default_credentials.json");
         files.find(|file| Path::new(file).exists())
     };
@@ -277,7 +279,8 @@ fn with_connection_string(mut builder: MicrosoftAzureBuilder) -> MicrosoftAzureB
 
 /// `az logout` leaves a profile with an empty list of subscriptions behind.
 fn is_logged_in_to_azure() -> bool {
-    let folder = variable("AZURE_CONFIG_DIR").or_else(|| Some(places::home(variable)? + "/.azure"));
+    let folder =
+        variable("AZURE_CONFIG_DIR").or_else(|| Some(user_paths::home_dir(variable)? + "/.azure"));
     let file = folder.map(|folder| folder + "/azureProfile.json");
     file.filter(|file| Path::new(file).exists()).is_some_and(|file| {
         json(&file)["subscriptions"].as_array().is_none_or(|all| !all.is_empty())

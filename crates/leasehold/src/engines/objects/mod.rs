@@ -63,7 +63,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     })
     .await;
     let etags = etags.map_err(|error| match error.kind() {
-        ErrorKind::Unavailable => error.at(&crate::url::Url::parse(url).title()),
+        ErrorKind::Unavailable => error.with_server(&crate::url::Url::parse(url).title()),
         _ => error,
     });
     let (etags, world) = (etags.map_err(failed)?, context.world.clone());

@@ -2,7 +2,7 @@
 
 use crate::error::Error;
 use crate::net::file;
-use crate::world::system::places;
+use crate::world::system::user_paths;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 use std::collections::HashMap;
@@ -26,7 +26,7 @@ impl Profile {
     pub(super) fn find(file: Option<&str>, name: Option<&str>) -> Profile {
         let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
         let at_home =
-            |name: &str| Path::new(&places::home(variable).unwrap_or_default()).join(name);
+            |name: &str| Path::new(&user_paths::home_dir(variable).unwrap_or_default()).join(name);
         let or_at_home =
             |path: Option<String>, name| path.map_or_else(|| at_home(name), PathBuf::from);
         let named = name.map(str::to_owned).or_else(|| variable("AWS_PROFILE"));

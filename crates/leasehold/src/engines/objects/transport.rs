@@ -98,7 +98,7 @@ impl Transport {
             return Err(Error::permission(format!("{place} {why}")));
         }
         match refusal(status, &text) {
-            Some(error) => Err(error.at(&place)),
+            Some(error) => Err(error.with_server(&place)),
             None => Ok(HttpResponse::from_parts(parts, body.into())),
         }
     }

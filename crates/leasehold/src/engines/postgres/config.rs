@@ -9,7 +9,7 @@ use crate::net::{Verify, dial};
 use crate::url::opt_out::is_prefer_tls;
 use crate::url::settings::{StoreUrl, decode, format_address, host_and_port};
 use crate::url::{CredentialSource, Credentials};
-use crate::world::system::places;
+use crate::world::system::user_paths;
 use percent_encoding::percent_decode_str;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -113,7 +113,7 @@ impl Target {
             own.verify = Verify::Nothing;
         }
         let named = own.get("passfile").map(str::to_owned).or_else(|| variable("PGPASSFILE"));
-        let password_file = named.or_else(|| places::pgpass(variable)).map(Into::into);
+        let password_file = named.or_else(|| user_paths::pgpass(variable)).map(Into::into);
         let mut common = common(&own, variable).ok_or_else(unreadable)?;
         secure(&mut common, &own, encrypted).map_err(blame)?;
         let mut hosts = hosts(&own, &common).ok_or_else(unreadable)?;

@@ -98,7 +98,7 @@ async fn settings(
     world: &World,
     read_only: bool,
 ) -> Result<BTreeMap<String, String>, Error> {
-    let claims = Claims::new(EventSender::new(|_| {}).and_read_only(read_only));
+    let claims = Claims::new(EventSender::new(|_| {}).with_read_only(read_only));
     let (notifies, schemas, world) = (Arc::default(), OnceLock::new(), world.clone());
     let (target, has_created) = (Arc::new(target), Default::default());
     let door =

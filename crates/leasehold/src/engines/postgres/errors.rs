@@ -22,8 +22,8 @@ fn of_answer(server: &str, error: PgError, sql: &Sql) -> Error {
     };
     let unavailable = |why: &str| Error::unavailable(format!("{server} {why}"));
     let told = match answer.code().code() {
-        "42P01" | "3F000" => Error::config("the tables are missing").mended_by(sql.set_up()),
-        "42501" => Error::permission("the user lacks a privilege").mended_by(&*sql.grants),
+        "42P01" | "3F000" => Error::config("the tables are missing").with_fix_sql(sql.set_up()),
+        "42501" => Error::permission("the user lacks a privilege").with_fix_sql(&*sql.grants),
         "25006" => unavailable(
             "accepts no writes: it is a standby, or its default_transaction_read_only is on",
         ),
@@ -36,7 +36,7 @@ fn of_answer(server: &str, error: PgError, sql: &Sql) -> Error {
         code if code.starts_with("57") || code.starts_with("08") => {
             unavailable("closed the connection").maybe_done()
         }
-        code => Error::unknown_answer(format!("{server} returned error {code}")),
+        code => Error::unexpected_reply(format!("{server} returned error {code}")),
     };
     told.caused_by(answer)
 }
@@ -60,7 +60,7 @@ pub(super) fn lacks_tables(error: &PgError) -> bool {
 pub(super) fn of_read(error: PgError, sql: &Sql) -> Error {
     let lacks_privilege = error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE);
     let error = of_statement(error, sql);
-    if lacks_privilege { error.mended_by(&*sql.read_grants) } else { error }
+    if lacks_privilege { error.with_fix_sql(&*sql.read_grants) } else { error }
 }
 
 pub(super) fn lacks_schema(error: &PgError) -> bool {
@@ -78,7 +78,7 @@ pub(super) fn of_schema(error: PgError, sql: &Sql) -> Error {
         return of_statement(error, sql);
     }
     Error::permission("the tables are missing, and this user may not create them")
-        .mended_by(sql.set_up())
+        .with_fix_sql(sql.set_up())
         .caused_by(dial::root_cause(&error))
 }
 

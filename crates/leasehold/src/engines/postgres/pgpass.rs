@@ -1,13 +1,13 @@
 //! The password file of libpq: `~/.pgpass`, or the one that `PGPASSFILE` names.
 
 use crate::net::file;
-use crate::world::system::places;
+use crate::world::system::user_paths;
 use std::path::Path;
 
 /// Returns the password of the first line that matches host, port, database and user. Like libpq,
 /// it ignores a file that other users may access.
 pub(super) fn password(path: &Path, wanted: [&str; 4]) -> Option<Vec<u8>> {
-    let is_private = |it: std::fs::Metadata| it.is_file() && places::is_private(&it);
+    let is_private = |it: std::fs::Metadata| it.is_file() && user_paths::is_private(&it);
     let text = path.metadata().is_ok_and(is_private).then(|| file::read_text(path))?.ok()?;
     text.lines().find_map(|line| in_line(line, wanted)).map(Into::into)
 }

@@ -2,7 +2,7 @@
 
 use super::Shared;
 use super::store::RecordStore;
-use crate::engine::changes::until_changed;
+use crate::engine::changes::wait_for_change;
 use crate::engine::{Answer, Inspection};
 use leasehold_core::ResourceName;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub(super) fn holders<S: RecordStore>(
             let stored = locks.store.load(&name).await?;
             Ok((change, locks.inspect(name.clone(), &stored)?))
         };
-        let changed = until_changed(&locks.world, &seen, subscribe_and_read).await;
+        let changed = wait_for_change(&locks.world, &seen, subscribe_and_read).await;
         changed.map_err(|error| error.on(S::NAME))
     })
 }

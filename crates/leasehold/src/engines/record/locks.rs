@@ -73,7 +73,7 @@ impl<S: RecordStore> Locks<S> {
 
     /// Returns this client's line in the record of a lock, with the labels of its claims there.
     pub(super) fn about(&self, name: &ResourceName) -> Cow<'_, str> {
-        let labelled = self.claims.events.labels().of_resource_in(name, &self.about);
+        let labelled = self.claims.events.labels().append_for_resource(name, &self.about);
         labelled.map_or(Cow::Borrowed(&self.about), Cow::Owned)
     }
 
@@ -256,7 +256,7 @@ fn refused_or(
     engine: &'static str,
 ) -> Vec<Reply> {
     done.unwrap_or_else(|error| {
-        let error = error.once_started().on(engine);
+        let error = error.after_connect().on(engine);
         requests.iter().map(|request| request.refuse(error.clone())).collect()
     })
 }

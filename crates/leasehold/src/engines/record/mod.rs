@@ -31,7 +31,7 @@ mod watch;
 
 use crate::engine::{
     Answer, Capabilities, ClaimInfo, Context, Engine, Inspection, Operation, Reach, Reply, Request,
-    cannot_decide,
+    cannot_arbitrate,
 };
 use crate::error::Error;
 use crate::world::Unpoisoned;
@@ -103,10 +103,10 @@ impl<S: RecordStore> RecordEngine<S> {
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
         let (world, work) = (self.shared.locks.world.clone(), op(Arc::clone(&self.shared)));
-        let answer = self.shared.locks.world.run(async move {
+        let answer = self.shared.locks.world.spawn_with_output(async move {
             let read =
                 world.until(deadline, work).await.unwrap_or_else(|| Err(Error::unanswered()));
-            read.map_err(|error| error.once_started().on(S::NAME))
+            read.map_err(|error| error.after_connect().on(S::NAME))
         });
         Box::pin(async { answer.await.unwrap_or_else(|| Err(closed::<S>())) })
     }
@@ -218,7 +218,7 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
 
     fn access(&self, request: AccessRequest, deadline: Instant) -> Answer<AccessReply> {
         if !S::DECIDES {
-            return cannot_decide(S::NAME);
+            return cannot_arbitrate(S::NAME);
         }
         // The deadline is enforced inside, where a timeout also checks the connection.
         self.read(Instant::FAR, move |shared| async move {
@@ -245,7 +245,7 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
             }
             let world = shared.locks.world.clone();
             // On the driver's thread, where the connections live.
-            let is_closed = world.clone().run(async move {
+            let is_closed = world.clone().spawn_with_output(async move {
                 world.until(world.now() + PATIENCE, shared.locks.store.retire()).await;
                 shared.locks.store.close();
             });
@@ -346,7 +346,7 @@ impl<S: RecordStore> Shared<S> {
             let shared = Arc::clone(self);
             self.locks.world.spawn(async move { shared.watch.run(&shared.locks).await });
         }
-        self.locks.claims.events.send(request.answered(reply));
+        self.locks.claims.events.send(request.reply_event(reply));
     }
 }
 

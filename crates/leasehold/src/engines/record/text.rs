@@ -79,10 +79,11 @@ pub(crate) fn inspect(resource: ResourceName, stored: &Stored) -> Result<Inspect
     }
     let (record, clients) = (read(stored)?, Clients::of(&stored.text, ""));
     let view = record.view(stored.now);
-    let stored_client = |line: &str| StoredClient::read(read_line(line)?.1.as_bytes());
+    let stored_client = |line: &str| StoredClient::from_json(read_line(line)?.1.as_bytes());
     let clients: BTreeMap<u64, StoredClient> =
         clients.0.iter().filter_map(|(id, line)| Some((*id, stored_client(line)?))).collect();
-    let about = |claim: ClaimId| clients.get(&claim.client()).map(|client| client.of(claim));
+    let about =
+        |claim: ClaimId| clients.get(&claim.client()).map(|client| client.info_for_claim(claim));
     let mut seen = Inspection { permits: record.permits(), ..Inspection::free(resource) };
     seen.holders =
         view.holders.iter().map(|seat| ClaimInfo::new(seat, about(seat.claim))).collect();

@@ -2,7 +2,7 @@
 
 use crate::error::Error;
 use crate::url::{clean_url, from_drive};
-use crate::world::system::places;
+use crate::world::system::user_paths;
 use percent_encoding::percent_decode_str;
 use std::env;
 use std::path::{Path, PathBuf};
@@ -40,10 +40,10 @@ impl Config {
 /// # Errors
 /// [`ErrorKind::Config`](crate::ErrorKind::Config) if none of these variables is an absolute path.
 pub fn default_path() -> Result<PathBuf, Error> {
-    let Some(state) = places::state(|name| env::var_os(name)) else {
+    let Some(state) = user_paths::state_dir(|name| env::var_os(name)) else {
         return Err(Error::config(format!(
             "no home directory for the default lock database: set {} or a url",
-            places::STATE_VARIABLES
+            user_paths::STATE_VARIABLES
         )));
     };
     Ok(state.join("leasehold").join("locks.db"))
@@ -58,7 +58,7 @@ fn parse_path(text: &str) -> Result<PathBuf, Error> {
             "a lock database must be a file: for locks inside one process, use the url memory:",
         ));
     }
-    let path = places::from_bytes(decode(without_slashes(text, places::HAS_DRIVES)?)?);
+    let path = user_paths::path_from_bytes(decode(without_slashes(text, user_paths::HAS_DRIVES)?)?);
     absolute(&path.ok_or_else(|| Error::config("the path of a lock database is not UTF-8"))?)
 }
 

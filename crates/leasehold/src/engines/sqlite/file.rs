@@ -4,7 +4,7 @@ use super::config::Config;
 use crate::error::{Error, ErrorKind};
 use crate::world::World;
 use crate::world::disk::FileSystem;
-use crate::world::system::{files, places};
+use crate::world::system::{files, user_paths};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind as IoKind};
 use std::path::{Path, PathBuf};
@@ -88,7 +88,7 @@ impl Files {
             Ok(found) if !found.is_file() => {
                 Err(Error::config(format!("{} is not a file", self.db.display())))
             }
-            Ok(_) if files::facts(&self.db).is_ok_and(|found| found.names > 1) => {
+            Ok(_) if files::file_info(&self.db).is_ok_and(|found| found.hard_links > 1) => {
                 let message =
                     "has several hard links, and SQLite keeps a log for each: give it one name";
                 Err(Error::config(format!("the lock database {} {message}", self.db.display())))
@@ -127,12 +127,12 @@ impl Files {
 
     /// Returns `None` if a file is missing or unreadable, or if the database is empty.
     pub(super) fn identity(&self) -> Option<Identity> {
-        let id = |suffix| match files::OPEN_FILES_KEEP_NAMES {
+        let id = |suffix| match files::OPEN_FILES_CANNOT_MOVE {
             true => Some((0, 0)),
-            false => files::facts(&beside(&self.db, suffix)).ok().map(|found| found.id),
+            false => files::file_info(&beside(&self.db, suffix)).ok().map(|found| found.id),
         };
         // A database that was truncated to zero bytes counts as replaced.
-        let db = files::facts(&self.given).ok().filter(|found| found.bytes > 0)?;
+        let db = files::file_info(&self.given).ok().filter(|found| found.bytes > 0)?;
         Some(Identity([db.id, id("-wal")?, id("-shm")?]))
     }
 
@@ -177,7 +177,7 @@ fn no_place(error: io::Error, directory: &Path) -> Error {
         IoKind::NotFound => ErrorKind::Config,
         _ => return io_error(error, directory),
     };
-    let (directory, variables) = (directory.display(), places::STATE_VARIABLES);
+    let (directory, variables) = (directory.display(), user_paths::STATE_VARIABLES);
     Error::new(kind, format!("{directory} cannot be created: set {variables} or a url"))
         .caused_by(error)
 }

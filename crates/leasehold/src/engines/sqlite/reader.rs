@@ -37,7 +37,7 @@ impl Reader {
         {
             return Err(no_directory(parent));
         }
-        let boot = world::boot().map_err(unknown_boot)?;
+        let boot = world::boot_id().map_err(unknown_boot)?;
         let reader = Reader { path: config.path, world: world.clone(), boot };
         reader.read(world.now() + OPEN_PATIENCE, &|_, _| Ok(()))?;
         Ok(reader)

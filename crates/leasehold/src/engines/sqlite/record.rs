@@ -247,7 +247,7 @@ impl Transaction<'_> {
 
     fn about(&self, lock: &LockRows<'_>, claim: ClaimId) -> String {
         self.labels
-            .of_claim_in(lock.resource, claim, self.about)
+            .append_for_claim(lock.resource, claim, self.about)
             .unwrap_or_else(|| self.about.into())
     }
 }

@@ -77,7 +77,7 @@ pub(super) fn unknown_boot(error: std::io::Error) -> Error {
 impl Store {
     /// Opens the database, or creates it.
     pub(super) fn open(config: Config, context: &Context) -> Result<Store, Error> {
-        let boot = world::boot().map_err(unknown_boot)?;
+        let boot = world::boot_id().map_err(unknown_boot)?;
         let about =
             serde_json::to_string(&context.about).expect("strings and a number are always JSON");
         let mut store = Store {
@@ -405,8 +405,8 @@ mod tests {
 
     #[test]
     fn the_clock_of_this_boot_has_a_name() {
-        let name = world::boot().unwrap();
-        assert_eq!(name, world::boot().unwrap());
+        let name = world::boot_id().unwrap();
+        assert_eq!(name, world::boot_id().unwrap());
         assert!(name.len() > 20, "{name}");
     }
 }

@@ -94,7 +94,8 @@ fn holder(row: &Holder, here: Here<'_>) -> Option<ClaimInfo> {
         token: Some(row.token),
         since: row.mark.is_of(here).then(|| span(here.now - row.since)),
         lease_left: Some(span(left.nanos())),
-        about: StoredClient::read(row.about.as_bytes()).map(|client| client.of(row.claim)),
+        about: StoredClient::from_json(row.about.as_bytes())
+            .map(|client| client.info_for_claim(row.claim)),
         state,
         ..ClaimInfo::default()
     })
@@ -110,7 +111,8 @@ fn waiter(row: &Waiter, here: Here<'_>) -> Option<ClaimInfo> {
         permits: Some(row.permits),
         since: row.mark.is_of(here).then(|| span(here.now - row.since)),
         lease_left: Some(span(left.nanos())),
-        about: StoredClient::read(row.about.as_bytes()).map(|client| client.of(row.claim)),
+        about: StoredClient::from_json(row.about.as_bytes())
+            .map(|client| client.info_for_claim(row.claim)),
         ..ClaimInfo::default()
     })
 }

@@ -5,7 +5,7 @@ use super::record::Push;
 use crate::engine::{Event, EventSender};
 use crate::error::Error;
 use crate::world::World;
-use crate::world::system::datagrams::{SocketFolder, SocketName};
+use crate::world::system::datagrams::{SocketDir, SocketName};
 use futures_util::future::select;
 use leasehold_core::{ClaimId, Grant, LeaseSpan, ReqNo, Token};
 use std::fs;
@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 #[derive(Debug)]
 pub(super) struct Post {
     path: PathBuf,
-    sockets: SocketFolder,
+    sockets: SocketDir,
 }
 
 /// A client's own socket, which is removed on drop.
@@ -31,7 +31,7 @@ pub(super) struct Mailbox {
 impl Post {
     /// Opens the directory, and removes the sockets that killed processes left in it.
     pub(super) fn open(directory: &Path) -> Result<Post, Error> {
-        let sockets = SocketFolder::open(directory).map_err(|error| io_error(error, directory))?;
+        let sockets = SocketDir::open(directory).map_err(|error| io_error(error, directory))?;
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         for client in names.filter_map(|name| client_of(&name)) {

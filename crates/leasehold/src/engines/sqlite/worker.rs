@@ -54,7 +54,9 @@ impl Job {
     /// Replies with an error; nothing was executed.
     pub(super) fn refuse(self, error: Error, events: &EventSender) {
         match self {
-            Job::Request(request) => events.send(request.answered(request.refuse(error.on(NAME)))),
+            Job::Request(request) => {
+                events.send(request.reply_event(request.refuse(error.on(NAME))))
+            }
             Job::Resize(_, _, reply) => answer(reply, Err(error)),
             Job::Inspect(_, _, reply) => answer(reply, Err(error)),
             Job::List(_, reply) => answer(reply, Err(error)),
@@ -227,7 +229,7 @@ impl Links {
             self.connect(store).ok();
             self.claims.iter().for_each(|claim| self.events.send(Event::AskAgain(*claim)));
         }
-        self.events.send(request.answered(reply));
+        self.events.send(request.reply_event(reply));
     }
 
     /// Sends the messages that a request produced for other claims.

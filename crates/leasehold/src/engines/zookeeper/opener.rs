@@ -204,7 +204,7 @@ impl ZookeeperOpener {
         let mut moving = Box::pin(moving);
         let prepared = driven(self.prepare(session.clone()), &mut moving).await;
         let prepared = prepared.ok_or_else(|| Error::unavailable("the connection was lost"))?;
-        let connection = prepared.map_err(|failure| explain(failure).at(host))?;
+        let connection = prepared.map_err(|failure| explain(failure).with_server(host))?;
         let (claims, inbox) = (self.claims.clone(), connection.inbox.clone());
         let work = async move {
             let Some(inbox) = inbox else { return moving.await };

@@ -46,7 +46,7 @@ pub struct Election {
 #[derive(Clone, Debug)]
 pub struct LeaderChanges {
     lock: Lock,
-    seen: Option<Inspection>,
+    last_seen: Option<Inspection>,
 }
 
 impl Election {
@@ -57,8 +57,8 @@ impl Election {
 
     /// Sets options of the underlying lock: `election.with(|lock| lock.ttl(TTL))`. If the leader
     /// crashes, the next candidate takes over after one TTL.
-    pub fn with(self, change: impl FnOnce(Lock) -> Lock) -> Election {
-        Election { lock: change(self.lock).local_queue(false), ..self }
+    pub fn with(self, configure: impl FnOnce(Lock) -> Lock) -> Election {
+        Election { lock: configure(self.lock).local_queue(false), ..self }
     }
 
     /// Waits until this client is the leader, which it remains until the last clone of the guard is
@@ -86,8 +86,8 @@ impl Election {
         let mut resigned = pin!(self.resigned.notified());
         // Registered now, so that no call of `resign` is missed.
         resigned.as_mut().enable();
-        let led = pin!(self.lead(work));
-        match select(resigned, led).await {
+        let leading = pin!(self.lead(work));
+        match select(resigned, leading).await {
             Either::Left(_) => {
                 Err(Error::lost("this candidate resigned").about(self.lock.resource()))
             }
@@ -117,8 +117,8 @@ impl Election {
     /// # Cancel safety
     /// This method is cancel safe: it only reads.
     pub async fn leader(&self) -> Result<Option<ClaimInfo>, Error> {
-        let seen = self.lock.session().driver().inspect(self.lock.resource()).await?;
-        Ok(leader_of(&seen).cloned())
+        let inspection = self.lock.session().driver().inspect(self.lock.resource()).await?;
+        Ok(leader_of(&inspection).cloned())
     }
 
     /// Watches the current leader and each later one. The caller need not be a candidate.
@@ -140,7 +140,7 @@ impl Election {
     /// # }
     /// ```
     pub fn changes(&self) -> LeaderChanges {
-        LeaderChanges { lock: self.lock.clone(), seen: None }
+        LeaderChanges { lock: self.lock.clone(), last_seen: None }
     }
 }
 
@@ -161,25 +161,28 @@ impl LeaderChanges {
     pub async fn next(&mut self) -> Result<Option<ClaimInfo>, Error> {
         loop {
             let driver = self.lock.session().driver();
-            let now = driver.watch(self.lock.resource(), self.seen.as_ref()).await?;
-            let leader = leader_of(&now).cloned();
-            let seen = self.seen.replace(now);
-            if seen.is_none_or(|seen| is_news(leader_of(&seen), leader.as_ref())) {
+            let current = driver.watch(self.lock.resource(), self.last_seen.as_ref()).await?;
+            let leader = leader_of(&current).cloned();
+            let previous = self.last_seen.replace(current);
+            if previous.is_none_or(|previous| leader_changed(leader_of(&previous), leader.as_ref()))
+            {
                 return Ok(leader);
             }
         }
     }
 }
 
-fn is_news(before: Option<&ClaimInfo>, now: Option<&ClaimInfo>) -> bool {
-    let (Some(before), Some(now)) = (before, now) else { return before.is_some() != now.is_some() };
-    before.claim != now.claim
-        || (now.about.is_some() && before.about.is_none())
-        || (now.token.is_some() && before.token.is_none())
+fn leader_changed(before: Option<&ClaimInfo>, after: Option<&ClaimInfo>) -> bool {
+    let (Some(before), Some(after)) = (before, after) else {
+        return before.is_some() != after.is_some();
+    };
+    before.claim != after.claim
+        || (after.about.is_some() && before.about.is_none())
+        || (after.token.is_some() && before.token.is_none())
 }
 
 /// Returns the holder, unless it is revoked or in cooldown.
-fn leader_of(seen: &Inspection) -> Option<&ClaimInfo> {
-    let is_over = |state: ClaimState| matches!(state, ClaimState::Cooldown | ClaimState::Revoked);
-    seen.holders.iter().find(|holder| !is_over(holder.state))
+fn leader_of(inspection: &Inspection) -> Option<&ClaimInfo> {
+    let has_ended = |state: ClaimState| matches!(state, ClaimState::Cooldown | ClaimState::Revoked);
+    inspection.holders.iter().find(|holder| !has_ended(holder.state))
 }

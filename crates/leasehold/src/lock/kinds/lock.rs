@@ -8,7 +8,7 @@ use leasehold_core::{Durability, HoldPolicy, Renewal, ResourceName, Want};
 use std::sync::Arc;
 use std::time::Duration;
 
-const LONGEST_LABEL: usize = 256;
+const MAX_LABEL_BYTES: usize = 256;
 
 /// A lock. This is a cheap handle: clone it, keep it, or create a new one for each use.
 ///
@@ -49,38 +49,42 @@ const LONGEST_LABEL: usize = 256;
 #[must_use = "a lock does nothing until it is acquired"]
 pub struct Lock {
     session: Arc<ClientSession>,
-    order: PreparedLock,
+    spec: PreparedLock,
     owner: Option<Owner>,
     /// An out-of-range argument of [`Lock::permits`], which makes an acquire fail.
-    misfit: Option<u32>,
+    invalid_permits: Option<u32>,
 }
 
 /// A [`Lock`] with one holder at a time.
 pub type Mutex = Lock;
 
 impl Lock {
-    pub(crate) fn new(session: &Arc<ClientSession>, name: &str, want: Want) -> Result<Lock, Error> {
-        Lock::of(session, ResourceName::new(name)?, want)
+    pub(crate) fn new(
+        session: &Arc<ClientSession>,
+        name: &str,
+        permits: Want,
+    ) -> Result<Lock, Error> {
+        Lock::from_resource(session, ResourceName::new(name)?, permits)
     }
 
     /// Fails if the lock has several permits and the store only supports mutexes.
-    pub(crate) fn of(
+    pub(crate) fn from_resource(
         session: &Arc<ClientSession>,
         resource: ResourceName,
-        want: Want,
+        permits: Want,
     ) -> Result<Lock, Error> {
         let capabilities = session.driver().engine().capabilities();
-        if want != Want::ALL_OF_ONE && !capabilities.permits {
-            let why = "this store grants a lock to one holder at a time: it supports only mutexes and elections";
-            return Err(Error::unsupported(why).on(capabilities.name).about(&resource));
+        if permits != Want::ALL_OF_ONE && !capabilities.permits {
+            let message = "this store grants a lock to one holder at a time: it supports only mutexes and elections";
+            return Err(Error::unsupported(message).on(capabilities.name).about(&resource));
         }
-        let order = PreparedLock::new(session.spec(resource, want));
+        let spec = PreparedLock::new(session.default_spec(resource, permits));
         let session = Arc::clone(session);
-        Ok(Lock { session, order, owner: None, misfit: None })
+        Ok(Lock { session, spec, owner: None, invalid_permits: None })
     }
 
-    fn with(self, change: impl FnOnce(&mut LockSpec)) -> Lock {
-        Lock { order: self.order.with(change), ..self }
+    fn modify(self, change: impl FnOnce(&mut LockSpec)) -> Lock {
+        Lock { spec: self.spec.modify(change), ..self }
     }
 
     pub(super) fn session(&self) -> &Arc<ClientSession> {
@@ -88,16 +92,16 @@ impl Lock {
     }
 
     pub(super) fn spec(&self) -> &LockSpec {
-        &self.order
+        &self.spec
     }
 
-    pub(super) fn want(&self) -> Want {
-        self.order.want
+    pub(super) fn permit_request(&self) -> Want {
+        self.spec.permits
     }
 
     /// Returns the name of the lock.
     pub fn resource(&self) -> &ResourceName {
-        &self.order.resource
+        &self.spec.resource
     }
 
     /// Sets how many permits an acquire takes, up to the semaphore's total. Default: 1.
@@ -115,45 +119,47 @@ impl Lock {
     /// # }
     /// ```
     pub fn permits(self, permits: u32) -> Lock {
-        match Want::new(permits, self.order.want.capacity()) {
-            Some(want) => Lock { misfit: None, ..self.with(|order| order.want = want) },
-            None => Lock { misfit: Some(permits), ..self },
+        match Want::new(permits, self.spec.permits.capacity()) {
+            Some(request) => {
+                Lock { invalid_permits: None, ..self.modify(|spec| spec.permits = request) }
+            }
+            None => Lock { invalid_permits: Some(permits), ..self },
         }
     }
 
     /// Sets how long a lease lasts without a renewal: 400 ms to 24 h, default 30 s. A longer TTL
     /// survives longer pauses, but the next holder waits longer after a crash.
     pub fn ttl(self, ttl: Duration) -> Lock {
-        self.with(|order| order.policy.ttl = ttl)
+        self.modify(|spec| spec.policy.ttl = ttl)
     }
 
     /// Sets whether the lease is renewed in the background, after each third of the TTL. Default:
     /// [`Renewal::Auto`].
     pub fn renew(self, renew: Renewal) -> Lock {
-        self.with(|order| order.policy.renew = renew)
+        self.modify(|spec| spec.policy.renew = renew)
     }
 
     /// Stops renewing this long after the grant, so that the lease expires. Default: no limit.
     pub fn max_hold(self, max_hold: Duration) -> Lock {
-        self.with(|order| order.policy.max_hold = Some(max_hold))
+        self.modify(|spec| spec.policy.max_hold = Some(max_hold))
     }
 
     /// Keeps a released lock in cooldown until this long after the grant. Use it for short jobs
     /// that must not run twice. It turns a semaphore into a rate limiter: 10 permits and 1 s allow
     /// 10 grants per second. Default: zero.
     pub fn min_hold(self, min_hold: Duration) -> Lock {
-        self.with(|order| order.policy.min_hold = min_hold)
+        self.modify(|spec| spec.policy.min_hold = min_hold)
     }
 
     /// Keeps a lost lock in cooldown for this long. A release has no such delay. Default: zero.
     pub fn lock_delay(self, lock_delay: Duration) -> Lock {
-        self.with(|order| order.policy.lock_delay = lock_delay)
+        self.modify(|spec| spec.policy.lock_delay = lock_delay)
     }
 
     /// Sets a free-form label of at most 256 bytes, which `list` and `inspect` show for this lock's
     /// holder or waiter instead of [the client's](crate::ClientBuilder::label).
     pub fn label(self, label: impl AsRef<str>) -> Lock {
-        self.with(|order| order.label = Some(label.as_ref().into()))
+        self.modify(|spec| spec.label = Some(label.as_ref().into()))
     }
 
     /// On Redis, sets where a grant must be stored before the lock counts as held: on one or more
@@ -161,17 +167,17 @@ impl Lock {
     ///
     /// If the confirmation does not arrive in time, the lock is released and the acquire continues.
     pub fn durable(self, durability: Durability) -> Lock {
-        self.with(|order| order.policy.durability = durability)
+        self.modify(|spec| spec.policy.durability = durability)
     }
 
     /// Sets the whole hold policy. If [`longest_beat`](HoldPolicy::longest_beat) has its default
     /// value, the store's default is used instead.
     pub fn policy(self, policy: HoldPolicy) -> Lock {
-        self.with(|order| {
-            let of_store = order.policy.longest_beat;
-            order.policy = policy;
+        self.modify(|spec| {
+            let store_default = spec.policy.longest_beat;
+            spec.policy = policy;
             if policy.longest_beat == HoldPolicy::LONGEST_BEAT {
-                order.policy.longest_beat = of_store;
+                spec.policy.longest_beat = store_default;
             }
         })
     }
@@ -180,7 +186,7 @@ impl Lock {
     /// round trip. Otherwise the next task continues the current lease. A grant by the store always
     /// starts with the full TTL. Default: false.
     pub fn full_ttl(self, full_ttl: bool) -> Lock {
-        self.with(|order| order.full_ttl = full_ttl)
+        self.modify(|spec| spec.full_ttl = full_ttl)
     }
 
     /// Sets whether the lock is handed off inside the process, to tasks of the same client that
@@ -193,14 +199,14 @@ impl Lock {
     /// its own claim in the store's queue, as if it came from another process.
     ///
     /// This only affects mutexes, since several tasks can hold any other lock at once.
-    pub fn local_queue(self, shared: bool) -> Lock {
-        self.with(|order| order.shared = shared)
+    pub fn local_queue(self, enabled: bool) -> Lock {
+        self.modify(|spec| spec.use_local_queue = enabled)
     }
 
     #[allow(missing_docs)]
     #[deprecated = "renamed to Mutex::local_queue"]
-    pub fn cohort(self, shared: bool) -> Mutex {
-        self.local_queue(shared)
+    pub fn cohort(self, enabled: bool) -> Mutex {
+        self.local_queue(enabled)
     }
 
     /// Makes the lock re-entrant for `owner`: while it holds the lock, another acquire returns the
@@ -224,7 +230,7 @@ impl Lock {
     /// # Cancel safety
     /// Dropping the future withdraws the claim and leaves nothing behind.
     pub async fn try_acquire(&self) -> Result<Option<Guard>, Error> {
-        self.take(WaitLimit::Once).await
+        self.acquire_with(WaitLimit::Once).await
     }
 
     /// Acquires the lock. Waits in the queue indefinitely, even while the store is down.
@@ -238,7 +244,7 @@ impl Lock {
     /// # Cancel safety
     /// Dropping the future withdraws the claim from the queue and leaves nothing behind.
     pub async fn acquire(&self) -> Result<Guard, Error> {
-        let guard = self.take(WaitLimit::Forever).await?;
+        let guard = self.acquire_with(WaitLimit::Forever).await?;
         Ok(guard.expect("a wait without a timeout cannot time out"))
     }
 
@@ -264,21 +270,22 @@ impl Lock {
     /// # Cancel safety
     /// Dropping the future withdraws the claim from the queue and leaves nothing behind.
     pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Option<Guard>, Error> {
-        self.take(WaitLimit::For(timeout)).await
+        self.acquire_with(WaitLimit::For(timeout)).await
     }
 
-    pub(super) async fn take(&self, limit: WaitLimit) -> Result<Option<Guard>, Error> {
-        if let Some(permits) = self.misfit {
-            let capacity = self.order.want.capacity();
-            let why = format!("{permits} permits cannot be acquired: the lock has {capacity}");
-            return Err(Error::config(why).about(self.resource()));
+    pub(super) async fn acquire_with(&self, limit: WaitLimit) -> Result<Option<Guard>, Error> {
+        if let Some(permits) = self.invalid_permits {
+            let capacity = self.spec.permits.capacity();
+            let message = format!("{permits} permits cannot be acquired: the lock has {capacity}");
+            return Err(Error::config(message).about(self.resource()));
         }
-        if let Some(length) = self.order.label.as_deref().map(str::len)
-            && length > LONGEST_LABEL
+        if let Some(length) = self.spec.label.as_deref().map(str::len)
+            && length > MAX_LABEL_BYTES
         {
-            let why = format!("the label must be at most {LONGEST_LABEL} bytes, got {length}");
-            return Err(Error::config(why).about(self.resource()));
+            let message =
+                format!("the label must be at most {MAX_LABEL_BYTES} bytes, got {length}");
+            return Err(Error::config(message).about(self.resource()));
         }
-        Ok(self.session.acquire(&self.order, self.owner, limit).await?.map(Guard::of))
+        Ok(self.session.acquire(&self.spec, self.owner, limit).await?.map(Guard::from_hold))
     }
 }

@@ -1,10 +1,10 @@
 //! Lock sets: several locks that are acquired one by one, sorted by name.
 
 use super::Lock;
-use crate::driver::{Resumed, WaitLimit};
+use crate::driver::{ResumedHold, WaitLimit};
 use crate::error::Error;
 use crate::fence::Fence;
-use crate::lock::claimed::Claimed;
+use crate::lock::detached_hold::Claimed;
 use crate::lock::guard::Guard;
 use crate::outcome::Released;
 use futures_util::StreamExt;
@@ -67,12 +67,13 @@ impl LockSet {
     pub fn new(locks: impl IntoIterator<Item = Lock>) -> Result<LockSet, Error> {
         let mut locks: Vec<Lock> = locks.into_iter().collect();
         locks.sort_by(|one, other| one.resource().cmp(other.resource()));
-        let differ = |pair: &&[Lock]| {
-            pair[0].resource() == pair[1].resource() && pair[0].want() != pair[1].want()
+        let conflicts = |pair: &&[Lock]| {
+            pair[0].resource() == pair[1].resource()
+                && pair[0].permit_request() != pair[1].permit_request()
         };
-        if let Some(pair) = locks.windows(2).find(differ) {
-            let why = "a lock set contains this name twice, with different permits";
-            return Err(Error::config(why).about(pair[0].resource()));
+        if let Some(pair) = locks.windows(2).find(conflicts) {
+            let message = "a lock set contains this name twice, with different permits";
+            return Err(Error::config(message).about(pair[0].resource()));
         }
         locks.dedup_by(|one, other| one.resource() == other.resource());
         if locks.is_empty() {
@@ -82,8 +83,8 @@ impl LockSet {
     }
 
     /// Sets options of each lock: `set.with(|lock| lock.ttl(TTL))`.
-    pub fn with(self, change: impl FnMut(Lock) -> Lock) -> LockSet {
-        LockSet { locks: self.locks.into_iter().map(change).collect() }
+    pub fn with(self, configure: impl FnMut(Lock) -> Lock) -> LockSet {
+        LockSet { locks: self.locks.into_iter().map(configure).collect() }
     }
 
     /// Acquires all locks if they are free. `None` if another claim holds one of them.
@@ -94,7 +95,7 @@ impl LockSet {
     /// # Cancel safety
     /// Dropping the future releases the locks that were acquired so far.
     pub async fn try_acquire(&self) -> Result<Option<GuardSet>, Error> {
-        self.take(|| WaitLimit::Once).await
+        self.acquire_with(|| WaitLimit::Once).await
     }
 
     /// Acquires all locks. Waits indefinitely, even while the store is down.
@@ -106,7 +107,7 @@ impl LockSet {
     /// # Cancel safety
     /// Dropping the future releases the locks that were acquired so far.
     pub async fn acquire(&self) -> Result<GuardSet, Error> {
-        let guards = self.take(|| WaitLimit::Forever).await?;
+        let guards = self.acquire_with(|| WaitLimit::Forever).await?;
         Ok(guards.expect("a wait without a timeout cannot time out"))
     }
 
@@ -120,8 +121,8 @@ impl LockSet {
     /// # Cancel safety
     /// Dropping the future releases the locks that were acquired so far.
     pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Option<GuardSet>, Error> {
-        let give_up = self.now() + timeout;
-        self.take(|| WaitLimit::For(give_up.since(self.now()))).await
+        let deadline = self.now() + timeout;
+        self.acquire_with(|| WaitLimit::For(deadline.since(self.now()))).await
     }
 
     /// Takes over detached holds of these locks, whose claims and tokens `fence_for` returns.
@@ -136,72 +137,78 @@ impl LockSet {
     #[doc(hidden)]
     pub async fn resume(
         &self,
-        hold_of: impl Fn(&ResourceName) -> Fence,
+        fence_for: impl Fn(&ResourceName) -> Fence,
     ) -> Result<Option<GuardSet>, Error> {
         let renew = async |lock: &Lock| {
-            let Fence { token, claim } = hold_of(lock.resource());
-            let claimed = Claimed::new(Arc::clone(lock.session()), lock.resource().clone(), claim);
-            let renewed = claimed.renewed(&lock.spec().policy).await?;
-            Ok::<_, Error>(renewed.map(|it| (claimed, Resumed { token, is_owned: true, ..it })))
+            let Fence { token, claim } = fence_for(lock.resource());
+            let detached = Claimed::new(Arc::clone(lock.session()), lock.resource().clone(), claim);
+            let renewed = detached.renew_once(&lock.spec().policy).await?;
+            Ok::<_, Error>(
+                renewed.map(|it| (detached, ResumedHold { token, is_owned: true, ..it })),
+            )
         };
         let renewed = try_join_all(self.locks.iter().map(renew)).await?;
-        let mut part = PartOfSet { guards: Vec::with_capacity(self.locks.len()) };
+        let mut partial = PartialLockSet { guards: Vec::with_capacity(self.locks.len()) };
         for (lock, renewed) in self.locks.iter().zip(renewed) {
-            if let Some((claimed, resumed)) = renewed {
-                part.guards.extend(claimed.guard(lock.spec().clone(), resumed).await?);
+            if let Some((detached, resumed)) = renewed {
+                partial.guards.extend(detached.make_guard(lock.spec().clone(), resumed).await?);
             }
         }
-        let is_whole = part.guards.len() == self.locks.len();
-        Ok(is_whole.then(|| GuardSet { guards: std::mem::take(&mut part.guards) }))
+        let is_complete = partial.guards.len() == self.locks.len();
+        Ok(is_complete.then(|| GuardSet { guards: std::mem::take(&mut partial.guards) }))
     }
 
-    async fn take(&self, limit: impl Fn() -> WaitLimit) -> Result<Option<GuardSet>, Error> {
+    async fn acquire_with(&self, limit: impl Fn() -> WaitLimit) -> Result<Option<GuardSet>, Error> {
         // Releases the acquired locks on an early return, or if this future is dropped.
-        let mut part = PartOfSet { guards: Vec::with_capacity(self.locks.len()) };
+        let mut partial = PartialLockSet { guards: Vec::with_capacity(self.locks.len()) };
         let (first, others) = self.locks.split_first().expect("a lock set is never empty");
-        let Some(guard) = first.take(limit()).await? else { return Ok(None) };
-        part.guards.push(guard);
-        if !others.is_empty() && !Box::pin(part.take(others, limit)).await? {
+        let Some(guard) = first.acquire_with(limit()).await? else { return Ok(None) };
+        partial.guards.push(guard);
+        if !others.is_empty() && !Box::pin(partial.acquire_rest(others, limit)).await? {
             return Ok(None);
         }
-        part.guards.iter().try_for_each(|guard| guard.check(Duration::ZERO))?;
-        Ok(Some(GuardSet { guards: std::mem::take(&mut part.guards) }))
+        partial.guards.iter().try_for_each(|guard| guard.check(Duration::ZERO))?;
+        Ok(Some(GuardSet { guards: std::mem::take(&mut partial.guards) }))
     }
 
     fn now(&self) -> Instant {
-        self.locks[0].session().driver().world().now()
+        self.locks[0].session().driver().runtime().now()
     }
 }
 
 /// The locks of a set that were acquired so far. No work has been done under them.
-struct PartOfSet {
+struct PartialLockSet {
     guards: Vec<Guard>,
 }
 
-impl PartOfSet {
+impl PartialLockSet {
     /// Acquires the remaining locks in order; false if one is busy. Stops waiting if an earlier one
     /// is lost, since the set is then incomplete and other clients may be waiting for the rest.
-    async fn take(&mut self, locks: &[Lock], limit: impl Fn() -> WaitLimit) -> Result<bool, Error> {
+    async fn acquire_rest(
+        &mut self,
+        locks: &[Lock],
+        limit: impl Fn() -> WaitLimit,
+    ) -> Result<bool, Error> {
         // Each guard is watched once, so that the work is linear in the number of locks.
-        let mut ends = FuturesUnordered::new();
+        let mut hold_ends = FuturesUnordered::new();
         for lock in locks {
             let last = self.guards.last().expect("the first lock is held").clone();
-            ends.push(async move { last.ended().await });
-            match select(pin!(lock.take(limit())), ends.select_next_some()).await {
-                Either::Left((taken, _)) => match taken? {
+            hold_ends.push(async move { last.wait_for_end().await });
+            match select(pin!(lock.acquire_with(limit())), hold_ends.select_next_some()).await {
+                Either::Left((acquired, _)) => match acquired? {
                     Some(guard) => self.guards.push(guard),
                     None => return Ok(false),
                 },
-                Either::Right((why, _)) => return Err(why),
+                Either::Right((error, _)) => return Err(error),
             }
         }
         Ok(true)
     }
 }
 
-impl Drop for PartOfSet {
+impl Drop for PartialLockSet {
     fn drop(&mut self) {
-        self.guards.drain(..).for_each(Guard::give_back_unused);
+        self.guards.drain(..).for_each(Guard::release_unused);
     }
 }
 
@@ -215,8 +222,8 @@ impl GuardSet {
     ///
     /// # Errors
     /// [`ErrorKind::Lost`](crate::ErrorKind::Lost) if less is left of one, or a hold has ended.
-    pub fn check(&self, min_left: Duration) -> Result<(), Error> {
-        self.guards.iter().try_for_each(|guard| guard.check(min_left))
+    pub fn check(&self, min_remaining: Duration) -> Result<(), Error> {
+        self.guards.iter().try_for_each(|guard| guard.check(min_remaining))
     }
 
     /// Runs `work` while all holds last. Drops `work` when one of them ends. See [`Guard::run`].
@@ -230,9 +237,10 @@ impl GuardSet {
         #[cfg(feature = "tracing")]
         let work = tracing::Instrument::instrument(work, self.guards[0].span());
         let work = pin!(work);
-        let mut ends: FuturesUnordered<_> = self.guards.iter().map(Guard::ended).collect();
-        match select(ends.select_next_some(), work).await {
-            Either::Left((why, _)) => Err(why),
+        let mut hold_ends: FuturesUnordered<_> =
+            self.guards.iter().map(Guard::wait_for_end).collect();
+        match select(hold_ends.select_next_some(), work).await {
+            Either::Left((error, _)) => Err(error),
             Either::Right((output, _)) => self.check(Duration::ZERO).map(|()| output),
         }
     }

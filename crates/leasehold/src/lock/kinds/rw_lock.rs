@@ -37,8 +37,8 @@ pub struct RwLock {
 
 impl RwLock {
     pub(crate) fn new(session: &Arc<ClientSession>, name: &str) -> Result<RwLock, Error> {
-        let one = Want::new(1, Want::READERS).expect("a read-write lock has a permit");
-        Ok(RwLock { reader: Lock::new(session, name, one)? })
+        let one_permit = Want::new(1, Want::READERS).expect("a read-write lock has a permit");
+        Ok(RwLock { reader: Lock::new(session, name, one_permit)? })
     }
 
     /// Returns the lock for shared read access.

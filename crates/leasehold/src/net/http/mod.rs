@@ -262,7 +262,7 @@ pub(crate) fn unexpected_status(status: StatusCode) -> Error {
     if status.is_server_error() {
         Error::unavailable(message).maybe_done()
     } else {
-        Error::unknown_answer(message)
+        Error::unexpected_reply(message)
     }
 }
 
@@ -286,7 +286,7 @@ where
     F: Future<Output = Result<T, Error>> + Send + 'static,
 {
     let clock = world.clone();
-    let task = world.run(async move {
+    let task = world.spawn_with_output(async move {
         let timed_out = || Err(Error::unavailable("the server does not answer"));
         let mut work = std::pin::pin!(work);
         let mut result = clock.until(clock.now() + OPEN_TIMEOUT, &mut work).await;

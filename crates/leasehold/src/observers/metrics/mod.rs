@@ -11,11 +11,11 @@ use std::fmt;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 /// Includes [`OVERFLOW_GROUP`], which counts all resources beyond the limit.
-const MOST_GROUPS: usize = 200;
+const MAX_GROUPS: usize = 200;
 
-const REST: &str = "(rest)";
+const OVERFLOW_GROUP: &str = "(rest)";
 
-type Group = dyn Fn(&ResourceName) -> SharedString + Send + Sync;
+type GroupFn = dyn Fn(&ResourceName) -> SharedString + Send + Sync;
 
 /// Counts and times lock events with the `metrics` crate.
 ///
@@ -46,9 +46,9 @@ type Group = dyn Fn(&ResourceName) -> SharedString + Send + Sync;
 pub struct Metrics {
     /// `None` for the global recorder.
     recorder: Option<Arc<dyn Recorder + Send + Sync>>,
-    group: Option<Box<Group>>,
+    group_of: Option<Box<GroupFn>>,
     /// The metrics of all resources, if there are no groups.
-    all: OnceLock<Instruments>,
+    ungrouped: OnceLock<Instruments>,
     groups: RwLock<FxHashMap<SharedString, Arc<Instruments>>>,
 }
 
@@ -62,7 +62,12 @@ impl Metrics {
     /// Reports to the global recorder (`metrics::set_global_recorder`), which must be installed
     /// before the first event.
     pub fn new() -> Metrics {
-        Metrics { recorder: None, group: None, all: OnceLock::new(), groups: RwLock::default() }
+        Metrics {
+            recorder: None,
+            group_of: None,
+            ungrouped: OnceLock::new(),
+            groups: RwLock::default(),
+        }
     }
 
     /// Reports to the given recorder.
@@ -78,39 +83,39 @@ impl Metrics {
         mut self,
         group: impl Fn(&ResourceName) -> T + Send + Sync + 'static,
     ) -> Metrics {
-        self.group = Some(Box::new(move |name| group(name).into()));
+        self.group_of = Some(Box::new(move |name| group(name).into()));
         self
     }
 
     /// Registers every metric now, at zero, instead of at the first event. Does nothing with
     /// [`Metrics::by`], whose groups are not known yet.
     pub fn register(&self) {
-        if self.group.is_none() {
-            self.all();
+        if self.group_of.is_none() {
+            self.ungrouped();
         }
     }
 
-    fn all(&self) -> &Instruments {
-        self.all
+    fn ungrouped(&self) -> &Instruments {
+        self.ungrouped
             .get_or_init(|| self.with_recorder(|recorder| Instruments::register(recorder, None)))
     }
 
-    fn of_group(&self, group: SharedString) -> Arc<Instruments> {
-        let known = self.groups.read().unwrap_or_else(PoisonError::into_inner);
-        let (found, full) = (known.get(&group).cloned(), known.len() >= MOST_GROUPS - 1);
-        drop(known);
+    fn for_group(&self, group: SharedString) -> Arc<Instruments> {
+        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        let (found, full) = (groups.get(&group).cloned(), groups.len() >= MAX_GROUPS - 1);
+        drop(groups);
         found.unwrap_or_else(|| {
-            self.add_group(if full { SharedString::const_str(REST) } else { group })
+            self.add_group(if full { SharedString::const_str(OVERFLOW_GROUP) } else { group })
         })
     }
 
     /// Registers a group unless it exists, so that racing threads get the same metrics.
     fn add_group(&self, group: SharedString) -> Arc<Instruments> {
-        let mut known = self.groups.write().unwrap_or_else(PoisonError::into_inner);
+        let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
         let register = || {
             Arc::new(self.with_recorder(|recorder| Instruments::register(recorder, Some(&group))))
         };
-        Arc::clone(known.entry(group.clone()).or_insert_with(register))
+        Arc::clone(groups.entry(group.clone()).or_insert_with(register))
     }
 
     fn with_recorder<T>(&self, work: impl FnOnce(&dyn Recorder) -> T) -> T {
@@ -132,9 +137,9 @@ impl Observer for Metrics {
         if let What::ServerFailed(server) = &event.what {
             return self.with_recorder(|recorder| count_server_failure(recorder, server));
         }
-        match &self.group {
-            None => self.all().count(event),
-            Some(group) => self.of_group(group(&event.resource)).count(event),
+        match &self.group_of {
+            None => self.ungrouped().record(event),
+            Some(group) => self.for_group(group(&event.resource)).record(event),
         }
     }
 

@@ -10,16 +10,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Longer than any actual message.
-const LONGEST: usize = 256;
+const MAX_MESSAGE_BYTES: usize = 256;
 
 /// A directory of named sockets.
 // A socket address is limited to 107 bytes. On Linux the directory is addressed by its descriptor,
 // which works for any path length. Elsewhere a path that is too long is an error.
 #[derive(Debug)]
-pub(crate) struct SocketFolder {
+pub(crate) struct SocketDir {
     path: PathBuf,
     directory: Arc<OwnedFd>,
-    out: UnixDatagram,
+    send_socket: UnixDatagram,
 }
 
 /// A socket's directory entry, which is removed on drop.
@@ -30,27 +30,27 @@ pub(crate) struct SocketName {
 }
 
 #[derive(Debug)]
-pub(crate) struct Datagrams(UnixDatagram);
+pub(crate) struct DatagramReceiver(UnixDatagram);
 
-impl SocketFolder {
-    pub(crate) fn open(path: &Path) -> io::Result<SocketFolder> {
+impl SocketDir {
+    pub(crate) fn open(path: &Path) -> io::Result<SocketDir> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let directory = Arc::new(open(path, flags, Mode::empty())?);
-        let out = UnixDatagram::unbound()?;
-        out.set_nonblocking(true)?;
-        Ok(SocketFolder { path: path.into(), directory, out })
+        let send_socket = UnixDatagram::unbound()?;
+        send_socket.set_nonblocking(true)?;
+        Ok(SocketDir { path: path.into(), directory, send_socket })
     }
 
     /// Sends a message, which may get lost.
     pub(crate) fn send(&self, name: &str, message: &[u8]) {
-        let sent = self.out.send_to(message, self.address(name));
+        let sent = self.send_socket.send_to(message, self.address(name));
         // No process has the socket open: its owner was killed.
         if sent.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
             remove(&self.directory, name);
         }
     }
 
-    pub(crate) fn bind(&self, name: &str) -> io::Result<(SocketName, Datagrams)> {
+    pub(crate) fn bind(&self, name: &str) -> io::Result<(SocketName, DatagramReceiver)> {
         let address = self.address(name);
         remove(&self.directory, name);
         let socket = UnixDatagram::bind(&address)?;
@@ -60,7 +60,7 @@ impl SocketFolder {
         // heartbeat.
         fs::set_permissions(&address, Permissions::from_mode(0o666)).ok();
         let name = SocketName { directory: Arc::clone(&self.directory), name: name.into() };
-        Ok((name, Datagrams(socket)))
+        Ok((name, DatagramReceiver(socket)))
     }
 
     /// Removes a name that has outlived its socket, as after a kill.
@@ -85,14 +85,14 @@ impl Drop for SocketName {
     }
 }
 
-impl Datagrams {
+impl DatagramReceiver {
     /// Passes each message to `on_message`, until this future is dropped.
-    pub(crate) async fn receive(self, handle: impl Fn(&[u8])) {
+    pub(crate) async fn receive(self, on_message: impl Fn(&[u8])) {
         let Ok(socket) = tokio::net::UnixDatagram::from_std(self.0) else { return };
-        let mut buffer = [0; LONGEST];
+        let mut buffer = [0; MAX_MESSAGE_BYTES];
         loop {
             if let Ok(bytes) = socket.recv(&mut buffer).await {
-                handle(&buffer[..bytes]);
+                on_message(&buffer[..bytes]);
             }
         }
     }

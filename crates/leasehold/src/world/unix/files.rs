@@ -1,6 +1,6 @@
 //! The files of a lock database on Unix: their file system, their identity and their owner.
 
-use crate::world::disk::{FileFacts, FileSystem, FreeSpace};
+use crate::world::disk::{FileInfo, FileSystem, FreeSpace};
 use rustix::fs::{Access, Gid, Mode, OFlags, Uid, access, fchown, open, statfs, statvfs};
 use rustix::process::geteuid;
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -10,11 +10,11 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::{Path, PathBuf};
 
 /// True if no process can delete or rename a file that SQLite has open.
-pub(crate) const OPEN_FILES_KEEP_NAMES: bool = false;
+pub(crate) const OPEN_FILES_CANNOT_MOVE: bool = false;
 
 /// The statfs(2) magic numbers of disk file systems whose locks and memory maps all processes of
 /// the host share.
-const LOCAL: [i64; 10] = [
+const LOCAL_FILE_SYSTEMS: [i64; 10] = [
     0xEF53,      // ext2, ext3, ext4
     0x5846_5342, // xfs
     0x9123_683E, // btrfs
@@ -28,7 +28,7 @@ const LOCAL: [i64; 10] = [
 ];
 
 /// Names of rejected file systems, for the error message.
-const OTHERS: [(i64, &str); 12] = [
+const UNSAFE_FILE_SYSTEMS: [(i64, &str); 12] = [
     (0x6969, "NFS"),
     (0x517B, "SMB"),
     (0xFF53_4D42, "CIFS"),
@@ -48,7 +48,7 @@ const OTHERS: [(i64, &str); 12] = [
 pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
     // 32 bits: on some targets the field is signed and narrower.
     #[allow(clippy::unnecessary_cast)]
-    Ok(of_magic((statfs(directory)?.f_type as i64) & 0xFFFF_FFFF))
+    Ok(classify_magic((statfs(directory)?.f_type as i64) & 0xFFFF_FFFF))
 }
 
 /// Detects the file system of a directory. macOS flags the local ones.
@@ -56,19 +56,23 @@ pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
 pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
     const MNT_LOCAL: u32 = 0x1000;
     let is_local = statfs(directory)?.f_flags & MNT_LOCAL != 0;
-    Ok(if is_local { FileSystem::Local("a local volume".into()) } else { of_magic(0) })
+    Ok(if is_local { FileSystem::Local("a local volume".into()) } else { classify_magic(0) })
 }
 
-fn of_magic(magic: i64) -> FileSystem {
+fn classify_magic(magic: i64) -> FileSystem {
     match magic {
         // tmpfs and ramfs
         0x0102_1994 | 0x8584_58F6 => FileSystem::InMemory,
         0x794C_7630 => FileSystem::Overlay,
-        _ if LOCAL.contains(&magic) => FileSystem::Local(format!("magic number 0x{magic:x}")),
-        _ => FileSystem::Unsafe(match OTHERS.iter().find(|(other, _)| *other == magic) {
-            Some((_, name)) => (*name).into(),
-            None => format!("of an unknown type (0x{magic:x})"),
-        }),
+        _ if LOCAL_FILE_SYSTEMS.contains(&magic) => {
+            FileSystem::Local(format!("magic number 0x{magic:x}"))
+        }
+        _ => FileSystem::Unsafe(
+            match UNSAFE_FILE_SYSTEMS.iter().find(|(other, _)| *other == magic) {
+                Some((_, name)) => (*name).into(),
+                None => format!("of an unknown type (0x{magic:x})"),
+            },
+        ),
     }
 }
 
@@ -78,60 +82,64 @@ pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Follows symbolic links.
-pub(crate) fn facts(path: &Path) -> io::Result<FileFacts> {
-    let found = fs::metadata(path)?;
-    Ok(FileFacts { id: (found.dev(), found.ino()), bytes: found.len(), names: found.nlink() })
+pub(crate) fn file_info(path: &Path) -> io::Result<FileInfo> {
+    let metadata = fs::metadata(path)?;
+    Ok(FileInfo {
+        id: (metadata.dev(), metadata.ino()),
+        bytes: metadata.len(),
+        hard_links: metadata.nlink(),
+    })
 }
 
 pub(crate) fn free_space(path: &Path) -> io::Result<FreeSpace> {
-    let found = statvfs(path)?;
+    let stats = statvfs(path)?;
     Ok(FreeSpace {
-        bytes: found.f_bavail.saturating_mul(found.f_frsize),
+        bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
         // Some file systems have no fixed number of files, and report 0 of 0.
-        files: (found.f_files > 0).then_some(found.f_favail),
-        has_size: found.f_blocks > 0,
+        files: (stats.f_files > 0).then_some(stats.f_favail),
+        has_size: stats.f_blocks > 0,
     })
 }
 
 /// Fails unless this user may read and write a file, or create files in a directory.
 pub(crate) fn check_access(path: &Path) -> io::Result<()> {
-    let enter = if path.is_dir() { Access::EXEC_OK } else { Access::READ_OK };
-    Ok(access(path, Access::WRITE_OK | enter)?)
+    let extra_access = if path.is_dir() { Access::EXEC_OK } else { Access::READ_OK };
+    Ok(access(path, Access::WRITE_OK | extra_access)?)
 }
 
 /// Creates a directory that only this user can access.
 pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(path)?;
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    give_to_owner(open(path, flags, Mode::empty())?, path);
+    chown_to_parent_owner(open(path, flags, Mode::empty())?, path);
     Ok(())
 }
 
 /// Creates a file that only this user can access.
 pub(crate) fn create_file(path: &Path) -> io::Result<File> {
-    let made = File::options().create_new(true).write(true).mode(0o600).open(path)?;
-    give_to_owner(&made, path);
-    Ok(made)
+    let file = File::options().create_new(true).write(true).mode(0o600).open(path)?;
+    chown_to_parent_owner(&file, path);
+    Ok(file)
 }
 
 /// If running as root, gives a new file to the owner of its directory. `sudo -E` keeps the HOME of
 /// another user, who must be able to use the lock database too.
-fn give_to_owner(made: impl AsFd, path: &Path) {
+fn chown_to_parent_owner(file: impl AsFd, path: &Path) {
     let Some(Ok(owner)) = path.parent().map(fs::metadata) else { return };
     if geteuid().is_root() && owner.uid() != 0 {
         let (user, group) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
         // Some containers do not permit this. The files then stay owned by root.
-        fchown(made, Some(user), Some(group)).ok();
+        fchown(file, Some(user), Some(group)).ok();
     }
 }
 
 /// Denies other users access. Returns false if it is not a directory, or belongs to another user.
 pub(crate) fn make_private(directory: &Path) -> io::Result<bool> {
-    let (found, me) = (fs::symlink_metadata(directory)?, geteuid());
-    if !found.is_dir() || !(me.is_root() || found.uid() == me.as_raw()) {
+    let (metadata, euid) = (fs::symlink_metadata(directory)?, geteuid());
+    if !metadata.is_dir() || !(euid.is_root() || metadata.uid() == euid.as_raw()) {
         return Ok(false);
     }
-    if found.mode() & 0o077 != 0 {
+    if metadata.mode() & 0o077 != 0 {
         fs::set_permissions(directory, Permissions::from_mode(0o700))?;
     }
     Ok(true)
@@ -146,8 +154,8 @@ pub(crate) fn user_and_group() -> Option<(u32, u32)> {
 /// The owner of a file or a link, on systems with permission bits.
 #[cfg(feature = "diagnose")]
 pub(crate) fn ownership(path: &Path) -> Option<crate::world::disk::Ownership> {
-    let found = fs::symlink_metadata(path).ok()?;
-    let (user, group, mode) = (found.uid(), found.gid(), found.mode());
+    let metadata = fs::symlink_metadata(path).ok()?;
+    let (user, group, mode) = (metadata.uid(), metadata.gid(), metadata.mode());
     Some(crate::world::disk::Ownership { user, group, mode })
 }
 
@@ -156,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_network_file_system_is_unsafe_and_has_a_name() {
+    fn network_file_system_is_unsafe_and_named() {
         for (magic, name) in [
             (0x6969, "NFS"),
             (0x517B, "SMB"),
@@ -164,10 +172,10 @@ mod tests {
             (0x6573_5546, "FUSE"),
             (0x1234, "of an unknown type (0x1234)"),
         ] {
-            assert_eq!(of_magic(magic), FileSystem::Unsafe(name.into()));
+            assert_eq!(classify_magic(magic), FileSystem::Unsafe(name.into()));
         }
-        assert!(matches!(of_magic(0xEF53), FileSystem::Local(_)));
-        assert_eq!(of_magic(0x0102_1994), FileSystem::InMemory);
-        assert_eq!(of_magic(0x794C_7630), FileSystem::Overlay);
+        assert!(matches!(classify_magic(0xEF53), FileSystem::Local(_)));
+        assert_eq!(classify_magic(0x0102_1994), FileSystem::InMemory);
+        assert_eq!(classify_magic(0x794C_7630), FileSystem::Overlay);
     }
 }

@@ -12,11 +12,11 @@ pub(super) const CLOCK: ClockId = ClockId::Boottime;
 
 /// Identifies the clock that all processes of this boot and time namespace share. Needs `/proc`.
 #[cfg(feature = "sqlite")]
-pub(crate) fn boot() -> io::Result<String> {
+pub(crate) fn boot_id() -> io::Result<String> {
     use std::os::unix::fs::MetadataExt;
     let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
     // Kernels without time namespaces have one clock for all.
-    let namespace = std::fs::metadata("/proc/self/ns/time").map_or(0, |found| found.ino());
+    let namespace = std::fs::metadata("/proc/self/ns/time").map_or(0, |metadata| metadata.ino());
     Ok(format!("{}/{namespace}", id.trim()))
 }
 
@@ -64,7 +64,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn an_alarm_goes_off_when_it_is_set_and_not_before() {
+    fn alarm_does_not_fire_early() {
         let alarm = Alarm::new().unwrap();
         let at = boottime() + Duration::from_millis(20);
         alarm.set(at);

@@ -8,12 +8,12 @@ pub(crate) mod files;
 #[cfg_attr(not(target_os = "linux"), path = "other.rs")]
 mod kernel;
 #[allow(dead_code, reason = "each store uses a part")]
-pub(crate) mod places;
+pub(crate) mod user_paths;
 
 #[cfg(all(target_os = "linux", not(test)))]
 pub(crate) use kernel::Alarm;
 #[cfg(feature = "sqlite")]
-pub(crate) use kernel::boot;
+pub(crate) use kernel::boot_id;
 
 use leasehold_core::Instant;
 use rustix::time::clock_gettime;

@@ -7,10 +7,10 @@ pub(super) const CLOCK: ClockId = ClockId::Monotonic;
 
 /// Identifies the clock that all processes of this boot share.
 #[cfg(feature = "sqlite")]
-pub(crate) fn boot() -> std::io::Result<String> {
-    let told = std::process::Command::new("/usr/sbin/sysctl")
+pub(crate) fn boot_id() -> std::io::Result<String> {
+    let sysctl = std::process::Command::new("/usr/sbin/sysctl")
         .args(["-n", "kern.bootsessionuuid"])
         .output()?;
-    let id = String::from_utf8_lossy(&told.stdout).trim().to_owned();
+    let id = String::from_utf8_lossy(&sysctl.stdout).trim().to_owned();
     if id.is_empty() { Err(std::io::ErrorKind::Unsupported.into()) } else { Ok(id) }
 }

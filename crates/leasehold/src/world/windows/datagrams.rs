@@ -11,15 +11,15 @@ use std::path::{Path, PathBuf};
 use windows_sys::Win32::Storage::FileSystem::FILE_FLAG_DELETE_ON_CLOSE;
 
 /// Longer than any actual message.
-const LONGEST: usize = 256;
+const MAX_MESSAGE_BYTES: usize = 256;
 
-type SocketKey = [u8; 16];
+type SocketSecret = [u8; 16];
 
 /// A directory of named sockets.
 #[derive(Debug)]
-pub(crate) struct SocketFolder {
+pub(crate) struct SocketDir {
     path: PathBuf,
-    out: UdpSocket,
+    send_socket: UdpSocket,
 }
 
 /// A socket's directory entry, which the system removes on drop or when the process is killed.
@@ -29,14 +29,14 @@ pub(crate) struct SocketName {
 }
 
 #[derive(Debug)]
-pub(crate) struct Datagrams {
+pub(crate) struct DatagramReceiver {
     socket: UdpSocket,
-    secret: SocketKey,
+    secret: SocketSecret,
 }
 
-impl SocketFolder {
-    pub(crate) fn open(path: &Path) -> io::Result<SocketFolder> {
-        Ok(SocketFolder { path: path.into(), out: loopback()? })
+impl SocketDir {
+    pub(crate) fn open(path: &Path) -> io::Result<SocketDir> {
+        Ok(SocketDir { path: path.into(), send_socket: bind_loopback()? })
     }
 
     /// Sends a message, which may get lost.
@@ -44,38 +44,39 @@ impl SocketFolder {
         let Ok(content) = fs::read(self.path.join(name)) else { return };
         let Some((port, secret)) = content.split_first_chunk() else { return };
         let address = (Ipv4Addr::LOCALHOST, u16::from_be_bytes(*port));
-        self.out.send_to(&[secret, message].concat(), address).ok();
+        self.send_socket.send_to(&[secret, message].concat(), address).ok();
     }
 
-    pub(crate) fn bind(&self, name: &str) -> io::Result<(SocketName, Datagrams)> {
-        let (socket, mut secret, path) = (loopback()?, SocketKey::default(), self.path.join(name));
+    pub(crate) fn bind(&self, name: &str) -> io::Result<(SocketName, DatagramReceiver)> {
+        let (socket, mut secret, path) =
+            (bind_loopback()?, SocketSecret::default(), self.path.join(name));
         getrandom::fill(&mut secret).expect("the operating system has a random source");
         let mut options = File::options();
         options.write(true).create(true).truncate(true).custom_flags(FILE_FLAG_DELETE_ON_CLOSE);
         let mut file = options.open(path)?;
         file.write_all(&[&socket.local_addr()?.port().to_be_bytes()[..], &secret].concat())?;
-        Ok((SocketName { _file: file }, Datagrams { socket, secret }))
+        Ok((SocketName { _file: file }, DatagramReceiver { socket, secret }))
     }
 
     /// Does nothing: only a power loss leaves a name without a socket, and that is harmless.
     pub(crate) fn remove_if_dead(&self, _name: &str) {}
 }
 
-impl Datagrams {
+impl DatagramReceiver {
     /// Passes each message to `on_message`, until this future is dropped.
-    pub(crate) async fn receive(self, handle: impl Fn(&[u8])) {
+    pub(crate) async fn receive(self, on_message: impl Fn(&[u8])) {
         let Ok(socket) = tokio::net::UdpSocket::from_std(self.socket) else { return };
-        let mut buffer = [0; LONGEST];
+        let mut buffer = [0; MAX_MESSAGE_BYTES];
         loop {
             let Ok(bytes) = socket.recv(&mut buffer).await else { continue };
             if let Some(message) = buffer[..bytes].strip_prefix(&self.secret) {
-                handle(message);
+                on_message(message);
             }
         }
     }
 }
 
-fn loopback() -> io::Result<UdpSocket> {
+fn bind_loopback() -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     socket.set_nonblocking(true)?;
     Ok(socket)
@@ -87,19 +88,19 @@ mod tests {
     use tokio::sync::mpsc::unbounded_channel;
 
     #[tokio::test]
-    async fn only_a_message_sent_by_name_arrives_and_the_name_ends_with_its_socket() {
-        let place = tempfile::tempdir().unwrap();
-        let folder = SocketFolder::open(place.path()).unwrap();
+    async fn socket_requires_secret_and_removes_name_on_drop() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let folder = SocketDir::open(temp_dir.path()).unwrap();
         let (name, datagrams) = folder.bind("a").unwrap();
         let (address, (sender, mut arrived)) =
             (datagrams.socket.local_addr().unwrap(), unbounded_channel());
         tokio::spawn(datagrams.receive(move |message| sender.send(message.to_vec()).unwrap()));
 
-        folder.out.send_to(b"a message without the secret", address).unwrap();
+        folder.send_socket.send_to(b"a message without the secret", address).unwrap();
         folder.send("a", b"by name");
 
         assert_eq!(arrived.recv().await.unwrap(), b"by name");
         drop(name);
-        assert!(!place.path().join("a").exists());
+        assert!(!temp_dir.path().join("a").exists());
     }
 }

@@ -1,6 +1,6 @@
 //! The files of a lock database on Windows. They inherit the access permissions of their directory.
 
-use crate::world::disk::{FileFacts, FileSystem, FreeSpace};
+use crate::world::disk::{FileInfo, FileSystem, FreeSpace};
 use std::fs::{self, File};
 use std::io;
 use std::os::windows::ffi::OsStrExt;
@@ -15,7 +15,7 @@ use windows_sys::Win32::Storage::FileSystem::{
 use windows_sys::Win32::System::WindowsProgramming::{DRIVE_RAMDISK, DRIVE_REMOTE};
 
 /// True if no process can delete or rename a file that SQLite has open.
-pub(crate) const OPEN_FILES_KEEP_NAMES: bool = true;
+pub(crate) const OPEN_FILES_CANNOT_MOVE: bool = true;
 
 /// Detects the file system of a directory.
 pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
@@ -26,7 +26,7 @@ pub(crate) fn file_system(directory: &Path) -> io::Result<FileSystem> {
     }
     // A link may lead to a share.
     let Some(drive) = drive_of(&canonical(directory)?) else { return Ok(share()) };
-    let root = wide(Path::new(&drive));
+    let root = to_wide(Path::new(&drive));
     // SAFETY: the string is null-terminated.
     Ok(match unsafe { GetDriveTypeW(root.as_ptr()) } {
         DRIVE_REMOTE => share(),
@@ -45,33 +45,34 @@ fn drive_of(path: &Path) -> Option<String> {
 /// Resolves all links in a path. The result has the prefix `\\?\` only if it needs it.
 pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
     // Plain paths are limited to 260 characters, and the files beside this one have longer names.
-    const LONGEST: usize = 220;
-    let whole = fs::canonicalize(path)?;
-    let plain = whole.to_str().and_then(|text| text.strip_prefix(r"\\?\"));
-    let plain = plain.filter(|text| text.len() < LONGEST && Path::new(text).is_absolute());
-    Ok(plain.map_or_else(|| whole.clone(), PathBuf::from))
+    const MAX_PLAIN_PATH_LEN: usize = 220;
+    let verbatim = fs::canonicalize(path)?;
+    let plain = verbatim.to_str().and_then(|text| text.strip_prefix(r"\\?\"));
+    let plain =
+        plain.filter(|text| text.len() < MAX_PLAIN_PATH_LEN && Path::new(text).is_absolute());
+    Ok(plain.map_or_else(|| verbatim.clone(), PathBuf::from))
 }
 
 /// Follows symbolic links.
-pub(crate) fn facts(path: &Path) -> io::Result<FileFacts> {
+pub(crate) fn file_info(path: &Path) -> io::Result<FileInfo> {
     // A handle without access rights does not conflict with other processes.
     let file =
         File::options().access_mode(0).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)?;
-    let mut found = BY_HANDLE_FILE_INFORMATION::default();
+    let mut info = BY_HANDLE_FILE_INFORMATION::default();
     // SAFETY: the handle is open, and the call writes this structure.
-    if unsafe { GetFileInformationByHandle(file.as_raw_handle(), &mut found) } == 0 {
+    if unsafe { GetFileInformationByHandle(file.as_raw_handle(), &mut info) } == 0 {
         return Err(io::Error::last_os_error());
     }
-    let joined = |high: u32, low: u32| u64::from(high) << 32 | u64::from(low);
-    Ok(FileFacts {
-        id: (found.dwVolumeSerialNumber.into(), joined(found.nFileIndexHigh, found.nFileIndexLow)),
-        bytes: joined(found.nFileSizeHigh, found.nFileSizeLow),
-        names: found.nNumberOfLinks.into(),
+    let to_u64 = |high: u32, low: u32| u64::from(high) << 32 | u64::from(low);
+    Ok(FileInfo {
+        id: (info.dwVolumeSerialNumber.into(), to_u64(info.nFileIndexHigh, info.nFileIndexLow)),
+        bytes: to_u64(info.nFileSizeHigh, info.nFileSizeLow),
+        hard_links: info.nNumberOfLinks.into(),
     })
 }
 
 pub(crate) fn free_space(path: &Path) -> io::Result<FreeSpace> {
-    let directory = wide(path.parent().filter(|_| !path.is_dir()).unwrap_or(path));
+    let directory = to_wide(path.parent().filter(|_| !path.is_dir()).unwrap_or(path));
     let mut bytes = 0;
     // SAFETY: the string is null-terminated, and the other out-parameters are optional.
     if unsafe { GetDiskFreeSpaceExW(directory.as_ptr(), &mut bytes, null_mut(), null_mut()) } == 0 {
@@ -112,7 +113,7 @@ pub(crate) fn ownership(_: &Path) -> Option<crate::world::disk::Ownership> {
     None
 }
 
-fn wide(path: &Path) -> Vec<u16> {
+fn to_wide(path: &Path) -> Vec<u16> {
     path.as_os_str().encode_wide().chain([0]).collect()
 }
 
@@ -121,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_share_is_told_from_a_local_drive() {
+    fn network_share_is_distinguished_from_local_drive() {
         for share in [r"\\server\share\locks", "//server/share", r"\\?\UNC\server\share"] {
             assert_eq!(drive_of(Path::new(share)), None, "{share}");
         }

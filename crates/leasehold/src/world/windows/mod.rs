@@ -5,7 +5,7 @@ pub(crate) mod datagrams;
 #[cfg(feature = "sqlite")]
 pub(crate) mod files;
 #[allow(dead_code, reason = "each store uses a part")]
-pub(crate) mod places;
+pub(crate) mod user_paths;
 
 use leasehold_core::Instant;
 use std::io;
@@ -32,7 +32,7 @@ pub(super) fn now() -> Instant {
 
 /// Identifies the clock that all processes of this boot share.
 #[cfg(feature = "sqlite")]
-pub(crate) fn boot() -> io::Result<String> {
+pub(crate) fn boot_id() -> io::Result<String> {
     use windows_sys::Wdk::System::SystemInformation::{
         NtQuerySystemInformation, SystemTimeOfDayInformation,
     };

@@ -40,7 +40,7 @@ pub(crate) struct Registry {
 
 impl Registry {
     pub(crate) fn about(&self, claim: ClaimId) -> Option<ClientInfo> {
-        self.about.as_ref().map(|client| client.of(claim))
+        self.about.as_ref().map(|client| client.info_for_claim(claim))
     }
 }
 
@@ -75,7 +75,7 @@ pub(crate) async fn all(
     locks: &Locks,
     deadline: Instant,
 ) -> Result<(Vec<Inspection>, Usage), Error> {
-    let progress = &locks.events.monitoring().listed;
+    let progress = &locks.events.monitoring().list_progress;
     *progress.locked() = (0, 0);
     let (world, patience) = (&locks.world, deadline.since(locks.world.now()));
     let shared = locks.servers.of(None)?.for_looks().await?;
@@ -287,7 +287,7 @@ fn registry(client: u64, fields: impl Iterator<Item = (Reply, Reply)>) -> Regist
     for (field, value) in fields {
         let (Reply::Bytes(field), Reply::Bytes(value)) = (field, value) else { continue };
         if field == b"about" {
-            registry.about = StoredClient::read(&value);
+            registry.about = StoredClient::from_json(&value);
         } else if let Some(claim) = registry_claim(client, &field)
             && let Some(listed) = Listed::read(&value)
         {

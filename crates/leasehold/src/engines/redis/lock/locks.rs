@@ -94,9 +94,9 @@ pub(crate) enum When {
 impl Locks {
     /// Returns the client info for the registry, with claim labels and usage counts.
     pub(crate) fn about(&self) -> String {
-        let labelled = self.events.labels().all_in(&self.about);
+        let labelled = self.events.labels().append_all(&self.about);
         let info = labelled.unwrap_or_else(|| self.about.clone());
-        self.events.monitoring().usage.add_to(&info).unwrap_or(info)
+        self.events.monitoring().usage.append_report(&info).unwrap_or(info)
     }
 
     pub(crate) fn claims(&self) -> MutexGuard<'_, Claims> {
@@ -158,7 +158,7 @@ impl Locks {
 
     pub(crate) fn answer(&self, request: &Request, reply: Reply) {
         let reply = map_error(reply, |error| error.on(super::NAME).about(&request.resource));
-        self.events.send(request.answered(reply));
+        self.events.send(request.reply_event(reply));
     }
 
     pub(crate) fn run(self: &Arc<Locks>, script: Script, when: When, whole: bool) {

@@ -30,7 +30,7 @@ pub(crate) async fn keep(locks: Arc<Locks>) {
     let usage = &locks.events.monitoring().usage;
     loop {
         let (claims, holds) = (pin!(locks.registry.notified()), pin!(usage.changed.notified()));
-        world.until(refresh_at.min(usage.due()), select(claims, holds)).await;
+        world.until(refresh_at.min(usage.report_due()), select(claims, holds)).await;
         if let Some(last) = last_write {
             world.sleep_until(last + PACE).await;
         }
@@ -38,7 +38,7 @@ pub(crate) async fn keep(locks: Arc<Locks>) {
             return;
         }
         let now = world.now();
-        let has_counts = usage.advance(now);
+        let has_counts = usage.update_report(now);
         let Ok(by) = locks.servers.shared() else {
             // A reconnect wakes this task.
             refresh_at = Instant::FAR;

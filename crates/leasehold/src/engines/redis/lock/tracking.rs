@@ -5,7 +5,7 @@
 
 use super::inspect;
 use super::locks::Locks;
-use crate::engine::changes::{NextChange, until_changed};
+use crate::engine::changes::{NextChange, wait_for_change};
 use crate::engine::{ClaimInfo, Inspection};
 use crate::engines::redis::transport::node::CONNECT;
 use crate::engines::redis::transport::script::replies;
@@ -30,7 +30,7 @@ pub(crate) async fn watch(
             "a holder's client and token arrive without a notification",
         ));
     }
-    until_changed(&locks.world, seen, || async {
+    wait_for_change(&locks.world, seen, || async {
         let change = subscribe(locks, resource).await?;
         let deadline = locks.world.now() + CONNECT;
         Ok((change, inspect::one(locks, resource.clone(), deadline).await?))

@@ -97,7 +97,7 @@ pub(super) fn until_ready(
     });
     let connecting: FuturesUnordered<_> = connecting.collect();
     let (world, quorum) = (quorum.world.clone(), Arc::clone(quorum));
-    let is_ready = world.run(async move { ready(&quorum, connecting).await });
+    let is_ready = world.spawn_with_output(async move { ready(&quorum, connecting).await });
     async {
         is_ready.await.unwrap_or_else(|| Err(Error::unavailable("the driver thread has exited")))
     }

@@ -176,7 +176,7 @@ impl Engine for RedlockEngine {
             .members
             .iter()
             .for_each(|member| member.locks.closing.store(true, Ordering::Release));
-        let closed = self.quorum.world.run(async move {
+        let closed = self.quorum.world.spawn_with_output(async move {
             let goodbyes =
                 join_all(quorum.members.iter().map(|member| registry::say_goodbye(&member.locks)));
             // On a server that does not reply, this client's registry expires by itself.
@@ -250,7 +250,7 @@ impl Quorum {
 
     fn answer(&self, request: &Request, reply: Reply) {
         let reply = map_error(reply, |error| error.on(NAME).about(&request.resource));
-        self.events.send(request.answered(reply));
+        self.events.send(request.reply_event(reply));
     }
 
     fn server_failed(&self, request: &Request, at: usize) {

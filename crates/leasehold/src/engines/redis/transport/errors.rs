@@ -70,7 +70,7 @@ impl CommandError {
 
     /// Converts an error that occurs after the engine has connected.
     pub(crate) fn into_error(self, space: &Space) -> Error {
-        self.translated(space).once_started()
+        self.translated(space).after_connect()
     }
 
     fn translated(self, space: &Space) -> Error {
@@ -92,7 +92,7 @@ impl CommandError {
                 Error::unavailable("the connection ended before the reply arrived").maybe_done()
             }
             CommandError::Malformed(malformed) => {
-                Error::unknown_answer("the server's reply has an unknown format")
+                Error::unexpected_reply("the server's reply has an unknown format")
                     .caused_by(malformed)
             }
             CommandError::NoDatabase(number) => {
@@ -130,9 +130,9 @@ impl CommandError {
             )),
             CommandError::Sharded(rejection) => {
                 shards::error(rejection.as_deref(), &target.space, target.shown_url.as_deref())
-                    .at(&place)
+                    .with_server(&place)
             }
-            error => error.translated(&target.space).at(&place),
+            error => error.translated(&target.space).with_server(&place),
         }
     }
 }
@@ -199,7 +199,7 @@ fn refusal(code: &str, detail: &str, (what, space): (&'static str, &Space)) -> E
         "ERR" if detail.contains("not an integer") => {
             Error::config("the token counter's key is in use by something else")
         }
-        _ => Error::unknown_answer(format!(
+        _ => Error::unexpected_reply(format!(
             "the server, or a proxy before it, replied to {} with {:?}",
             command(what),
             shown_for(what, code, detail)

@@ -216,7 +216,8 @@ impl Node {
     /// times out, so that the next request to a distant server finds it complete.
     pub(crate) async fn on_demand(self: &Arc<Node>, side: Side) -> Result<Arc<Connection>, Error> {
         let node = Arc::clone(self);
-        let opened = self.world.run(async move { node.open_if_closed(side).await }).await;
+        let opened =
+            self.world.spawn_with_output(async move { node.open_if_closed(side).await }).await;
         opened.unwrap_or_else(|| Err(Error::unavailable("the driver thread has exited")))
     }
 
@@ -344,7 +345,7 @@ impl Node {
         // The caller's runtime may be blocked or have no timers, so the timeout runs here.
         let deadline = started + CONNECT + self.links.locked().handshake_duration;
         let (opening, handle) = abortable(opening);
-        let mut task = home.run(opening);
+        let mut task = home.spawn_with_output(opening);
         match self.world.until(deadline, &mut task).await {
             Some(Ok(Ok(opened))) => opened.map_err(ConnectFailure::Error),
             Some(_) => Err(ConnectFailure::RuntimeEnded),

@@ -121,7 +121,7 @@ impl Sentinels {
         watch: &Arc<DeadlineWatch>,
     ) -> impl Future<Output = (usize, Result<Named, Error>)> + use<> {
         let (sentinels, watch) = (Arc::clone(self), Arc::clone(watch));
-        let answer = watch.world.clone().run(async move {
+        let answer = watch.world.clone().spawn_with_output(async move {
             let sentinel = &sentinels.sentinels[at];
             let late = || {
                 Error::unavailable(format!("{:?} did not answer in time", sentinel.target.address))

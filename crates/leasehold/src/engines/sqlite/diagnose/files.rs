@@ -308,7 +308,7 @@ fn one_name(config: &Config, found: &Metadata) -> Finding {
         .means("locks do not work: it cannot be opened")
         .remedy(shown(&["ls", "-ld"], &config.path));
     }
-    let names = files::facts(&config.path).map_or(1, |found| found.names);
+    let names = files::file_info(&config.path).map_or(1, |found| found.hard_links);
     if names > 1 {
         return Finding::danger(id, "the lock database has several names", format!("{names} hard links"))
             .means("locks do not work: SQLite keeps a log for each name, which would damage the file, so Leasehold rejects it")

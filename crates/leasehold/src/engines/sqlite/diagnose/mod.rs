@@ -11,7 +11,7 @@ use super::store::unknown_boot;
 use super::worker::NAME;
 use crate::error::Error;
 use crate::finding::Finding;
-use crate::world::{World, boot};
+use crate::world::{World, boot_id};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -28,7 +28,7 @@ pub(crate) async fn diagnose(url: &str, world: &World) -> Result<Vec<Finding>, E
     let path = config.path.display().to_string();
     let (url, world) = (url.to_owned(), world.clone());
     let checked = within(LIMIT, move || {
-        boot().map_err(unknown_boot)?;
+        boot_id().map_err(unknown_boot)?;
         let mut findings = files::checks(&config, &url)?;
         findings.extend(content::checks(&config.path, &world));
         Ok(findings)

@@ -3,17 +3,17 @@
 use crate::error::{Error, ErrorKind};
 use crate::outcome::{Failure, LostWhy, Released};
 
-pub(super) fn failure(why: &Failure) -> &'static str {
-    match why {
+pub(super) fn failure_label(cause: &Failure) -> &'static str {
+    match cause {
         Failure::Cancelled => "cancelled",
-        Failure::Error(error) => kind(error.kind()),
+        Failure::Error(error) => error_label(error.kind()),
         Failure::Held => "held",
         Failure::GrantTooLate => "spent",
         Failure::TimedOut => "timeout",
     }
 }
 
-pub(crate) fn kind(category: ErrorKind) -> &'static str {
+pub(crate) fn error_label(category: ErrorKind) -> &'static str {
     match category {
         ErrorKind::Config => "config",
         ErrorKind::Lost => "lost",
@@ -23,8 +23,8 @@ pub(crate) fn kind(category: ErrorKind) -> &'static str {
     }
 }
 
-pub(crate) fn loss(why: LostWhy) -> &'static str {
-    match why {
+pub(crate) fn loss_label(reason: LostWhy) -> &'static str {
+    match reason {
         LostWhy::Ended => "ended",
         LostWhy::Expired => "expired",
         LostWhy::Revoked => "revoked",
@@ -33,7 +33,7 @@ pub(crate) fn loss(why: LostWhy) -> &'static str {
     }
 }
 
-pub(super) fn answer(result: &Result<Released, Error>) -> &'static str {
+pub(super) fn release_label(result: &Result<Released, Error>) -> &'static str {
     match result {
         Ok(Released::Expired) => "expired",
         Ok(Released::Gone) => "gone",

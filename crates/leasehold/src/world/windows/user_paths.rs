@@ -7,22 +7,22 @@ use std::path::PathBuf;
 /// True if a path may begin with a drive letter.
 pub(crate) const HAS_DRIVES: bool = true;
 
-pub(crate) const EMPTY_FILE: &str = "NUL";
+pub(crate) const NULL_DEVICE: &str = "NUL";
 
 /// The variables that [`state_dir`] reads, for messages.
 pub(crate) const STATE_VARIABLES: &str = "LOCALAPPDATA";
 
-pub(crate) fn home(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
-    variable("USERPROFILE").or_else(|| variable("HOME"))
+pub(crate) fn home_dir(env: impl Fn(&str) -> Option<String>) -> Option<String> {
+    env("USERPROFILE").or_else(|| env("HOME"))
 }
 
-pub(crate) fn settings(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
-    variable("APPDATA")
+pub(crate) fn config_dir(env: impl Fn(&str) -> Option<String>) -> Option<String> {
+    env("APPDATA")
 }
 
 /// The password file of libpq.
-pub(crate) fn pgpass(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
-    Some(settings(variable)? + r"\postgresql\pgpass.conf")
+pub(crate) fn pgpass(env: impl Fn(&str) -> Option<String>) -> Option<String> {
+    Some(config_dir(env)? + r"\postgresql\pgpass.conf")
 }
 
 /// True if libpq would read a password file with this metadata. On Windows it checks nothing.
@@ -31,8 +31,8 @@ pub(crate) fn is_private(_: &Metadata) -> bool {
 }
 
 /// Returns the directory for application state, which does not roam to other hosts.
-pub(crate) fn state(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
-    let value = variable("LOCALAPPDATA")?;
+pub(crate) fn state_dir(env: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
+    let value = env("LOCALAPPDATA")?;
     // `set NAME=VALUE && program` leaves a trailing space, which would select another lock
     // database.
     let path = value.to_str().map_or_else(|| PathBuf::from(&value), |text| text.trim_end().into());
@@ -40,7 +40,7 @@ pub(crate) fn state(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathB
 }
 
 /// Returns `None` if the bytes are not a valid path on this system.
-pub(crate) fn from_bytes(bytes: Vec<u8>) -> Option<PathBuf> {
+pub(crate) fn path_from_bytes(bytes: Vec<u8>) -> Option<PathBuf> {
     String::from_utf8(bytes).ok().map(PathBuf::from)
 }
 
@@ -50,9 +50,10 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn the_state_is_in_the_local_application_data() {
-        let state = |value: &str| state(|name| (name == "LOCALAPPDATA").then(|| value.into()));
-        assert_eq!(state(r"C:\Users\Zoë\Local ").unwrap(), Path::new(r"C:\Users\Zoë\Local"));
-        assert_eq!(state("relative"), None);
+    fn state_dir_is_local_app_data() {
+        let resolve =
+            |value: &str| state_dir(|name| (name == "LOCALAPPDATA").then(|| value.into()));
+        assert_eq!(resolve(r"C:\Users\Zoë\Local ").unwrap(), Path::new(r"C:\Users\Zoë\Local"));
+        assert_eq!(resolve("relative"), None);
     }
 }

@@ -12,19 +12,19 @@ use tokio::sync::oneshot;
 /// for a claim's state machine.
 #[derive(Debug, Default)]
 pub(crate) struct PendingReplies {
-    waiting: Mutex<Vec<Waiting>>,
-    sent: AtomicU32,
+    entries: Mutex<Vec<PendingReply>>,
+    sent_count: AtomicU32,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingReply {
     claim: ClaimId,
     number: ReqNo,
-    reply: oneshot::Sender<Reply>,
+    sender: oneshot::Sender<Reply>,
 }
 
 /// A claim's state machine only uses request numbers below this one.
-const FIRST_NUMBER: u32 = 1 << 31;
+const FIRST_REQUEST_NUMBER: u32 = 1 << 31;
 
 impl PendingReplies {
     /// Sends a claim immediately. Dropping the returned future does not cancel the request.
@@ -34,7 +34,9 @@ impl PendingReplies {
         request: Request,
     ) -> impl Future<Output = Result<ClaimReply, Error>> + Send + use<> {
         let reply = self.send(engine, request);
-        async { if let Reply::Claim(reply) = reply.await { reply } else { Err(wrong_kind()) } }
+        async {
+            if let Reply::Claim(reply) = reply.await { reply } else { Err(mismatched_reply()) }
+        }
     }
 
     /// Sends a renewal immediately, with a fresh request number.
@@ -43,8 +45,10 @@ impl PendingReplies {
         engine: &dyn Engine,
         request: Request,
     ) -> impl Future<Output = Result<RenewReply, Error>> + Send + use<> {
-        let reply = self.send(engine, self.numbered(request));
-        async { if let Reply::Renew(reply) = reply.await { reply } else { Err(wrong_kind()) } }
+        let reply = self.send(engine, self.assign_number(request));
+        async {
+            if let Reply::Renew(reply) = reply.await { reply } else { Err(mismatched_reply()) }
+        }
     }
 
     /// Sends a release immediately, with a fresh request number.
@@ -53,13 +57,18 @@ impl PendingReplies {
         engine: &dyn Engine,
         request: Request,
     ) -> impl Future<Output = Result<ReleaseReply, Error>> + Send + use<> {
-        let reply = self.send(engine, self.numbered(request));
-        async { if let Reply::Release(reply) = reply.await { reply } else { Err(wrong_kind()) } }
+        let reply = self.send(engine, self.assign_number(request));
+        async {
+            if let Reply::Release(reply) = reply.await { reply } else { Err(mismatched_reply()) }
+        }
     }
 
-    fn numbered(&self, request: Request) -> Request {
+    fn assign_number(&self, request: Request) -> Request {
         Request {
-            number: ReqNo(FIRST_NUMBER + self.sent.fetch_add(1, Ordering::Relaxed) % FIRST_NUMBER),
+            number: ReqNo(
+                FIRST_REQUEST_NUMBER
+                    + self.sent_count.fetch_add(1, Ordering::Relaxed) % FIRST_REQUEST_NUMBER,
+            ),
             ..request
         }
     }
@@ -69,37 +78,36 @@ impl PendingReplies {
         engine: &dyn Engine,
         request: Request,
     ) -> impl Future<Output = Reply> + Send + use<> {
-        let (reply, answered) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let (claim, number) = (request.claim, request.number);
-        let unanswered = request.refuse(Error::unanswered());
+        let timeout_reply = request.refuse(Error::unanswered());
         // Register first: the reply may arrive on another thread before `send` returns.
-        self.waiting.locked().push(Waiting { claim, number, reply });
+        self.entries.locked().push(PendingReply { claim, number, sender });
         if let Some(reply) = engine.send(request) {
             self.deliver(claim, number, reply);
         }
-        async { answered.await.unwrap_or(unanswered) }
+        async { receiver.await.unwrap_or(timeout_reply) }
     }
 
     /// True if this request number was assigned here, and not by a claim's state machine.
-    pub(crate) fn is_own(number: ReqNo) -> bool {
-        number.0 >= FIRST_NUMBER
+    pub(crate) fn owns_number(number: ReqNo) -> bool {
+        number.0 >= FIRST_REQUEST_NUMBER
     }
 
     /// Hands a reply to the oldest future that awaits it, if there is one.
     pub(crate) fn deliver(&self, claim: ClaimId, number: ReqNo, reply: Reply) {
-        let mut waiting = self.waiting.locked();
-        waiting.retain(|waiting| !waiting.reply.is_closed());
-        let at =
-            waiting.iter().position(|waiting| (waiting.claim, waiting.number) == (claim, number));
-        let found = at.map(|at| waiting.remove(at));
-        drop(waiting);
+        let mut entries = self.entries.locked();
+        entries.retain(|entry| !entry.sender.is_closed());
+        let index = entries.iter().position(|entry| (entry.claim, entry.number) == (claim, number));
+        let found = index.map(|index| entries.remove(index));
+        drop(entries);
         if let Some(found) = found {
             // Its future may have been dropped just now.
-            let _ = found.reply.send(reply);
+            let _ = found.sender.send(reply);
         }
     }
 }
 
-fn wrong_kind() -> Error {
+fn mismatched_reply() -> Error {
     Error::unsupported("the engine's reply does not match the request")
 }

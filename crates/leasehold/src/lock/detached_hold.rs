@@ -1,6 +1,8 @@
 //! A handle to a detached hold, which outlives its client.
 
-use crate::driver::{LockSpec, PreparedLock, Resumed, WaitLimit, lease_terms, plain_answer};
+use crate::driver::{
+    LockSpec, PreparedLock, ResumedHold, WaitLimit, lease_terms, reply_to_released,
+};
 use crate::engine::{ClaimInfo, ClaimState, Operation, Request};
 use crate::error::Error;
 use crate::lock::guard::Guard;
@@ -21,13 +23,13 @@ pub struct Claimed {
     claim: ClaimId,
 }
 
-const LIMIT: Duration = Duration::from_secs(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A resumed hold only detects a revocation when it renews.
-const LONGEST_RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
+const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Claimed {
     pub(crate) fn new(
@@ -48,7 +50,7 @@ impl Claimed {
     /// # Cancel safety
     /// The store may still execute the renewal.
     pub async fn renew(&self, ttl: Duration) -> Result<Option<Instant>, Error> {
-        Ok(self.renewed(&HoldPolicy::with_ttl(ttl)).await?.map(|resumed| resumed.deadline))
+        Ok(self.renew_once(&HoldPolicy::with_ttl(ttl)).await?.map(|resumed| resumed.deadline))
     }
 
     /// Renews the hold, and returns a guard that keeps renewing it with `ttl`, at least every 5 s.
@@ -65,45 +67,48 @@ impl Claimed {
     /// # Cancel safety
     /// The store may still execute the renewal.
     pub async fn resume(&self, ttl: Duration) -> Result<Option<Guard>, Error> {
-        let Some(resumed) = self.renewed(&HoldPolicy::with_ttl(ttl)).await? else {
+        let Some(resumed) = self.renew_once(&HoldPolicy::with_ttl(ttl)).await? else {
             return Ok(None);
         };
-        let mut spec = self.session.spec(self.resource.clone(), Want::ALL_OF_ONE);
+        let mut spec = self.session.default_spec(self.resource.clone(), Want::ALL_OF_ONE);
         spec.policy.ttl = ttl;
-        self.guard(spec, resumed).await
+        self.make_guard(spec, resumed).await
     }
 
     /// Returns a guard that continues the hold with the options of `spec`. Sends no request.
-    pub(crate) async fn guard(
+    pub(crate) async fn make_guard(
         &self,
         mut spec: LockSpec,
-        resumed: Resumed,
+        resumed: ResumedHold,
     ) -> Result<Option<Guard>, Error> {
-        if self.session.driver().drives(self.claim) {
-            let why = "this client has resumed that hold already";
-            return Err(Error::config(why).about(&self.resource));
+        if self.session.driver().has_claim(self.claim) {
+            let message = "this client has resumed that hold already";
+            return Err(Error::config(message).about(&self.resource));
         }
         spec.resumed = Some(resumed);
-        spec.policy.longest_renewal_interval = LONGEST_RENEWAL_INTERVAL;
+        spec.policy.longest_renewal_interval = MAX_RENEWAL_INTERVAL;
         let hold = self.session.acquire(&PreparedLock::new(spec), None, WaitLimit::Once).await?;
-        Ok(hold.map(Guard::of))
+        Ok(hold.map(Guard::from_hold))
     }
 
     /// Returns `None` if the claim does not hold the lock.
-    pub(crate) async fn renewed(&self, policy: &HoldPolicy) -> Result<Option<Resumed>, Error> {
+    pub(crate) async fn renew_once(
+        &self,
+        policy: &HoldPolicy,
+    ) -> Result<Option<ResumedHold>, Error> {
         let driver = self.session.driver();
         self.session.check_writable()?;
         policy.check()?;
-        let holder = self.holder().await?;
+        let holder = self.read_holder().await?;
         // Do not mark another client's live hold as detached: it could then be released while its
         // holder still works.
         let detached = holder.state != ClaimState::Live;
-        let sent_at = driver.world().now();
+        let sent_at = driver.runtime().now();
         let renewal = Operation::Renew { detached, tokens: 0 };
         let request = Request::new(self.resource.clone(), self.claim, lease_terms(policy), renewal);
-        let (want, durability) = (driver.as_held(), policy.durability);
-        let reply = driver.renew(Request { want, durability, ..request }).await?;
-        Ok(matches!(reply, RenewReply::Renewed(_)).then(|| Resumed {
+        let (permits, durability) = (driver.all_held_permits(), policy.durability);
+        let reply = driver.renew(Request { want: permits, durability, ..request }).await?;
+        Ok(matches!(reply, RenewReply::Renewed(_)).then(|| ResumedHold {
             claim: self.claim,
             token: holder.token.or(Token::new(0, 1)).expect("1 is a valid token"),
             deadline: driver.timing().deadline(sent_at, policy.ttl),
@@ -121,8 +126,8 @@ impl Claimed {
     /// # Cancel safety
     /// The store may still execute the release.
     pub async fn release(&self) -> Result<Released, Error> {
-        let alive = self.holder().await?.state == ClaimState::Live;
-        self.end(if alive {
+        let is_live = self.read_holder().await?.state == ClaimState::Live;
+        self.send_release(if is_live {
             ReleaseMode::Revoke
         } else {
             ReleaseMode::Own { keep: Duration::ZERO }
@@ -140,8 +145,8 @@ impl Claimed {
     ///
     /// # Cancel safety
     /// The store may still execute the release.
-    pub async fn release_abandoned(&self, keep: Duration) -> Result<Released, Error> {
-        self.end(ReleaseMode::Own { keep }).await
+    pub async fn release_abandoned(&self, cooldown: Duration) -> Result<Released, Error> {
+        self.send_release(ReleaseMode::Own { keep: cooldown }).await
     }
 
     /// Like [`Claimed::release_abandoned`], but retries after each error for which `retry_if`
@@ -154,45 +159,45 @@ impl Claimed {
     /// Dropping the future stops the retries. The store may still execute the release.
     pub async fn release_abandoned_retrying(
         &self,
-        keep: Duration,
+        cooldown: Duration,
         mut retry_if: impl FnMut(&Error) -> bool,
     ) -> Result<Released, Error> {
-        let (driver, mut pause) = (self.session.driver(), Duration::ZERO);
+        let (driver, mut delay) = (self.session.driver(), Duration::ZERO);
         loop {
-            match self.release_abandoned(keep).await {
+            match self.release_abandoned(cooldown).await {
                 Err(error) if retry_if(&error) => {}
-                Ok(Released::Gone) if !pause.is_zero() => return Ok(Released::Released),
+                Ok(Released::Gone) if !delay.is_zero() => return Ok(Released::Released),
                 result => return result,
             }
-            pause = (pause * 2).clamp(FIRST_PAUSE, LONGEST_PAUSE);
+            delay = (delay * 2).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
             // The caller's runtime may have no timers, so the driver's thread sleeps.
-            let world = driver.world().clone();
+            let runtime = driver.runtime().clone();
             let sleep = |_| async move {
-                world.sleep(pause).await;
+                runtime.sleep(delay).await;
                 Ok(())
             };
-            let _ = driver.call(pause + LIMIT, sleep).await;
+            let _ = driver.call(delay + RELEASE_TIMEOUT, sleep).await;
         }
     }
 
     /// Reads the claim from the store. A claim that is missing there counts as detached.
-    async fn holder(&self) -> Result<ClaimInfo, Error> {
+    async fn read_holder(&self) -> Result<ClaimInfo, Error> {
         let inspection = self.session.driver().inspect(&self.resource).await;
         let inspection = inspection.map_err(|error| error.about(&self.resource))?;
         let record = inspection.holders.into_iter().find(|holder| holder.claim == Some(self.claim));
         Ok(record.unwrap_or(ClaimInfo { state: ClaimState::Detached, ..ClaimInfo::default() }))
     }
 
-    pub(crate) async fn end(&self, mode: ReleaseMode) -> Result<Released, Error> {
+    pub(crate) async fn send_release(&self, mode: ReleaseMode) -> Result<Released, Error> {
         self.session.check_writable()?;
         let driver = self.session.driver();
         // An operator's release needs no terms.
         let terms = lease_terms(&HoldPolicy::default());
         let request =
             Request::new(self.resource.clone(), self.claim, terms, Operation::Release(mode));
-        let reply = driver.call(LIMIT, |deadline| {
+        let reply = driver.call(RELEASE_TIMEOUT, |deadline| {
             driver.replies().release(&**driver.engine(), Request { deadline, ..request })
         });
-        reply.await.map(plain_answer).map_err(|error| error.about(&self.resource))
+        reply.await.map(reply_to_released).map_err(|error| error.about(&self.resource))
     }
 }
